@@ -15,8 +15,8 @@
 
 use hafen::model::*;
 use hafen::state::{
-    AssignedPlacement, Assignment, Claim, ClaimKey, Membership, NodeDocument, NodeState, Phase, Probe, ProbeKey, State,
-    Suspicion,
+    AssignedPlacement, Assignment, Claim, ClaimKey, Membership, NodeState, Phase, Probe, ProbeKey, State,
+    StoredNodeManifest, Suspicion,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl Builder {
             ..NodeDefinition::new(NodeRole::Voter)
         };
         let document =
-            NodeDocument { node: node.clone(), devices: BTreeMap::from([(device.clone(), described.clone())]) };
+            StoredNodeManifest { node: node.clone(), devices: BTreeMap::from([(device.clone(), described.clone())]) };
         let state = NodeState {
             membership: Membership::Online,
             incarnation: Incarnation { boot: BootId::new(format!("boot-of-{name}")), counter: 1 },

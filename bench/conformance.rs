@@ -5,7 +5,7 @@
 //! nothing that can change a plan, both plans must be equal. Otherwise the case is listed with its losses. Exits with 1
 //! if a complete import differs in its spec, its state or its outcome, or if the written files cannot be read.
 
-use hafen::manifest::{Purpose, SourceFile, load_for};
+use hafen::manifest::{Purpose, SourceFile, load_for_purpose};
 use hafen::model::{AgentCatalogue, Severity, Spec};
 use hafen::pacemaker::{CibImport, import, manifests};
 use hafen::plan::transition;
@@ -70,7 +70,7 @@ impl Tally {
 
     fn case(&mut self, name: &str, import: &CibImport) {
         let difference = difference(import);
-        if import.is_lossy() {
+        if import.has_plan_changing_omission() {
             let losses = import.losses.iter().filter(|loss| loss.changes_plan).map(ToString::to_string).collect();
             self.lossy.push((name.to_owned(), losses, difference.is_none()));
         } else if let Some(why) = difference {
@@ -102,7 +102,7 @@ fn difference(import: &CibImport) -> Option<String> {
     let files = manifests::to_manifests(&import.spec, &import.sets).into_iter();
     let files: Vec<SourceFile> =
         files.map(|(name, text)| SourceFile { path: name.into(), bytes: text.into_bytes() }).collect();
-    let loaded = load_for(Purpose::Plan, &files, &AgentCatalogue::default());
+    let loaded = load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
     let Some(spec) = loaded.spec else {
         let errors = loaded.diagnostics.iter().filter(|found| found.severity == Severity::Error).take(3);
         let errors: Vec<String> =

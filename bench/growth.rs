@@ -92,7 +92,7 @@ pub fn table() -> std::io::Result<()> {
 /// A State document of the cluster in this file, in which all nodes are online and nothing runs.
 fn nothing_runs(file: &Path) -> std::io::Result<String> {
     let files = [SourceFile { path: "cluster.yaml".into(), bytes: std::fs::read(file)? }];
-    let loaded = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
+    let loaded = manifest::load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
     let spec = loaded.spec.ok_or_else(|| std::io::Error::other(format!("{:?}", loaded.diagnostics.last())))?;
     let mut state = whatif::healthy_state(&spec);
     state.claims.clear();

@@ -154,7 +154,7 @@ fn survive(nodes: usize, resources: usize, losses: usize) -> String {
             "{nodes} nodes, {resources} resources, {losses} lost: {} losses, {} planned, {} told; a healthy cluster {:.2} s, \
              the losses {:.2} s on {cores} cores",
             told.loss_count,
-            told.planned_count,
+            told.simulated_loss_count,
             told.harmful_losses.len() + told.quorum_losses.len(),
             placed.as_secs_f64(),
             begun.elapsed().as_secs_f64()

@@ -41,7 +41,7 @@ pub fn manifests(bytes: &[u8]) {
     let catalogue = AgentCatalogue::default();
     let _ = manifest::referenced_agents(&files);
     for purpose in [Purpose::Run, Purpose::Plan] {
-        let loaded = manifest::load_for(purpose, &files, &catalogue);
+        let loaded = manifest::load_for_purpose(purpose, &files, &catalogue);
         assert!(loaded.spec.is_some() || !loaded.diagnostics.is_empty(), "nothing came of it, and nobody is told why");
         if let Some(spec) = loaded.spec {
             plan_if_small(&spec, &State::default());
@@ -57,7 +57,7 @@ pub fn cib(bytes: &[u8]) {
     let files = pacemaker::manifests::to_manifests(&import.spec, &import.sets);
     let files: Vec<SourceFile> =
         files.into_iter().map(|(path, text)| SourceFile { path: path.to_owned(), bytes: text.into_bytes() }).collect();
-    let _ = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
+    let _ = manifest::load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
     let document = StateDocument::from_state(&import.state).to_json();
     if let Err(error) = StateDocument::parse(&document) {
         panic!("a state that was written cannot be read: {error}\n{document}");
@@ -99,7 +99,7 @@ pub fn bodies(bytes: &[u8]) {
             }
         }
         // A heartbeat with a valid signature: only a member can send it, not a stranger.
-        b'h' => drop(HeartbeatCodec::new("fuzz", &[7; 32]).decode_signed(body)),
+        b'h' => drop(HeartbeatCodec::new("fuzz", &[7; 32]).sign_and_decode(body)),
         b'r' => log::decode_requests(body),
         b'y' => {
             if let Ok(document) = StateDocument::parse(&String::from_utf8_lossy(body)) {
@@ -150,7 +150,7 @@ pub fn snapshots(bytes: &[u8]) {
         verdicts: &BTreeMap::new(),
         conditions: &[],
         device_checks: &BTreeMap::new(),
-        local_knowledge: &status::LocalKnowledge::default(),
+        unreplicated_state: &status::UnreplicatedLocalState::default(),
         wall_ms: 0,
         signature: None,
     });

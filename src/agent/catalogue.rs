@@ -21,7 +21,7 @@ use std::time::{Duration, SystemTime};
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many agents print their metadata at the same time. The limit keeps these processes from starving the services of
 /// a small machine.
-const MAX_CONCURRENT_QUERIES: usize = 8;
+const MAX_CONCURRENT_METADATA_QUERIES: usize = 8;
 
 /// Finds the agents that are installed on this machine, and caches their metadata. Cloned values share one cache.
 #[derive(Clone)]
@@ -53,10 +53,11 @@ impl Catalogue {
             let metadata = self.metadata(&name).await?;
             Some((name, (*metadata).clone()))
         });
-        let results: Vec<_> = futures_util::stream::iter(queries).buffered(MAX_CONCURRENT_QUERIES).collect().await;
+        let results: Vec<_> =
+            futures_util::stream::iter(queries).buffered(MAX_CONCURRENT_METADATA_QUERIES).collect().await;
         AgentCatalogue {
             metadata: results.into_iter().flatten().collect(),
-            installed: self.installed_agents(),
+            installed: self.list_installed_agents(),
             ..AgentCatalogue::default()
         }
     }
@@ -89,7 +90,7 @@ impl Catalogue {
         }
     }
 
-    fn installed_agents(&self) -> BTreeSet<String> {
+    fn list_installed_agents(&self) -> BTreeSet<String> {
         let mut agents = BTreeSet::new();
         let providers_dir = self.ocf_root.join("resource.d");
         for provider in file_names_in(&providers_dir) {

@@ -28,15 +28,15 @@ use std::sync::Once;
 
 /// How many levels of nested cgroups are searched for the processes of an instance. Some services, such as container
 /// managers, create cgroups of their own.
-const MAX_DEPTH: u32 = 4;
+const MAX_CGROUP_DEPTH: u32 = 4;
 
 /// The kernel's default timer slack, in ns.
 const DEFAULT_TIMER_SLACK_NS: u32 = 50_000;
 /// The cgroup of all login sessions.
-const SESSIONS_CGROUP: &str = "user.slice";
+const LOGIN_SESSIONS_CGROUP: &str = "user.slice";
 
 /// An open cgroup that the process of an action moves itself into.
-pub struct CgroupHandle {
+pub struct ActionCgroupHandle {
     /// The cgroup's `cgroup.procs` file, open for writing.
     pub procs_file: File,
     /// The timer slack (prctl(2)) in nanoseconds that the process sets for itself. The value identifies the process and
@@ -48,7 +48,7 @@ pub struct CgroupHandle {
 pub struct Cgroups {
     /// The directory that holds one cgroup per instance. None if there is no cgroup v2.
     base_dir: Option<PathBuf>,
-    unavailable_warning: Once,
+    no_cgroup_v2_warning: Once,
 }
 
 impl Cgroups {
@@ -59,19 +59,19 @@ impl Cgroups {
             let digest = Digest::of(data_dir.as_os_str().as_encoded_bytes());
             Some(mount_point()?.join("hafen").join(digest.short()))
         });
-        let cgroups = Self { base_dir, unavailable_warning: Once::new() };
+        let cgroups = Self { base_dir, no_cgroup_v2_warning: Once::new() };
         match &cgroups.base_dir {
-            None => cgroups.warn_unavailable(None, &io::Error::from(io::ErrorKind::NotFound)),
+            None => cgroups.warn_no_cgroup_v2_once(None, &io::Error::from(io::ErrorKind::NotFound)),
             Some(base_dir) => match fs::create_dir_all(base_dir) {
                 Ok(()) => {}
-                Err(error) => cgroups.warn_unavailable(Some(base_dir), &error),
+                Err(error) => cgroups.warn_no_cgroup_v2_once(Some(base_dir), &error),
             },
         }
         cgroups
     }
 
     /// Opens the cgroup for this kind of action. None if there are no cgroups.
-    pub fn open_for_action(&self, instance: &InstanceId, kind: ActionKind) -> Option<CgroupHandle> {
+    pub fn open_cgroup_for_action(&self, instance: &InstanceId, kind: ActionKind) -> Option<ActionCgroupHandle> {
         let dir = self.instance_dir(instance)?.join(match kind {
             ActionKind::Start
             | ActionKind::Promote
@@ -83,8 +83,8 @@ impl Cgroups {
         });
         let open_result =
             fs::create_dir_all(&dir).and_then(|()| OpenOptions::new().write(true).open(dir.join("cgroup.procs")));
-        let procs_file = open_result.inspect_err(|error| self.warn_unavailable(Some(&dir), error)).ok()?;
-        Some(CgroupHandle { procs_file, timer_slack: timer_slack_of(&dir) })
+        let procs_file = open_result.inspect_err(|error| self.warn_no_cgroup_v2_once(Some(&dir), error)).ok()?;
+        Some(ActionCgroupHandle { procs_file, timer_slack: identifying_timer_slack(&dir) })
     }
 
     /// The cgroup that holds the long-lived processes of the instance.
@@ -108,8 +108,8 @@ impl Cgroups {
         Some(self.base_dir.as_ref()?.join(instance.to_string()))
     }
 
-    fn warn_unavailable(&self, folder: Option<&Path>, error: &io::Error) {
-        self.unavailable_warning.call_once(|| {
+    fn warn_no_cgroup_v2_once(&self, folder: Option<&Path>, error: &io::Error) {
+        self.no_cgroup_v2_warning.call_once(|| {
             let folder = folder.map(|folder| folder.display().to_string());
             tracing::warn!(folder, %error, "no cgroup v2: a service that dies is noticed by its next monitor only");
         });
@@ -155,23 +155,23 @@ fn parse_mount_point(mountinfo: &str) -> Option<PathBuf> {
 }
 
 /// The processes in a cgroup and below it.
-pub fn pids_in(dir: &Path) -> BTreeSet<i32> {
+pub fn pids_in_cgroup(dir: &Path) -> BTreeSet<i32> {
     let mut pids = BTreeSet::new();
-    collect_pids(dir, MAX_DEPTH, &mut pids);
+    collect_pids(dir, MAX_CGROUP_DEPTH, &mut pids);
     pids
 }
 
 /// The timer slack that marks the processes of the cgroup `dir`, derived from a hash of the path. Two cgroups may get
 /// the same value. So the value is used only to trigger a monitor, and never to choose processes to kill.
-fn timer_slack_of(dir: &Path) -> u32 {
+fn identifying_timer_slack(dir: &Path) -> u32 {
     let [high, low, ..] = Digest::of(dir.as_os_str().as_encoded_bytes()).0;
     DEFAULT_TIMER_SLACK_NS + 1 + u32::from(u16::from_be_bytes([high, low]))
 }
 
 /// The processes that started in the cgroup `dir` and were then moved to a login session, for example by `su`.
-fn pids_in_login_sessions(dir: &Path) -> BTreeSet<i32> {
-    let timer_slack = timer_slack_of(dir).to_string();
-    let mut pids = mount_point().map(|mount| pids_in(&mount.join(SESSIONS_CGROUP))).unwrap_or_default();
+fn pids_moved_to_login_sessions(dir: &Path) -> BTreeSet<i32> {
+    let timer_slack = identifying_timer_slack(dir).to_string();
+    let mut pids = mount_point().map(|mount| pids_in_cgroup(&mount.join(LOGIN_SESSIONS_CGROUP))).unwrap_or_default();
     pids.retain(|pid| {
         fs::read_to_string(format!("/proc/{pid}/timerslack_ns")).is_ok_and(|slack| slack.trim() == timer_slack)
     });
@@ -180,8 +180,8 @@ fn pids_in_login_sessions(dir: &Path) -> BTreeSet<i32> {
 
 /// The roots of the process trees in the cgroup `dir`: the processes whose parent does not belong to the instance. If
 /// such a process exits, the service itself has ended, and not only one of its workers.
-pub fn main_pids(dir: &Path) -> BTreeSet<i32> {
-    let pids = &pids_in(dir) | &pids_in_login_sessions(dir);
+pub fn process_tree_root_pids(dir: &Path) -> BTreeSet<i32> {
+    let pids = &pids_in_cgroup(dir) | &pids_moved_to_login_sessions(dir);
     let processes = pids.iter().filter_map(|pid| ProcessInfo::read(*pid));
     processes.filter(|process| !pids.contains(&process.parent)).map(|process| process.pid).collect()
 }

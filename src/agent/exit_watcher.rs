@@ -7,12 +7,12 @@
 //! watched. Instances that are systemd units are watched by `systemd`.
 //!
 //! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. The first exit
-//! is reported at once, later ones at most every [`MIN_EVENT_INTERVAL`], and none is lost. If process 1 reaps slowly,
-//! an exit is reported twice: at once, and when the process id is free.
+//! is reported at once, later ones at most every [`MIN_EXIT_EVENT_INTERVAL`], and none is lost. If process 1 reaps
+//! slowly, an exit is reported twice: at once, and when the process id is free.
 
 #![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
 
-use crate::cgroup::{main_pids, pids_in};
+use crate::cgroup::{pids_in_cgroup, process_tree_root_pids};
 use crate::journal::ProcessInfo;
 use crate::process::pidfd_open;
 use hafen_model::InstanceId;
@@ -29,18 +29,18 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// The processes of one service often exit at almost the same time. This short delay merges their exits into one event.
-const DEBOUNCE_DELAY: Duration = Duration::from_millis(3);
+const EXIT_DEBOUNCE_DELAY: Duration = Duration::from_millis(3);
 /// The shortest time between two [`ProcessDeath`] events of one instance. A service whose processes exit all the time
 /// then causes at most five monitors a second.
-const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(200);
+const MIN_EXIT_EVENT_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a [`ProcessDeath`] event is delayed until the exited process has been reaped, usually by process 1.
-const FIRST_REAP_TIMEOUT: Duration = Duration::from_millis(8);
+const REAP_WAIT_BEFORE_EXIT_EVENT: Duration = Duration::from_millis(8);
 /// If a process was still a zombie when its exit was reported, a second event is sent once it has been reaped. This is
 /// how long hafen waits for that.
-const SECOND_REAP_TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_REAP_PAUSE: Duration = Duration::from_millis(20);
+const REAP_WAIT_AFTER_EXIT_EVENT: Duration = Duration::from_secs(5);
+const MAX_ZOMBIE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many main processes of an instance are watched. Most services have one; `cgroup.events` covers the rest.
-const MAX_MAIN_PROCESSES: usize = 256;
+const MAX_WATCHED_ROOT_PROCESSES: usize = 256;
 
 /// A process of an instance has ended, so the instance must be monitored at once. Only the monitor decides whether the
 /// instance has failed.
@@ -66,19 +66,19 @@ impl ExitWatchers {
     pub fn watch_cgroup(&self, instance: &InstanceId, cgroup_dir: PathBuf) {
         // Open the pidfds now and not in the task, so that an exit right after this function returns is not missed.
         let watched_processes = WatchedProcesses::open(&cgroup_dir);
-        self.replace_task(
+        self.replace_watcher_task(
             instance,
-            report_deaths(instance.clone(), cgroup_dir, watched_processes, self.deaths.clone()),
+            report_process_exits(instance.clone(), cgroup_dir, watched_processes, self.deaths.clone()),
         );
     }
 
     /// Runs a custom task that waits for an instance to end, as for a systemd unit or a guest. `watch` gets the channel
     /// on which it reports the end.
-    pub fn watch_with<F>(&self, instance: &InstanceId, watch: impl FnOnce(mpsc::Sender<ProcessDeath>) -> F)
+    pub fn watch_with_custom_task<F>(&self, instance: &InstanceId, watch: impl FnOnce(mpsc::Sender<ProcessDeath>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.replace_task(instance, watch(self.deaths.clone()));
+        self.replace_watcher_task(instance, watch(self.deaths.clone()));
     }
 
     /// Stops watching the processes of an instance. Returns whether they were being watched.
@@ -92,7 +92,7 @@ impl ExitWatchers {
         }
     }
 
-    fn replace_task(&self, instance: &InstanceId, watch: impl Future<Output = ()> + Send + 'static) {
+    fn replace_watcher_task(&self, instance: &InstanceId, watch: impl Future<Output = ()> + Send + 'static) {
         if let Some(previous) = self.lock().insert(instance.clone(), tokio::spawn(watch)) {
             previous.abort();
         }
@@ -113,9 +113,9 @@ impl Drop for ExitWatchers {
 }
 
 struct WatchedProcesses {
-    main_pidfds: Vec<(i32, AsyncFd<OwnedFd>)>,
+    root_process_pidfds: Vec<(i32, AsyncFd<OwnedFd>)>,
     /// A main process that had already exited when its pidfd was to be opened.
-    exited_pid: Option<i32>,
+    already_exited_pid: Option<i32>,
     cgroup_events: Option<AsyncFd<File>>,
 }
 
@@ -132,44 +132,44 @@ impl WatchedProcesses {
         // SAFETY: the AsyncFd owns the file, so the file stays open as long as the AsyncFd exists.
         let cgroup_events =
             cgroup_events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
-        let mut main_pidfds = Vec::new();
-        let mut exited_pid = None;
-        for pid in main_pids(cgroup_dir).into_iter().take(MAX_MAIN_PROCESSES) {
+        let mut root_process_pidfds = Vec::new();
+        let mut already_exited_pid = None;
+        for pid in process_tree_root_pids(cgroup_dir).into_iter().take(MAX_WATCHED_ROOT_PROCESSES) {
             match pidfd_open(pid) {
-                Ok(pidfd) => main_pidfds.push((pid, pidfd)),
-                Err(_) => exited_pid = Some(pid),
+                Ok(pidfd) => root_process_pidfds.push((pid, pidfd)),
+                Err(_) => already_exited_pid = Some(pid),
             }
         }
-        if !has_processes && exited_pid.is_none() && main_pidfds.is_empty() {
+        if !has_processes && already_exited_pid.is_none() && root_process_pidfds.is_empty() {
             return None;
         }
-        Some(Self { main_pidfds, exited_pid, cgroup_events })
+        Some(Self { root_process_pidfds, already_exited_pid, cgroup_events })
     }
 
     /// Waits until a main process exits, and returns its id. Returns None if the cgroup became empty first.
     async fn wait_for_exit(&self) -> Option<i32> {
-        if self.exited_pid.is_some() {
-            return self.exited_pid;
+        if self.already_exited_pid.is_some() {
+            return self.already_exited_pid;
         }
-        let main_exits = self.main_pidfds.iter().map(|(pid, pidfd)| {
+        let main_exits = self.root_process_pidfds.iter().map(|(pid, pidfd)| {
             Box::pin(async move {
                 let _ = pidfd.readable().await;
                 Some(*pid)
             })
         });
         let first_main_exit = async {
-            if self.main_pidfds.is_empty() {
+            if self.root_process_pidfds.is_empty() {
                 return std::future::pending().await;
             }
             futures_util::future::select_all(main_exits).await.0
         };
         tokio::select! {
             pid = first_main_exit => pid,
-            () = self.wait_until_empty() => None,
+            () = self.wait_until_cgroup_empty() => None,
         }
     }
 
-    async fn wait_until_empty(&self) {
+    async fn wait_until_cgroup_empty(&self) {
         let Some(cgroup_events) = &self.cgroup_events else { return std::future::pending().await };
         loop {
             match cgroup_events.ready(Interest::PRIORITY).await {
@@ -192,7 +192,7 @@ fn is_populated(mut file: &File) -> bool {
     file.rewind().and_then(|()| file.read_to_string(&mut text)).is_ok() && text.contains("populated 1")
 }
 
-async fn report_deaths(
+async fn report_process_exits(
     instance: InstanceId,
     cgroup_dir: PathBuf,
     watched_processes: Option<WatchedProcesses>,
@@ -203,14 +203,14 @@ async fn report_deaths(
     while let Some(current_processes) = watched_processes {
         let pid = current_processes.wait_for_exit().await;
         let ended_at = Instant::now();
-        tokio::time::sleep(DEBOUNCE_DELAY).await;
+        tokio::time::sleep(EXIT_DEBOUNCE_DELAY).await;
         if let Some(last_reported_at) = last_reported_at {
-            tokio::time::sleep_until(last_reported_at + MIN_EVENT_INTERVAL).await;
+            tokio::time::sleep_until(last_reported_at + MIN_EXIT_EVENT_INTERVAL).await;
         }
-        let is_reaped = wait_until_reaped(pid, FIRST_REAP_TIMEOUT).await;
+        let is_reaped = wait_until_reaped(pid, REAP_WAIT_BEFORE_EXIT_EVENT).await;
         // Open pidfds for the remaining processes before the event is sent, so that no exit in between is missed.
         watched_processes = WatchedProcesses::open(&cgroup_dir);
-        let remaining_count = pids_in(&cgroup_dir).len();
+        let remaining_count = pids_in_cgroup(&cgroup_dir).len();
         let what = match pid {
             Some(pid) => format!("main process {pid} ended; {remaining_count} left"),
             None => format!("the last process ended; {remaining_count} left"),
@@ -220,7 +220,7 @@ async fn report_deaths(
         if deaths.send(death.clone()).await.is_err() {
             return;
         }
-        if !is_reaped && wait_until_reaped(pid, SECOND_REAP_TIMEOUT).await && deaths.send(death).await.is_err() {
+        if !is_reaped && wait_until_reaped(pid, REAP_WAIT_AFTER_EXIT_EVENT).await && deaths.send(death).await.is_err() {
             return;
         }
         last_reported_at = Some(Instant::now());
@@ -238,7 +238,7 @@ async fn wait_until_reaped(pid: Option<i32>, timeout: Duration) -> bool {
             return false;
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_REAP_PAUSE);
+        pause = (pause * 2).min(MAX_ZOMBIE_POLL_INTERVAL);
     }
     true
 }
@@ -257,15 +257,17 @@ mod tests {
         let cgroups = Cgroups::new(None, data_dir.path());
         let instance = InstanceId::plain("emptied");
         let mut cgroup =
-            cgroups.open_for_action(&instance, ActionKind::Start).expect("this test needs root and cgroup v2");
+            cgroups.open_cgroup_for_action(&instance, ActionKind::Start).expect("this test needs root and cgroup v2");
         let cgroup_dir = cgroups.run_dir(&instance).unwrap();
         assert!(WatchedProcesses::open(&cgroup_dir).is_none(), "nothing to watch in an empty one");
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         cgroup.procs_file.write_all(child.id().to_string().as_bytes()).unwrap();
         let watched_processes = WatchedProcesses::open(&cgroup_dir).unwrap();
-        assert!(tokio::time::timeout(Duration::from_millis(20), watched_processes.wait_until_empty()).await.is_err());
+        assert!(
+            tokio::time::timeout(Duration::from_millis(20), watched_processes.wait_until_cgroup_empty()).await.is_err()
+        );
         child.kill().unwrap();
-        tokio::time::timeout(Duration::from_secs(5), watched_processes.wait_until_empty()).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(5), watched_processes.wait_until_cgroup_empty()).await.unwrap();
         child.wait().unwrap();
         drop(watched_processes);
         cgroups.remove(&instance);

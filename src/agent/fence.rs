@@ -15,12 +15,12 @@
 //! are refused, whatever they would answer.
 
 use super::catalogue::Catalogue;
-use super::journal::{JournalPolicy, JournalledOp, OperationJournal};
-use super::ocf::{SEARCH_PATH, inherited_variables, redact, secret_values};
+use super::journal::{JournalPolicy, JournalledOperation, OperationJournal};
+use super::ocf::{SEARCH_PATH, inherited_env_variables, redact, secret_values};
 use super::process::{self, OutputCapture, Program, ProgramResult};
 use super::redfish;
 use super::secrets::{self, DecryptedSecrets, SecretError};
-use hafen_model::compat::THIS_NODE;
+use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{AgentMetadata, DeviceId, ExecStatus, FencingDevice, NodeId, non_power_fencing_method};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -38,7 +38,7 @@ const POWER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a device may still report the power as on after `off` succeeded, before `off` is sent again.
 const POWER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many bytes of the fence agent's output are kept, for all its runs in one request together.
-const MAX_OUTPUT_BYTES: usize = process::CAPTURE_LIMIT;
+const MAX_OUTPUT_BYTES: usize = process::MAX_CAPTURED_OUTPUT_BYTES;
 /// The most characters of the agent's output that an error message quotes. The message is stored in the Raft log.
 const MAX_ERROR_CHARS: usize = 200;
 /// The parameters that configure a fence agent's own internal time-outs.
@@ -79,7 +79,7 @@ impl FenceAgentAction {
 
 /// The result of a request to a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FenceReading {
+pub enum FenceDeviceResult {
     /// The fencing device reports that the node's power is on.
     PoweredOn,
     /// The fencing device reports that the node's power is off. After [`FenceAgentAction::Off`] this also means that
@@ -94,7 +94,7 @@ pub enum FenceReading {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceReport {
-    pub reading: FenceReading,
+    pub reading: FenceDeviceResult,
     /// The last part of the agent's output, with secrets redacted. It is not sent to other nodes.
     pub output: String,
     pub duration: Duration,
@@ -105,12 +105,12 @@ pub struct FenceReport {
 enum FenceError {
     #[error("`{agent}` {effect} and does not cut power: it proves nothing, and is not run")]
     DoesNotCutPower { agent: String, effect: String },
-    #[error("fence agent `{agent}` is not installed on {}", THIS_NODE)]
+    #[error("fence agent `{agent}` is not installed on {}", THIS_NODE_PHRASE)]
     NotInstalled { agent: String },
     #[error(
         "`{agent}` has no action `status`, so nothing reads whether the node is off: it proves nothing, and is not run"
     )]
-    CannotReadPower { agent: String },
+    NoStatusAction { agent: String },
     #[error(transparent)]
     Secret(#[from] SecretError),
     #[error("parameter `{name}` cannot be given to the agent: it has a line break")]
@@ -118,16 +118,16 @@ enum FenceError {
     #[error(transparent)]
     Agent(AgentFailure),
     #[error("off returned success, but the device still reads on")]
-    StillOn,
+    StillPoweredOn,
     #[error("it went off by itself, and may have been saved to disk")]
-    WentOffByItself,
+    WentOffBeforeOffCommand,
     #[error("it was off before `off`, so that it may have been saved to disk, and {0}")]
-    WakeUpFailed(AgentFailure),
+    HibernationWakeUpFailed(AgentFailure),
     #[error("it was off before `off`, so that it may have been saved to disk, and does not read on after `on`")]
-    WakeUpHadNoEffect,
+    HibernationWakeUpHadNoEffect,
 }
 
-impl From<FenceError> for FenceReading {
+impl From<FenceError> for FenceDeviceResult {
     fn from(error: FenceError) -> Self {
         Self::Failed(error.to_string())
     }
@@ -173,7 +173,7 @@ pub(super) async fn run(
     let mut session = match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file).await {
         Ok(session) => session,
         Err(error) => {
-            let reading = FenceReading::from(error);
+            let reading = FenceDeviceResult::from(error);
             log_result(&request, &reading, started_at);
             return FenceReport { reading, output: String::new(), duration: started_at.elapsed() };
         }
@@ -241,7 +241,7 @@ impl<'a> FenceAgentSession<'a> {
         let metadata = catalogue.metadata(agent).await;
         // An agent without metadata is assumed to support `status`. If it does not, that action fails later.
         if metadata.as_ref().is_some_and(|metadata| !metadata.can_read_power_state()) {
-            return Err(FenceError::CannotReadPower { agent: agent.clone() });
+            return Err(FenceError::NoStatusAction { agent: agent.clone() });
         }
         let secrets = secrets::decrypt_all(&request.device.secrets, key_file)?;
         let input = build_stdin(request, metadata.as_deref(), &secrets)?;
@@ -261,58 +261,68 @@ impl<'a> FenceAgentSession<'a> {
         })
     }
 
-    async fn power_off(&mut self) -> FenceReading {
-        let mut reading = FenceReading::TimedOut;
+    async fn power_off(&mut self) -> FenceDeviceResult {
+        let mut reading = FenceDeviceResult::TimedOut;
         for _ in 0..=self.request.device.retries {
             reading = match self.power_on_if_hibernated().await {
                 Ok(()) => self.try_power_off().await,
                 Err(failure) => failure,
             };
             match reading {
-                FenceReading::PoweredOff | FenceReading::TimedOut => return reading,
-                FenceReading::PoweredOn | FenceReading::Done | FenceReading::Failed(_) => {}
+                FenceDeviceResult::PoweredOff | FenceDeviceResult::TimedOut => return reading,
+                FenceDeviceResult::PoweredOn | FenceDeviceResult::Done | FenceDeviceResult::Failed(_) => {}
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         match reading {
-            FenceReading::PoweredOn => FenceError::StillOn.into(),
-            FenceReading::PoweredOff | FenceReading::Done | FenceReading::Failed(_) | FenceReading::TimedOut => reading,
+            FenceDeviceResult::PoweredOn => FenceError::StillPoweredOn.into(),
+            FenceDeviceResult::PoweredOff
+            | FenceDeviceResult::Done
+            | FenceDeviceResult::Failed(_)
+            | FenceDeviceResult::TimedOut => reading,
         }
     }
 
-    async fn try_power_off(&mut self) -> FenceReading {
-        match self.execute(FenceAgentAction::Off).await {
+    async fn try_power_off(&mut self) -> FenceDeviceResult {
+        match self.run_agent_once(FenceAgentAction::Off).await {
             // `off` reports that the machine was off already, although it read on before. It may have been saved to
             // disk in between.
-            ExecStatus::Exited(0) if self.request.device.may_keep_memory() && self.was_off_already() => {
-                FenceError::WentOffByItself.into()
+            ExecStatus::Exited(0)
+                if self.request.device.may_preserve_ram_when_off() && self.agent_reported_already_off() =>
+            {
+                FenceError::WentOffBeforeOffCommand.into()
             }
             ExecStatus::Exited(0) => self.verify_off().await,
-            status => self.failure_reading(FenceAgentAction::Off, status),
+            status => self.fence_result_for_failure(FenceAgentAction::Off, status),
         }
     }
 
     /// Whether the last run reported that the machine was off already. All agents of ClusterLabs use this text.
-    fn was_off_already(&self) -> bool {
+    fn agent_reported_already_off(&self) -> bool {
         self.last_output.to_ascii_lowercase().contains("success: already off")
     }
 
     /// Switches on a machine that is off but may be hibernated, so that the following `off` destroys its memory.
     /// Otherwise the machine could later resume its services, after they were started elsewhere. Fails if the device
     /// never reports the power as on.
-    async fn power_on_if_hibernated(&mut self) -> Result<(), FenceReading> {
-        if !self.request.device.may_keep_memory() || self.read_power().await != FenceReading::PoweredOff {
+    async fn power_on_if_hibernated(&mut self) -> Result<(), FenceDeviceResult> {
+        if !self.request.device.may_preserve_ram_when_off() || self.read_power().await != FenceDeviceResult::PoweredOff
+        {
             return Ok(());
         }
-        match self.execute(FenceAgentAction::On).await {
+        match self.run_agent_once(FenceAgentAction::On).await {
             ExecStatus::Exited(0) => {}
-            ExecStatus::TimedOut => return Err(FenceReading::TimedOut),
-            status => return Err(FenceError::WakeUpFailed(self.agent_failure(FenceAgentAction::On, status)).into()),
+            ExecStatus::TimedOut => return Err(FenceDeviceResult::TimedOut),
+            status => {
+                return Err(
+                    FenceError::HibernationWakeUpFailed(self.agent_failure(FenceAgentAction::On, status)).into()
+                );
+            }
         }
         let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
-        while self.read_power().await != FenceReading::PoweredOn {
+        while self.read_power().await != FenceDeviceResult::PoweredOn {
             if Instant::now() >= verify_deadline.min(self.deadline) {
-                return Err(FenceError::WakeUpHadNoEffect.into());
+                return Err(FenceError::HibernationWakeUpHadNoEffect.into());
             }
             tokio::time::sleep(POWER_POLL_INTERVAL).await;
         }
@@ -320,50 +330,54 @@ impl<'a> FenceAgentSession<'a> {
     }
 
     /// Reads the power state until it is no longer on, or [`POWER_CHANGE_TIMEOUT`] has passed.
-    async fn verify_off(&mut self) -> FenceReading {
+    async fn verify_off(&mut self) -> FenceDeviceResult {
         let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
         loop {
             let reading = self.read_power().await;
-            if reading != FenceReading::PoweredOn || Instant::now() >= verify_deadline {
+            if reading != FenceDeviceResult::PoweredOn || Instant::now() >= verify_deadline {
                 return reading;
             }
             tokio::time::sleep(POWER_POLL_INTERVAL).await;
         }
     }
 
-    async fn power_on(&mut self) -> FenceReading {
-        self.execute_with_retries(FenceAgentAction::On).await
+    async fn power_on(&mut self) -> FenceDeviceResult {
+        self.run_agent_with_retries(FenceAgentAction::On).await
     }
 
-    async fn read_power(&mut self) -> FenceReading {
-        match self.execute(FenceAgentAction::Status).await {
-            ExecStatus::Exited(0) => FenceReading::PoweredOn,
-            ExecStatus::Exited(2) => FenceReading::PoweredOff,
-            status => self.failure_reading(FenceAgentAction::Status, status),
+    async fn read_power(&mut self) -> FenceDeviceResult {
+        match self.run_agent_once(FenceAgentAction::Status).await {
+            ExecStatus::Exited(0) => FenceDeviceResult::PoweredOn,
+            ExecStatus::Exited(2) => FenceDeviceResult::PoweredOff,
+            status => self.fence_result_for_failure(FenceAgentAction::Status, status),
         }
     }
 
-    async fn monitor(&mut self) -> FenceReading {
+    async fn monitor(&mut self) -> FenceDeviceResult {
         if self.supports_action(FenceAgentAction::Monitor) {
-            return self.execute_with_retries(FenceAgentAction::Monitor).await;
+            return self.run_agent_with_retries(FenceAgentAction::Monitor).await;
         }
         match self.read_power().await {
-            FenceReading::PoweredOn | FenceReading::PoweredOff => FenceReading::Done,
+            FenceDeviceResult::PoweredOn | FenceDeviceResult::PoweredOff => FenceDeviceResult::Done,
             other => other,
         }
     }
 
-    async fn execute_with_retries(&mut self, action: FenceAgentAction) -> FenceReading {
-        let mut status = self.execute(action).await;
+    async fn run_agent_with_retries(&mut self, action: FenceAgentAction) -> FenceDeviceResult {
+        let mut status = self.run_agent_once(action).await;
         for _ in 0..self.request.device.retries {
             match status {
                 ExecStatus::Exited(0) | ExecStatus::TimedOut | ExecStatus::NotInstalled => break,
                 ExecStatus::Exited(_) | ExecStatus::Failed | ExecStatus::NotRun | ExecStatus::Lingering => {}
             }
             tokio::time::sleep(RETRY_PAUSE).await;
-            status = self.execute(action).await;
+            status = self.run_agent_once(action).await;
         }
-        if status == ExecStatus::Exited(0) { FenceReading::Done } else { self.failure_reading(action, status) }
+        if status == ExecStatus::Exited(0) {
+            FenceDeviceResult::Done
+        } else {
+            self.fence_result_for_failure(action, status)
+        }
     }
 
     fn supports_action(&self, action: FenceAgentAction) -> bool {
@@ -371,12 +385,12 @@ impl<'a> FenceAgentSession<'a> {
     }
 
     /// Runs the agent once.
-    async fn execute(&mut self, action: FenceAgentAction) -> ExecStatus {
+    async fn run_agent_once(&mut self, action: FenceAgentAction) -> ExecStatus {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
         if time_left.is_zero() {
             return ExecStatus::TimedOut;
         }
-        let op = JournalledOp::Fence {
+        let op = JournalledOperation::Fence {
             device: self.request.device_id.clone(),
             target: self.request.target.clone(),
             action: action.as_str().to_owned(),
@@ -385,14 +399,14 @@ impl<'a> FenceAgentSession<'a> {
             FenceAgentAction::On | FenceAgentAction::Off => JournalPolicy::Write,
             FenceAgentAction::Status | FenceAgentAction::Monitor => JournalPolicy::Skip,
         };
-        let (entry, journal_file) = match self.journal.begin_if(journal, op) {
+        let (entry, journal_file) = match self.journal.begin_entry_if_required(journal, op) {
             Ok(entry_and_file) => entry_and_file.unzip(),
             Err(error) => {
                 self.record_output(action, &error.to_string());
                 return ExecStatus::NotRun;
             }
         };
-        let ProgramResult { status, output, stuck_child, .. } = process::run(Program {
+        let ProgramResult { status, output, unkillable_child, .. } = process::run(Program {
             path: self.path.clone(),
             args: Vec::new(),
             env: environment(),
@@ -405,7 +419,7 @@ impl<'a> FenceAgentSession<'a> {
         })
         .await;
         if let Some(entry) = entry {
-            entry.finish_after_exit(stuck_child);
+            entry.remove_after_process_exit(unkillable_child);
         }
         self.record_output(action, &output);
         status
@@ -423,21 +437,21 @@ impl<'a> FenceAgentSession<'a> {
         }
     }
 
-    fn failure_reading(&self, action: FenceAgentAction, status: ExecStatus) -> FenceReading {
+    fn fence_result_for_failure(&self, action: FenceAgentAction, status: ExecStatus) -> FenceDeviceResult {
         if status == ExecStatus::TimedOut {
-            return FenceReading::TimedOut;
+            return FenceDeviceResult::TimedOut;
         }
         FenceError::Agent(self.agent_failure(action, status)).into()
     }
 
     fn agent_failure(&self, action: FenceAgentAction, status: ExecStatus) -> AgentFailure {
-        AgentFailure { action: action.as_str(), status, message: error_line(&self.last_output) }
+        AgentFailure { action: action.as_str(), status, message: error_line_of_output(&self.last_output) }
     }
 }
 
 /// The line of an agent's output that says why it failed: its first error, else its last line. Agents of ClusterLabs
 /// put the time and `ERROR: ` before an error, and end with a hint about `-h`.
-fn error_line(output: &str) -> String {
+fn error_line_of_output(output: &str) -> String {
     let line = match output.lines().find_map(|line| line.split_once("ERROR: ")) {
         Some((_, error)) => error,
         None => output.lines().rfind(|line| !line.trim().is_empty() && !line.contains("use '-h'")).unwrap_or_default(),
@@ -446,7 +460,7 @@ fn error_line(output: &str) -> String {
 }
 
 /// Whether an agent accepts a parameter. An agent without metadata is assumed to accept every parameter.
-fn takes_parameter(metadata: Option<&AgentMetadata>, name: &str) -> bool {
+fn agent_accepts_parameter(metadata: Option<&AgentMetadata>, name: &str) -> bool {
     metadata.is_none_or(|metadata| metadata.parameters.contains_key(name))
 }
 
@@ -462,17 +476,17 @@ fn build_stdin(
     let mut lines: BTreeMap<&str, &str> = BTreeMap::new();
 
     // Prefer the parameter `plug` to its deprecated name `port`. Agents that know `plug` declare both.
-    if let Some(name) = ["plug", "port"].into_iter().find(|name| takes_parameter(metadata, name)) {
+    if let Some(name) = ["plug", "port"].into_iter().find(|name| agent_accepts_parameter(metadata, name)) {
         lines.insert(name, plug);
     }
-    if takes_parameter(metadata, "nodename") {
+    if agent_accepts_parameter(metadata, "nodename") {
         lines.insert("nodename", plug);
     }
     // Disable the agent's internal time-outs, as Pacemaker does: they are too short for slow BMCs. If the manifest sets
     // one of these time-outs, do not disable them, because its value would be ignored.
     let sets_agent_timeout =
         device.params.keys().any(|name| AGENT_TIMEOUT_PARAMS.contains(&name.replace('-', "_").as_str()));
-    if metadata.is_some() && takes_parameter(metadata, "disable_timeout") && !sets_agent_timeout {
+    if metadata.is_some() && agent_accepts_parameter(metadata, "disable_timeout") && !sets_agent_timeout {
         lines.insert("disable_timeout", "true");
     }
     lines.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
@@ -497,11 +511,11 @@ fn environment() -> BTreeMap<String, String> {
         // Python's deprecation warnings would hide the agent's own output.
         ("PYTHONWARNINGS".to_owned(), "ignore".to_owned()),
     ]);
-    env.extend(inherited_variables());
+    env.extend(inherited_env_variables());
     env
 }
 
-fn log_result(request: &FenceAgentRequest, reading: &FenceReading, started_at: Instant) {
+fn log_result(request: &FenceAgentRequest, reading: &FenceDeviceResult, started_at: Instant) {
     tracing::info!(
         device = %request.device_id,
         target = %request.target,
@@ -591,7 +605,7 @@ esac
         ] {
             readings.push(run_fence(dir.path(), action, 20_000, |_| {}).await.reading);
         }
-        use FenceReading::{Done, PoweredOff, PoweredOn};
+        use FenceDeviceResult::{Done, PoweredOff, PoweredOn};
         assert_eq!(readings, [PoweredOn, PoweredOff, PoweredOff, Done, PoweredOn, Done]);
         assert_eq!(logged_calls(dir.path())[1..4], ["status n2", "off n2", "status n2"]);
         assert_eq!(fs::read_dir(dir.path().join("journal")).unwrap().count(), 0);
@@ -603,7 +617,7 @@ esac
         write_agent(dir.path(), "[ -e $D/once ] && touch $D/isoff || { touch $D/once; exit 1; }", ALL_ACTIONS);
         assert_eq!(
             run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading,
-            FenceReading::PoweredOff
+            FenceDeviceResult::PoweredOff
         );
         assert_eq!(logged_calls(dir.path()), ["status n2", "off n2", "status n2", "off n2", "status n2"]);
     }
@@ -615,7 +629,7 @@ esac
         fs::write(dir.path().join("isoff"), "").unwrap();
         assert_eq!(
             run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading,
-            FenceReading::PoweredOff
+            FenceDeviceResult::PoweredOff
         );
         assert_eq!(logged_calls(dir.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
     }
@@ -628,7 +642,7 @@ esac
         write_agent(dir.path(), "exit 0 ;; on) exit 1", ALL_ACTIONS);
         fs::write(dir.path().join("isoff"), "").unwrap();
         let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-        let FenceReading::Failed(reason) = reading else { panic!("{reading:?}") };
+        let FenceDeviceResult::Failed(reason) = reading else { panic!("{reading:?}") };
         assert!(reason.contains("may have been saved to disk, and `on` exited with 1"), "{reason}");
         assert!(!logged_calls(dir.path()).contains(&"off n2".to_owned()));
         // The machine read on a moment ago, and its host saved it to disk in between.
@@ -636,7 +650,7 @@ esac
         fs::remove_file(dir.path().join("isoff")).unwrap();
         let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
         assert!(
-            matches!(&reading, FenceReading::Failed(reason) if reason.contains("went off by itself")),
+            matches!(&reading, FenceDeviceResult::Failed(reason) if reason.contains("went off by itself")),
             "{reading:?}"
         );
     }
@@ -651,26 +665,32 @@ esac
         );
         write_agent(dir.path(), &off_script, ALL_ACTIONS);
         let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-        assert_eq!(reading, FenceError::WentOffByItself.into());
+        assert_eq!(reading, FenceError::WentOffBeforeOffCommand.into());
     }
 
     #[tokio::test]
     async fn a_lying_or_slow_device_is_never_off() {
         let dir = tempfile::tempdir().unwrap();
         write_agent(dir.path(), "true", ALL_ACTIONS);
-        assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceReading::TimedOut);
+        assert_eq!(
+            run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading,
+            FenceDeviceResult::TimedOut
+        );
         write_agent(dir.path(), "touch $D/isoff; exit 1", ALL_ACTIONS);
         let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-        assert_eq!(reading, FenceReading::Failed("`off` exited with 1".into()));
+        assert_eq!(reading, FenceDeviceResult::Failed("`off` exited with 1".into()));
         write_agent(
             dir.path(),
             "echo '2026-01-01 10:00:00,123 ERROR: Unable to connect'; echo \"use '-h' for help\"; exit 1",
             ALL_ACTIONS,
         );
         let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-        assert_eq!(reading, FenceReading::Failed("`off` exited with 1: Unable to connect".into()));
+        assert_eq!(reading, FenceDeviceResult::Failed("`off` exited with 1: Unable to connect".into()));
         write_agent(dir.path(), "touch $D/isoff; sleep 60", ALL_ACTIONS);
-        assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceReading::TimedOut);
+        assert_eq!(
+            run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading,
+            FenceDeviceResult::TimedOut
+        );
     }
 
     #[tokio::test]
@@ -679,7 +699,7 @@ esac
         write_agent(dir.path(), "touch $D/isoff", r#"<action name="off"/><action name="monitor"/>"#);
         for action in [FenceAgentAction::Off, FenceAgentAction::Monitor] {
             let reading = run_fence(dir.path(), action, 20_000, |_| {}).await.reading;
-            let FenceReading::Failed(reason) = reading else { panic!("{action:?}: {reading:?}") };
+            let FenceDeviceResult::Failed(reason) = reading else { panic!("{action:?}: {reading:?}") };
             assert!(reason.contains("has no action `status`"), "{reason}");
         }
         assert!(logged_calls(dir.path()).is_empty());
@@ -694,7 +714,7 @@ esac
         })
         .await;
         assert!(
-            matches!(&report.reading, FenceReading::Failed(reason) if reason.contains("blocks the network")),
+            matches!(&report.reading, FenceDeviceResult::Failed(reason) if reason.contains("blocks the network")),
             "{report:?}"
         );
     }
@@ -711,7 +731,7 @@ esac
             device.targets.insert("n2".into(), "outlet-7".into());
         })
         .await;
-        assert_eq!(report.reading, FenceReading::PoweredOff);
+        assert_eq!(report.reading, FenceDeviceResult::PoweredOff);
         assert!(report.output.contains("tried ********"), "{}", report.output);
         let input = fs::read_to_string(dir.path().join("input")).unwrap();
         assert_eq!(input, "action=status\nip=192.0.2.1\npassword=hunter2\nplug=outlet-7\n");
@@ -720,7 +740,7 @@ esac
             device.secrets.insert("password".into(), missing_secret);
         })
         .await;
-        assert!(matches!(report.reading, FenceReading::Failed(reason) if reason.contains("/nowhere/secret")));
+        assert!(matches!(report.reading, FenceDeviceResult::Failed(reason) if reason.contains("/nowhere/secret")));
     }
 
     #[tokio::test]
@@ -732,7 +752,7 @@ esac
             device.params.extend([("password".into(), "p".into()), ("ipport".into(), "1".into())]);
         })
         .await;
-        assert!(matches!(report.reading, FenceReading::Failed(_) | FenceReading::TimedOut), "{report:?}");
+        assert!(matches!(report.reading, FenceDeviceResult::Failed(_) | FenceDeviceResult::TimedOut), "{report:?}");
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! Each action except monitors has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line of JSON
 //! that describes the operation, written before the program starts, and the program's own `/proc` line (process id,
 //! start time). The child writes the second line itself before it executes the program.
-//! [`OperationJournal::clean_up_interrupted`] ends the operations of earlier runs of the daemon, waits for their end,
-//! and returns their entries.
+//! [`OperationJournal::terminate_interrupted_operations`] ends the operations of earlier runs of the daemon, waits for
+//! their end, and returns their entries.
 //!
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
 //! complete dies with it). hafen ends a process only if its id *and* its start time match the file, on the same boot.
@@ -32,7 +32,7 @@ const SIGKILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The operation that a journal entry describes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum JournalledOp {
+pub enum JournalledOperation {
     Action {
         instance: InstanceId,
         kind: ActionKind,
@@ -59,18 +59,18 @@ pub enum JournalledOp {
 /// An operation that was still in the journal when this daemon started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterruptedOp {
-    pub op: JournalledOp,
-    pub fate: InterruptedOpFate,
+    pub op: JournalledOperation,
+    pub fate: InterruptedOpOutcome,
 }
 
 /// What happened to an operation that was running when the daemon died. Except for `NeverRan`, it is unknown whether
 /// the operation had its effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InterruptedOpFate {
+pub enum InterruptedOpOutcome {
     /// The daemon died before the program was executed.
     NeverRan,
     /// The program had ended by itself before this daemon looked for it.
-    HadEnded,
+    AlreadyExited,
     /// The program still ran, and this daemon ended it.
     Killed,
     /// The process was killed but does not go away: it sleeps in the kernel. No action may run on its instance.
@@ -115,7 +115,7 @@ struct JournalHeader {
     /// The kernel's boot id, which may differ from the boot id that the node reports. Process ids are valid only on the
     /// same kernel boot.
     boot: String,
-    op: JournalledOp,
+    op: JournalledOperation,
 }
 
 impl OperationJournal {
@@ -131,10 +131,10 @@ impl OperationJournal {
     }
 
     /// Like [`Self::begin`], for an operation that may need no entry.
-    pub fn begin_if(
+    pub fn begin_entry_if_required(
         &self,
         journal: JournalPolicy,
-        op: JournalledOp,
+        op: JournalledOperation,
     ) -> Result<Option<(OpenJournalEntry, File)>, JournalWriteError> {
         match journal {
             JournalPolicy::Write => self.begin(op).map(Some).map_err(JournalWriteError),
@@ -144,7 +144,7 @@ impl OperationJournal {
 
     /// Creates the journal entry of an operation. Also returns the entry's file, to which the child process must append
     /// its `/proc/self/stat` line.
-    pub fn begin(&self, op: JournalledOp) -> io::Result<(OpenJournalEntry, File)> {
+    pub fn begin(&self, op: JournalledOperation) -> io::Result<(OpenJournalEntry, File)> {
         let header =
             serde_json::to_string(&JournalHeader { boot: self.boot_id.clone(), op }).map_err(io::Error::other)?;
         loop {
@@ -165,7 +165,7 @@ impl OperationJournal {
 
     /// Ends all operations of earlier runs of the daemon in parallel and waits for their end. Call it before the first
     /// [`Self::begin`]. Processes that an operation on an instance left behind are noted in `leftovers`.
-    pub async fn clean_up_interrupted(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOp> {
+    pub async fn terminate_interrupted_operations(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOp> {
         let mut paths: Vec<PathBuf> = match fs::read_dir(&self.dir) {
             Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
             Err(error) => {
@@ -175,11 +175,12 @@ impl OperationJournal {
         };
         paths.sort();
         let interrupted_ops =
-            futures_util::future::join_all(paths.iter().map(|path| self.clean_up_entry(path, leftovers))).await;
+            futures_util::future::join_all(paths.iter().map(|path| self.terminate_operation_of_entry(path, leftovers)))
+                .await;
         interrupted_ops.into_iter().flatten().collect()
     }
 
-    async fn clean_up_entry(&self, path: &Path, leftovers: &LeftoverProcesses) -> Option<InterruptedOp> {
+    async fn terminate_operation_of_entry(&self, path: &Path, leftovers: &LeftoverProcesses) -> Option<InterruptedOp> {
         let text = fs::read_to_string(path).unwrap_or_default();
         let mut lines = text.lines();
         let header: Option<JournalHeader> = lines.next().and_then(|line| serde_json::from_str(line).ok());
@@ -194,7 +195,7 @@ impl OperationJournal {
                 // Once it is dead, they get another parent and can no longer be traced to it.
                 let descendants = if process.is_alive() { descendants_of(&[process.pid]) } else { Vec::new() };
                 let fate = terminate_group(process).await;
-                if let JournalledOp::Action { instance, kind, .. } = &header.op
+                if let JournalledOperation::Action { instance, kind, .. } = &header.op
                     && *kind != ActionKind::Notify
                 {
                     leftovers.record(instance, &descendants);
@@ -202,14 +203,14 @@ impl OperationJournal {
                 fate
             }
             None => match header.op {
-                JournalledOp::Unit { .. } => InterruptedOpFate::HadEnded,
-                JournalledOp::Action { .. } | JournalledOp::Fence { .. } | JournalledOp::Reaction { .. } => {
-                    InterruptedOpFate::NeverRan
-                }
+                JournalledOperation::Unit { .. } => InterruptedOpOutcome::AlreadyExited,
+                JournalledOperation::Action { .. }
+                | JournalledOperation::Fence { .. }
+                | JournalledOperation::Reaction { .. } => InterruptedOpOutcome::NeverRan,
             },
         };
         tracing::warn!(op = ?header.op, ?fate, "settled an operation of an earlier daemon");
-        if fate != InterruptedOpFate::Stuck {
+        if fate != InterruptedOpOutcome::Stuck {
             remove_entry_file(path);
         }
         Some(InterruptedOp { op: header.op, fate })
@@ -224,8 +225,8 @@ impl OpenJournalEntry {
 
     /// Removes the entry when the operation has ended. If the operation's process was killed but has not exited yet,
     /// the entry is removed only after that exit.
-    pub fn finish_after_exit(self, stuck_child: Option<tokio::process::Child>) {
-        match stuck_child {
+    pub fn remove_after_process_exit(self, unkillable_child: Option<tokio::process::Child>) {
+        match unkillable_child {
             None => self.finish(),
             Some(mut child) => {
                 tracing::error!(pid = child.id(), "a killed agent has not gone away: it sleeps in the kernel");
@@ -280,11 +281,11 @@ impl ProcessInfo {
 
 /// Terminates the process group that this process leads. If the group leader has already exited, nothing is killed: the
 /// rest of the group is the service that it started, and must keep running.
-async fn terminate_group(process: ProcessInfo) -> InterruptedOpFate {
+async fn terminate_group(process: ProcessInfo) -> InterruptedOpOutcome {
     // Open the descriptor before the check: it keeps referring to this process even if the id is reused.
-    let Ok(pidfd) = pidfd_open(process.pid) else { return InterruptedOpFate::HadEnded };
+    let Ok(pidfd) = pidfd_open(process.pid) else { return InterruptedOpOutcome::AlreadyExited };
     if !process.is_alive() || process.pid <= 1 {
-        return InterruptedOpFate::HadEnded;
+        return InterruptedOpOutcome::AlreadyExited;
     }
     let group = Pid::from_raw(process.pid);
     for (signal, timeout) in [(Signal::SIGTERM, SIGTERM_GRACE), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
@@ -293,10 +294,10 @@ async fn terminate_group(process: ProcessInfo) -> InterruptedOpFate {
             // Kill the rest of the group, which may have ignored SIGTERM. The kernel does not reuse the group's id
             // while a member lives.
             let _ = killpg(group, Signal::SIGKILL);
-            return InterruptedOpFate::Killed;
+            return InterruptedOpOutcome::Killed;
         }
     }
-    InterruptedOpFate::Stuck
+    InterruptedOpOutcome::Stuck
 }
 
 fn remove_entry_file(path: &Path) {
@@ -311,8 +312,12 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn start_op() -> JournalledOp {
-        JournalledOp::Action { instance: InstanceId::numbered("db", 1), kind: ActionKind::Start, epoch: Some(Epoch(7)) }
+    fn start_op() -> JournalledOperation {
+        JournalledOperation::Action {
+            instance: InstanceId::numbered("db", 1),
+            kind: ActionKind::Start,
+            epoch: Some(Epoch(7)),
+        }
     }
 
     fn program(script: &str, journal: File) -> Program {
@@ -344,11 +349,11 @@ mod tests {
         }
         let next_journal = OperationJournal::open(dir.path().into()).unwrap();
         assert_eq!(
-            next_journal.clean_up_interrupted(&leftovers).await,
-            [InterruptedOp { op: start_op(), fate: InterruptedOpFate::Killed }]
+            next_journal.terminate_interrupted_operations(&leftovers).await,
+            [InterruptedOp { op: start_op(), fate: InterruptedOpOutcome::Killed }]
         );
         assert_eq!(orphaned_run.await.unwrap().status, hafen_model::ExecStatus::Failed);
-        assert_eq!(next_journal.clean_up_interrupted(&leftovers).await, []);
+        assert_eq!(next_journal.terminate_interrupted_operations(&leftovers).await, []);
     }
 
     #[tokio::test]
@@ -364,8 +369,8 @@ mod tests {
         let (_, mut file) = journal.begin(start_op()).unwrap();
         file.write_all(stat.replace(&format!(" {} ", process.started), " 1 ").as_bytes()).unwrap();
         assert_eq!(
-            journal.clean_up_interrupted(&leftovers).await,
-            [InterruptedOp { op: start_op(), fate: InterruptedOpFate::HadEnded }]
+            journal.terminate_interrupted_operations(&leftovers).await,
+            [InterruptedOp { op: start_op(), fate: InterruptedOpOutcome::AlreadyExited }]
         );
         assert!(bystander.try_wait().unwrap().is_none(), "it still runs");
         bystander.kill().unwrap();
@@ -380,13 +385,13 @@ mod tests {
         let journal = OperationJournal::open(dir.path().into()).unwrap();
         let (_, _) = journal.begin(start_op()).unwrap();
         assert_eq!(
-            journal.clean_up_interrupted(&leftovers).await,
-            [InterruptedOp { op: start_op(), fate: InterruptedOpFate::NeverRan }]
+            journal.terminate_interrupted_operations(&leftovers).await,
+            [InterruptedOp { op: start_op(), fate: InterruptedOpOutcome::NeverRan }]
         );
         let (entry, _) = journal.begin(start_op()).unwrap();
         let text = fs::read_to_string(&entry.path).unwrap().replace(&journal.boot_id, "another");
         fs::write(&entry.path, text).unwrap();
-        assert_eq!(journal.clean_up_interrupted(&leftovers).await, []);
+        assert_eq!(journal.terminate_interrupted_operations(&leftovers).await, []);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 

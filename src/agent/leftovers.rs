@@ -27,7 +27,7 @@ const SIGTERM_GRACE: Duration = Duration::from_secs(2);
 const SIGKILL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most processes that a log line or an error message lists.
-const MAX_NAMED_PROCESSES: usize = 5;
+const MAX_PROCESSES_IN_MESSAGE: usize = 5;
 
 /// The error for leftover processes that survived SIGKILL. Holds their ids and names.
 #[derive(Debug, thiserror::Error)]
@@ -39,12 +39,12 @@ pub struct LeftoverProcesses {
     dir: PathBuf,
     boot_id: String,
     /// The environment variable `HAFEN_SOCKET=…`, which marks the processes of this daemon's agents.
-    socket_variable: String,
+    hafen_socket_env_entry: String,
     processes_by_instance: Mutex<BTreeMap<InstanceId, Vec<ProcessInfo>>>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct LeftoverRecord {
+struct LeftoverProcessRecord {
     boot: String,
     instance: InstanceId,
     processes: Vec<ProcessInfo>,
@@ -58,15 +58,15 @@ impl LeftoverProcesses {
         let mut processes_by_instance = BTreeMap::new();
         for entry in fs::read_dir(&dir)?.flatten() {
             let text = fs::read(entry.path()).unwrap_or_default();
-            match serde_json::from_slice::<LeftoverRecord>(&text) {
+            match serde_json::from_slice::<LeftoverProcessRecord>(&text) {
                 Ok(record) if record.boot == boot_id => {
                     _ = processes_by_instance.insert(record.instance, record.processes)
                 }
                 Ok(_) | Err(_) => _ = fs::remove_file(entry.path()),
             }
         }
-        let socket_variable = format!("HAFEN_SOCKET={}", socket.display());
-        Ok(Self { dir, boot_id, socket_variable, processes_by_instance: Mutex::new(processes_by_instance) })
+        let hafen_socket_env_entry = format!("HAFEN_SOCKET={}", socket.display());
+        Ok(Self { dir, boot_id, hafen_socket_env_entry, processes_by_instance: Mutex::new(processes_by_instance) })
     }
 
     /// Notes that an operation on this instance was interrupted, and which processes outlived it.
@@ -78,7 +78,7 @@ impl LeftoverProcesses {
                 instance_processes.push(*process);
             }
         }
-        let record = LeftoverRecord {
+        let record = LeftoverProcessRecord {
             boot: self.boot_id.clone(),
             instance: instance.clone(),
             processes: instance_processes.clone(),
@@ -92,14 +92,14 @@ impl LeftoverProcesses {
     }
 
     /// Whether an operation on this instance was interrupted since the last successful [`Self::terminate`].
-    pub fn has_record(&self, instance: &InstanceId) -> bool {
+    pub fn has_interrupted_operation(&self, instance: &InstanceId) -> bool {
         self.processes_by_instance.lock().unwrap_or_else(PoisonError::into_inner).contains_key(instance)
     }
 
     /// Ends the processes that interrupted operations left behind for this instance. The error names the processes that
     /// still live.
     pub async fn terminate(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Result<(), UnkillableProcesses> {
-        if !self.has_record(instance) {
+        if !self.has_interrupted_operation(instance) {
             return Ok(());
         }
         for (signal, timeout) in [(Signal::SIGTERM, SIGTERM_GRACE), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
@@ -140,7 +140,7 @@ impl LeftoverProcesses {
         let living_processes =
             processes_by_instance.unwrap_or_default().into_iter().filter(|process| process.is_alive());
         let mut root_pids: BTreeSet<i32> = living_processes.map(|process| process.pid).collect();
-        root_pids.extend(cgroup.map(cgroup::pids_in).unwrap_or_default());
+        root_pids.extend(cgroup.map(cgroup::pids_in_cgroup).unwrap_or_default());
         root_pids.extend(self.pids_by_environment(instance));
         let own_pid = std::process::id() as i32;
         root_pids.retain(|pid| *pid > 1 && *pid != own_pid);
@@ -158,7 +158,7 @@ impl LeftoverProcesses {
     fn pids_by_environment(&self, instance: &InstanceId) -> Vec<i32> {
         let instance_variable = format!("HAFEN_INSTANCE={instance}");
         let mut pids = all_pids();
-        pids.retain(|pid| has_variables(*pid, &[&instance_variable, &self.socket_variable]));
+        pids.retain(|pid| process_has_env_entries(*pid, &[&instance_variable, &self.hafen_socket_env_entry]));
         pids
     }
 
@@ -190,7 +190,7 @@ pub fn descendants_of(root_pids: &[i32]) -> Vec<ProcessInfo> {
 }
 
 /// Whether the environment of a process has all of these entries of the form `NAME=VALUE`.
-fn has_variables(pid: i32, variables: &[&str]) -> bool {
+fn process_has_env_entries(pid: i32, variables: &[&str]) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     variables.iter().all(|variable| environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes()))
 }
@@ -202,11 +202,11 @@ fn all_pids() -> Vec<i32> {
 
 fn describe_processes(processes: &[ProcessInfo]) -> String {
     let mut descriptions = Vec::new();
-    for process in processes.iter().take(MAX_NAMED_PROCESSES) {
+    for process in processes.iter().take(MAX_PROCESSES_IN_MESSAGE) {
         let name = fs::read_to_string(format!("/proc/{}/comm", process.pid)).unwrap_or_default();
         descriptions.push(format!("{} ({})", process.pid, name.trim()));
     }
-    let omitted_count = processes.len().saturating_sub(MAX_NAMED_PROCESSES);
+    let omitted_count = processes.len().saturating_sub(MAX_PROCESSES_IN_MESSAGE);
     if omitted_count == 0 {
         descriptions.join(", ")
     } else {
@@ -238,7 +238,10 @@ mod tests {
         let mut foreign = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", "/elsewhere")]);
         open_leftovers(dir.path()).record(&db, &[ProcessInfo::read(processes_by_instance.id() as i32).unwrap()]);
         let reopened = open_leftovers(dir.path());
-        assert!(reopened.has_record(&db) && !reopened.has_record(&web), "the next daemon knows it, too");
+        assert!(
+            reopened.has_interrupted_operation(&db) && !reopened.has_interrupted_operation(&web),
+            "the next daemon knows it, too"
+        );
         reopened.terminate(&web, None).await.unwrap();
         reopened.terminate(&db, None).await.unwrap();
         assert!(processes_by_instance.wait().is_ok() && marked.wait().is_ok());
@@ -247,7 +250,7 @@ mod tests {
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        assert!(!reopened.has_record(&db) && !open_leftovers(dir.path()).has_record(&db));
+        assert!(!reopened.has_interrupted_operation(&db) && !open_leftovers(dir.path()).has_interrupted_operation(&db));
     }
 
     #[test]
@@ -255,7 +258,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         open_leftovers(dir.path()).record(&InstanceId::plain("db"), &[]);
         let reopened = LeftoverProcesses::open(dir.path().into(), "b2".into(), Path::new("s")).unwrap();
-        assert!(!reopened.has_record(&InstanceId::plain("db")));
+        assert!(!reopened.has_interrupted_operation(&InstanceId::plain("db")));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -44,9 +44,9 @@ mod watchdog;
 
 pub use catalogue::{Catalogue, read_catalogue};
 pub use exit_watcher::ProcessDeath;
-pub use fence::{FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
-pub use files::STORE_DIRECTORY as FILES_DIRECTORY;
-pub use journal::{InterruptedOp, InterruptedOpFate, JournalledOp};
+pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
+pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;
+pub use journal::{InterruptedOp, InterruptedOpOutcome, JournalledOperation};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
 pub use watchdog::{Watchdog, WatchdogError};

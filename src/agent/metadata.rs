@@ -13,7 +13,7 @@ pub enum MetadataError {
     #[error(transparent)]
     Xml(#[from] roxmltree::Error),
     #[error("the root element is `{0}`, not `resource-agent`")]
-    WrongRoot(String),
+    WrongRootElement(String),
 }
 
 /// Parses the output of an agent's action `meta-data`.
@@ -24,7 +24,7 @@ pub fn parse(xml: &str) -> Result<AgentMetadata, MetadataError> {
     let document = Document::parse_with_options(xml, options)?;
     let root = document.root_element();
     if root.tag_name().name() != "resource-agent" {
-        return Err(MetadataError::WrongRoot(root.tag_name().name().to_owned()));
+        return Err(MetadataError::WrongRootElement(root.tag_name().name().to_owned()));
     }
     let mut metadata = AgentMetadata {
         name: attribute_or_empty(root, "name"),

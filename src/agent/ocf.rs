@@ -1,7 +1,7 @@
 //! The environment and the argument of an OCF agent (OCF 1.1, "Resource Agent Actions" and "Parameter passing").
 //!
-//! The environment variables are computed from the request and this node's directories. Only [`inherited_variables`]
-//! reads the daemon's own environment.
+//! The environment variables are computed from the request and this node's directories. Only
+//! [`inherited_env_variables`] reads the daemon's own environment.
 //!
 //! The variables are the same as Pacemaker's, because agents are written for Pacemaker: `OCF_RESKEY_*` for parameters,
 //! `OCF_RESKEY_CRM_meta_*` for meta attributes, interval 0 for a probe. The agent sees the instance as `db`, and as
@@ -29,7 +29,7 @@ pub struct OcfNodeContext<'a> {
     pub socket: &'a Path,
     /// Directory for state that must not survive a boot (`HA_RSCTMP`).
     pub scratch_dir: &'a Path,
-    pub extra_env: &'a [(String, String)],
+    pub extra_ocf_env: &'a [(String, String)],
 }
 
 /// The name of an action in OCF 1.1.
@@ -127,7 +127,7 @@ pub fn environment(
         set_meta("migrate_source", source.to_string());
         set_meta("migrate_target", target.to_string());
     }
-    env.extend(ctx.extra_env.iter().cloned());
+    env.extend(ctx.extra_ocf_env.iter().cloned());
     env
 }
 
@@ -148,12 +148,12 @@ pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, St
         // ocf-shellfuncs calls `crm_mon` through this shell, in the syntax of bash.
         ("SHELL".to_owned(), "/bin/bash".to_owned()),
     ]);
-    env.extend(inherited_variables());
+    env.extend(inherited_env_variables());
     env
 }
 
 /// Variables that programs expect: a home directory, which systemd does not set for a service, and the time zone.
-pub fn inherited_variables() -> impl Iterator<Item = (String, String)> {
+pub fn inherited_env_variables() -> impl Iterator<Item = (String, String)> {
     let home = std::env::var("HOME").unwrap_or_else(|_| "/root".to_owned());
     let time_zone = std::env::var("TZ").ok().map(|time_zone| ("TZ".to_owned(), time_zone));
     [("HOME".to_owned(), home)].into_iter().chain(time_zone)
@@ -240,28 +240,28 @@ pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
     let mut secrets: Vec<&str> = secrets.iter().map(|secret| secret.as_str()).collect();
     // Replace longer secrets first. If one secret is part of another, the rest of the longer one would stay visible.
     secrets.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets.retain(|secret| secret.len() >= MIN_SECRET_LENGTH);
-    secrets.into_iter().fold(text, |text, secret| redact_cut_ends(text.replace(secret, REDACTED), secret))
+    secrets.retain(|secret| secret.len() >= MIN_REDACTED_SECRET_LENGTH);
+    secrets.into_iter().fold(text, |text, secret| redact_truncated_secret(text.replace(secret, REDACTED), secret))
 }
 
 /// Redacts a fragment of a secret at either end of the text. Such fragments occur because long output loses its
 /// beginning, and a killed program's output loses its end.
-fn redact_cut_ends(mut text: String, secret: &str) -> String {
+fn redact_truncated_secret(mut text: String, secret: &str) -> String {
     let split_points = secret.char_indices().map(|(index, _)| index).filter(|index| *index > 0);
     let text_start = if text.starts_with(TRUNCATION_MARKER) { TRUNCATION_MARKER.len() } else { 0 };
     // Skip the replacement character that is left where the cut went through a character.
     let text_start = text_start + text[text_start..].len()
         - text[text_start..].trim_start_matches(char::REPLACEMENT_CHARACTER).len();
-    let leading_fragment = split_points
-        .clone()
-        .find(|index| secret.len() - index >= MIN_SECRET_LENGTH && text[text_start..].starts_with(&secret[*index..]));
+    let leading_fragment = split_points.clone().find(|index| {
+        secret.len() - index >= MIN_REDACTED_SECRET_LENGTH && text[text_start..].starts_with(&secret[*index..])
+    });
     if text_start > 0
         && let Some(index) = leading_fragment
     {
         text.replace_range(text_start..text_start + secret.len() - index, REDACTED);
     }
     let trailing_fragment =
-        split_points.rev().find(|index| *index >= MIN_SECRET_LENGTH && text.ends_with(&secret[..*index]));
+        split_points.rev().find(|index| *index >= MIN_REDACTED_SECRET_LENGTH && text.ends_with(&secret[..*index]));
     if let Some(index) = trailing_fragment {
         text.truncate(text.len() - index);
         text.push_str(REDACTED);
@@ -270,7 +270,7 @@ fn redact_cut_ends(mut text: String, secret: &str) -> String {
 }
 
 const REDACTED: &str = "********";
-const MIN_SECRET_LENGTH: usize = 3;
+const MIN_REDACTED_SECRET_LENGTH: usize = 3;
 
 #[cfg(test)]
 pub mod tests {
@@ -329,7 +329,7 @@ pub mod tests {
             shim_dir: Path::new("/run/hafen/shims"),
             socket: Path::new("/var/lib/hafen/hafen.sock"),
             scratch_dir: Path::new("/run/hafen/scratch"),
-            extra_env: &[],
+            extra_ocf_env: &[],
         };
         environment(request, "heartbeat", "Stateful", &ctx, &DecryptedSecrets::new())
     }
@@ -400,12 +400,12 @@ pub mod tests {
         let mut request =
             request(ActionKind::Notify, InstanceId::numbered("db", 1), resource, Some(promotable_clone()));
         let instance_on = |number, node: &str| (InstanceId::numbered("db", number), NodeId::from(node));
-        let instances = NotifyInstances {
+        let instances = NotifyReplicaLists {
             promote: vec![instance_on(1, "n1")],
             active: vec![instance_on(0, "n2"), instance_on(1, "n1")],
             inactive: vec![InstanceId::numbered("db", 2)],
             available: vec!["n1".into(), "n2".into()],
-            ..NotifyInstances::default()
+            ..NotifyReplicaLists::default()
         };
         request.notice = Some(Arc::new(NotifyData {
             announced_action: Some((NotifyPhase::Before, ActionKind::Promote)),

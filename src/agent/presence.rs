@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub struct AgentPresence {
+pub struct AgentRunTracker {
     /// One file for each agent that has run. The file contains the boot id.
     dir: PathBuf,
     boot_id: String,
@@ -20,11 +20,11 @@ pub struct AgentPresence {
 
 #[derive(Default, Clone, Copy)]
 struct AgentRunHistory {
-    has_run: bool,
-    missing_since: Option<Instant>,
+    has_run_since_boot: bool,
+    file_missing_since: Option<Instant>,
 }
 
-impl AgentPresence {
+impl AgentRunTracker {
     pub fn open(dir: PathBuf, boot_id: String) -> std::io::Result<Self> {
         fs::create_dir_all(&dir)?;
         Ok(Self { dir, boot_id, agents: Mutex::default() })
@@ -34,30 +34,30 @@ impl AgentPresence {
     pub fn record_run(&self, agent: &str) {
         let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
         let history = agents.entry(agent.to_owned()).or_default();
-        if !history.has_run
+        if !history.has_run_since_boot
             && let Err(error) = fs::write(self.dir.join(agent), &self.boot_id)
         {
             tracing::debug!(agent, %error, "failed to note that an agent has run");
         }
-        *history = AgentRunHistory { has_run: true, missing_since: None };
+        *history = AgentRunHistory { has_run_since_boot: true, file_missing_since: None };
     }
 
     /// The status to report for an agent whose file is missing.
-    pub fn status_if_missing(&self, agent: &str, request: &AgentRequest) -> ExecStatus {
+    pub fn status_for_missing_agent_file(&self, agent: &str, request: &AgentRequest) -> ExecStatus {
         let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
         let history = agents.entry(agent.to_owned()).or_default();
-        let missing_since = *history.missing_since.get_or_insert_with(Instant::now);
-        history.has_run |= fs::read_to_string(self.dir.join(agent)).is_ok_and(|boot| boot == self.boot_id);
-        missing_agent_status(request, history.has_run, missing_since.elapsed())
+        let file_missing_since = *history.file_missing_since.get_or_insert_with(Instant::now);
+        history.has_run_since_boot |= fs::read_to_string(self.dir.join(agent)).is_ok_and(|boot| boot == self.boot_id);
+        missing_agent_status(request, history.has_run_since_boot, file_missing_since.elapsed())
     }
 }
 
 /// The status to report when an agent's file is missing: "not installed", which counts as stopped, or "not run". Only a
 /// probe of an instance without a claim may return "not installed". If the agent has run since the boot, its file must
 /// also have been missing for as long as the probe's time-out.
-fn missing_agent_status(request: &AgentRequest, has_run: bool, missing_for: Duration) -> ExecStatus {
+fn missing_agent_status(request: &AgentRequest, has_run_since_boot: bool, missing_for: Duration) -> ExecStatus {
     let is_unclaimed_probe = request.kind == ActionKind::Probe && request.epoch.is_none();
-    if is_unclaimed_probe && (!has_run || missing_for >= request.timeout) {
+    if is_unclaimed_probe && (!has_run_since_boot || missing_for >= request.timeout) {
         ExecStatus::NotInstalled
     } else {
         ExecStatus::NotRun
@@ -88,10 +88,10 @@ mod tests {
     #[test]
     fn a_run_of_an_agent_is_remembered_until_the_next_boot() {
         let dir = tempfile::tempdir().unwrap();
-        let open = |boot: &str| AgentPresence::open(dir.path().into(), boot.into()).unwrap();
+        let open = |boot: &str| AgentRunTracker::open(dir.path().into(), boot.into()).unwrap();
         let probe = request(ActionKind::Probe, InstanceId::plain("db"), resource("ocf:custom:Svc", &[]), None);
         open("b1").record_run("custom:Svc");
-        assert_eq!(open("b1").status_if_missing("custom:Svc", &probe), ExecStatus::NotRun);
-        assert_eq!(open("b2").status_if_missing("custom:Svc", &probe), ExecStatus::NotInstalled);
+        assert_eq!(open("b1").status_for_missing_agent_file("custom:Svc", &probe), ExecStatus::NotRun);
+        assert_eq!(open("b2").status_for_missing_agent_file("custom:Svc", &probe), ExecStatus::NotInstalled);
     }
 }

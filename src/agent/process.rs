@@ -5,15 +5,15 @@
 //! itself into its journal entry.
 //!
 //! Invariants: the result arrives when the program itself ends or its time is up, even if a daemon that it started
-//! keeps the pipe open. The pipe is always drained, so that no writer blocks on a full pipe. At most [`CAPTURE_LIMIT`]
-//! bytes are kept ([`METADATA_LIMIT`] for metadata). After a time-out every process of the group has been sent SIGKILL,
-//! and [`ProgramResult::survivors`] names the processes that had left the group.
+//! keeps the pipe open. The pipe is always drained, so that no writer blocks on a full pipe. At most
+//! [`MAX_CAPTURED_OUTPUT_BYTES`] bytes are kept ([`MAX_METADATA_BYTES`] for metadata). After a time-out every process
+//! of the group has been sent SIGKILL, and [`ProgramResult::survivors`] names the processes that had left the group.
 //!
 //! Not here: what the exit code means, secrets, environment.
 
 #![allow(unsafe_code, reason = "std has no safe form of these system calls")]
 
-use super::cgroup::CgroupHandle;
+use super::cgroup::ActionCgroupHandle;
 use super::journal::ProcessInfo;
 use super::leftovers::descendants_of;
 use hafen_model::ExecStatus;
@@ -35,11 +35,11 @@ use tokio::process::Child;
 use zeroize::Zeroizing;
 
 /// The most bytes of an agent's output that are kept. hafen keeps the end, where an agent says why it failed.
-pub const CAPTURE_LIMIT: usize = 64 * 1024;
+pub const MAX_CAPTURED_OUTPUT_BYTES: usize = 64 * 1024;
 /// Marks output whose beginning was dropped.
 pub const TRUNCATION_MARKER: &str = "… (cut)\n";
 /// The limit for metadata, which is XML and must be complete. The longest metadata of Debian's agents has 40 KiB.
-pub const METADATA_LIMIT: usize = 1024 * 1024;
+pub const MAX_METADATA_BYTES: usize = 1024 * 1024;
 /// Time between SIGTERM and SIGKILL for a process group that has timed out. It is long enough for a shell's trap
 /// handler. It is kept short because fencing follows a stop that timed out, so this delay adds to the outage.
 const SIGTERM_GRACE: Duration = Duration::from_secs(1);
@@ -47,14 +47,14 @@ const SIGTERM_GRACE: Duration = Duration::from_secs(1);
 /// takes longer.
 const SIGKILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many times hafen checks whether killed processes are gone. With [`EXIT_POLL_INTERVAL`], this takes 0.1 s in all.
-const EXIT_POLL_COUNT: u32 = 10;
+const MAX_EXIT_POLLS_AFTER_KILL: u32 = 10;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The most bytes that are read from the output pipe after the program has exited. It is more than a pipe holds.
 /// Without a limit, a background process that keeps writing could delay the result.
-const MAX_DRAIN_BYTES: usize = 1024 * 1024;
+const MAX_OUTPUT_BYTES_AFTER_EXIT: usize = 1024 * 1024;
 /// How many times hafen retries to execute a program file that is open for writing (ETXTBSY).
-const BUSY_FILE_RETRIES: u32 = 10;
-const BUSY_FILE_PAUSE: Duration = Duration::from_millis(10);
+const ETXTBSY_RETRIES: u32 = 10;
+const ETXTBSY_RETRY_PAUSE: Duration = Duration::from_millis(10);
 const READ_CHUNK_BYTES: usize = 8 * 1024;
 
 /// A program to run, and how to run it.
@@ -67,7 +67,7 @@ pub struct Program {
     pub stdin: Option<Zeroizing<String>>,
     pub timeout: Duration,
     pub capture: OutputCapture,
-    pub cgroup: Option<CgroupHandle>,
+    pub cgroup: Option<ActionCgroupHandle>,
     /// The file of the operation's journal entry, open for appending. The child writes its process id and start time to
     /// it.
     pub journal_file: Option<File>,
@@ -78,9 +78,9 @@ pub struct Program {
 /// Which output is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputCapture {
-    /// Standard output and standard error in one stream: the last [`CAPTURE_LIMIT`] bytes.
+    /// Standard output and standard error in one stream: the last [`MAX_CAPTURED_OUTPUT_BYTES`] bytes.
     StdoutAndStderr,
-    /// Only standard output: the last [`METADATA_LIMIT`] bytes.
+    /// Only standard output: the last [`MAX_METADATA_BYTES`] bytes.
     StdoutOnly,
 }
 
@@ -89,7 +89,7 @@ pub struct ProgramResult {
     pub status: ExecStatus,
     pub output: String,
     /// The killed program, if it does not go away because it sleeps in the kernel.
-    pub stuck_child: Option<Child>,
+    pub unkillable_child: Option<Child>,
     /// After a time-out: processes that the program started and that still run, because they are in sessions of their
     /// own.
     pub survivors: Vec<ProcessInfo>,
@@ -108,8 +108,8 @@ enum SpawnError {
 pub async fn run(program: Program) -> ProgramResult {
     let timeout = program.timeout;
     let limit = match program.capture {
-        OutputCapture::StdoutAndStderr => CAPTURE_LIMIT,
-        OutputCapture::StdoutOnly => METADATA_LIMIT,
+        OutputCapture::StdoutAndStderr => MAX_CAPTURED_OUTPUT_BYTES,
+        OutputCapture::StdoutOnly => MAX_METADATA_BYTES,
     };
     let input = program.stdin.clone();
     let path = program.path.clone();
@@ -121,25 +121,25 @@ pub async fn run(program: Program) -> ProgramResult {
     };
     let (mut child, mut pipe, pidfd) = match spawned {
         Ok(spawned) => spawned,
-        Err(error) => return spawn_failure(&path, error),
+        Err(error) => return result_of_spawn_failure(&path, error),
     };
     if let Some(input) = input {
         feed_stdin(&mut child, input);
     }
     let mut output_tail = OutputTail::new(limit);
-    let (status, stuck_child) = match wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await {
+    let (status, unkillable_child) = match wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await {
         WaitOutcome::Exited => (child.wait().await, None),
         WaitOutcome::TimedOut => {
             // List the descendants before the program is killed. As a subreaper it adopts orphaned descendants. Once it
             // is dead, they get another parent and can no longer be traced to it.
             let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
-            let stuck_child = terminate_group(child, &pidfd).await;
+            let unkillable_child = terminate_group(child, &pidfd).await;
             drain(pipe, &mut output_tail);
-            let survivors = wait_for_survivors(descendants).await;
+            let survivors = processes_alive_after_wait(descendants).await;
             return ProgramResult {
                 status: ExecStatus::TimedOut,
                 output: output_tail.into_text(),
-                stuck_child,
+                unkillable_child,
                 survivors,
             };
         }
@@ -156,7 +156,7 @@ pub async fn run(program: Program) -> ProgramResult {
             ExecStatus::Failed
         }
     };
-    ProgramResult { status, output: output_tail.into_text(), stuck_child, survivors: Vec::new() }
+    ProgramResult { status, output: output_tail.into_text(), unkillable_child, survivors: Vec::new() }
 }
 
 /// Opens a descriptor that becomes readable when the process ends. Fails with ESRCH if there is no such process.
@@ -181,7 +181,7 @@ enum WaitOutcome {
 type SpawnedChild = (Child, Option<pipe::Receiver>, AsyncFd<OwnedFd>);
 
 fn spawn(program: Program) -> Result<SpawnedChild, SpawnError> {
-    let (mut child, reader) = execute(program).map_err(SpawnError::NotExecuted)?;
+    let (mut child, reader) = spawn_child_process(program).map_err(SpawnError::NotExecuted)?;
     match open_pipe_and_pidfd(&child, reader) {
         Ok((pipe, pidfd)) => Ok((child, Some(pipe), pidfd)),
         Err(error) => {
@@ -194,7 +194,7 @@ fn spawn(program: Program) -> Result<SpawnedChild, SpawnError> {
     }
 }
 
-fn execute(program: Program) -> io::Result<(Child, io::PipeReader)> {
+fn spawn_child_process(program: Program) -> io::Result<(Child, io::PipeReader)> {
     let (reader, writer) = io::pipe()?;
     let mut command = tokio::process::Command::new(&program.path);
     command.args(&program.args).env_clear().envs(&program.env).current_dir("/");
@@ -208,8 +208,9 @@ fn execute(program: Program) -> io::Result<(Child, io::PipeReader)> {
     let journal = program.journal_file.as_ref().map(AsRawFd::as_raw_fd);
     let mount_namespace = program.mount_namespace.as_ref().map(AsRawFd::as_raw_fd);
     let parent_pid = std::process::id() as i32;
-    // SAFETY: between fork and exec, `before_exec` makes only async-signal-safe system calls and does not allocate.
-    unsafe { command.pre_exec(move || before_exec(parent_pid, cgroup, journal, mount_namespace)) };
+    // SAFETY: between fork and exec, `set_up_child_before_exec` makes only async-signal-safe system calls and does not
+    // allocate.
+    unsafe { command.pre_exec(move || set_up_child_before_exec(parent_pid, cgroup, journal, mount_namespace)) };
     Ok((spawn_retrying_if_busy(&mut command)?, reader))
 }
 
@@ -221,9 +222,9 @@ fn open_pipe_and_pidfd(child: &Child, reader: io::PipeReader) -> io::Result<(pip
 /// Starts the program, and tries again while the file is busy. While a package manager installs an agent, the file is
 /// open for writing for a moment and cannot be executed.
 fn spawn_retrying_if_busy(command: &mut tokio::process::Command) -> io::Result<Child> {
-    for _ in 0..BUSY_FILE_RETRIES {
+    for _ in 0..ETXTBSY_RETRIES {
         match command.spawn() {
-            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(BUSY_FILE_PAUSE),
+            Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => std::thread::sleep(ETXTBSY_RETRY_PAUSE),
             other => return other,
         }
     }
@@ -232,7 +233,7 @@ fn spawn_retrying_if_busy(command: &mut tokio::process::Command) -> io::Result<C
 
 /// Runs in the child between fork and exec. Until the child has written its process id to the operation journal, it is
 /// killed if the daemon dies. So no program runs that a restarted daemon could not find.
-fn before_exec(
+fn set_up_child_before_exec(
     parent_pid: i32,
     cgroup: Option<(i32, u32)>,
     journal: Option<i32>,
@@ -280,7 +281,7 @@ fn before_exec(
     Ok(())
 }
 
-fn spawn_failure(path: &std::path::Path, error: SpawnError) -> ProgramResult {
+fn result_of_spawn_failure(path: &std::path::Path, error: SpawnError) -> ProgramResult {
     let (status, error) = match error {
         // Either the program is missing, or the interpreter in its shebang line is.
         SpawnError::NotExecuted(error) if error.kind() == io::ErrorKind::NotFound => (ExecStatus::NotInstalled, error),
@@ -288,7 +289,7 @@ fn spawn_failure(path: &std::path::Path, error: SpawnError) -> ProgramResult {
         SpawnError::Killed(error) => (ExecStatus::Failed, error),
     };
     let output = format!("failed to start `{}`: {error}", path.display());
-    ProgramResult { status, output, stuck_child: None, survivors: Vec::new() }
+    ProgramResult { status, output, unkillable_child: None, survivors: Vec::new() }
 }
 
 /// Writes the input in the background, because the program may print before it reads, or read nothing.
@@ -314,7 +315,7 @@ async fn wait_for_exit(
             _ = pidfd.readable() => return WaitOutcome::Exited,
             () = &mut deadline => return WaitOutcome::TimedOut,
             () = wait_readable(pipe) => {
-                if let Some(receiver) = pipe && read_some(receiver, output_tail) == PipeRead::Eof {
+                if let Some(receiver) = pipe && read_available_output(receiver, output_tail) == PipeRead::Eof {
                     *pipe = None;
                 }
             }
@@ -337,7 +338,7 @@ enum PipeRead {
     Eof,
 }
 
-fn read_some(pipe: &pipe::Receiver, output_tail: &mut OutputTail) -> PipeRead {
+fn read_available_output(pipe: &pipe::Receiver, output_tail: &mut OutputTail) -> PipeRead {
     let mut chunk = [0; READ_CHUNK_BYTES];
     match pipe.try_read(&mut chunk) {
         Ok(0) => PipeRead::Eof,
@@ -355,7 +356,7 @@ fn read_some(pipe: &pipe::Receiver, output_tail: &mut OutputTail) -> PipeRead {
 fn drain(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
     let Some(pipe) = pipe else { return };
     let mut bytes_read = 0;
-    while bytes_read < MAX_DRAIN_BYTES {
+    while bytes_read < MAX_OUTPUT_BYTES_AFTER_EXIT {
         // Call read(2) directly: tokio's cached readiness may be stale, so `try_read` could miss the last output.
         let mut chunk = [0; READ_CHUNK_BYTES];
         // SAFETY: reads into a buffer of that length, from a descriptor that `pipe` keeps open.
@@ -370,7 +371,7 @@ fn drain(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
     }
     tokio::spawn(async move {
         let mut discarded_output = OutputTail::new(0);
-        while pipe.readable().await.is_ok() && read_some(&pipe, &mut discarded_output) != PipeRead::Eof {}
+        while pipe.readable().await.is_ok() && read_available_output(&pipe, &mut discarded_output) != PipeRead::Eof {}
     });
 }
 
@@ -392,8 +393,8 @@ async fn terminate_group(mut child: Child, pidfd: &AsyncFd<OwnedFd>) -> Option<C
 }
 
 /// Returns the processes that still live. Waits a moment, because killed processes need time to go away.
-async fn wait_for_survivors(mut descendants: Vec<ProcessInfo>) -> Vec<ProcessInfo> {
-    for _ in 0..EXIT_POLL_COUNT {
+async fn processes_alive_after_wait(mut descendants: Vec<ProcessInfo>) -> Vec<ProcessInfo> {
+    for _ in 0..MAX_EXIT_POLLS_AFTER_KILL {
         descendants.retain(|process| process.is_alive());
         if descendants.is_empty() {
             break;
@@ -480,7 +481,7 @@ mod tests {
         let finished = run(sh(&script, 300)).await;
         assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::TimedOut, "hung"));
         assert!(finished.survivors.is_empty());
-        assert!(finished.stuck_child.is_none());
+        assert!(finished.unkillable_child.is_none());
         assert!(started_at.elapsed() < Duration::from_secs(4), "{:?}", started_at.elapsed());
         let pid: i32 = std::fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
         if let Ok(grandchild) = pidfd_open(pid) {
@@ -521,7 +522,7 @@ mod tests {
     async fn only_the_end_of_a_large_output_is_kept() {
         let finished = run(sh("head -c 5000000 /dev/zero | tr '\\0' x; echo the end", 30_000)).await;
         assert_eq!(finished.status, ExecStatus::Exited(0));
-        assert!(finished.output.ends_with("the end") && finished.output.len() <= CAPTURE_LIMIT + 20);
+        assert!(finished.output.ends_with("the end") && finished.output.len() <= MAX_CAPTURED_OUTPUT_BYTES + 20);
     }
 
     #[tokio::test]

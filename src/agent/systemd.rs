@@ -15,7 +15,7 @@
 
 use crate::exit_watcher::ProcessDeath;
 use futures_util::StreamExt;
-use hafen_model::compat::{Advice, THIS_NODE};
+use hafen_model::compat::{ProblemWithFix, THIS_NODE_PHRASE};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, OperationSettings};
 use std::collections::HashMap;
 use std::fs;
@@ -37,13 +37,13 @@ const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 /// Drop-ins apply in the order of their names, and this one must come after `override.conf`.
 const DROP_IN_FILE: &str = "zz-hafen.conf";
 /// Extra time that hafen waits beyond a unit's own stop time-out, so that systemd can kill the remaining processes.
-const STOP_KILL_GRACE: Duration = Duration::from_secs(10);
+const UNIT_STOP_TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 /// The upper limit for a unit's stop time-out, which may be `infinity`. A failover cannot wait for ever.
 const MAX_STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Pause before the next try after the connection to the bus was lost.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
 /// Time-out for reading a property of a unit.
-const PROPERTY_TIMEOUT: Duration = Duration::from_secs(2);
+const PROPERTY_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long hafen waits for a systemd job that was queued before the daemon restarted. It also limits queries and
 /// `daemon-reload`.
 const JOB_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,18 +52,18 @@ const JOB_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Systemd {
     bus: Mutex<Option<Connection>>,
     /// Allows one `daemon-reload` at a time, because each one makes systemd read all units of the machine again.
-    reload_lock: Mutex<ReloadState>,
+    daemon_reload_lock: Mutex<DaemonReloadState>,
     unit_dir: PathBuf,
 }
 
 /// Whether systemd has read the drop-ins that this daemon has written.
 #[derive(Default)]
-struct ReloadState {
+struct DaemonReloadState {
     /// A drop-in was written, and no reload has succeeded since.
-    is_pending: bool,
+    needs_daemon_reload: bool,
 }
 
-impl ReloadState {
+impl DaemonReloadState {
     /// Writes the drop-in of a unit, and awaits `reload` unless systemd has read all drop-ins already.
     async fn install_drop_in(
         &mut self,
@@ -72,13 +72,13 @@ impl ReloadState {
         reload: impl Future<Output = Result<(), SystemdError>>,
     ) -> Result<(), SystemdError> {
         match write_drop_in(&dir, unit) {
-            Ok(DropInWrite::Changed) => self.is_pending = true,
-            Ok(DropInWrite::Unchanged) => {}
+            Ok(DropInWriteOutcome::Changed) => self.needs_daemon_reload = true,
+            Ok(DropInWriteOutcome::Unchanged) => {}
             Err(cause) => return Err(SystemdError::WriteDropIn { dir, cause }),
         }
-        if self.is_pending {
+        if self.needs_daemon_reload {
             reload.await?;
-            self.is_pending = false;
+            self.needs_daemon_reload = false;
         }
         Ok(())
     }
@@ -87,7 +87,7 @@ impl ReloadState {
 /// Why a request to systemd failed. A message includes its cause, because it is reported as one line.
 #[derive(Debug, thiserror::Error)]
 pub enum SystemdError {
-    #[error("systemd is not running on {}, so it can run no systemd unit", THIS_NODE)]
+    #[error("systemd is not running on {}, so it can run no systemd unit", THIS_NODE_PHRASE)]
     NotRunning,
     #[error("failed to connect to the system bus: {0}")]
     Connect(Box<zbus::Error>),
@@ -105,12 +105,12 @@ pub enum SystemdError {
     DisconnectedDuringJob,
     /// The error happened after systemd may have accepted a job.
     #[error(transparent)]
-    AfterSend(Box<SystemdError>),
+    AfterJobRequestSent(Box<SystemdError>),
 }
 
 impl SystemdError {
-    fn after_send(self) -> Self {
-        Self::AfterSend(Box::new(self))
+    fn mark_job_request_sent(self) -> Self {
+        Self::AfterJobRequestSent(Box::new(self))
     }
 
     /// The status of an action that ended with this error.
@@ -122,7 +122,7 @@ impl SystemdError {
                 ExecStatus::NotRun
             }
             // systemd may have got the request, and its result is unknown.
-            Self::TimedOut | Self::Disconnected | Self::DisconnectedDuringJob | Self::AfterSend(_) => {
+            Self::TimedOut | Self::Disconnected | Self::DisconnectedDuringJob | Self::AfterJobRequestSent(_) => {
                 ExecStatus::Failed
             }
         }
@@ -147,14 +147,14 @@ type UnitActionResult = (ExecStatus, String);
 
 impl Systemd {
     pub fn new() -> Self {
-        Self { bus: Mutex::new(None), reload_lock: Mutex::default(), unit_dir: RUNTIME_UNIT_DIR.into() }
+        Self { bus: Mutex::new(None), daemon_reload_lock: Mutex::default(), unit_dir: RUNTIME_UNIT_DIR.into() }
     }
 
     /// Runs an action on a unit, within the time-out.
     pub async fn run_action(&self, kind: ActionKind, unit: &str, timeout: Duration) -> UnitActionResult {
         let unit = full_unit_name(unit);
         let timeout = match kind {
-            ActionKind::Stop if timeout == OperationSettings::UNIT_STOP_TIMEOUT => {
+            ActionKind::Stop if timeout == OperationSettings::SYSTEMD_STOP_TIMEOUT => {
                 timeout.max(self.stop_timeout(&unit).await)
             }
             _ => timeout,
@@ -190,15 +190,15 @@ impl Systemd {
             // hit it.
             reset_failed(&bus, &unit).await;
             let result = self.run_job(&bus, method, &unit, "replace").await?;
-            let state = SystemdUnitState::load(&bus, &unit).await.map_err(SystemdError::after_send)?;
-            Ok(state.result_after_job(action, &unit, &result))
+            let state = SystemdUnitState::load(&bus, &unit).await.map_err(SystemdError::mark_job_request_sent)?;
+            Ok(state.action_result_after_job(action, &unit, &result))
         };
         self.run_with_timeout(&unit, timeout, work).await
     }
 
     /// The `InvocationID` of a unit, which changes with every start. None if the unit does not run.
     pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, SystemdError> {
-        query_or_default(async {
+        query_systemd_or_default(async {
             let state = SystemdUnitState::load(&self.bus().await?, &full_unit_name(unit)).await?;
             match state.active_state.as_str() {
                 "inactive" | "failed" => Ok(None),
@@ -210,8 +210,8 @@ impl Systemd {
 
     /// Makes systemd read the files of its units again.
     pub async fn reload_units(&self) -> Result<(), SystemdError> {
-        let _reload_guard = self.reload_lock.lock().await;
-        query_or_default(self.daemon_reload()).await
+        let _reload_guard = self.daemon_reload_lock.lock().await;
+        query_systemd_or_default(self.daemon_reload()).await
     }
 
     async fn daemon_reload(&self) -> Result<(), SystemdError> {
@@ -263,7 +263,7 @@ impl Systemd {
         let work = async {
             let bus = self.bus().await?;
             let path = load_unit(&bus, &unit).await?;
-            let mut changes = subscribe_to_changes(&bus, &path).await?;
+            let mut changes = subscribe_to_unit_changes(&bus, &path).await?;
             while pending_job_id(&bus, &path).await? != 0 {
                 changes.next().await;
             }
@@ -279,7 +279,7 @@ impl Systemd {
     async fn probe(&self, unit: &str, kind: ActionKind) -> Result<UnitActionResult, SystemdError> {
         let bus = self.bus().await?;
         let path = load_unit(&bus, unit).await?;
-        let mut changes = subscribe_to_changes(&bus, &path).await?;
+        let mut changes = subscribe_to_unit_changes(&bus, &path).await?;
         loop {
             let state = SystemdUnitState::read(&bus, &path).await?;
             if let Some(result) = state.monitor_result(unit, kind) {
@@ -297,14 +297,14 @@ impl Systemd {
         let state = SystemdUnitState::read(&bus, &path).await?;
         // A unit that already runs counts as started, even if the cluster could not start it.
         if state.active_state != "active"
-            && let Some(result) = state.cannot_run_result(unit)
+            && let Some(result) = state.result_if_unit_unusable(unit)
         {
             return Ok(result);
         }
         self.install_drop_in(unit).await?;
         let result = self.run_job(&bus, "StartUnit", unit, "replace").await?;
-        let state = SystemdUnitState::read(&bus, &path).await.map_err(SystemdError::after_send)?;
-        Ok(state.result_after_job("start", unit, &result))
+        let state = SystemdUnitState::read(&bus, &path).await.map_err(SystemdError::mark_job_request_sent)?;
+        Ok(state.action_result_after_job("start", unit, &result))
     }
 
     async fn stop(&self, unit: &str) -> Result<UnitActionResult, SystemdError> {
@@ -314,7 +314,7 @@ impl Systemd {
         if state.load_state == "not-found" && state.active_state == "inactive" {
             // OCF 1.1: stopping a unit that is not installed succeeds. If only the unit's file was removed, the unit
             // may still run.
-            return Ok((ExecStatus::Exited(0), format!("unit {unit} is not on {THIS_NODE}")));
+            return Ok((ExecStatus::Exited(0), format!("unit {unit} is not on {THIS_NODE_PHRASE}")));
         }
         // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
         // hafen waits for this stop. The job mode `ignore-dependencies` breaks this deadlock: the unit then stops
@@ -344,7 +344,7 @@ impl Systemd {
         let mut removed_jobs = MessageStream::for_match_rule(rule.member("JobRemoved").build()?, bus, None).await?;
         let body = (unit, mode);
         let reply = bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), method, &body).await;
-        let reply = reply.map_err(|error| SystemdError::from(error).after_send())?;
+        let reply = reply.map_err(|error| SystemdError::from(error).mark_job_request_sent())?;
         let job_result = async {
             let job: OwnedObjectPath = reply.body().deserialize()?;
             while let Some(message) = removed_jobs.next().await {
@@ -356,7 +356,7 @@ impl Systemd {
             }
             Err(SystemdError::DisconnectedDuringJob)
         };
-        job_result.await.map_err(SystemdError::after_send)
+        job_result.await.map_err(SystemdError::mark_job_request_sent)
     }
 
     /// The cgroup of a unit's processes, if systemd knows one. A stop with `KillMode=process` may leave processes
@@ -373,7 +373,9 @@ impl Systemd {
     /// read.
     async fn stop_timeout(&self, unit: &str) -> Duration {
         let micros = self.service_property(unit, "TimeoutStopUSec").await.and_then(|value| u64::try_from(value).ok());
-        micros.map_or(Duration::ZERO, |micros| Duration::from_micros(micros).min(MAX_STOP_TIMEOUT) + STOP_KILL_GRACE)
+        micros.map_or(Duration::ZERO, |micros| {
+            Duration::from_micros(micros).min(MAX_STOP_TIMEOUT) + UNIT_STOP_TIMEOUT_MARGIN
+        })
     }
 
     /// Reads a D-Bus property of a service unit. Returns None if the unit is not a service, or if systemd did not
@@ -387,7 +389,7 @@ impl Systemd {
                 bus.call_method(Some(SYSTEMD_BUS_NAME), &path, Some(PROPERTIES_INTERFACE), "Get", &body).await?;
             Ok::<OwnedVariant, SystemdError>(reply.body().deserialize()?)
         };
-        tokio::time::timeout(PROPERTY_TIMEOUT, query).await.ok()?.ok()
+        tokio::time::timeout(PROPERTY_READ_TIMEOUT, query).await.ok()?.ok()
     }
 
     /// Cancels the unit's job after a time-out, so that systemd does not finish it later without the cluster's
@@ -410,7 +412,7 @@ impl Systemd {
     async fn wait_until_inactive(&self, unit: &str) -> Result<String, SystemdError> {
         let bus = self.bus().await?;
         let path = load_unit(&bus, unit).await?;
-        let mut changes = subscribe_to_changes(&bus, &path).await?;
+        let mut changes = subscribe_to_unit_changes(&bus, &path).await?;
         loop {
             let state = SystemdUnitState::read(&bus, &path).await?;
             match state.active_state.as_str() {
@@ -425,7 +427,7 @@ impl Systemd {
 
     async fn install_drop_in(&self, unit: &str) -> Result<(), SystemdError> {
         let dir = self.unit_dir.join(format!("{unit}.d"));
-        self.reload_lock.lock().await.install_drop_in(dir, unit, self.daemon_reload()).await
+        self.daemon_reload_lock.lock().await.install_drop_in(dir, unit, self.daemon_reload()).await
     }
 
     async fn bus(&self) -> Result<Connection, SystemdError> {
@@ -487,7 +489,7 @@ impl SystemdUnitState {
     }
 
     /// The result of an action whose systemd job (start, reload or restart) should have left the unit running.
-    fn result_after_job(&self, action: &str, unit: &str, result: &str) -> UnitActionResult {
+    fn action_result_after_job(&self, action: &str, unit: &str, result: &str) -> UnitActionResult {
         match (result, self.active_state.as_str()) {
             ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
             _ => (ExecStatus::Exited(1), format!("{action} of {unit}: job {result}, now {self}")),
@@ -496,10 +498,10 @@ impl SystemdUnitState {
 
     /// The "not installed" result for a unit that is missing, masked or enabled at boot. None if the cluster can run
     /// the unit on this node.
-    fn cannot_run_result(&self, unit: &str) -> Option<UnitActionResult> {
+    fn result_if_unit_unusable(&self, unit: &str) -> Option<UnitActionResult> {
         let reason = match self.load_state.as_str() {
-            "not-found" => format!("unit {unit} is not on {THIS_NODE}"),
-            "masked" => format!("unit {unit} is masked on {THIS_NODE}"),
+            "not-found" => format!("unit {unit} is not on {THIS_NODE_PHRASE}"),
+            "masked" => format!("unit {unit} is masked on {THIS_NODE_PHRASE}"),
             _ => self.enabled_at_boot_warning(unit)?,
         };
         Some((ExecStatus::NotInstalled, reason))
@@ -514,7 +516,7 @@ impl SystemdUnitState {
             return None;
         }
         let problem = format!("unit {unit} is enabled at boot, so systemd would start it beside the cluster");
-        Some(Advice { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string())
+        Some(ProblemWithFix { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string())
     }
 
     /// The answer of a monitor or probe. None while the unit is starting or stopping.
@@ -527,15 +529,17 @@ impl SystemdUnitState {
             "activating" | "deactivating" | "maintenance" | "refreshing" => None,
             // A failed unit has no processes, so a probe reports it as stopped. A monitor reports the failure.
             "failed" if kind == ActionKind::Monitor => Some((ExecStatus::Exited(1), format!("unit {unit} is {self}"))),
-            _ => {
-                self.cannot_run_result(unit).or_else(|| Some((ExecStatus::Exited(7), format!("unit {unit} is {self}"))))
-            }
+            _ => self
+                .result_if_unit_unusable(unit)
+                .or_else(|| Some((ExecStatus::Exited(7), format!("unit {unit} is {self}")))),
         }
     }
 }
 
 /// Awaits a request to systemd, with a time-out. On a machine without systemd, returns `T::default()`.
-async fn query_or_default<T: Default>(work: impl Future<Output = Result<T, SystemdError>>) -> Result<T, SystemdError> {
+async fn query_systemd_or_default<T: Default>(
+    work: impl Future<Output = Result<T, SystemdError>>,
+) -> Result<T, SystemdError> {
     match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
         Ok(Err(SystemdError::NotRunning)) => Ok(T::default()),
         Ok(result) => result,
@@ -556,7 +560,7 @@ async fn load_unit(bus: &Connection, unit: &str) -> Result<OwnedObjectPath, Syst
     Ok(reply.body().deserialize()?)
 }
 
-async fn subscribe_to_changes(bus: &Connection, path: &OwnedObjectPath) -> Result<MessageStream, SystemdError> {
+async fn subscribe_to_unit_changes(bus: &Connection, path: &OwnedObjectPath) -> Result<MessageStream, SystemdError> {
     let rule = MatchRule::builder().msg_type(zbus::message::Type::Signal).path(path).interface(PROPERTIES_INTERFACE);
     Ok(MessageStream::for_match_rule(rule.member("PropertiesChanged").build()?, bus, None).await?)
 }
@@ -586,20 +590,20 @@ fn full_unit_name(unit: &str) -> String {
     if SUFFIXES.iter().any(|suffix| unit.ends_with(suffix)) { unit.to_owned() } else { format!("{unit}.service") }
 }
 
-enum DropInWrite {
+enum DropInWriteOutcome {
     Changed,
     Unchanged,
 }
 
-fn write_drop_in(dir: &Path, unit: &str) -> io::Result<DropInWrite> {
+fn write_drop_in(dir: &Path, unit: &str) -> io::Result<DropInWriteOutcome> {
     let text = drop_in_text(unit);
     let path = dir.join(DROP_IN_FILE);
     if fs::read_to_string(&path).is_ok_and(|existing_text| existing_text == text) {
-        return Ok(DropInWrite::Unchanged);
+        return Ok(DropInWriteOutcome::Unchanged);
     }
     fs::create_dir_all(dir)?;
     fs::write(path, text)?;
-    Ok(DropInWrite::Changed)
+    Ok(DropInWriteOutcome::Changed)
 }
 
 fn drop_in_text(unit: &str) -> String {
@@ -642,7 +646,7 @@ mod tests {
     fn a_running_unit_that_is_enabled_at_boot_causes_a_warning() {
         let monitor_output =
             |file| unit_state("loaded", "active", file).monitor_result("a.service", ActionKind::Monitor).unwrap().1;
-        assert_eq!(Advice::parse(&monitor_output("enabled")).command, Some("systemctl disable a.service"));
+        assert_eq!(ProblemWithFix::parse(&monitor_output("enabled")).command, Some("systemctl disable a.service"));
         assert_eq!(monitor_output("disabled"), "");
     }
 
@@ -650,8 +654,8 @@ mod tests {
     fn a_drop_in_is_written_once() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("nginx.service.d");
-        assert!(matches!(write_drop_in(&dir, "nginx.service").unwrap(), DropInWrite::Changed));
-        assert!(matches!(write_drop_in(&dir, "nginx.service").unwrap(), DropInWrite::Unchanged));
+        assert!(matches!(write_drop_in(&dir, "nginx.service").unwrap(), DropInWriteOutcome::Changed));
+        assert!(matches!(write_drop_in(&dir, "nginx.service").unwrap(), DropInWriteOutcome::Unchanged));
         let text = fs::read_to_string(dir.join(DROP_IN_FILE)).unwrap();
         assert!(text.contains("Restart=no") && text.contains("Before=hafen.service"));
         assert!(!drop_in_text("a.socket").contains("[Service]"));
@@ -660,7 +664,7 @@ mod tests {
     #[tokio::test]
     async fn a_failed_reload_is_repeated_although_the_drop_in_is_written() {
         let dir = tempfile::tempdir().unwrap();
-        let mut state = ReloadState::default();
+        let mut state = DaemonReloadState::default();
         let mut install = async |reload_result| {
             state.install_drop_in(dir.path().into(), "a.service", std::future::ready(reload_result)).await
         };

@@ -29,7 +29,7 @@ pub mod types;
 pub use client::Client;
 pub use error::{ApiError, ErrorCode};
 pub use report::planned::differences::differences;
-pub use report::status::LocalKnowledge;
+pub use report::status::UnreplicatedLocalState;
 pub use transport::access::{Access, ApiListener, Caller};
 pub use transport::backend::Backend;
 pub use transport::routes::{execute_operation, router};

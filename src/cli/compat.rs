@@ -2,6 +2,6 @@
 
 /// Whether the output of `git push` comes from a cluster that predates `hafen plan --remote`. Such a cluster does not
 /// know the special ref for plan requests, and refuses it like any branch other than `main`.
-pub fn is_refusal_of_unknown_ref(git_output: &str) -> bool {
+pub fn is_plan_ref_unsupported(git_output: &str) -> bool {
     git_output.contains("only the branch `main` is accepted")
 }

@@ -16,9 +16,9 @@ pub enum Exit {
     Ok = 0,
     /// The result is negative: for example, there are findings or differences, or the cluster is degraded. Also used if
     /// an operation failed and the command printed the reason.
-    No = 1,
+    NegativeResult = 1,
     /// The result is unknown, for example because an input cannot be read.
-    CouldNotTell = 2,
+    ResultUnknown = 2,
     /// The command-line arguments are wrong (`EX_USAGE` in sysexits.h).
     Usage = 64,
     /// `EX_UNAVAILABLE`: the daemon cannot be reached.
@@ -39,8 +39,8 @@ pub enum Exit {
 
 impl Exit {
     /// The exit code of a command that answers a question with yes or no.
-    pub fn from_answer(is_yes: bool) -> Self {
-        if is_yes { Self::Ok } else { Self::No }
+    pub fn from_yes_or_no(is_yes: bool) -> Self {
+        if is_yes { Self::Ok } else { Self::NegativeResult }
     }
 }
 
@@ -61,7 +61,7 @@ pub const EXIT_CODES_HELP: &str = "Exit codes:
 The manual: /usr/share/doc/hafen/install.md and the pages beside it.";
 
 /// The hint that follows a list of findings.
-pub const EXPLAIN_HINT: &str = "`hafen explain CODE` says more about a finding";
+pub const EXPLAIN_COMMAND_HINT: &str = "`hafen explain CODE` says more about a finding";
 
 /// The reason why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub struct CliError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CliErrorKind {
     Failed,
-    CouldNotTell,
+    ResultUnknown,
     Usage,
     Unreachable,
     Bug,
@@ -96,15 +96,15 @@ impl CliError {
         Self::new(CliErrorKind::Usage, message)
     }
     /// An error that keeps the command from finding its answer, such as an input that cannot be read.
-    pub fn could_not_tell(message: impl std::fmt::Display) -> Self {
-        Self::new(CliErrorKind::CouldNotTell, message.to_string())
+    pub fn result_unknown(message: impl std::fmt::Display) -> Self {
+        Self::new(CliErrorKind::ResultUnknown, message.to_string())
     }
     pub fn write_failed(path: &Path, error: std::io::Error) -> Self {
-        Self::could_not_tell(format!("failed to write `{}`: {error}", path.display()))
+        Self::result_unknown(format!("failed to write `{}`: {error}", path.display()))
     }
     /// The error for invalid manifests. `consequence` completes the sentence "the manifests are not valid, so …".
     pub fn invalid_manifests(consequence: &str) -> Self {
-        Self::could_not_tell(format!("the manifests are not valid, so {consequence}")).hint(EXPLAIN_HINT)
+        Self::result_unknown(format!("the manifests are not valid, so {consequence}")).hint(EXPLAIN_COMMAND_HINT)
     }
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
@@ -114,8 +114,8 @@ impl CliError {
     pub fn exit(&self) -> Exit {
         match self.kind {
             CliErrorKind::BrokenPipe => Exit::Ok,
-            CliErrorKind::Failed => Exit::No,
-            CliErrorKind::CouldNotTell => Exit::CouldNotTell,
+            CliErrorKind::Failed => Exit::NegativeResult,
+            CliErrorKind::ResultUnknown => Exit::ResultUnknown,
             CliErrorKind::Usage => Exit::Usage,
             CliErrorKind::Unreachable => Exit::Unreachable,
             CliErrorKind::Bug => Exit::Bug,
@@ -154,7 +154,7 @@ impl From<std::io::Error> for CliError {
     fn from(error: std::io::Error) -> Self {
         match error.kind() {
             std::io::ErrorKind::BrokenPipe => Self::new(CliErrorKind::BrokenPipe, ""),
-            _ => Self::new(CliErrorKind::CouldNotTell, error.to_string()),
+            _ => Self::new(CliErrorKind::ResultUnknown, error.to_string()),
         }
     }
 }
@@ -167,7 +167,7 @@ impl From<ApiError> for CliError {
             ErrorCode::NoSuchObject => CliErrorKind::NoSuchObject,
             ErrorCode::NoQuorum => CliErrorKind::NoQuorum,
             ErrorCode::Unsafe => CliErrorKind::Unsafe,
-            ErrorCode::Unknown => CliErrorKind::CouldNotTell,
+            ErrorCode::Unknown => CliErrorKind::ResultUnknown,
             ErrorCode::TimedOut => CliErrorKind::TimedOut,
             ErrorCode::NotPlaced => CliErrorKind::NotPlaced,
             ErrorCode::Internal => CliErrorKind::Bug,

@@ -134,7 +134,7 @@ impl CliContext {
     }
 
     /// A client for `socket`, or for the socket in the data directory if `socket` is `None`.
-    fn client_at(&self, socket: Option<PathBuf>) -> Result<Client, CliError> {
+    fn client_for_socket(&self, socket: Option<PathBuf>) -> Result<Client, CliError> {
         match socket {
             Some(socket) => Ok(Client::at(socket)?),
             None => self.client(),
@@ -204,7 +204,7 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
     }
     let context = CliContext { data_dir: cli.data_dir };
     match &cli.command {
-        CliCommand::Validate(args) => Ok(author::validate::run_with_catalogue(args, read_agent_catalogue)),
+        CliCommand::Validate(args) => Ok(author::validate::run_with_agent_catalogue(args, read_agent_catalogue)),
         CliCommand::Fmt(args) => author::fmt::run(args),
         CliCommand::Render(args) => author::render::run(args),
         CliCommand::Schema(args) => Ok(author::schema::run(args)),

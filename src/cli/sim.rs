@@ -20,7 +20,7 @@ pub struct SimCommandArgs {
 pub fn run(args: &SimCommandArgs) -> Result<Exit, CliError> {
     match command::run(&args.simulator, "hafen sim") {
         Ok(SimOutcome::Passed) => Ok(Exit::Ok),
-        Ok(SimOutcome::Failed) => Ok(Exit::No),
+        Ok(SimOutcome::Failed) => Ok(Exit::NegativeResult),
         Err(error @ CommandError::ReadScript { .. }) => Err(CliError::usage(error.to_string())),
         Err(CommandError::WriteOutput(error)) => Err(error.into()),
     }

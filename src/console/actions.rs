@@ -1,13 +1,13 @@
 //! Shows the plan of an action, and carries the action out only if its plan has not changed since.
 
-use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, PreviewReason, action_page};
+use crate::pages::actions::{ActionOptions, ActionPreview, ConsoleAction, ReasonToShowForm, action_page};
 use crate::pages::layout::FlashMessage;
 use crate::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, caller_of, parse_form};
 use axum::Extension;
 use axum::extract::{RawQuery, State};
 use hafen_api as api;
 use hafen_api::operate::fencing;
-use hafen_api::transport::backend::PushWaiver;
+use hafen_api::transport::backend::PushCheckWaiver;
 use hafen_api::types::{
     FenceKind, FenceRequest, Impact, OperateRequest, Operation, PlanView, PushAnswer, PushRequest, SessionView,
 };
@@ -22,7 +22,7 @@ pub async fn show_preview<B: ConsoleBackend>(
     RawQuery(form): RawQuery,
 ) -> PageResult {
     let request = ActionRequest::new(&console, &session, &form.unwrap_or_default())?;
-    request.show_form(request.preview_plan().await, PreviewReason::Requested).await
+    request.show_form(request.preview_plan().await, ReasonToShowForm::Requested).await
 }
 
 /// Carries out an action, or shows its form again if the plan has changed.
@@ -34,13 +34,13 @@ pub async fn execute<B: ConsoleBackend>(
     let request = ActionRequest::new(&console, &session, &form)?;
     let preview = request.preview_plan().await;
     if !preview.as_ref().is_ok_and(|preview| preview.id == request.options.seen) {
-        return request.show_form(preview, PreviewReason::PlanChanged).await;
+        return request.show_form(preview, ReasonToShowForm::PlanChanged).await;
     }
     let cached_status = console.current_status().await?;
     let undo_link = request.action.undo(&cached_status, &request.options).map(|action| action.link());
     match request.commit().await {
-        Ok(text) => console.redirect_with_flash(&session, FlashMessage { text, undo_link }),
-        Err(error) => request.show_form(Err(error), PreviewReason::Requested).await,
+        Ok(text) => console.redirect_with_flash_message(&session, FlashMessage { text, undo_link }),
+        Err(error) => request.show_form(Err(error), ReasonToShowForm::Requested).await,
     }
 }
 
@@ -68,7 +68,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         Ok(Self { console, session, action, options: parse_form(form)?, boot })
     }
 
-    async fn show_form(&self, preview: Result<ActionPreview, ApiError>, reason: PreviewReason) -> PageResult {
+    async fn show_form(&self, preview: Result<ActionPreview, ApiError>, reason: ReasonToShowForm) -> PageResult {
         let page = action_page(&*self.console.current_status().await?, &self.action, &self.options, &preview, reason);
         self.console.show(self.session, &page).await
     }
@@ -88,7 +88,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                     OperateRequest { reason: "tried".to_owned(), dry_run: true, ..self.operate_request(operation)? };
                 let view = api::execute_operation(backend, request, &operator).await?;
                 warnings = view.stops;
-                warnings.extend(self.extra_warnings(operation, view.summary).await?);
+                warnings.extend(self.warnings_not_shown_in_plan(operation, view.summary).await?);
                 view.plan.unwrap_or_default()
             }
             ConsoleAction::Fence { fence } => {
@@ -96,7 +96,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                 backend.predict(prepared.commands).await?
             }
             ConsoleAction::Retry { retry } => {
-                let check = backend.check_push(retry_push_request(retry)).await?;
+                let check = backend.check_push(request_to_repush_commit(retry)).await?;
                 match (check.plan, check.refusal) {
                     (Some(plan), None) => plan,
                     (_, refusal) => return Err(refusal_error(refusal)),
@@ -108,7 +108,11 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
     }
 
     /// Warnings about consequences that the plan does not show.
-    async fn extra_warnings(&self, operation: &Operation, summary: String) -> Result<Vec<String>, ApiError> {
+    async fn warnings_not_shown_in_plan(
+        &self,
+        operation: &Operation,
+        summary: String,
+    ) -> Result<Vec<String>, ApiError> {
         Ok(match operation {
             Operation::Rollback
             | Operation::Promote { .. }
@@ -158,7 +162,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             }
             ConsoleAction::Fence { fence } => Ok(backend.fence(self.fence_request(fence), operator).await?.summary),
             ConsoleAction::Retry { retry } => {
-                let view = backend.push(retry_push_request(retry), operator).await?;
+                let view = backend.push(request_to_repush_commit(retry), operator).await?;
                 match view.answer {
                     PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
                     PushAnswer::Unknown => Err(ProposeError::Unknown(view.reason.unwrap_or_default()).into()),
@@ -195,11 +199,11 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
 }
 
 /// Builds a request to push the tip of `main` again, although it was rolled back.
-fn retry_push_request(tip: &str) -> PushRequest {
+fn request_to_repush_commit(tip: &str) -> PushRequest {
     PushRequest {
         revision: tip.to_owned(),
         parent: Some(tip.to_owned()),
-        options: vec![PushWaiver::AllowHeld.option_name().into()],
+        options: vec![PushCheckWaiver::AllowRolledBackCommit.option_name().into()],
         quarantine: None,
     }
 }

@@ -85,7 +85,7 @@ pub async fn require_operator(Extension(session): CurrentSession, request: Reque
 }
 
 pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) -> Html<String> {
-    Html(layout::bare_document(&auth::sign_in_help("Sign in with a link", &console.backend.node())).0)
+    Html(layout::document_without_navigation(&auth::sign_in_help("Sign in with a link", &console.backend.node())).0)
 }
 
 /// Shows the page of a login link, with a button that signs in. A plain GET must not sign in, because a link preview in
@@ -100,16 +100,17 @@ pub async fn confirm_sign_in<B: ClusterBackend>(
             (StatusCode::FORBIDDEN, auth::sign_in_help("This link was used, or is too old", &console.backend.node()))
         }
     };
-    (status, Html(layout::bare_document(&page).0))
+    (status, Html(layout::document_without_navigation(&page).0))
 }
 
 /// Exchanges a login link for a cookie.
 pub async fn sign_in<B: ClusterBackend>(State(console): ConsoleState<B>, Path(link): Path<String>) -> PageResult {
     let backend = &*console.backend;
-    let secret =
-        sessions::redeem_link(backend, &link).await.map_err(|error| error.hint("`hafen login` makes a new link"))?;
+    let secret = sessions::redeem_login_link(backend, &link)
+        .await
+        .map_err(|error| error.hint("`hafen login` makes a new link"))?;
     let ends_ms = sessions::find(backend, &secret).map_or(0, |session| session.ends_ms);
-    Ok(with_cookie(&secret, ends_ms.saturating_sub(backend.wall_ms()), Redirect::to("/")))
+    Ok(with_session_cookie(&secret, ends_ms.saturating_sub(backend.wall_ms()), Redirect::to("/")))
 }
 
 /// Ends the session. The browser's cookie is cleared even if the session cannot be ended in the cluster.
@@ -120,8 +121,8 @@ pub async fn sign_out<B: ClusterBackend>(
     let fallback_hint =
         format!("this browser has forgotten the session; `hafen sessions --end {}` ends it", session.id);
     match sessions::end(&*console.backend, &session.id).await {
-        Ok(()) => with_cookie("", 0, Redirect::to("/login")),
-        Err(error) => with_cookie("", 0, ErrorPage(error.hint(fallback_hint))),
+        Ok(()) => with_session_cookie("", 0, Redirect::to("/login")),
+        Err(error) => with_session_cookie("", 0, ErrorPage(error.hint(fallback_hint))),
     }
 }
 
@@ -139,7 +140,7 @@ pub async fn end_session<B: ClusterBackend>(State(console): ConsoleState<B>, Pat
     Ok(Redirect::to("/sessions").into_response())
 }
 
-fn with_cookie(secret: &str, max_age_ms: u64, response: impl IntoResponse) -> Response {
+fn with_session_cookie(secret: &str, max_age_ms: u64, response: impl IntoResponse) -> Response {
     let cookie =
         format!("{COOKIE_PREFIX}{secret}; Max-Age={}; Path=/; Secure; HttpOnly; SameSite=Lax", max_age_ms / 1_000);
     ([(header::SET_COOKIE, cookie)], response).into_response()

@@ -6,7 +6,7 @@ use crate::pages::layout::FlashMessage;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
 use hafen_api::ApiError;
-use hafen_api::transport::backend::{EditOutcome, PushWaiver};
+use hafen_api::transport::backend::{EditOutcome, PushCheckWaiver};
 use hafen_api::types::{EditRequest, EditView, SessionView, TextView};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use std::collections::BTreeMap;
@@ -71,8 +71,8 @@ impl<B: ConsoleBackend> WebConsole<B> {
         }
         let excerpt = DocumentExcerpt::at_line(&file.text, query.at);
         let text = match form_fields.get("text") {
-            Some(text) => excerpt.with_text(text),
-            None => excerpt.with_values(|index| form_fields.get(&format!("v{index}")).map(String::as_str)),
+            Some(text) => excerpt.file_with_edited_text(text),
+            None => excerpt.file_with_edited_values(|index| form_fields.get(&format!("v{index}")).map(String::as_str)),
         };
         let request = EditRequest {
             path: file.path.clone(),
@@ -87,9 +87,9 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let outcome = if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
         let page = match &outcome {
             Some(Ok(EditOutcome { view, .. })) if view.applied => {
-                return self.redirect_with_flash(session, applied_message(view, &file, &query));
+                return self.redirect_with_flash_message(session, edit_applied_message(view, &file, &query));
             }
-            Some(Ok(EditOutcome { view, .. })) if view.patch.is_some() => edit::proposal_page(view),
+            Some(Ok(EditOutcome { view, .. })) if view.patch.is_some() => edit::proposed_commit_page(view),
             _ => edit::edit_page(&EditDraft {
                 file: &file,
                 query: &query,
@@ -104,12 +104,12 @@ impl<B: ConsoleBackend> WebConsole<B> {
 }
 
 fn selected_push_options(form_fields: &BTreeMap<String, String>) -> Vec<String> {
-    let names = PushWaiver::ALL.map(PushWaiver::option_name);
+    let names = PushCheckWaiver::ALL.map(PushCheckWaiver::option_name);
     names.into_iter().filter(|name| form_fields.contains_key(*name)).map(str::to_owned).collect()
 }
 
 /// The message after an edit was applied. `file` is the version before the edit.
-fn applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
+fn edit_applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
     let result = if view.forge.is_some() { "on the forge" } else { "applied" };
     let mut text = format!("{:.8} is {result}", view.revision);
     for warning in &view.warnings {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// xterm.js and noVNC need inline styles, and noVNC also needs `data:` images. So they run in a frame with this weaker
 /// Content Security Policy.
-const FRAME_POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; \
+const IFRAME_CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; \
                             img-src 'self' data:; connect-src 'self'; base-uri 'none'; frame-ancestors 'self'";
 /// How often an open console checks that its session is still valid.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ pub async fn new_guest<B: ConsoleBackend>(
     if form.name.is_empty() {
         return console.show(&session, &guests::new_guest_page(spec)).await;
     }
-    let path = format!("{}/{}.yaml", guest_dir(spec), form.name);
+    let path = format!("{}/{}.yaml", guest_manifest_dir(spec), form.name);
     let file = TextView {
         path: path.trim_start_matches('/').to_owned(),
         revision: latest_commit.to_string(),
@@ -56,7 +56,7 @@ pub async fn new_guest<B: ConsoleBackend>(
 
 /// The directory for a new guest's manifest. It is the directory of an existing guest's manifest, or else the root of
 /// the manifests.
-fn guest_dir(spec: &Spec) -> &str {
+fn guest_manifest_dir(spec: &Spec) -> &str {
     let root = spec.cluster.source.as_ref().map_or("", |source| source.path.trim_matches('/'));
     let Some((_, origin)) = spec.origins.iter().find(|(object, _)| object.kind == Kind::VirtualMachine) else {
         return root;
@@ -67,13 +67,13 @@ fn guest_dir(spec: &Spec) -> &str {
 }
 
 /// Serves the HTML page of the iframe that shows a guest's screen or serial console.
-pub async fn viewer_frame(
+pub async fn guest_console_iframe(
     Path(name): Path<String>,
     Query(GuestConsoleQuery { screen }): Query<GuestConsoleQuery>,
 ) -> impl IntoResponse {
     (
-        [(header::CONTENT_SECURITY_POLICY, FRAME_POLICY)],
-        Html(guests::viewer_document(&name, GuestConsoleKind::from_screen_flag(screen)).0),
+        [(header::CONTENT_SECURITY_POLICY, IFRAME_CONTENT_SECURITY_POLICY)],
+        Html(guests::guest_console_document(&name, GuestConsoleKind::from_screen_flag(screen)).0),
     )
 }
 

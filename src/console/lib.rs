@@ -33,8 +33,8 @@ use std::sync::{Arc, Mutex};
 
 /// The maximum size of a submitted form. It fits a file of 4 MiB even if percent-encoding triples each byte.
 const BODY_LIMIT: usize = 12 << 20;
-const CSS_TYPE: &str = "text/css; charset=utf-8";
-const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
+const CSS_CONTENT_TYPE: &str = "text/css; charset=utf-8";
+const JAVASCRIPT_CONTENT_TYPE: &str = "text/javascript; charset=utf-8";
 
 /// What the console needs from the daemon. It cannot create tokens, admit nodes or stop the daemon.
 pub trait ConsoleBackend: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestBackend {}
@@ -64,7 +64,8 @@ impl From<ApiError> for ErrorPage {
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        (self.0.code.status(), Html(layout::bare_document(&pages::auth::error(&self.0)).0)).into_response()
+        (self.0.code.status(), Html(layout::document_without_navigation(&pages::auth::error(&self.0)).0))
+            .into_response()
     }
 }
 
@@ -82,7 +83,7 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/sessions", get(auth::list_sessions::<B>))
         .route("/sessions/{id}/end", post(auth::end_session::<B>))
         .route("/new-machine", get(guests::new_guest::<B>))
-        .route("/machines/{name}/frame", get(guests::viewer_frame))
+        .route("/machines/{name}/frame", get(guests::guest_console_iframe))
         .route("/machines/{name}/console", post(guests::open_console::<B>))
         .route("/keys/{id}", post(guests::send_keys::<B>))
         .route_layer(from_fn(auth::require_operator))
@@ -91,18 +92,18 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/", get(live::live_page::<B>))
         .route("/s/{name}", get(live::live_page::<B>))
         .route("/what-if", get(live::live_page::<B>))
-        .route("/go", get(live::go_to_name::<B>))
+        .route("/go", get(live::redirect_to_search_result::<B>))
         .route("/live", get(live::event_stream::<B>))
         .route("/logout", post(auth::sign_out::<B>))
         .route_layer(from_fn_with_state(Arc::clone(&console), auth::require_session::<B>))
         .route("/login", get(auth::sign_in_help::<B>))
         .route("/login/{link}", get(auth::confirm_sign_in::<B>).post(auth::sign_in::<B>))
-        .route("/console.css", asset(CSS_TYPE, include_str!("assets/console.css")))
-        .route("/console.js", asset(SCRIPT_TYPE, include_str!("assets/console.js")))
-        .route("/screen.js", asset(SCRIPT_TYPE, include_str!("assets/screen.js")))
-        .route("/vendor/novnc.js", asset(SCRIPT_TYPE, include_str!("assets/vendor/novnc.js")))
-        .route("/vendor/xterm.js", asset(SCRIPT_TYPE, include_str!("assets/vendor/xterm.js")))
-        .route("/vendor/xterm.css", asset(CSS_TYPE, include_str!("assets/vendor/xterm.css")))
+        .route("/console.css", asset(CSS_CONTENT_TYPE, include_str!("assets/console.css")))
+        .route("/console.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/console.js")))
+        .route("/screen.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/screen.js")))
+        .route("/vendor/novnc.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/vendor/novnc.js")))
+        .route("/vendor/xterm.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/vendor/xterm.js")))
+        .route("/vendor/xterm.css", asset(CSS_CONTENT_TYPE, include_str!("assets/vendor/xterm.css")))
         .route("/icon.svg", asset("image/svg+xml", include_str!("assets/icon.svg")))
         .route_layer(from_fn(auth::enforce_same_origin))
         .with_state(console)
@@ -122,11 +123,11 @@ impl<B: ConsoleBackend> WebConsole<B> {
     async fn show(&self, session: &SessionView, page: &Page) -> PageResult {
         let cached_status = self.current_status().await?;
         let flash = lock(&self.flash_messages).remove(&session.id);
-        Ok(Html(layout::full_document(&cached_status, session, page, flash).0).into_response())
+        Ok(Html(layout::document_with_navigation(&cached_status, session, page, flash).0).into_response())
     }
 
     /// Redirects to the start page, which then shows the message.
-    fn redirect_with_flash(&self, session: &SessionView, flash: FlashMessage) -> PageResult {
+    fn redirect_with_flash_message(&self, session: &SessionView, flash: FlashMessage) -> PageResult {
         lock(&self.flash_messages).insert(session.id.clone(), flash);
         Ok(Redirect::to("/").into_response())
     }

@@ -5,7 +5,7 @@ use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole
 use crate::{auth, pages};
 
 use crate::pages::failure_details::{FailureDetails, ManifestExcerpt};
-use crate::pages::layout::{self, Freshness, Page};
+use crate::pages::layout::{self, Page, PageUpdateMode};
 use crate::pages::widgets::{PageContext, PageQuery, link};
 use axum::Extension;
 use axum::extract::{Query, State};
@@ -19,7 +19,7 @@ use hafen_api::transport::lock;
 use hafen_api::{ApiError, ErrorCode, operate};
 use hafen_manifest::excerpt::DocumentExcerpt;
 use hafen_model::{InstanceId, Kind, Origin, Revision};
-use hafen_net::EndlessResponse;
+use hafen_net::EndlessStreamMarker;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use tokio::sync::{OnceCell, watch};
 /// one.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long rendering a page may spend on simulating failures. The event stream delivers the remaining results later.
-const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(1);
-const MAP_LOSSES_TIME_BUDGET: Duration = Duration::from_millis(30);
+const FAILURE_SIMULATION_TIME_BUDGET: Duration = Duration::from_secs(1);
+const START_PAGE_SIMULATION_BUDGET: Duration = Duration::from_millis(30);
 /// The maximum number of cached pages. Clients can request any number of different URLs, so the cache needs a limit.
 const MAX_CACHED_PAGES: usize = 100;
 
@@ -39,11 +39,11 @@ const MAX_CACHED_PAGES: usize = 100;
 #[derive(Default)]
 pub struct PageCache {
     status: Option<Arc<CachedStatus>>,
-    pages: BTreeMap<PageKey, Arc<OnceCell<Arc<Page>>>>,
+    pages: BTreeMap<PageCacheKey, Arc<OnceCell<Arc<Page>>>>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct PageKey {
+struct PageCacheKey {
     uri: String,
     may_act: bool,
 }
@@ -51,7 +51,7 @@ struct PageKey {
 impl PageCache {
     /// The cache slot for a page. The cache is cleared first if it was filled for an older status, or if it is too
     /// large.
-    fn page_slot(&mut self, status: &Arc<CachedStatus>, key: PageKey) -> Arc<OnceCell<Arc<Page>>> {
+    fn page_cache_slot(&mut self, status: &Arc<CachedStatus>, key: PageCacheKey) -> Arc<OnceCell<Arc<Page>>> {
         let is_current = self.status.as_ref().is_some_and(|cached| Arc::ptr_eq(cached, status));
         if !is_current || self.pages.len() > MAX_CACHED_PAGES {
             self.status = Some(Arc::clone(status));
@@ -76,7 +76,7 @@ pub struct SearchQuery {
 }
 
 /// Handles the search field: redirects to the page of a node or a resource.
-pub async fn go_to_name<B: ConsoleBackend>(
+pub async fn redirect_to_search_result<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Query(SearchQuery { name }): Query<SearchQuery>,
 ) -> PageResult {
@@ -106,7 +106,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
             return Ok(guests::guest_page(ctx, guest));
         }
         if uri.path() == "/what-if" {
-            let losses = losses(&self.backend, query.lost.clone(), LOSSES_TIME_BUDGET).await?;
+            let losses = losses(&self.backend, query.lost.clone(), FAILURE_SIMULATION_TIME_BUDGET).await?;
             return Ok(what_if::what_if_page(ctx, &losses));
         }
         if query.at.is_some() || query.time.is_some() {
@@ -131,12 +131,12 @@ impl<B: ConsoleBackend> WebConsole<B> {
                 Some(instance) => self.load_failure_details(ctx, resource_of(instance)).await,
                 None => None,
             };
-        let losses = if cluster::shows_losses(ctx.cached_status) {
-            losses(&self.backend, None, MAP_LOSSES_TIME_BUDGET).await.ok()
+        let losses = if cluster::should_show_simulated_outages(ctx.cached_status) {
+            losses(&self.backend, None, START_PAGE_SIMULATION_BUDGET).await.ok()
         } else {
             None
         };
-        let events = self.backend.events().newest(cluster::MAX_EVENTS_READ);
+        let events = self.backend.events().newest(cluster::MAX_EVENTS_LOADED_PER_PAGE);
         cluster::cluster_page(ctx, failure_details.as_ref(), losses.as_ref(), &events, &self.backend.events().history())
     }
 
@@ -153,13 +153,13 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let last_node = last_record.map(|(key, _)| key.node.clone());
         let (output, excerpt) = tokio::join!(
             self.backend.output(InstanceId::plain(name), last_node),
-            self.load_excerpt(&target.revision, origin)
+            self.load_manifest_excerpt(&target.revision, origin)
         );
         Some(FailureDetails { output, excerpt })
     }
 
     /// Loads the document at `origin`, with the commit that last changed each line.
-    async fn load_excerpt(&self, revision: &Revision, origin: &Origin) -> Result<ManifestExcerpt, ApiError> {
+    async fn load_manifest_excerpt(&self, revision: &Revision, origin: &Origin) -> Result<ManifestExcerpt, ApiError> {
         let file = self.backend.read_file(revision.clone(), origin.file.clone()).await?;
         let excerpt = DocumentExcerpt::at_line(&file.text, Some(origin.line));
         let lines: Vec<(u32, String)> = (excerpt.first_line()..).zip(excerpt.text.lines().map(str::to_owned)).collect();
@@ -170,14 +170,14 @@ impl<B: ConsoleBackend> WebConsole<B> {
 
     /// Renders a page, or takes it from the cache. All browsers that show the same page share one rendering.
     async fn render_cached(&self, cached_status: &Arc<CachedStatus>, uri: &Uri, may_act: bool) -> Arc<Page> {
-        let key = PageKey { uri: uri.to_string(), may_act };
-        let page_slot = lock(&self.page_cache).page_slot(cached_status, key.clone());
-        let page = page_slot.get_or_init(|| async {
+        let key = PageCacheKey { uri: uri.to_string(), may_act };
+        let page_cache_slot = lock(&self.page_cache).page_cache_slot(cached_status, key.clone());
+        let page = page_cache_slot.get_or_init(|| async {
             let result = self.render_live_page(cached_status, uri, may_act).await;
             Arc::new(result.unwrap_or_else(|error| pages::auth::error(&error)))
         });
         let page = Arc::clone(page.await);
-        if page.is_incomplete {
+        if page.has_pending_results {
             lock(&self.page_cache).pages.remove(&key);
         }
         page
@@ -200,7 +200,7 @@ struct PageSubscriber<B> {
     last_sent_page: Option<Arc<Page>>,
     /// The pause before the page is rendered again. It equals the duration of the last rendering, up to
     /// `KEEP_ALIVE_INTERVAL`. So an open page cannot keep a CPU busy that the node needs for a failover.
-    render_pause: Duration,
+    pause_between_renders: Duration,
 }
 
 /// Streams the updates of one open page as server-sent events, until its session ends.
@@ -212,7 +212,7 @@ pub async fn event_stream<B: ConsoleBackend>(
     let uri = page.parse().ok().filter(is_live_page);
     let changes = console.backend.cache().subscribe();
     let subscriber =
-        PageSubscriber { console, headers, uri, changes, last_sent_page: None, render_pause: Duration::ZERO };
+        PageSubscriber { console, headers, uri, changes, last_sent_page: None, pause_between_renders: Duration::ZERO };
     let event_batches = futures_util::stream::unfold(Some(subscriber), |subscriber| async {
         let mut subscriber = subscriber?;
         Some(match subscriber.next_events().await {
@@ -221,7 +221,7 @@ pub async fn event_stream<B: ConsoleBackend>(
         })
     });
     (
-        Extension(EndlessResponse),
+        Extension(EndlessStreamMarker),
         Sse::new(event_batches.flat_map(futures_util::stream::iter).map(Ok::<_, std::convert::Infallible>)),
     )
         .into_response()
@@ -233,7 +233,7 @@ fn is_live_page(uri: &Uri) -> bool {
 }
 
 /// An event that replaces one element of the page.
-fn html_event(name: &str, html: maud::Markup) -> Event {
+fn html_update_event(name: &str, html: maud::Markup) -> Event {
     Event::default().event(name).data(html.0.replace('\r', ""))
 }
 
@@ -242,7 +242,7 @@ impl<B: ConsoleBackend> PageSubscriber<B> {
     async fn next_events(&mut self) -> Option<Vec<Event>> {
         let _changed_or_not = tokio::join!(
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.changes.changed()),
-            tokio::time::sleep(self.render_pause)
+            tokio::time::sleep(self.pause_between_renders)
         );
         let session = auth::find_session(&*self.console.backend, &self.headers)?;
         let started_at = Instant::now();
@@ -256,15 +256,18 @@ impl<B: ConsoleBackend> PageSubscriber<B> {
                 .as_ref()
                 .is_none_or(|previous| !Arc::ptr_eq(previous, &page) && previous.main.0 != page.main.0)
             {
-                events.push(html_event("main", layout::main_element(&page)));
+                events.push(html_update_event("main", layout::main_element(&page)));
             }
-            if page.is_incomplete {
+            if page.has_pending_results {
                 self.changes.mark_changed();
             }
             self.last_sent_page = Some(page);
         }
-        events.push(html_event("stamp", layout::freshness_indicator(&cached_status.status, Freshness::Live)));
-        self.render_pause = started_at.elapsed().min(KEEP_ALIVE_INTERVAL);
+        events.push(html_update_event(
+            "stamp",
+            layout::last_updated_indicator(&cached_status.status, PageUpdateMode::Live),
+        ));
+        self.pause_between_renders = started_at.elapsed().min(KEEP_ALIVE_INTERVAL);
         Some(events)
     }
 }

@@ -7,13 +7,13 @@ use hafen_model::NodeId;
 
 /// The start of the response to a node that `hafen recover` has left out of the cluster. It is followed by the
 /// generation, a counter that each `hafen recover` increments.
-const LEFT_BEHIND_PREFIX: &str = "the cluster goes on in generation ";
+const EXCLUDED_BY_RECOVERY_PREFIX: &str = "the cluster goes on in generation ";
 /// The start of the response to a machine whose node name now belongs to another machine. It is followed by that name.
-const REPLACED_PREFIX: &str = "another machine has taken the place of ";
+const MACHINE_REPLACED_PREFIX: &str = "another machine has taken the place of ";
 
 /// Why a peer no longer accepts this node as a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exclusion {
+pub(crate) enum NodeExclusionReason {
     /// An operator ran `hafen recover` on another node, and the cluster continues without this node. `generation`
     /// counts these recoveries.
     LeftBehind { generation: u64 },
@@ -21,34 +21,34 @@ pub(crate) enum Exclusion {
     Replaced,
 }
 
-impl Exclusion {
+impl NodeExclusionReason {
     /// Parses the body of a peer's error response. Returns `None` if the error is not about an exclusion.
     pub fn parse(body: &str) -> Option<Self> {
-        if body.starts_with(REPLACED_PREFIX) {
+        if body.starts_with(MACHINE_REPLACED_PREFIX) {
             return Some(Self::Replaced);
         }
-        let rest = body.strip_prefix(LEFT_BEHIND_PREFIX)?;
+        let rest = body.strip_prefix(EXCLUDED_BY_RECOVERY_PREFIX)?;
         let digit_count = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
         Some(Self::LeftBehind { generation: rest[..digit_count].parse().ok()? })
     }
 }
 
-/// The body of a response that means [`Exclusion::LeftBehind`], with advice for the operator.
-pub(crate) fn left_behind_body(generation: u64) -> String {
+/// The body of a response that means [`NodeExclusionReason::LeftBehind`], with advice for the operator.
+pub(crate) fn excluded_by_recovery_body(generation: u64) -> String {
     format!(
-        "{LEFT_BEHIND_PREFIX}{generation}, without this node: it was stated to be off, or was not there. \
+        "{EXCLUDED_BY_RECOVERY_PREFIX}{generation}, without this node: it was stated to be off, or was not there. \
          Stop its daemon, move its data directory away, and `hafen join` it with a new token"
     )
 }
 
-/// Like [`left_behind_body`], but without the advice. It is sent when the Raft log refuses a request.
-pub(crate) fn short_left_behind_body(generation: u64) -> String {
-    format!("{LEFT_BEHIND_PREFIX}{generation}, without this node")
+/// Like [`excluded_by_recovery_body`], but without the advice. It is sent when the Raft log refuses a request.
+pub(crate) fn short_excluded_by_recovery_body(generation: u64) -> String {
+    format!("{EXCLUDED_BY_RECOVERY_PREFIX}{generation}, without this node")
 }
 
-/// The body of a response that means [`Exclusion::Replaced`].
-pub(crate) fn replaced_body(node: &NodeId) -> String {
-    format!("{REPLACED_PREFIX}{node}")
+/// The body of a response that means [`NodeExclusionReason::Replaced`].
+pub(crate) fn machine_replaced_body(node: &NodeId) -> String {
+    format!("{MACHINE_REPLACED_PREFIX}{node}")
 }
 
 #[cfg(test)]
@@ -59,18 +59,21 @@ mod tests {
     fn the_generation_is_read_from_the_answers_of_this_and_the_last_release() {
         let released =
             "the cluster goes on in generation 12, without this node: it was stated to be off, or was not there";
-        assert_eq!(Exclusion::parse(released), Some(Exclusion::LeftBehind { generation: 12 }));
-        assert!(left_behind_body(12).starts_with(released));
-        assert_eq!(Exclusion::parse(&short_left_behind_body(3)), Some(Exclusion::LeftBehind { generation: 3 }));
+        assert_eq!(NodeExclusionReason::parse(released), Some(NodeExclusionReason::LeftBehind { generation: 12 }));
+        assert!(excluded_by_recovery_body(12).starts_with(released));
+        assert_eq!(
+            NodeExclusionReason::parse(&short_excluded_by_recovery_body(3)),
+            Some(NodeExclusionReason::LeftBehind { generation: 3 })
+        );
         for other in ["", "the cluster goes on in generation , without", "only members of the cluster may ask this"] {
-            assert_eq!(Exclusion::parse(other), None, "{other}");
+            assert_eq!(NodeExclusionReason::parse(other), None, "{other}");
         }
     }
 
     #[test]
     fn a_replaced_machine_is_answered_as_in_the_last_release() {
         let released = "another machine has taken the place of n2";
-        assert_eq!(replaced_body(&"n2".into()), released);
-        assert_eq!(Exclusion::parse(released), Some(Exclusion::Replaced));
+        assert_eq!(machine_replaced_body(&"n2".into()), released);
+        assert_eq!(NodeExclusionReason::parse(released), Some(NodeExclusionReason::Replaced));
     }
 }

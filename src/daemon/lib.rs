@@ -68,7 +68,7 @@ pub enum DaemonError {
     NoAddressGiven,
     /// `hafen recover` was given the local node as one of the nodes that are off.
     #[error("{node} is this node: it goes on, and is not off")]
-    OwnNodeStatedOff { node: hafen_model::NodeId },
+    OwnNodeDeclaredOff { node: hafen_model::NodeId },
 }
 
 impl DaemonError {
@@ -208,7 +208,7 @@ fn hint_for(error: &DaemonError) -> Option<String> {
         | DaemonError::Listen { .. }
         | DaemonError::BadName { .. }
         | DaemonError::NoAddressGiven
-        | DaemonError::OwnNodeStatedOff { .. } => return None,
+        | DaemonError::OwnNodeDeclaredOff { .. } => return None,
     };
     Some(text.into())
 }

@@ -2,7 +2,7 @@
 //! caches.
 
 use crate::membership::setup::LocalNodeConfig;
-use crate::run::event_loop::CoreStatus;
+use crate::run::event_loop::ReconcilerStatus;
 use crate::run::transport::PeerTransport;
 use crate::serve::cache::{BlameCache, SignatureCache};
 use crate::serve::outputs::AgentOutputs;
@@ -38,7 +38,7 @@ pub(super) struct DaemonParts {
     pub runner: AgentRunner,
     pub repo: Repo,
     pub outputs: AgentOutputs,
-    pub core_status: watch::Receiver<CoreStatus>,
+    pub reconciler_status: watch::Receiver<ReconcilerStatus>,
     pub events: mpsc::UnboundedSender<reconcile::NodeEvent>,
     pub shutdown: CancellationToken,
 }
@@ -117,13 +117,13 @@ impl Daemon {
     }
     /// The newest action graph of this node.
     pub fn graph(&self) -> Arc<hafen_plan::Graph> {
-        self.parts.core_status.borrow().graph.clone()
+        self.parts.reconciler_status.borrow().graph.clone()
     }
     pub fn is_leaving_permanently(&self) -> bool {
         self.leaves_permanently.load(Ordering::SeqCst)
     }
     pub fn is_isolated(&self) -> bool {
-        self.parts.core_status.borrow().is_isolated
+        self.parts.reconciler_status.borrow().is_isolated
     }
     pub fn set_fetch_request_sender(&self, hint: mpsc::Sender<()>) {
         let _ = self.fetch_request_sender.set(hint);
@@ -137,7 +137,7 @@ impl Daemon {
     }
     /// Sets the message about a problem that `hafen status` shows under `key`, or clears it if `text` is `None`. While
     /// any message is set, the cluster is not shown as healthy.
-    pub fn set_condition(&self, key: &'static str, text: Option<String>) {
+    pub fn set_status_problem(&self, key: &'static str, text: Option<String>) {
         let mut conditions = lock(&self.conditions);
         match text {
             Some(text) => {
@@ -162,15 +162,15 @@ impl Daemon {
 
     /// The current cluster-wide time in ms, as agreed through the log. Tokens and overrides expire by this time, not by
     /// the clock of a single node.
-    pub fn agreed_ms(&self) -> u64 {
+    pub fn log_clock_ms(&self) -> u64 {
         let state = self.log().state();
-        let (seen_ms, seen_at) = self.parts.core_status.borrow().agreed_time;
+        let (seen_ms, seen_at) = self.parts.reconciler_status.borrow().agreed_time;
         let elapsed = if seen_ms == state.now_ms {
             net::clock::time_since_boot().saturating_sub(seen_at)
         } else {
             Duration::ZERO
         };
-        operate::agreed_now(operate::advance_agreed_time(state.now_ms, elapsed), net::clock::wall_ms())
+        operate::estimate_log_clock_ms(operate::advance_log_clock(state.now_ms, elapsed), net::clock::wall_ms())
     }
 
     /// Commits commands as one entry. Fails if the state machine refuses any of them.

@@ -26,7 +26,7 @@ pub struct FileSetAnalysis {
 
 impl FileSetAnalysis {
     /// Records which of the rendered files are world-readable secrets, or Quadlets that start at boot.
-    fn record_risky_files(&mut self, files: RenderedFiles) {
+    fn record_exposed_secrets_and_quadlets(&mut self, files: RenderedFiles) {
         for (path, file) in files {
             let is_quadlet = path.starts_with("/etc/containers/systemd/");
             if is_quadlet && file.text.lines().any(|line| line.trim() == "[Install]") {
@@ -41,7 +41,7 @@ impl FileSetAnalysis {
 
 /// Fills the gaps in `placements` for a test rendering: a service that runs nowhere is assumed to run on its first
 /// eligible node.
-pub fn sample_placements(sets: &FileSets, mut placements: ServicePlacements) -> Arc<ServicePlacements> {
+pub fn placements_for_test_rendering(sets: &FileSets, mut placements: ServicePlacements) -> Arc<ServicePlacements> {
     for TemplateService { resource, eligible_nodes, .. } in sets.services.values() {
         let placement = placements
             .entry(resource.clone())
@@ -60,7 +60,7 @@ pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result
     let analyzer = FileSetAnalyzer {
         renderer: Renderer::new(&shared_file_sets),
         file_sets: &shared_file_sets,
-        placements: sample_placements(file_sets, ServicePlacements::new()),
+        placements: placements_for_test_rendering(file_sets, ServicePlacements::new()),
         nodes_digest: digest_of(&file_sets.nodes),
     };
     file_sets.sets.iter_mut().map(|(id, set)| (id.clone(), analyzer.analyze(id, set))).collect()
@@ -86,7 +86,7 @@ impl FileSetAnalyzer<'_> {
         // If the templates do not depend on the node, they are rendered only for the first node, and the digests are
         // reused.
         let mut node_independent_digests: Option<Vec<Digest>> = None;
-        self.renderer.take_reads();
+        self.renderer.take_variable_reads();
         for (node_index, (node, rendered_digests)) in set.eligible_nodes.iter_mut().enumerate() {
             if let Some(shared_digests) = &node_independent_digests {
                 rendered_digests.clone_from(shared_digests);
@@ -105,21 +105,21 @@ impl FileSetAnalyzer<'_> {
                     }
                 };
                 rendered_digests.push(digest_of(&files));
-                analysis.record_risky_files(files);
+                analysis.record_exposed_secrets_and_quadlets(files);
             }
-            let reads = self.renderer.take_reads();
+            let reads = self.renderer.take_variable_reads();
             if let Some(own_resource) = id.resource()
-                && reads.placements_of.contains(own_resource)
+                && reads.resources_with_placement_read.contains(own_resource)
             {
-                self.check_first_start(id, own_resource, context)?;
+                self.check_renders_before_promotion(id, own_resource, context)?;
             }
             if !reads.depends_on_node {
                 node_independent_digests = Some(rendered_digests.clone());
             }
-            analysis.placement_dependencies.extend(reads.placements_of);
+            analysis.placement_dependencies.extend(reads.resources_with_placement_read);
             services.extend(reads.services);
         }
-        analysis.templates = set.parts.iter().map(|part| self.transitive_templates(part)).collect();
+        analysis.templates = set.parts.iter().map(|part| self.used_template_names(part)).collect();
         // The digest in `set.stamp` covers the texts of the templates but not their names. The names depend on the
         // directory from which the manifests were read.
         let template_texts: BTreeSet<_> =
@@ -137,7 +137,7 @@ impl FileSetAnalyzer<'_> {
     }
 
     /// The names of the templates that one part of a file set uses, directly or through includes.
-    fn transitive_templates(&self, part: &FileSetPart) -> BTreeSet<String> {
+    fn used_template_names(&self, part: &FileSetPart) -> BTreeSet<String> {
         let mut pending_names: Vec<String> = part.files.values().map(|source| source.template.clone()).collect();
         let mut visited_names = BTreeSet::new();
         while let Some(name) = pending_names.pop() {
@@ -151,7 +151,7 @@ impl FileSetAnalyzer<'_> {
     }
 
     /// Checks that the files can be rendered while no replica of their own service is promoted, as at its first start.
-    fn check_first_start(
+    fn check_renders_before_promotion(
         &self,
         id: &FileSetId,
         own_resource: &ResourceId,

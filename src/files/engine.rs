@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 /// The most instructions that the template engine may execute for one file. A loop over all pairs of 64 nodes takes a
 /// tenth of this. The limit also bounds the memory.
-pub(super) const MAX_STEPS: u64 = 1_000_000;
+pub(super) const MAX_TEMPLATE_INSTRUCTIONS: u64 = 1_000_000;
 /// The recursion limit of the template engine. It allows ten nested includes: the engine counts ten for each include,
 /// and one for each loop.
-const MAX_DEPTH: usize = 120;
+const MAX_TEMPLATE_RECURSION: usize = 120;
 /// The start of the placeholder text that stands for a secret when templates are rendered without decrypting secrets.
 pub(super) const SECRET_PLACEHOLDER_PREFIX: &str = "(secret ";
 
@@ -25,8 +25,8 @@ pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters)
     let mut environment = Environment::new();
     environment.set_syntax(syntax.build().expect("the delimiters differ"));
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
-    environment.set_fuel(Some(MAX_STEPS));
-    environment.set_recursion_limit(MAX_DEPTH);
+    environment.set_fuel(Some(MAX_TEMPLATE_INSTRUCTIONS));
+    environment.set_recursion_limit(MAX_TEMPLATE_RECURSION);
     environment.set_debug(false);
     environment.remove_global("debug");
     let sets = Arc::clone(sets);
@@ -54,9 +54,9 @@ fn add_filters(environment: &mut Environment<'static>) {
         |state: &mut State, list: &Value, joiner: Option<StringInput<'_>>, field: Option<&str>, kwargs: Kwargs| {
             if let Some(field) = field.or(kwargs.peek("attribute")?) {
                 let attribute_kwargs = Kwargs::from_iter([("attribute", Value::from(field))]);
-                require_all_defined(&state.apply_filter("map", &[list.clone(), attribute_kwargs.into()])?)?;
+                reject_undefined_values(&state.apply_filter("map", &[list.clone(), attribute_kwargs.into()])?)?;
             }
-            filters::join(state, require_all_defined(list)?, joiner, field, kwargs)
+            filters::join(state, reject_undefined_values(list)?, joiner, field, kwargs)
         },
     );
     // `int` passes the placeholder of a secret through unchanged. Only a node that decrypts the secret knows whether it
@@ -66,7 +66,7 @@ fn add_filters(environment: &mut Environment<'static>) {
         _ => filters::int(state, value, default, base, kwargs),
     });
     environment.add_filter("tojson", |value: &Value, indent: Option<Value>, kwargs: Kwargs| {
-        filters::tojson(require_all_defined(value)?, indent, kwargs)
+        filters::tojson(reject_undefined_values(value)?, indent, kwargs)
     });
 }
 
@@ -78,19 +78,21 @@ fn escape_filter(escape: fn(&str) -> String) -> impl Fn(String) -> Value {
 /// Fails if a value contains an undefined item.
 ///
 /// The engine's own filters would write an undefined item as nothing, or as `null`.
-fn require_all_defined(value: &Value) -> Result<&Value, Error> {
+fn reject_undefined_values(value: &Value) -> Result<&Value, Error> {
     let mut pending_values = vec![value.clone()];
     let mut steps = 0;
     while let Some(item) = pending_values.pop() {
         let previous_len = pending_values.len();
         match item.kind() {
             ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
-            ValueKind::Seq | ValueKind::Iterable => pending_values.extend(item.try_iter()?.take(MAX_STEPS as usize)),
+            ValueKind::Seq | ValueKind::Iterable => {
+                pending_values.extend(item.try_iter()?.take(MAX_TEMPLATE_INSTRUCTIONS as usize))
+            }
             ValueKind::Map => pending_values.extend(item.try_iter()?.filter_map(|key| item.get_item(&key).ok())),
             _ => {}
         }
         steps += (pending_values.len() - previous_len) as u64;
-        if steps >= MAX_STEPS {
+        if steps >= MAX_TEMPLATE_INSTRUCTIONS {
             return Err(ErrorKind::OutOfFuel.into());
         }
     }
@@ -100,7 +102,7 @@ fn require_all_defined(value: &Value) -> Result<&Value, Error> {
 /// Converts a value to text. Refuses line breaks, so that no parameter adds a line to a file by accident.
 fn format_value(value: &Value) -> Result<String, Error> {
     // An inline `a if false` without `else` evaluates to undefined. That is not an error, and prints nothing.
-    let text = if value.is_undefined() { String::new() } else { require_all_defined(value)?.to_string() };
+    let text = if value.is_undefined() { String::new() } else { reject_undefined_values(value)?.to_string() };
     let message = if value.is_none() {
         "this is `none`, which cannot be written"
     } else if !value.is_safe() && text.contains(|c: char| c.is_control() && c != '\t') {

@@ -19,7 +19,7 @@ pub enum FileError {
     #[error("`{program}` fails: {output}")]
     OnChangeFailed { program: String, output: String },
     #[error("its files could not be prepared; `hafen status` says why")]
-    NotPrepared,
+    NoUsableFileVersion,
 }
 
 impl FileError {

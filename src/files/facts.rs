@@ -8,22 +8,23 @@ use std::collections::BTreeMap;
 
 /// Collects the nodes and services of a spec for use in templates. The result has no file sets yet. `addresses` holds
 /// the `address` of each resource that has one.
-pub fn template_facts(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> FileSets {
+pub fn template_nodes_and_services(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> FileSets {
     let mut file_sets = FileSets::default();
     for (name, node) in &spec.nodes {
         let addresses = node.addresses.iter().map(ToString::to_string).collect();
         file_sets.nodes.insert(name.clone(), TemplateNode { addresses, labels: node.labels.clone() });
     }
     // The members of a group run together, so a Location of one counts for all.
-    let groups = GroupIndex::new(spec);
+    let groups = GroupMembershipIndex::new(spec);
     let mut locations: BTreeMap<ResourceId, Vec<&Location>> = BTreeMap::new();
     for location in spec.locations.values().filter(|location| location.role != Some(Role::Promoted)) {
-        locations.entry(groups.representative(&location.resource).clone()).or_default().push(location);
+        locations.entry(groups.first_resource_in_group(&location.resource).clone()).or_default().push(location);
     }
     let clones = spec.clones_by_resource();
     for name in spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()) {
         let Some(last_member) = spec.primitives_of(name).pop() else { continue };
-        let group_locations = locations.get(groups.representative(name)).map(Vec::as_slice).unwrap_or_default();
+        let group_locations =
+            locations.get(groups.first_resource_in_group(name)).map(Vec::as_slice).unwrap_or_default();
         let service = TemplateService {
             resource: last_member.clone(),
             address: addresses.get(last_member).cloned(),
@@ -37,11 +38,11 @@ pub fn template_facts(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> 
 }
 
 /// Maps each group or clone, and each of its members, to the first resource in it.
-struct GroupIndex<'a> {
+struct GroupMembershipIndex<'a> {
     first_member_of: BTreeMap<&'a ResourceId, &'a ResourceId>,
 }
 
-impl<'a> GroupIndex<'a> {
+impl<'a> GroupMembershipIndex<'a> {
     fn new(spec: &'a Spec) -> Self {
         let mut first_member_of = BTreeMap::new();
         for name in spec.groups.keys().chain(spec.clones.keys()) {
@@ -56,7 +57,7 @@ impl<'a> GroupIndex<'a> {
 
     /// The first resource of the group or clone that `name` is or belongs to. Returns `name` itself if it is in no
     /// group or clone.
-    fn representative(&self, name: &'a ResourceId) -> &'a ResourceId {
+    fn first_resource_in_group(&self, name: &'a ResourceId) -> &'a ResourceId {
         self.first_member_of.get(name).copied().unwrap_or(name)
     }
 }
@@ -70,12 +71,12 @@ fn eligible_nodes(spec: &Spec, resource: &ResourceId, locations: &[&Location]) -
         if !node.role.runs_resources() || node.role == NodeRole::Remote {
             continue;
         }
-        let is_allowed =
-            spec.cluster.symmetric || locations.iter().any(|location| selects(location, name, node) != Some(false));
+        let is_allowed = spec.cluster.symmetric
+            || locations.iter().any(|location| location_selects_node(location, name, node) != Some(false));
         let is_banned = locations.iter().any(|location| {
             let is_about_other_member =
                 location.resource != *resource && spec.resources.contains_key(&location.resource);
-            !is_about_other_member && bans(location, name, node)
+            !is_about_other_member && location_bans_node(location, name, node)
         });
         if is_allowed && !is_banned {
             eligible.push(name.clone());
@@ -85,15 +86,15 @@ fn eligible_nodes(spec: &Spec, resource: &ResourceId, locations: &[&Location]) -
 }
 
 /// Whether a Location selects a node. None if the Location uses a rule, whose result can change at run time.
-fn selects(location: &Location, name: &NodeId, node: &NodeDefinition) -> Option<bool> {
+fn location_selects_node(location: &Location, name: &NodeId, node: &NodeDefinition) -> Option<bool> {
     if matches!(location.nodes, NodeSelector::Rule(_)) {
         return None;
     }
     Some(location.nodes.matches(name, &node.labels, &|_| None, 0))
 }
 
-fn bans(location: &Location, name: &NodeId, node: &NodeDefinition) -> bool {
-    let Some(is_selected) = selects(location, name, node) else { return false };
+fn location_bans_node(location: &Location, name: &NodeId, node: &NodeDefinition) -> bool {
+    let Some(is_selected) = location_selects_node(location, name, node) else { return false };
     let banning_strength = if is_selected { Strength::Forbidden } else { Strength::Required };
     location.strength == banning_strength
 }

@@ -43,12 +43,12 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Finds an existing record for the file at `path`: in another file set, or under another path of this one. Two
     /// records of one file exist for a while after a commit has moved the file.
-    fn managed_elsewhere(&self, path: &str) -> Option<ManagedPath> {
-        let other_ledgers = self.host.other_ledgers(&self.id);
+    fn find_other_record_of_file(&self, path: &str) -> Option<ManagedPath> {
+        let records_of_other_file_sets = self.host.records_of_other_file_sets(&self.id);
         let other_paths_of_this_set =
             self.ledger.managed_paths.iter().filter(|(managed_path, _)| *managed_path != path);
         let mut managed_paths =
-            other_ledgers.iter().flat_map(|ledger| &ledger.managed_paths).chain(other_paths_of_this_set);
+            records_of_other_file_sets.iter().flat_map(|ledger| &ledger.managed_paths).chain(other_paths_of_this_set);
         managed_paths
             .find(|(managed_record, _)| self.is_same_file(managed_record, path))
             .map(|(_, managed_record)| managed_record.clone())
@@ -56,14 +56,16 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Hands over the paths that a commit has moved from this file set to another one. The new owner records each path
     /// before this file set releases it, so the file is never removed in between.
-    pub(super) fn transfer_paths(&mut self, sets: &FileSets, node: &NodeId) -> FileResult {
+    pub(super) fn transfer_paths_to_other_sets(&mut self, sets: &FileSets, node: &NodeId) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
         let own_set = sets.sets.get(&self.id);
         for (path, managed_record) in &ledger.managed_paths {
-            if own_set.is_some_and(|set| has_path_on(set, path, node)) {
+            if own_set.is_some_and(|set| has_file_on_node(set, path, node)) {
                 continue;
             }
-            let Some((new_owner, _)) = sets.sets.iter().find(|(_, set)| has_path_on(set, path, node)) else { continue };
+            let Some((new_owner, _)) = sets.sets.iter().find(|(_, set)| has_file_on_node(set, path, node)) else {
+                continue;
+            };
             let created_dirs = parent_dirs(path).filter(|dir| ledger.created_dirs.contains(*dir)).map(str::to_owned);
             Installer::open(self.host, new_owner.clone())?.update_ledger(|new_ledger| {
                 new_ledger.managed_paths.entry(path.clone()).or_insert_with(|| managed_record.clone());
@@ -82,7 +84,7 @@ impl<M: FileHost> Installer<'_, M> {
             let Some(file_on_disk) = self.host.read_entry(path)? else { continue };
             let has_same_content =
                 !file_on_disk.is_link && version.files_by_role().any(|files| files[path].bytes == file_on_disk.bytes);
-            if !has_same_content && self.managed_elsewhere(path).is_none() {
+            if !has_same_content && self.find_other_record_of_file(path).is_none() {
                 return Ok(Some(path.clone()));
             }
         }
@@ -91,7 +93,7 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Prepares the paths of `version` for writing. Saves the original file at each path, and the digests of the
     /// content that hafen may write there.
-    pub(super) fn reserve_paths(&mut self, version: &FileSetVersion) -> FileResult {
+    pub(super) fn start_managing_paths(&mut self, version: &FileSetVersion) -> FileResult {
         let mut managed_paths = self.ledger.managed_paths.clone();
         let mut created_dirs = self.ledger.created_dirs.clone();
         for path in version.start_files.keys() {
@@ -101,10 +103,10 @@ impl<M: FileHost> Installer<'_, M> {
             }
             let file_on_disk = self.host.read_entry(path)?;
             if !managed_paths.contains_key(path) {
-                created_dirs.extend(self.dirs_created_for(path)?);
+                created_dirs.extend(self.parent_dirs_created_by_hafen(path)?);
             }
             let managed_record = managed_paths.entry(path.clone()).or_insert_with(|| {
-                self.managed_elsewhere(path).unwrap_or_else(|| ManagedPath {
+                self.find_other_record_of_file(path).unwrap_or_else(|| ManagedPath {
                     original: file_on_disk.clone(),
                     below_mount: version.below_mount.contains(path),
                     written: BTreeSet::new(),
@@ -123,11 +125,13 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// The parent directories of a path that hafen will create, or has created for another file set.
-    fn dirs_created_for(&self, path: &str) -> FileResult<Vec<String>> {
-        let other_ledgers = self.host.other_ledgers(&self.id);
+    fn parent_dirs_created_by_hafen(&self, path: &str) -> FileResult<Vec<String>> {
+        let records_of_other_file_sets = self.host.records_of_other_file_sets(&self.id);
         let mut dirs = Vec::new();
         for dir in parent_dirs(path) {
-            if !self.host.has_dir(dir)? || other_ledgers.iter().any(|other| other.created_dirs.contains(dir)) {
+            if !self.host.has_dir(dir)?
+                || records_of_other_file_sets.iter().any(|other| other.created_dirs.contains(dir))
+            {
                 dirs.push(dir.to_owned());
             }
         }
@@ -136,8 +140,8 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// The changes on disk that are needed to install `files`. They include restoring the original files at the paths
     /// that the file set no longer uses.
-    pub(super) fn required_changes(&self, files: &FileEntries) -> FileResult<PathChanges> {
-        let other_ledgers = self.host.other_ledgers(&self.id);
+    pub(super) fn changes_needed_to_install(&self, files: &FileEntries) -> FileResult<PathChanges> {
+        let records_of_other_file_sets = self.host.records_of_other_file_sets(&self.id);
         let mut changes = PathChanges::new();
         for (path, entry) in files {
             if self.host.read_entry(path)?.as_ref() != Some(entry) {
@@ -150,7 +154,8 @@ impl<M: FileHost> Installer<'_, M> {
             if managed_record.below_mount || files.contains_key(path) {
                 continue;
             }
-            let mut used_paths = files.keys().chain(other_ledgers.iter().flat_map(|other| other.managed_paths.keys()));
+            let mut used_paths =
+                files.keys().chain(records_of_other_file_sets.iter().flat_map(|other| other.managed_paths.keys()));
             if used_paths.any(|used_path| self.is_same_file(used_path, path)) {
                 continue;
             }
@@ -170,7 +175,7 @@ impl<M: FileHost> Installer<'_, M> {
         for command in &version.checks {
             for files in version.files_by_role() {
                 let mut overlay = other_changes.clone();
-                overlay.extend(self.required_changes(files)?);
+                overlay.extend(self.changes_needed_to_install(files)?);
                 self.host.run_check(command, &overlay).map_err(|error| FileError::CheckFailed {
                     program: version.redact(command[0].clone()),
                     output: version.redact(error.to_string()),
@@ -181,21 +186,21 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Writes all new files under temporary names. If one write fails, removes all temporary files again.
-    fn stage_all(&mut self, changes: &PathChanges, durability: Durability) -> FileResult {
+    fn write_all_temp_files(&mut self, changes: &PathChanges, durability: Durability) -> FileResult {
         for (path, entry) in changes {
             if let Some(entry) = entry
                 && let Err(error) = self.host.stage(path, entry, durability)
             {
-                self.discard_all(changes)?;
+                self.discard_all_temp_files(changes)?;
                 return Err(error);
             }
         }
         Ok(())
     }
 
-    fn discard_all(&mut self, changes: &PathChanges) -> FileResult {
+    fn discard_all_temp_files(&mut self, changes: &PathChanges) -> FileResult {
         for path in changes.keys() {
-            self.host.discard_staged(path)?;
+            self.host.discard_temp_file(path)?;
         }
         Ok(())
     }
@@ -203,17 +208,17 @@ impl<M: FileHost> Installer<'_, M> {
     /// Checks that the new files fit on the disk, by writing and removing temporary copies. This runs before a service
     /// is restarted to load them.
     pub(super) fn check_disk_space(&mut self, version: &FileSetVersion, role: Role) -> FileResult {
-        self.reserve_paths(version)?;
-        let changes = self.required_changes(version.files_for(role))?;
-        self.stage_all(&changes, Durability::Unsynced)?;
-        self.discard_all(&changes)
+        self.start_managing_paths(version)?;
+        let changes = self.changes_needed_to_install(version.files_for(role))?;
+        self.write_all_temp_files(&changes, Durability::Unsynced)?;
+        self.discard_all_temp_files(&changes)
     }
 
     /// Installs the files of a role, and restores the originals at the paths that the version does not use.
     pub(super) fn install(&mut self, version: &FileSetVersion, role: Role) -> FileResult {
-        self.reserve_paths(version)?;
+        self.start_managing_paths(version)?;
         let files = version.files_for(role);
-        let changes = self.required_changes(files)?;
+        let changes = self.changes_needed_to_install(files)?;
         let released_paths: Vec<String> =
             self.ledger.managed_paths.keys().filter(|path| !files.contains_key(*path)).cloned().collect();
         // Skip fsync for the files of a service, so that a failover need not wait for the disk. This is safe: every
@@ -225,10 +230,10 @@ impl<M: FileHost> Installer<'_, M> {
         };
         // Remove temporary files that an interrupted installation may have left.
         for path in self.ledger.managed_paths.keys() {
-            self.host.discard_staged(path)?;
+            self.host.discard_temp_file(path)?;
         }
         self.back_up_manual_edits(&changes)?;
-        self.stage_all(&changes, durability)?;
+        self.write_all_temp_files(&changes, durability)?;
         if !changes.is_empty() {
             self.update_progress(|progress| {
                 progress.installed_digest = None;
@@ -239,14 +244,14 @@ impl<M: FileHost> Installer<'_, M> {
         }
         for (path, entry) in &changes {
             match entry {
-                Some(_) => self.host.commit_staged(path, durability)?,
+                Some(_) => self.host.rename_temp_file(path, durability)?,
                 None => self.host.remove(path)?,
             }
         }
         if self.progress.units_changed {
             self.host.reload_units()?;
         }
-        self.release_paths(&released_paths, files)?;
+        self.stop_managing_paths(&released_paths, files)?;
         self.update_progress(|progress| {
             progress.installed_digest = Some(digest_of(files));
             progress.version = Some(digest_of(version));
@@ -263,19 +268,19 @@ impl<M: FileHost> Installer<'_, M> {
                 .ledger
                 .managed_paths
                 .get(path)
-                .is_some_and(|managed_record| managed_record.is_known_content(&file_on_disk))
+                .is_some_and(|managed_record| managed_record.can_overwrite_without_backup(&file_on_disk))
             {
                 continue;
             }
             let backup_path = self.host.back_up(path, &file_on_disk)?;
             notes.push(format!("{path} was edited by hand; the edit is kept as {backup_path}"));
         }
-        self.store_notes(&notes)
+        self.store_operator_message(&notes)
     }
 
     /// Backs up the original files that hafen replaced on a file system that the cluster mounts. These originals are
     /// not restored, because the file system may be on another node.
-    fn back_up_mounted_originals(&mut self, paths: &[String]) -> FileResult {
+    fn back_up_originals_on_mounts(&mut self, paths: &[String]) -> FileResult {
         let mut notes = Vec::new();
         for (path, managed_record) in &self.ledger.managed_paths {
             if managed_record.below_mount
@@ -286,11 +291,11 @@ impl<M: FileHost> Installer<'_, M> {
                 notes.push(format!("{path} stays; what it replaced is kept as {backup_path}"));
             }
         }
-        self.store_notes(&notes)
+        self.store_operator_message(&notes)
     }
 
     /// Stores `notes` as the file set's message for operators. Keeps the old message if `notes` is empty.
-    fn store_notes(&mut self, notes: &[String]) -> FileResult {
+    fn store_operator_message(&mut self, notes: &[String]) -> FileResult {
         if notes.is_empty() {
             return Ok(());
         }
@@ -298,11 +303,11 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Stops managing paths, and removes the directories that were created for them.
-    fn release_paths(&mut self, paths: &[String], files: &FileEntries) -> FileResult {
+    fn stop_managing_paths(&mut self, paths: &[String], files: &FileEntries) -> FileResult {
         if paths.is_empty() {
             return Ok(());
         }
-        self.back_up_mounted_originals(paths)?;
+        self.back_up_originals_on_mounts(paths)?;
         let used_dirs: BTreeSet<&str> = files.keys().flat_map(|path| parent_dirs(path)).collect();
         // Iterate over the sorted paths in reverse, so that each directory is removed before its parent.
         for dir in self.ledger.created_dirs.iter().rev() {
@@ -318,7 +323,7 @@ impl<M: FileHost> Installer<'_, M> {
 }
 
 /// Whether a file set has a file at this path on this node.
-pub(super) fn has_path_on(set: &FileSet, path: &str, node: &NodeId) -> bool {
+pub(super) fn has_file_on_node(set: &FileSet, path: &str, node: &NodeId) -> bool {
     set.eligible_nodes.contains_key(node) && set.parts.iter().any(|part| part.files.contains_key(path))
 }
 

@@ -1,8 +1,8 @@
 //! Installs the files of a file set around an action of its service.
 //!
-//! The runner calls [`Installer::install_for_action`], runs the action, and then calls [`Installer::confirm_loaded`] or
-//! [`Installer::fall_back`]. An earlier `Job` has already rendered and checked the files, so a failover renders nothing
-//! and checks nothing.
+//! The runner calls [`Installer::install_files_for_action`], runs the action, and then calls
+//! [`Installer::mark_files_as_loaded`] or [`Installer::revert_to_previous_files`]. An earlier `Job` has already
+//! rendered and checked the files, so a failover renders nothing and checks nothing.
 //!
 //! New files are *on trial* until the service has run successfully with them. If it fails during that time, hafen
 //! restores the previous version.
@@ -10,15 +10,15 @@
 use crate::analysis::digest_of;
 use crate::ledger::FileSetVersion;
 use crate::{FileError, FileHost, FileLedger, FileResult, FileSetRecords, InstallProgress};
-use hafen_model::{ActionFiles, ActionKind, Digest, Epoch, FileSetId, Role};
+use hafen_model::{ActionFileHandling, ActionKind, Digest, Epoch, FileSetId, Role};
 use std::sync::Arc;
 
 /// The reason that is recorded when a service fails soon after it has loaded new files.
-pub const FAILED_ON_TRIAL_MESSAGE: &str = "the service failed right after it took them";
+pub const FAILED_WITH_NEW_FILES_MESSAGE: &str = "the service failed right after it took them";
 
 /// The digest of the files that a service will have loaded once its action has succeeded. None if that is unknown.
 #[derive(Debug, Clone, Copy)]
-pub struct InstalledFiles(Option<Digest>);
+pub struct LoadedFilesDigest(Option<Digest>);
 
 /// Installs, restores and removes the files of one file set on one host.
 pub struct Installer<'a, M> {
@@ -36,28 +36,28 @@ impl<'a, M: FileHost> Installer<'a, M> {
     }
 
     /// Installs the files that an action needs. `epoch` identifies the claim under which the action runs.
-    pub fn install_for_action(
+    pub fn install_files_for_action(
         &mut self,
         kind: ActionKind,
         epoch: Option<Epoch>,
-        action_files: &ActionFiles,
-    ) -> FileResult<InstalledFiles> {
+        action_files: &ActionFileHandling,
+    ) -> FileResult<LoadedFilesDigest> {
         let is_start = kind == ActionKind::Start;
         if is_start
-            && action_files.just_failed
+            && action_files.has_service_just_failed
             && self.progress.on_trial
             && self.progress.start_epoch != epoch
-            && self.has_files_on_trial()
+            && self.can_revert_installed_files()
         {
-            self.fall_back(FAILED_ON_TRIAL_MESSAGE)?;
+            self.revert_to_previous_files(FAILED_WITH_NEW_FILES_MESSAGE)?;
         }
         // Run the pending checks of the newest files before a start. These checks may have had to wait until now, when
         // the service's IP address is up or its file system is mounted.
-        let check_result = if is_start { self.check_newest() } else { Ok(()) };
+        let check_result = if is_start { self.check_newest_file_version() } else { Ok(()) };
         let ledger = Arc::clone(&self.ledger);
-        let Some(version) = self.version_for_action(&ledger, kind) else {
+        let Some(version) = self.file_version_for_action(&ledger, kind) else {
             check_result?;
-            return Err(FileError::NotPrepared);
+            return Err(FileError::NoUsableFileVersion);
         };
         let has_loaded_version =
             version.files_by_role().any(|files| self.progress.loaded_digest == Some(digest_of(files)));
@@ -72,25 +72,29 @@ impl<'a, M: FileHost> Installer<'a, M> {
             })?;
         }
         let will_load_files = !is_start && (has_loaded_version || action_files.on_change.is_some());
-        Ok(InstalledFiles(if will_load_files { self.progress.installed_digest } else { self.progress.loaded_digest }))
+        Ok(LoadedFilesDigest(if will_load_files {
+            self.progress.installed_digest
+        } else {
+            self.progress.loaded_digest
+        }))
     }
 
     /// The version of the files that an action installs. A promote or demote keeps the version that is already
     /// installed, so that a failover does not depend on untested files.
-    fn version_for_action<'l>(&self, ledger: &'l FileLedger, kind: ActionKind) -> Option<&'l FileSetVersion> {
+    fn file_version_for_action<'l>(&self, ledger: &'l FileLedger, kind: ActionKind) -> Option<&'l FileSetVersion> {
         if matches!(kind, ActionKind::Promote | ActionKind::Demote)
             && let Some(previous) = &ledger.previous
             && self.progress.version == Some(digest_of(previous))
         {
             return Some(previous);
         }
-        ledger.usable_version()
+        ledger.installable_version()
     }
 
     /// Records that the action has succeeded, so the service has read its files.
-    pub fn confirm_loaded(&mut self, installed_files: InstalledFiles, role: Role) -> FileResult {
+    pub fn mark_files_as_loaded(&mut self, installed_files: LoadedFilesDigest, role: Role) -> FileResult {
         let promoted_invocation = if role == Role::Promoted { self.unit_invocation_id()? } else { None };
-        let on_trial = self.has_files_on_trial();
+        let on_trial = self.can_revert_installed_files();
         self.update_progress(|progress| {
             progress.loaded_digest = installed_files.0;
             progress.promoted_invocation = promoted_invocation;
@@ -98,15 +102,15 @@ impl<'a, M: FileHost> Installer<'a, M> {
         })
     }
 
-    fn has_files_on_trial(&self) -> bool {
+    fn can_revert_installed_files(&self) -> bool {
         self.ledger.is_on_trial() && self.progress.version == self.ledger.newest.as_ref().map(digest_of)
     }
 
     /// Records that the action has failed. After a failed start, the caller must have stopped the service.
     ///
     /// Returns whether the action should be repeated with the previous files.
-    pub fn fall_back(&mut self, reason: &str) -> FileResult<bool> {
-        if !self.has_files_on_trial() {
+    pub fn revert_to_previous_files(&mut self, reason: &str) -> FileResult<bool> {
+        if !self.can_revert_installed_files() {
             // No new files were being tried. If the service had failed with newer files before, it now fails with the
             // previous ones too. So the newer files were not the cause, and may be used again.
             self.update_ledger(|ledger| ledger.refused = None)?;

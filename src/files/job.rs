@@ -2,11 +2,11 @@
 //! result. It installs the files only if that cannot disturb a running service. Otherwise it reports them as outdated,
 //! and the planner schedules a reload or restart.
 
-use super::install::has_path_on;
+use super::install::has_file_on_node;
 use super::ledger::{FileEntries, FileSetVersion};
 use super::{
     FileEntry, FileError, FileHost, FileLedger, FileResult, Installer, PathChanges, RenderContext, Renderer,
-    TemplateReads,
+    TemplateVariableReads,
 };
 use crate::analysis::digest_of;
 use hafen_model::planted::{Planted, planted};
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The shortest line of a secret that is redacted in output. Shorter lines would match unrelated output by chance.
-const MIN_SECRET_LINE_LEN: usize = 4;
+const MIN_REDACTED_LINE_LEN: usize = 4;
 
 /// A request to bring one file set up to date on a node. If the node is not eligible for the file set, the job removes
 /// the files.
@@ -37,7 +37,7 @@ pub struct Job {
 pub enum JobKind {
     Reconcile,
     /// The service has run long enough with its new files, so the previous version can be dropped.
-    EndTrial,
+    DropPreviousFiles,
     /// An operator ran `hafen cleanup`. Overwrite manual edits, and retry the files with which the service has failed.
     Cleanup,
     /// hafen stops managing the service but leaves it running, so its files stay in place.
@@ -65,21 +65,21 @@ pub struct FileJobResult {
     /// The resources whose placement the templates read.
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// Whether the service can be started, if necessary with the previous version of its files.
-    pub has_files: bool,
+    pub has_installable_files: bool,
     /// The resource that must stop before the job can change the files, because its stop action may need the files that
     /// are installed now.
-    pub awaits_stop_of: Option<ResourceId>,
+    pub resource_to_stop_first: Option<ResourceId>,
 }
 
 impl FileJobResult {
     /// The result of a job that could not run.
     pub fn failed(error: &FileError) -> Self {
         Self {
-            status: unfit_status(error),
+            status: file_status_for_error(error),
             note: String::new(),
             placement_dependencies: BTreeSet::new(),
-            has_files: false,
-            awaits_stop_of: None,
+            has_installable_files: false,
+            resource_to_stop_first: None,
         }
     }
 }
@@ -90,37 +90,37 @@ impl Job {
             Ok(installer) => installer,
             Err(error) => return FileJobResult::failed(&error),
         };
-        let blocking_service = match self.local_set() {
+        let blocking_service = match self.file_set_if_node_eligible() {
             Some(set) => installer.service_blocking_update(self, set),
             None => installer.service_blocking_removal(self),
         };
         if let Some(service) = blocking_service {
-            return self.blocked_result(service, &installer.ledger);
+            return self.result_blocked_by_service(service, &installer.ledger);
         }
-        let mut template_reads = TemplateReads::default();
-        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| unfit_status(&error));
+        let mut template_reads = TemplateVariableReads::default();
+        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| file_status_for_error(&error));
         FileJobResult {
             status,
             note: installer.ledger.note.clone(),
-            placement_dependencies: template_reads.placements_of,
-            has_files: installer.ledger.usable_version().is_some(),
-            awaits_stop_of: None,
+            placement_dependencies: template_reads.resources_with_placement_read,
+            has_installable_files: installer.ledger.installable_version().is_some(),
+            resource_to_stop_first: None,
         }
     }
 
     /// The file set that this job is about. None if it no longer exists, or if the node is not eligible for it.
-    fn local_set(&self) -> Option<&FileSet> {
+    fn file_set_if_node_eligible(&self) -> Option<&FileSet> {
         self.sets.sets.get(&self.set).filter(|set| set.eligible_nodes.contains_key(&self.node))
     }
 
     /// The result of a job that changes nothing, because `service` needs the installed files for its stop.
-    fn blocked_result(&self, service: ResourceId, ledger: &FileLedger) -> FileJobResult {
+    fn result_blocked_by_service(&self, service: ResourceId, ledger: &FileLedger) -> FileJobResult {
         let service_stays = self
             .sets
             .services
             .get(&service)
             .is_some_and(|service_facts| service_facts.eligible_nodes.contains(&self.node));
-        let (status, note) = if self.local_set().is_some() && service_stays {
+        let (status, note) = if self.file_set_if_node_eligible().is_some() && service_stays {
             // The planner never stops one service to free files for another. So ask the operator to restart the
             // service.
             let reason = format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
@@ -134,29 +134,29 @@ impl Job {
             status,
             note,
             placement_dependencies: BTreeSet::new(),
-            has_files: ledger.usable_version().is_some(),
-            awaits_stop_of: Some(service),
+            has_installable_files: ledger.installable_version().is_some(),
+            resource_to_stop_first: Some(service),
         }
     }
 
     /// Whether one of the file sets of `service` has a file at `path` on this node.
-    fn has_file_for(&self, service: &ResourceId, path: &str) -> bool {
+    fn service_has_file_at(&self, service: &ResourceId, path: &str) -> bool {
         self.sets
             .sets
             .iter()
-            .any(|(id, set)| service_of(id, set) == Some(service) && has_path_on(set, path, &self.node))
+            .any(|(id, set)| service_of_file_set(id, set) == Some(service) && has_file_on_node(set, path, &self.node))
     }
 
     /// The service that uses the files recorded in `ledger`, if that service has a claim on this node.
-    fn claimed_service<'l>(&self, ledger: &'l FileLedger) -> Option<&'l ResourceId> {
+    fn owning_service_if_claimed<'l>(&self, ledger: &'l FileLedger) -> Option<&'l ResourceId> {
         ledger.service.as_ref().filter(|service| self.claimed.contains(*service))
     }
 }
 
 impl<M: FileHost> Installer<'_, M> {
-    fn run_job(&mut self, job: &Job, template_reads: &mut TemplateReads) -> FileResult<FileStatus> {
-        self.transfer_paths(&job.sets, &job.node)?;
-        match job.local_set() {
+    fn run_job(&mut self, job: &Job, template_reads: &mut TemplateVariableReads) -> FileResult<FileStatus> {
+        self.transfer_paths_to_other_sets(&job.sets, &job.node)?;
+        match job.file_set_if_node_eligible() {
             Some(set) => self.reconcile(job, set, template_reads),
             None if job.kind == JobKind::Abandon => self.abandon(),
             None => self.remove(),
@@ -174,7 +174,9 @@ impl<M: FileHost> Installer<'_, M> {
             // Older releases of hafen did not record the service, so take it from the manifests.
             None => job.sets.sets.get(&self.id)?.service.as_ref()?,
         };
-        if !job.claimed.contains(service) || self.ledger.paths_in_use().all(|path| job.has_file_for(service, path)) {
+        if !job.claimed.contains(service)
+            || self.ledger.paths_with_rendered_files().all(|path| job.service_has_file_at(service, path))
+        {
             return None;
         }
         Some(service.clone())
@@ -184,20 +186,20 @@ impl<M: FileHost> Installer<'_, M> {
     /// would replace for another service.
     fn service_blocking_update(&self, job: &Job, set: &FileSet) -> Option<ResourceId> {
         // The service was renamed in the manifests, and still has to be stopped under its old name.
-        if let Some(service) = job.claimed_service(&self.ledger)
+        if let Some(service) = job.owning_service_if_claimed(&self.ledger)
             && !job.sets.services.contains_key(service)
         {
             return Some(service.clone());
         }
-        for other_ledger in self.host.other_ledgers(&self.id) {
-            let Some(service) = job.claimed_service(&other_ledger) else { continue };
+        for other_ledger in self.host.records_of_other_file_sets(&self.id) {
+            let Some(service) = job.owning_service_if_claimed(&other_ledger) else { continue };
             // Two file sets of the same service do not block each other. A file that moves between them is updated like
             // any other change.
-            if Some(service) == service_of(&self.id, set) {
+            if Some(service) == service_of_file_set(&self.id, set) {
                 continue;
             }
             for (path, _) in set.files() {
-                if other_ledger.paths_in_use().any(|used_path| self.is_same_file(used_path, path)) {
+                if other_ledger.paths_with_rendered_files().any(|used_path| self.is_same_file(used_path, path)) {
                     return Some(service.clone());
                 }
             }
@@ -207,16 +209,22 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Renders and checks the newest version of the files. Then installs the newest usable version, if that disturbs no
     /// service.
-    fn reconcile(&mut self, job: &Job, set: &FileSet, template_reads: &mut TemplateReads) -> FileResult<FileStatus> {
-        if matches!(job.kind, JobKind::EndTrial | JobKind::Cleanup) {
+    fn reconcile(
+        &mut self,
+        job: &Job,
+        set: &FileSet,
+        template_reads: &mut TemplateVariableReads,
+    ) -> FileResult<FileStatus> {
+        if matches!(job.kind, JobKind::DropPreviousFiles | JobKind::Cleanup) {
             self.update_progress(|progress| progress.on_trial = false)?;
         }
         if job.kind == JobKind::Cleanup {
             self.update_ledger(|ledger| ledger.refused = None)?;
         }
-        let newest_version_problem =
-            self.prepare_newest_version(job, set, template_reads).unwrap_or_else(|error| Some(unfit_status(&error)));
-        let status = self.reconcile_usable_version(job, set)?;
+        let newest_version_problem = self
+            .prepare_newest_version(job, set, template_reads)
+            .unwrap_or_else(|error| Some(file_status_for_error(&error)));
+        let status = self.reconcile_installable_files(job, set)?;
         // `Outdated` and `OnTrial` make the cluster act, so they take precedence over a problem with the newest
         // version.
         if matches!(status, FileStatus::Outdated | FileStatus::OnTrial) {
@@ -226,24 +234,26 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(newest_version_problem.or(refused).unwrap_or(status))
     }
 
-    fn reconcile_usable_version(&mut self, job: &Job, set: &FileSet) -> FileResult<FileStatus> {
+    fn reconcile_installable_files(&mut self, job: &Job, set: &FileSet) -> FileResult<FileStatus> {
         let ledger = Arc::clone(&self.ledger);
-        let Some(version) = ledger.usable_version() else { return Ok(FileStatus::Deferred) };
+        let Some(version) = ledger.installable_version() else { return Ok(FileStatus::Deferred) };
         let edit_policy =
             if job.kind == JobKind::Cleanup { ManualEditPolicy::Overwrite } else { ManualEditPolicy::Keep };
         match job.activity {
             ServiceActivity::Busy => return Ok(FileStatus::Deferred),
-            ServiceActivity::Runs(role) => return self.reconcile_running(version, role, &set.on_change, edit_policy),
+            ServiceActivity::Runs(role) => {
+                return self.reconcile_running_service_files(version, role, &set.on_change, edit_policy);
+            }
             ServiceActivity::Idle | ServiceActivity::Unknown => {}
         }
         if self.id.resource().is_none() {
-            return self.reconcile_node_files(version, edit_policy);
+            return self.reconcile_files_without_resource(version, edit_policy);
         }
         if !version.below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
         }
         // If the service already runs here, a probe may find it only with the files that it was started with.
-        if job.activity == ServiceActivity::Unknown && self.would_replace_other_version(version)? {
+        if job.activity == ServiceActivity::Unknown && self.would_overwrite_other_files(version)? {
             return Ok(FileStatus::Deferred);
         }
         let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
@@ -255,7 +265,7 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Whether installing `version` would replace a file of another version, or one that hafen did not install.
-    fn would_replace_other_version(&self, version: &FileSetVersion) -> FileResult<bool> {
+    fn would_overwrite_other_files(&self, version: &FileSetVersion) -> FileResult<bool> {
         let files = version.files_for(Role::Started);
         // If hafen has installed exactly these files, any difference on disk is a manual edit and not another version.
         // The edit must get the same file status before and after a probe: a change of that status can trigger another
@@ -263,7 +273,7 @@ impl<M: FileHost> Installer<'_, M> {
         if self.progress.installed_digest == Some(digest_of(files)) {
             return Ok(false);
         }
-        for path in self.required_changes(files)?.keys() {
+        for path in self.changes_needed_to_install(files)?.keys() {
             if self.host.read_entry(path)?.is_some() {
                 return Ok(true);
             }
@@ -277,7 +287,7 @@ impl<M: FileHost> Installer<'_, M> {
         &mut self,
         job: &Job,
         set: &FileSet,
-        template_reads: &mut TemplateReads,
+        template_reads: &mut TemplateVariableReads,
     ) -> FileResult<Option<FileStatus>> {
         let mut placements = Arc::clone(&job.placements);
         // While a service is moving, it has no node. Templates then see the node on which it ran last, so the files do
@@ -289,14 +299,14 @@ impl<M: FileHost> Installer<'_, M> {
         }
         let renderer = Renderer::new(&job.sets);
         let version = self.render(&renderer, set, &job.node, &placements);
-        *template_reads = renderer.take_reads();
+        *template_reads = renderer.take_variable_reads();
         if version.is_err()
-            && let Some(unplaced) = &template_reads.unplaced
+            && let Some(resource_without_node) = &template_reads.resource_without_node
         {
-            return Ok(Some(FileStatus::Waiting(unplaced.clone())));
+            return Ok(Some(FileStatus::Waiting(resource_without_node.clone())));
         }
         let last_nodes = template_reads
-            .placements_of
+            .resources_with_placement_read
             .iter()
             .filter_map(|name| Some((name.clone(), placements.get(name)?.node.clone()?)));
         let version = version?;
@@ -306,19 +316,19 @@ impl<M: FileHost> Installer<'_, M> {
         if self.ledger.newest.is_none() && !awaits_mount {
             self.adopt_matching_files(&version)?;
         }
-        let service = service_of(&self.id, set).cloned();
+        let service = service_of_file_set(&self.id, set).cloned();
         self.update_ledger(|ledger| {
             ledger.last_nodes = last_nodes.collect();
-            ledger.set_newest(version, set.stamp, installed_version);
+            ledger.store_newest_version(version, set.stamp, installed_version);
             ledger.refused_elsewhere |= job.refused_elsewhere;
             ledger.service = service;
         })?;
         if awaits_mount {
             return Ok(Some(FileStatus::Deferred));
         }
-        match self.check_newest() {
+        match self.check_newest_file_version() {
             Ok(()) => Ok(None),
-            Err(error) if is_idle && is_missing_address_error(&job.sets, &self.id, &error) => {
+            Err(error) if is_idle && is_service_address_bind_error(&job.sets, &self.id, &error) => {
                 Ok(Some(FileStatus::Deferred))
             }
             Err(error) => Err(error),
@@ -342,7 +352,7 @@ impl<M: FileHost> Installer<'_, M> {
             unit: set.unit.clone(),
             adopted: set.files().filter(|(_, file)| file.adopt).map(|(path, _)| path.clone()).collect(),
             below_mount: set.files().filter(|(_, file)| file.below_mount).map(|(path, _)| path.clone()).collect(),
-            secrets: secret_lines.filter(|line| line.len() >= MIN_SECRET_LINE_LEN).map(str::to_owned).collect(),
+            secrets: secret_lines.filter(|line| line.len() >= MIN_REDACTED_LINE_LEN).map(str::to_owned).collect(),
             ..FileSetVersion::default()
         };
         version.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
@@ -369,7 +379,7 @@ impl<M: FileHost> Installer<'_, M> {
     /// then needs no restart. It is assumed to have the role for which the files were rendered.
     fn adopt_matching_files(&mut self, version: &FileSetVersion) -> FileResult {
         for files in version.files_by_role() {
-            if !self.required_changes(files)?.is_empty() {
+            if !self.changes_needed_to_install(files)?.is_empty() {
                 continue;
             }
             let promoted_invocation = match &version.unit {
@@ -385,7 +395,7 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Runs the checks of the newest version of the files, unless that version has passed them already.
-    pub(super) fn check_newest(&mut self) -> FileResult {
+    pub(super) fn check_newest_file_version(&mut self) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = &ledger.newest else { return Ok(()) };
         if ledger.checked {
@@ -395,7 +405,7 @@ impl<M: FileHost> Installer<'_, M> {
             return Err(FileError::PathConflict { path });
         }
         self.run_checks(version, &PathChanges::new())?;
-        self.update_ledger(FileLedger::mark_checked)
+        self.update_ledger(FileLedger::mark_newest_version_checked)
     }
 
     /// Installs the files of a role. With [`ManualEditPolicy::Keep`], files that were installed already and then edited
@@ -419,7 +429,7 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     /// Reconciles the files of a service that runs in this role.
-    fn reconcile_running(
+    fn reconcile_running_service_files(
         &mut self,
         version: &FileSetVersion,
         role: Role,
@@ -433,7 +443,7 @@ impl<M: FileHost> Installer<'_, M> {
             return Ok(FileStatus::Outdated);
         }
         let status = self.install_unless_edited(version, role, edit_policy)?;
-        if self.progress.loaded_digest != desired_digest && on_change.is_in_place() {
+        if self.progress.loaded_digest != desired_digest && on_change.applies_without_restart() {
             return Ok(FileStatus::Outdated);
         }
         if has_loaded_files {
@@ -455,7 +465,7 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Installs files that belong to no resource, and runs their `onChange`. If that fails, restores the previous
     /// files.
-    fn reconcile_node_files(
+    fn reconcile_files_without_resource(
         &mut self,
         version: &FileSetVersion,
         edit_policy: ManualEditPolicy,
@@ -465,10 +475,10 @@ impl<M: FileHost> Installer<'_, M> {
             self.update_ledger(FileLedger::end_trial)?;
             return Ok(status);
         };
-        if self.fall_back(&error.to_string())?
+        if self.revert_to_previous_files(&error.to_string())?
             && let Some(previous) = self.ledger.previous.clone()
         {
-            return self.reconcile_node_files(&previous, ManualEditPolicy::Keep);
+            return self.reconcile_files_without_resource(&previous, ManualEditPolicy::Keep);
         }
         // There are no previous files, or the command fails with them too. Keep the installed files, and retry only the
         // command from now on.
@@ -513,7 +523,7 @@ impl<M: FileHost> Installer<'_, M> {
         // The `onChange` command may need the files that were just removed. So its failure only goes into the message
         // for operators.
         if self.id.resource().is_none()
-            && let Some(version) = ledger.usable_version()
+            && let Some(version) = ledger.installable_version()
             && let Err(error) = self.run_on_change(&version.on_change)
         {
             let note = &mut Arc::make_mut(&mut self.ledger).note;
@@ -535,17 +545,17 @@ enum ManualEditPolicy {
 }
 
 /// The resource that reads the files of a file set.
-fn service_of<'a>(id: &'a FileSetId, set: &'a FileSet) -> Option<&'a ResourceId> {
+fn service_of_file_set<'a>(id: &'a FileSetId, set: &'a FileSet) -> Option<&'a ResourceId> {
     id.resource().or(set.service.as_ref())
 }
 
-fn unfit_status(error: &FileError) -> FileStatus {
+fn file_status_for_error(error: &FileError) -> FileStatus {
     FileStatus::Unfit(error.to_string())
 }
 
 /// Whether a check command failed only because it could not bind the service's IP address, which is on another node.
 /// `nginx -t` fails in this way.
-pub(super) fn is_missing_address_error(sets: &FileSets, id: &FileSetId, error: &FileError) -> bool {
+pub(super) fn is_service_address_bind_error(sets: &FileSets, id: &FileSetId, error: &FileError) -> bool {
     /// The C library's text for `EADDRNOTAVAIL`.
     const ADDRESS_NOT_AVAILABLE: &str = "Cannot assign requested address";
 

@@ -129,7 +129,7 @@ pub struct InstallProgress {
 impl FileLedger {
     /// The version of the files that may be installed: the newest if it has passed its checks and the service has not
     /// failed with it, otherwise the previous one.
-    pub(super) fn usable_version(&self) -> Option<&FileSetVersion> {
+    pub(super) fn installable_version(&self) -> Option<&FileSetVersion> {
         match &self.newest {
             Some(newest) if self.checked && self.refused.is_none() => Some(newest),
             Some(_) | None => self.previous.as_ref(),
@@ -148,7 +148,12 @@ impl FileLedger {
     }
 
     /// Stores a newly rendered version, and decides which version is kept to fall back to.
-    pub(super) fn set_newest(&mut self, version: FileSetVersion, stamp: Digest, installed_version: Option<Digest>) {
+    pub(super) fn store_newest_version(
+        &mut self,
+        version: FileSetVersion,
+        stamp: Digest,
+        installed_version: Option<Digest>,
+    ) {
         let is_same_commit = std::mem::replace(&mut self.stamp, stamp) == stamp;
         if self.newest.as_ref() == Some(&version) {
             return;
@@ -163,7 +168,7 @@ impl FileLedger {
             .as_ref()
             .is_some_and(|previous| self.refused_elsewhere || installed_version == Some(digest_of(previous)));
         if !keeps_previous {
-            self.previous = self.usable_version().cloned();
+            self.previous = self.installable_version().cloned();
         }
         // If the new version equals the previous one, it has passed its checks already.
         self.checked = self.previous.take_if(|previous| *previous == version).is_some();
@@ -173,7 +178,7 @@ impl FileLedger {
     }
 
     /// Records that the newest version has passed its checks.
-    pub(super) fn mark_checked(&mut self) {
+    pub(super) fn mark_newest_version_checked(&mut self) {
         self.checked = true;
         // The files changed only because a service moved. The previous files name its old node, so falling back to them
         // would not help.
@@ -184,7 +189,7 @@ impl FileLedger {
 
     /// The managed paths for which this file set has rendered a file. A path that another file set has handed over is
     /// not included until a file is rendered for it.
-    pub(super) fn paths_in_use(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn paths_with_rendered_files(&self) -> impl Iterator<Item = &String> {
         self.managed_paths.keys().filter(|path| self.versions().any(|version| version.start_files.contains_key(*path)))
     }
 
@@ -219,7 +224,7 @@ impl FileSetVersion {
 impl ManagedPath {
     /// Whether `entry` can be overwritten without a backup: it is the saved original, hafen wrote it, or it is empty. A
     /// power cut can leave a file empty.
-    pub fn is_known_content(&self, entry: &FileEntry) -> bool {
+    pub fn can_overwrite_without_backup(&self, entry: &FileEntry) -> bool {
         entry.bytes.is_empty() || self.original.as_ref() == Some(entry) || self.written.contains(&digest_of(entry))
     }
 }

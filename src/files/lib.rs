@@ -28,17 +28,17 @@ mod render;
 #[cfg(test)]
 mod tests;
 
-pub use analysis::{FileSetAnalysis, analyze_file_sets, sample_placements};
+pub use analysis::{FileSetAnalysis, analyze_file_sets, placements_for_test_rendering};
 pub use engine::{included_paths, resolve_relative_path};
 pub use error::{FileError, FileResult};
-pub use facts::template_facts;
-pub use installer::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer};
+pub use facts::template_nodes_and_services;
+pub use installer::{FAILED_WITH_NEW_FILES_MESSAGE, Installer, LoadedFilesDigest};
 pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
 pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
 pub use machine::{Durability, FileHost, OwnerIds, PathChanges};
 pub use push_check::{FileSetProblem, check_file_sets};
 pub use render::{
-    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateReads, secret_placeholders,
+    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateVariableReads, secret_placeholders,
 };
 
 /// The size limit of one template. Configuration files have a few KiB, and every node holds all templates in memory.

@@ -26,7 +26,7 @@ pub struct OwnerIds {
 /// The file system and programs of a node. Each step is atomic.
 pub trait FileHost {
     fn records(&self, set: &FileSetId) -> FileResult<FileSetRecords>;
-    fn other_ledgers(&self, set: &FileSetId) -> Vec<Arc<FileLedger>>;
+    fn records_of_other_file_sets(&self, set: &FileSetId) -> Vec<Arc<FileLedger>>;
     /// Stores the persistent record of a file set, with fsync. If `ledger` is None, deletes all records of the file
     /// set.
     fn save_ledger(&mut self, set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult;
@@ -42,9 +42,9 @@ pub trait FileHost {
     /// Writes `entry` to a temporary file next to `path`, and creates missing parent directories.
     fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult;
     /// Renames the temporary file that [`Self::stage`] wrote to `path`.
-    fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult;
+    fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult;
     /// Removes the temporary file that [`Self::stage`] wrote for `path`, if there is one.
-    fn discard_staged(&mut self, path: &str) -> FileResult;
+    fn discard_temp_file(&mut self, path: &str) -> FileResult;
     fn remove(&mut self, path: &str) -> FileResult;
     /// Removes a directory if it is empty.
     fn remove_empty_dir(&mut self, path: &str) -> FileResult;

@@ -11,27 +11,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The simulated check command fails for a file that contains this word.
-pub const FAILS_CHECK_MARKER: &str = "misspelt";
+pub const MARKER_THAT_FAILS_CHECK: &str = "misspelt";
 /// A file that contains this word passes the simulated check, but makes the service or `onChange` command that reads it
 /// fail.
-pub const FAILS_READER_MARKER: &str = "poisoned";
+pub const MARKER_THAT_FAILS_SERVICE: &str = "poisoned";
 
 /// A simulated failure.
 #[derive(Debug, thiserror::Error)]
-enum InMemoryError {
+enum SimulatedFileHostError {
     #[error("the daemon is dead")]
     DaemonDead,
     #[error("the disk is full")]
     DiskFull,
     #[error("nothing is staged")]
-    NothingStaged,
+    NoTempFile,
     /// Holds the output of the command.
     #[error("{0}")]
     CommandFailed(String),
 }
 
-impl From<InMemoryError> for FileError {
-    fn from(error: InMemoryError) -> Self {
+impl From<SimulatedFileHostError> for FileError {
+    fn from(error: SimulatedFileHostError) -> Self {
         Self::host(error)
     }
 }
@@ -51,13 +51,13 @@ pub struct InMemoryFileHost {
     pub is_full: bool,
     /// A countdown to a simulated crash of the daemon. Each write or command decrements it, and fails once it is 0.
     /// With None, the daemon never crashes.
-    pub steps_left: Option<u32>,
+    pub steps_until_crash: Option<u32>,
     unsynced_paths: BTreeSet<String>,
 }
 
 impl InMemoryFileHost {
     /// The concatenated content of all files whose paths have this prefix.
-    pub fn read_by_prefix(&self, prefix: &str) -> String {
+    pub fn read_files_with_prefix(&self, prefix: &str) -> String {
         let files = self.files.iter().filter(|(path, _)| path.starts_with(prefix));
         files.map(|(_, entry)| String::from_utf8_lossy(&entry.bytes)).collect()
     }
@@ -74,17 +74,17 @@ impl InMemoryFileHost {
     }
 
     /// Counts a step that changes something, and fails if the daemon has died.
-    fn consume_step(&mut self) -> FileResult {
-        self.steps_left = self.steps_left.map(|remaining_steps| remaining_steps.saturating_sub(1));
-        if self.steps_left == Some(0) {
-            return Err(InMemoryError::DaemonDead.into());
+    fn count_down_to_crash(&mut self) -> FileResult {
+        self.steps_until_crash = self.steps_until_crash.map(|remaining_steps| remaining_steps.saturating_sub(1));
+        if self.steps_until_crash == Some(0) {
+            return Err(SimulatedFileHostError::DaemonDead.into());
         }
         Ok(())
     }
 
     fn require_disk_space(&self) -> FileResult {
         if self.is_full {
-            return Err(InMemoryError::DiskFull.into());
+            return Err(SimulatedFileHostError::DiskFull.into());
         }
         Ok(())
     }
@@ -95,12 +95,12 @@ impl FileHost for InMemoryFileHost {
         Ok(self.records.get(set).cloned().unwrap_or_default())
     }
 
-    fn other_ledgers(&self, set: &FileSetId) -> Vec<Arc<FileLedger>> {
+    fn records_of_other_file_sets(&self, set: &FileSetId) -> Vec<Arc<FileLedger>> {
         self.records.iter().filter(|(other, _)| *other != set).map(|(_, records)| Arc::clone(&records.ledger)).collect()
     }
 
     fn save_ledger(&mut self, set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         if let Some(ledger) = ledger {
             self.require_disk_space()?;
             self.records.entry(set.clone()).or_default().ledger = Arc::new(ledger.clone());
@@ -111,7 +111,7 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn save_progress(&mut self, set: &FileSetId, progress: &InstallProgress) -> FileResult {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         // For a service, the real host stores this record in a tmpfs, so a full disk does not affect it.
         if set.resource().is_none() {
             self.require_disk_space()?;
@@ -129,16 +129,16 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn stage(&mut self, path: &str, entry: &FileEntry, _: Durability) -> FileResult {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         self.require_disk_space()?;
         self.dirs.extend(parent_dirs(path).map(str::to_owned));
         self.staged.insert(path.to_owned(), entry.clone());
         Ok(())
     }
 
-    fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult {
-        self.consume_step()?;
-        let entry = self.staged.remove(path).ok_or(InMemoryError::NothingStaged)?;
+    fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult {
+        self.count_down_to_crash()?;
+        let entry = self.staged.remove(path).ok_or(SimulatedFileHostError::NoTempFile)?;
         self.files.insert(path.to_owned(), entry);
         match durability {
             Durability::Synced => self.unsynced_paths.remove(path),
@@ -147,20 +147,20 @@ impl FileHost for InMemoryFileHost {
         Ok(())
     }
 
-    fn discard_staged(&mut self, path: &str) -> FileResult {
-        self.consume_step()?;
+    fn discard_temp_file(&mut self, path: &str) -> FileResult {
+        self.count_down_to_crash()?;
         self.staged.remove(path);
         Ok(())
     }
 
     fn remove(&mut self, path: &str) -> FileResult {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         self.files.remove(path);
         Ok(())
     }
 
     fn remove_empty_dir(&mut self, path: &str) -> FileResult {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         let mut paths = self.files.keys().chain(self.staged.keys()).chain(&self.dirs);
         if !paths.any(|descendant| parent_dirs(descendant).any(|parent| parent == path)) {
             self.dirs.remove(path);
@@ -169,7 +169,7 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn back_up(&mut self, _: &str, entry: &FileEntry) -> FileResult<String> {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         self.require_disk_space()?;
         self.backups.push(entry.clone());
         Ok(format!("copy {}", self.backups.len()))
@@ -184,28 +184,32 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn run_check(&mut self, command: &[String], overlay: &PathChanges) -> FileResult {
-        self.consume_step()?;
+        self.count_down_to_crash()?;
         let mut overlaid_host = Self { files: self.files.clone(), ..Self::default() };
         overlaid_host
             .files
             .extend(overlay.iter().map(|(path, entry)| (path.clone(), entry.clone().unwrap_or_default())));
-        let text = overlaid_host.read_by_prefix(&command[0]);
-        match text.lines().find(|line| line.contains(FAILS_CHECK_MARKER)) {
-            Some(line) => Err(InMemoryError::CommandFailed(line.to_owned()).into()),
+        let text = overlaid_host.read_files_with_prefix(&command[0]);
+        match text.lines().find(|line| line.contains(MARKER_THAT_FAILS_CHECK)) {
+            Some(line) => Err(SimulatedFileHostError::CommandFailed(line.to_owned()).into()),
             None => Ok(()),
         }
     }
 
     fn run_on_change(&mut self, set: &FileSetId, command: &[String]) -> FileResult {
-        self.consume_step()?;
-        let text = self.read_by_prefix(&command[0]);
-        let should_fail = text.contains(FAILS_READER_MARKER);
+        self.count_down_to_crash()?;
+        let text = self.read_files_with_prefix(&command[0]);
+        let should_fail = text.contains(MARKER_THAT_FAILS_SERVICE);
         self.last_on_change_input.insert(set.clone(), text);
-        if should_fail { Err(InMemoryError::CommandFailed(FAILS_READER_MARKER.to_owned()).into()) } else { Ok(()) }
+        if should_fail {
+            Err(SimulatedFileHostError::CommandFailed(MARKER_THAT_FAILS_SERVICE.to_owned()).into())
+        } else {
+            Ok(())
+        }
     }
 
     fn reload_units(&mut self) -> FileResult {
-        self.consume_step()
+        self.count_down_to_crash()
     }
 
     fn unit_invocation_id(&self, _: &str) -> FileResult<Option<String>> {

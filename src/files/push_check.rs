@@ -1,6 +1,6 @@
 //! Checks the file sets of a commit that is being pushed.
 
-use crate::job::is_missing_address_error;
+use crate::job::is_service_address_bind_error;
 use crate::{FileError, FileHost, FileResult, Installer, PathChanges, Renderer};
 use hafen_model::{FileSet, FileSetId, FileSets, NodeId, ServicePlacements};
 use std::sync::Arc;
@@ -25,8 +25,12 @@ pub fn check_file_sets(
     placements: &Arc<ServicePlacements>,
     is_past_deadline: impl Fn() -> bool,
 ) -> Vec<FileSetProblem> {
-    let mut check =
-        FileSetChecker { renderer: Renderer::new(sets), node, placements, node_file_changes: PathChanges::new() };
+    let mut check = FileSetChecker {
+        renderer: Renderer::new(sets),
+        node,
+        placements,
+        changes_without_resource: PathChanges::new(),
+    };
     let mut problems = Vec::new();
     for (id, set) in &sets.sets {
         if !set.eligible_nodes.contains_key(node) || set.files().any(|(_, file)| file.below_mount) {
@@ -35,8 +39,8 @@ pub fn check_file_sets(
         if is_past_deadline() {
             break;
         }
-        if let Err(error) = check.check_set(host, id, set)
-            && !is_missing_address_error(sets, id, &error)
+        if let Err(error) = check.check_file_set(host, id, set)
+            && !is_service_address_bind_error(sets, id, &error)
         {
             let is_path_conflict = matches!(error, FileError::PathConflict { .. });
             problems.push(FileSetProblem { set: id.clone(), reason: error.to_string(), is_path_conflict });
@@ -51,21 +55,21 @@ struct FileSetChecker<'a> {
     placements: &'a Arc<ServicePlacements>,
     /// The changes of the file sets that belong to no resource. These are installed first, so the check commands of
     /// services may rely on them.
-    node_file_changes: PathChanges,
+    changes_without_resource: PathChanges,
 }
 
 impl FileSetChecker<'_> {
-    fn check_set(&mut self, host: &mut impl FileHost, id: &FileSetId, set: &FileSet) -> FileResult {
+    fn check_file_set(&mut self, host: &mut impl FileHost, id: &FileSetId, set: &FileSet) -> FileResult {
         let mut installer = Installer::open(host, id.clone())?;
         let version = installer.render(&self.renderer, set, self.node, self.placements)?;
-        let changes = installer.required_changes(&version.start_files)?;
+        let changes = installer.changes_needed_to_install(&version.start_files)?;
         let conflict = installer.find_path_conflict(&version)?;
         let is_checked = installer.ledger.checked && installer.ledger.newest.as_ref() == Some(&version);
         if conflict.is_none() && !is_checked {
-            installer.run_checks(&version, &self.node_file_changes)?;
+            installer.run_checks(&version, &self.changes_without_resource)?;
         }
         if id.resource().is_none() {
-            self.node_file_changes.extend(changes);
+            self.changes_without_resource.extend(changes);
         }
         match conflict {
             Some(path) => Err(FileError::PathConflict { path }),

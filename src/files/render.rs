@@ -1,6 +1,6 @@
 //! Renders a file set for one node and role, and notes what its templates read.
 
-use super::engine::{MAX_STEPS, SECRET_PLACEHOLDER_PREFIX, template_environment};
+use super::engine::{MAX_TEMPLATE_INSTRUCTIONS, SECRET_PLACEHOLDER_PREFIX, template_environment};
 use hafen_model::text::suggest;
 use hafen_model::{
     Delimiters, FileSet, FileSetId, FileSets, FileSource, NodeId, ResourceId, Role, SecretRefs, ServicePlacements,
@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The size limit of one rendered file.
 const MAX_FILE_BYTES: usize = 1 << 20;
 /// The size limit of all rendered files of a file set. A node keeps two versions for each role in memory.
-const MAX_SET_BYTES: usize = 4 << 20;
+const MAX_FILE_SET_BYTES: usize = 4 << 20;
 
 /// The files of a file set, by path.
 pub type RenderedFiles = BTreeMap<String, RenderedFile>;
@@ -52,14 +52,14 @@ pub struct RenderContext<'a> {
 
 /// Which variables the templates accessed while they were rendered. This shows what the files depend on.
 #[derive(Debug, Clone, Default)]
-pub struct TemplateReads {
+pub struct TemplateVariableReads {
     /// A template read the current node, so the rendered text may differ from node to node.
     pub depends_on_node: bool,
     pub services: BTreeSet<ResourceId>,
     /// The resources for which a template read the nodes that they run on.
-    pub placements_of: BTreeSet<ResourceId>,
+    pub resources_with_placement_read: BTreeSet<ResourceId>,
     /// A resource whose node a template read, but which does not run anywhere.
-    pub unplaced: Option<ResourceId>,
+    pub resource_without_node: Option<ResourceId>,
     has_read_secret: bool,
     /// The last variable or field that a template looked up and that does not exist.
     undefined_name: Option<UndefinedName>,
@@ -86,7 +86,7 @@ impl UndefinedName {
 #[derive(Debug, thiserror::Error)]
 enum ServiceLookupError {
     #[error("these files belong to no service: write `service(\"NAME\")`")]
-    NoDefault,
+    NoDefaultService,
     #[error("there is no service `{0}`")]
     Unknown(ResourceId),
     #[error("there is no service `{name}`; did you mean `{suggestion}`?")]
@@ -130,14 +130,14 @@ fn placeholders_for(secrets: &SecretRefs) -> BTreeMap<String, String> {
 
 /// Renders the file sets of one commit. It compiles each template once.
 pub struct Renderer {
-    values: Arc<TemplateValues>,
-    brace_environment: Environment<'static>,
-    bracket_environment: Environment<'static>,
+    values: Arc<TemplateVariables>,
+    brace_syntax_environment: Environment<'static>,
+    bracket_syntax_environment: Environment<'static>,
 }
 
 impl Renderer {
     pub fn new(sets: &Arc<FileSets>) -> Self {
-        let mut values = TemplateValues { sets: Arc::clone(sets), nodes: BTreeMap::new(), reads: Arc::default() };
+        let mut values = TemplateVariables { sets: Arc::clone(sets), nodes: BTreeMap::new(), reads: Arc::default() };
         for (name, node) in &sets.nodes {
             let fields = [
                 ("name", Some(name.as_str().into())),
@@ -145,17 +145,17 @@ impl Renderer {
                 ("addresses", Some(node.addresses.iter().cloned().collect())),
                 ("labels", Some(values.string_map(&node.labels))),
             ];
-            values.nodes.insert(name.clone(), values.tracked_map(TrackedMapKind::Other, fields));
+            values.nodes.insert(name.clone(), values.read_recording_map(ReadRecordingMapKind::Other, fields));
         }
         Self {
             values: Arc::new(values),
-            brace_environment: template_environment(sets, Delimiters::Braces),
-            bracket_environment: template_environment(sets, Delimiters::Brackets),
+            brace_syntax_environment: template_environment(sets, Delimiters::Braces),
+            bracket_syntax_environment: template_environment(sets, Delimiters::Brackets),
         }
     }
 
     /// Returns which variables the templates have read since the last call, and resets that record.
-    pub fn take_reads(&self) -> TemplateReads {
+    pub fn take_variable_reads(&self) -> TemplateVariableReads {
         std::mem::take(&mut lock(&self.values.reads))
     }
 
@@ -165,7 +165,7 @@ impl Renderer {
         let mut rendered_files = RenderedFiles::new();
         let mut total_bytes = 0;
         let Some(set) = values.sets.sets.get(id) else { return Ok(rendered_files) };
-        let service = self.service_function(id, set, context);
+        let service = self.build_service_template_function(id, set, context);
         for (part, secrets) in set.parts.iter().zip(context.secrets) {
             let variables = [
                 ("node", values.nodes.get(context.node).cloned()),
@@ -175,10 +175,10 @@ impl Renderer {
                 ("promoted", id.resource().map(|_| (context.role == Role::Promoted).into())),
                 ("service", Some(service.clone())),
             ];
-            let variables = values.tracked_map(TrackedMapKind::Template, variables);
+            let variables = values.read_recording_map(ReadRecordingMapKind::Template, variables);
             for (path, source) in &part.files {
                 let text = self
-                    .render_file(source, &variables, MAX_SET_BYTES - total_bytes)
+                    .render_file(source, &variables, MAX_FILE_SET_BYTES - total_bytes)
                     .map_err(|error| self.template_error(path, source, &error))?;
                 total_bytes += text.len();
                 let has_secret = std::mem::take(&mut lock(&values.reads).has_read_secret);
@@ -192,7 +192,7 @@ impl Renderer {
     }
 
     /// The function `service()` for the templates of a file set.
-    fn service_function(&self, id: &FileSetId, set: &FileSet, context: RenderContext<'_>) -> Value {
+    fn build_service_template_function(&self, id: &FileSetId, set: &FileSet, context: RenderContext<'_>) -> Value {
         // The files are rendered before the service is started or promoted on this node, but are used afterwards. So
         // templates see the service as already running here.
         let own_placement = match id.resource() {
@@ -212,9 +212,11 @@ impl Renderer {
 
     fn render_file(&self, source: &FileSource, variables: &Value, remaining_bytes: usize) -> Result<String, Error> {
         let text = match source.delimiters {
-            Delimiters::Braces => self.brace_environment.get_template(&source.template)?.render(variables.clone())?,
+            Delimiters::Braces => {
+                self.brace_syntax_environment.get_template(&source.template)?.render(variables.clone())?
+            }
             Delimiters::Brackets => {
-                self.bracket_environment.get_template(&source.template)?.render(variables.clone())?
+                self.bracket_syntax_environment.get_template(&source.template)?.render(variables.clone())?
             }
             Delimiters::None => {
                 self.values.sets.templates.get(&source.template).ok_or(ErrorKind::TemplateNotFound)?.clone()
@@ -222,7 +224,7 @@ impl Renderer {
         };
         if text.len() > MAX_FILE_BYTES.min(remaining_bytes) {
             let message =
-                format!("a file may have {} MiB, and a set {} MiB", MAX_FILE_BYTES >> 20, MAX_SET_BYTES >> 20);
+                format!("a file may have {} MiB, and a set {} MiB", MAX_FILE_BYTES >> 20, MAX_FILE_SET_BYTES >> 20);
             return Err(Error::new(ErrorKind::InvalidOperation, message));
         }
         Ok(text)
@@ -244,7 +246,9 @@ impl Renderer {
             (ErrorKind::UndefinedError, Some(undefined)) => {
                 (format!("`{}` is not defined", undefined.name), Some(undefined.help()))
             }
-            (ErrorKind::OutOfFuel, _) => (format!("the template takes more than {MAX_STEPS} steps"), None),
+            (ErrorKind::OutOfFuel, _) => {
+                (format!("the template takes more than {MAX_TEMPLATE_INSTRUCTIONS} steps"), None)
+            }
             (ErrorKind::TemplateNotFound, _) => {
                 (detail, Some("write a constant path, relative to this file".to_owned()))
             }
@@ -269,21 +273,21 @@ impl Renderer {
 }
 
 /// The values that templates see.
-struct TemplateValues {
+struct TemplateVariables {
     sets: Arc<FileSets>,
     nodes: BTreeMap<NodeId, Value>,
-    reads: Arc<Mutex<TemplateReads>>,
+    reads: Arc<Mutex<TemplateVariableReads>>,
 }
 
-impl TemplateValues {
+impl TemplateVariables {
     /// Creates a map for templates that records which fields they read. A field whose value is None is left out.
-    fn tracked_map<'a>(
+    fn read_recording_map<'a>(
         &self,
-        kind: TrackedMapKind,
+        kind: ReadRecordingMapKind,
         fields: impl IntoIterator<Item = (&'a str, Option<Value>)>,
     ) -> Value {
         let fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-        Value::from_object(TrackedMap { kind, fields, reads: Arc::clone(&self.reads) })
+        Value::from_object(ReadRecordingMap { kind, fields, reads: Arc::clone(&self.reads) })
     }
 
     fn node_list(&self, names: &[NodeId]) -> Value {
@@ -291,8 +295,8 @@ impl TemplateValues {
     }
 
     fn string_map(&self, string_map: &BTreeMap<String, String>) -> Value {
-        self.tracked_map(
-            TrackedMapKind::Other,
+        self.read_recording_map(
+            ReadRecordingMapKind::Other,
             string_map.iter().map(|(name, text)| (name.as_str(), Some(text.as_str().into()))),
         )
     }
@@ -304,7 +308,7 @@ impl TemplateValues {
         placements: &ServicePlacements,
         own_placement: Option<&(ResourceId, NodeId)>,
     ) -> Result<Value, ServiceLookupError> {
-        let name = name.ok_or(ServiceLookupError::NoDefault)?;
+        let name = name.ok_or(ServiceLookupError::NoDefaultService)?;
         let Some(service_facts) = self.sets.services.get(&name) else {
             let known_names = self.sets.services.keys().map(ResourceId::as_str);
             return Err(match suggest::closest_match(name.as_str(), known_names) {
@@ -328,8 +332,8 @@ impl TemplateValues {
             ("nodes", Some(self.node_list(&placement.nodes))),
             ("node", if service_facts.is_plain_clone { None } else { Some(node.into()) }),
         ];
-        Ok(self.tracked_map(
-            TrackedMapKind::Service { resource: service_facts.resource.clone(), is_local: local_node.is_some() },
+        Ok(self.read_recording_map(
+            ReadRecordingMapKind::Service { resource: service_facts.resource.clone(), is_local: local_node.is_some() },
             fields,
         ))
     }
@@ -337,20 +341,20 @@ impl TemplateValues {
 
 /// A map that records which of its fields templates read.
 #[derive(Debug)]
-struct TrackedMap {
-    kind: TrackedMapKind,
+struct ReadRecordingMap {
+    kind: ReadRecordingMapKind,
     fields: BTreeMap<String, Value>,
-    reads: Arc<Mutex<TemplateReads>>,
+    reads: Arc<Mutex<TemplateVariableReads>>,
 }
 
 #[derive(Debug)]
-enum TrackedMapKind {
+enum ReadRecordingMapKind {
     Template,
     Service { resource: ResourceId, is_local: bool },
     Other,
 }
 
-impl Object for TrackedMap {
+impl Object for ReadRecordingMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
         let mut reads = lock(&self.reads);
@@ -360,14 +364,14 @@ impl Object for TrackedMap {
             return None;
         };
         match (&self.kind, name) {
-            (TrackedMapKind::Template | TrackedMapKind::Service { is_local: true, .. }, "node") => {
+            (ReadRecordingMapKind::Template | ReadRecordingMapKind::Service { is_local: true, .. }, "node") => {
                 reads.depends_on_node = true
             }
-            (TrackedMapKind::Template, "secrets") => reads.has_read_secret = true,
-            (TrackedMapKind::Service { resource, .. }, "node" | "nodes") => {
-                reads.placements_of.insert(resource.clone());
+            (ReadRecordingMapKind::Template, "secrets") => reads.has_read_secret = true,
+            (ReadRecordingMapKind::Service { resource, .. }, "node" | "nodes") => {
+                reads.resources_with_placement_read.insert(resource.clone());
                 if value.is_none() {
-                    reads.unplaced = Some(resource.clone());
+                    reads.resource_without_node = Some(resource.clone());
                 }
             }
             _ => {}
@@ -380,6 +384,6 @@ impl Object for TrackedMap {
     }
 }
 
-fn lock(reads: &Mutex<TemplateReads>) -> MutexGuard<'_, TemplateReads> {
+fn lock(reads: &Mutex<TemplateVariableReads>) -> MutexGuard<'_, TemplateVariableReads> {
     reads.lock().unwrap_or_else(PoisonError::into_inner)
 }

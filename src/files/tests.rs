@@ -1,6 +1,6 @@
 //! Templates, and the work on a machine that dies between any two steps.
 
-use super::memory::{FAILS_CHECK_MARKER, FAILS_READER_MARKER, InMemoryFileHost};
+use super::memory::{InMemoryFileHost, MARKER_THAT_FAILS_CHECK, MARKER_THAT_FAILS_SERVICE};
 use super::*;
 use hafen_model::*;
 use proptest::prelude::*;
@@ -51,7 +51,7 @@ fn render(text: &str) -> Result<RenderedFile, TemplateError> {
     file_sets_with_part.templates.insert("/lib/part".into(), "\n{{ nothing }}".into());
     let (secrets, placements) = (
         secret_placeholders(&file_sets_with_part.sets[&db_set_id()]),
-        sample_placements(&file_sets_with_part, ServicePlacements::new()),
+        placements_for_test_rendering(&file_sets_with_part, ServicePlacements::new()),
     );
     let context = RenderContext { node: &"n1".into(), role: Role::Started, placements: &placements, secrets: &secrets };
     Renderer::new(&Arc::new(file_sets_with_part)).render(&db_set_id(), context).map(|files| files["/etc/a"].clone())
@@ -160,12 +160,12 @@ fn files_of_an_admin_are_never_overwritten_silently() {
     assert_eq!(adopting_job.run(&mut host).status, FileStatus::Ready);
     host.files.insert("/etc/a".into(), file("edit"));
     assert_eq!(
-        (adopting_job.run(&mut host).status, host.read_by_prefix("/etc/a")),
+        (adopting_job.run(&mut host).status, host.read_files_with_prefix("/etc/a")),
         (FileStatus::Edited("/etc/a".into()), "edit".into())
     );
     let result = Job { kind: JobKind::Cleanup, ..adopting_job }.run(&mut host);
     assert_eq!(
-        (result.status, host.read_by_prefix("/etc/a"), host.backups),
+        (result.status, host.read_files_with_prefix("/etc/a"), host.backups),
         (FileStatus::Ready, "ours".into(), vec![file("edit")])
     );
     assert!(result.note.contains("kept as"));
@@ -181,7 +181,7 @@ fn a_path_that_changes_its_owner_keeps_its_original() {
         );
     }
     job(&db_set_id(), FileSets::default()).run(&mut host);
-    assert_eq!(host.read_by_prefix("/etc/a"), "two");
+    assert_eq!(host.read_files_with_prefix("/etc/a"), "two");
     job(&other, FileSets::default()).run(&mut host);
     assert_eq!(
         (host.files, host.dirs, host.backups),
@@ -194,7 +194,7 @@ fn a_path_never_vanishes_between_two_owners() {
     let (mut host, other) = (host_with_admin_files(), FileSetId::Files("other".into()));
     job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
     job(&db_set_id(), file_sets(&other, &[("/etc/a", "one")])).run(&mut host);
-    assert_eq!(host.read_by_prefix("/etc/a"), "one");
+    assert_eq!(host.read_files_with_prefix("/etc/a"), "one");
     job(&other, FileSets::default()).run(&mut host);
     assert_eq!(host.files, host_with_admin_files().files);
 }
@@ -207,7 +207,10 @@ fn files_stay_until_their_service_has_stopped() {
     let claimed: std::collections::BTreeSet<ResourceId> = ["db".into()].into();
     for next in [job(&id, FileSets::default()), job(&other, file_sets(&other, &[("/etc/a", "two")]))] {
         let result = Job { claimed: claimed.clone(), ..next }.run(&mut host);
-        assert_eq!((result.awaits_stop_of, host.read_by_prefix("/etc/a")), (Some("db".into()), "one".into()));
+        assert_eq!(
+            (result.resource_to_stop_first, host.read_files_with_prefix("/etc/a")),
+            (Some("db".into()), "one".into())
+        );
     }
     job(&id, FileSets::default()).run(&mut host);
     assert_eq!(host.files, host_with_admin_files().files);
@@ -218,8 +221,11 @@ fn no_file_is_replaced_before_the_first_probe() {
     let mut host = host_with_admin_files();
     let takeover = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
     let result = Job { activity: ServiceActivity::Unknown, ..takeover.clone() }.run(&mut host);
-    assert_eq!((result.status, host.read_by_prefix("/etc/a")), (FileStatus::Deferred, "mine".into()));
-    assert_eq!((takeover.run(&mut host).status, host.read_by_prefix("/etc/a")), (FileStatus::Ready, "ours".into()));
+    assert_eq!((result.status, host.read_files_with_prefix("/etc/a")), (FileStatus::Deferred, "mine".into()));
+    assert_eq!(
+        (takeover.run(&mut host).status, host.read_files_with_prefix("/etc/a")),
+        (FileStatus::Ready, "ours".into())
+    );
 }
 
 /// `hafen cleanup` also repeats the probe, so its job often runs before the result of that probe is known.
@@ -232,11 +238,11 @@ fn a_manual_edit_is_reported_and_cleaned_up_while_a_probe_is_repeated() {
 
     let while_probing = Job { activity: ServiceActivity::Unknown, ..install };
     assert_eq!(while_probing.run(&mut host).status, FileStatus::Edited("/etc/a".into()));
-    assert_eq!(host.read_by_prefix("/etc/a"), "edit");
+    assert_eq!(host.read_files_with_prefix("/etc/a"), "edit");
 
     let cleanup = Job { kind: JobKind::Cleanup, ..while_probing };
     assert_eq!(cleanup.run(&mut host).status, FileStatus::Ready);
-    assert_eq!(host.read_by_prefix("/etc/a"), "ours");
+    assert_eq!(host.read_files_with_prefix("/etc/a"), "ours");
 }
 
 #[test]
@@ -247,7 +253,7 @@ fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
     renamed.services = renamed.services.into_values().map(|facts| ("orders".into(), facts)).collect();
     renamed.sets.get_mut(&id).unwrap().service = Some("orders".into());
     Job { claimed: ["db".into()].into(), ..job(&id, renamed) }.run(&mut host);
-    assert_eq!(host.read_by_prefix("/etc/db"), "one");
+    assert_eq!(host.read_files_with_prefix("/etc/db"), "one");
 }
 
 #[test]
@@ -255,10 +261,11 @@ fn the_original_of_a_file_below_a_mount_is_kept() {
     let (mut host, mut mounted) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
     mounted.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
     job(&db_set_id(), mounted).run(&mut host);
-    let action_files = ActionFiles { role: Role::Started, on_change: None, rejoin: None, just_failed: false };
+    let action_files =
+        ActionFileHandling { role: Role::Started, on_change: None, rejoin: None, has_service_just_failed: false };
     Installer::open(&mut host, db_set_id())
         .unwrap()
-        .install_for_action(ActionKind::Start, Some(Epoch(1)), &action_files)
+        .install_files_for_action(ActionKind::Start, Some(Epoch(1)), &action_files)
         .unwrap();
     job(&db_set_id(), FileSets::default()).run(&mut host);
     assert_eq!(host.backups, [file("mine")]);
@@ -270,7 +277,7 @@ fn a_service_that_runs_on_without_hafen_keeps_its_files() {
     job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
     Job { kind: JobKind::Abandon, ..job(&db_set_id(), FileSets::default()) }.run(&mut host);
     assert_eq!(
-        (host.read_by_prefix("/etc/a"), host.records.len(), host.backups),
+        (host.read_files_with_prefix("/etc/a"), host.records.len(), host.backups),
         ("one".into(), 0, vec![file("mine")])
     );
 }
@@ -281,12 +288,14 @@ fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
     for (text, refused_elsewhere) in [("good", false), ("bad", true), ("worse", false)] {
         Job { refused_elsewhere, ..job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", text)])) }.run(&mut host);
     }
-    for (epoch, just_failed, text) in [(1, false, "worse"), (2, true, "good")] {
+    for (epoch, has_service_just_failed, text) in [(1, false, "worse"), (2, true, "good")] {
         let mut installer = Installer::open(&mut host, db_set_id()).unwrap();
-        let action_files = ActionFiles { role: Role::Started, on_change: None, rejoin: None, just_failed };
-        let installed = installer.install_for_action(ActionKind::Start, Some(Epoch(epoch)), &action_files).unwrap();
-        installer.confirm_loaded(installed, Role::Started).unwrap();
-        assert_eq!(host.read_by_prefix("/etc/a"), text);
+        let action_files =
+            ActionFileHandling { role: Role::Started, on_change: None, rejoin: None, has_service_just_failed };
+        let installed =
+            installer.install_files_for_action(ActionKind::Start, Some(Epoch(epoch)), &action_files).unwrap();
+        installer.mark_files_as_loaded(installed, Role::Started).unwrap();
+        assert_eq!(host.read_files_with_prefix("/etc/a"), text);
     }
 }
 
@@ -294,12 +303,12 @@ fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
 fn a_failing_command_does_not_restore_files_that_name_a_lost_primary() {
     let (mut host, id) = (host_with_admin_files(), FileSetId::Files("hosts".into()));
     let mut host_sets = file_sets(&id, &[("/etc/a", "{{ service().node.name }}")]);
-    host_sets.nodes.insert(FAILS_READER_MARKER.into(), TemplateNode::default());
-    for node in ["n1", FAILS_READER_MARKER] {
+    host_sets.nodes.insert(MARKER_THAT_FAILS_SERVICE.into(), TemplateNode::default());
+    for node in ["n1", MARKER_THAT_FAILS_SERVICE] {
         let placements =
             Arc::new([("db".into(), ServicePlacement { nodes: Vec::new(), node: Some(node.into()) })].into());
         Job { placements, ..job(&id, host_sets.clone()) }.run(&mut host);
-        assert_eq!(host.read_by_prefix("/etc/a"), node);
+        assert_eq!(host.read_files_with_prefix("/etc/a"), node);
     }
 }
 
@@ -313,25 +322,44 @@ fn secrets_are_redacted_in_check_output() {
 /// Runs a job, and then a reload as the plan would order it.
 fn converge(host: &mut InMemoryFileHost, job: &Job) -> FileResult<FileStatus> {
     if job.run(host).status == FileStatus::Outdated {
-        let action_files =
-            ActionFiles { role: Role::Started, on_change: Some(OnChange::Reload), rejoin: None, just_failed: false };
+        let action_files = ActionFileHandling {
+            role: Role::Started,
+            on_change: Some(OnChange::Reload),
+            rejoin: None,
+            has_service_just_failed: false,
+        };
         for _ in 0..2 {
-            let installed =
-                Installer::open(host, db_set_id())?.install_for_action(ActionKind::Reload, None, &action_files)?;
+            let installed = Installer::open(host, db_set_id())?.install_files_for_action(
+                ActionKind::Reload,
+                None,
+                &action_files,
+            )?;
             match host.run_on_change(&db_set_id(), &["/etc/".into()]) {
-                Ok(()) => Installer::open(host, db_set_id())?.confirm_loaded(installed, Role::Started)?,
-                Err(error) if Installer::open(host, db_set_id())?.fall_back(&error.to_string())? => continue,
+                Ok(()) => Installer::open(host, db_set_id())?.mark_files_as_loaded(installed, Role::Started)?,
+                Err(error) if Installer::open(host, db_set_id())?.revert_to_previous_files(&error.to_string())? => {
+                    continue;
+                }
                 Err(error) => return Err(error),
             }
             break;
         }
     }
-    Ok(Job { kind: JobKind::EndTrial, ..job.clone() }.run(host).status)
+    Ok(Job { kind: JobKind::DropPreviousFiles, ..job.clone() }.run(host).status)
 }
 
 fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
     let path = prop::sample::select(vec!["/etc/a", "/etc/b", "/etc/c", "/etc/new/d", "/etc/new/systemd/e"]);
-    let text = prop::sample::select(vec!["1", "1", "1", "2", "2", "2", "3", FAILS_CHECK_MARKER, FAILS_READER_MARKER]);
+    let text = prop::sample::select(vec![
+        "1",
+        "1",
+        "1",
+        "2",
+        "2",
+        "2",
+        "3",
+        MARKER_THAT_FAILS_CHECK,
+        MARKER_THAT_FAILS_SERVICE,
+    ]);
     prop::collection::btree_map(path, text, 0..4).prop_map(|files| files.into_iter().collect())
 }
 
@@ -347,22 +375,22 @@ proptest! {
         let commit = |files: &[_]| Job { activity, ..job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
         let mut host = host_with_admin_files();
         for (files, steps, fault_kind) in &interrupted_commits {
-            (host.steps_left, host.is_full) = (Some(*steps), *fault_kind == 0);
+            (host.steps_until_crash, host.is_full) = (Some(*steps), *fault_kind == 0);
             let _interrupted = converge(&mut host, &commit(files));
             if *fault_kind == 1 {
                 host.lose_power();
             }
-            prop_assert!(!host.read_by_prefix("/").contains(FAILS_CHECK_MARKER));
+            prop_assert!(!host.read_files_with_prefix("/").contains(MARKER_THAT_FAILS_CHECK));
         }
-        (host.steps_left, host.is_full) = (None, false);
+        (host.steps_until_crash, host.is_full) = (None, false);
 
         let mut newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
         if let Some(last_good) = newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
             prop_assert_eq!(converge(&mut host, &commit(last_good)).unwrap(), FileStatus::Ready);
             let mut expected = host_with_admin_files();
             expected.files.extend(last_good.iter().map(|(path, text)| ((*path).into(), file(text))));
-            prop_assert_eq!(host.read_by_prefix("/"), expected.read_by_prefix("/"));
-            prop_assert_eq!(host.last_on_change_input[&id].clone(), expected.read_by_prefix("/"));
+            prop_assert_eq!(host.read_files_with_prefix("/"), expected.read_files_with_prefix("/"));
+            prop_assert_eq!(host.last_on_change_input[&id].clone(), expected.read_files_with_prefix("/"));
             prop_assert!(host.staged.is_empty());
         }
         prop_assert_eq!(commit(&[]).run(&mut host).status, FileStatus::Removed);

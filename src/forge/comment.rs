@@ -42,12 +42,12 @@ impl ForgeClient {
     ) -> Result<ForgeCommentResult, ForgeError> {
         let marker = comment_marker(context);
         let body = format!("{marker}\n{}", truncate_comment(text));
-        let path = dialect::comments_path(self.provider, &self.project, merge_request);
+        let path = dialect::comment_list_api_path(self.provider, &self.project, merge_request);
         let content = json!({ "body": body });
-        match self.find_comment(&path, &marker).await? {
-            Some((_, old_body)) if is_same_text(&old_body, &body) => Ok(ForgeCommentResult::Unchanged),
+        match self.find_comment_by_marker(&path, &marker).await? {
+            Some((_, old_body)) if is_same_comment_text(&old_body, &body) => Ok(ForgeCommentResult::Unchanged),
             Some((id, _)) => {
-                let path = dialect::comment_path(self.provider, &self.project, merge_request, id);
+                let path = dialect::single_comment_api_path(self.provider, &self.project, merge_request, id);
                 self.http.request_json(dialect::update_comment_method(self.provider), &path, Some(&content)).await?;
                 Ok(ForgeCommentResult::Updated)
             }
@@ -59,13 +59,13 @@ impl ForgeClient {
     }
 
     /// Finds the first comment whose first line is the marker. A comment that quotes the marker does not match.
-    async fn find_comment(&self, path: &str, marker: &str) -> Result<Option<(u64, String)>, ForgeError> {
+    async fn find_comment_by_marker(&self, path: &str, marker: &str) -> Result<Option<(u64, String)>, ForgeError> {
         for page in 1..=MAX_COMMENT_PAGES {
-            let query = dialect::page_query(self.provider, page, COMMENTS_PER_PAGE);
+            let query = dialect::comments_page_query(self.provider, page, COMMENTS_PER_PAGE);
             let page_path = format!("{path}{}", query.as_deref().unwrap_or_default());
             let response = self.http.request_json(Method::GET, &page_path, None).await?;
             let Value::Array(comments) = response else {
-                return Err(ForgeError::NotUnderstood { why: "comments are no list".into() });
+                return Err(ForgeError::InvalidResponse { why: "comments are no list".into() });
             };
             for comment in &comments {
                 let text = comment.get("body").and_then(Value::as_str).unwrap_or_default();
@@ -92,7 +92,7 @@ pub(super) fn comment_marker(context: &str) -> String {
 
 /// Whether two comment bodies are equal, ignoring trailing whitespace. Forges may change line endings or drop the last
 /// one.
-fn is_same_text(old: &str, new: &str) -> bool {
+fn is_same_comment_text(old: &str, new: &str) -> bool {
     old.lines().map(str::trim_end).eq(new.trim_end().lines().map(str::trim_end))
 }
 

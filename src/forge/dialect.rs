@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 /// The maximum length of the description of a commit status. GitHub refuses longer ones; GitLab and Gitea truncate at
 /// 255 characters.
-const MAX_DESCRIPTION_CHARS: usize = 140;
+const MAX_STATUS_DESCRIPTION_CHARS: usize = 140;
 
 /// The base URL of the REST API, derived from the web URL of the forge.
 pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeError> {
@@ -49,7 +49,7 @@ pub(super) fn auth_header(provider: Provider, token: &str) -> (&'static str, Str
 }
 
 /// The headers that every request carries in addition to the authentication header.
-pub(super) fn common_headers(provider: Provider) -> &'static [(&'static str, &'static str)] {
+pub(super) fn api_request_headers(provider: Provider) -> &'static [(&'static str, &'static str)] {
     match provider {
         Provider::GitHub => &[("accept", "application/vnd.github+json"), ("x-github-api-version", "2022-11-28")],
         Provider::GitLab | Provider::Gitea => &[("accept", "application/json")],
@@ -57,27 +57,32 @@ pub(super) fn common_headers(provider: Provider) -> &'static [(&'static str, &'s
 }
 
 /// The API path of a project. GitLab expects the project's path as one segment, so its slashes are escaped.
-pub(super) fn project_path(provider: Provider, project: &str) -> String {
+pub(super) fn project_api_path(provider: Provider, project: &str) -> String {
     match provider {
         Provider::GitHub | Provider::Gitea => format!("repos/{project}"),
         Provider::GitLab => format!("projects/{}", project.replace('/', "%2F")),
     }
 }
 
-pub(super) fn status_path(provider: Provider, project: &str, revision: &Revision) -> String {
-    format!("{}/statuses/{revision}", project_path(provider, project))
+pub(super) fn commit_status_api_path(provider: Provider, project: &str, revision: &Revision) -> String {
+    format!("{}/statuses/{revision}", project_api_path(provider, project))
 }
 
-pub(super) fn status_body(provider: Provider, status: &CommitStatus, context: &str, target_url: Option<&str>) -> Value {
-    let state = state_name(provider, status.state);
-    let mut body = json!({ "state": state, "context": context, "description": truncate(&status.description, MAX_DESCRIPTION_CHARS) });
+pub(super) fn commit_status_json(
+    provider: Provider,
+    status: &CommitStatus,
+    context: &str,
+    target_url: Option<&str>,
+) -> Value {
+    let state = commit_state_name(provider, status.state);
+    let mut body = json!({ "state": state, "context": context, "description": truncate(&status.description, MAX_STATUS_DESCRIPTION_CHARS) });
     if let Some(url) = target_url {
         body["target_url"] = json!(url);
     }
     body
 }
 
-fn state_name(provider: Provider, state: CommitState) -> &'static str {
+fn commit_state_name(provider: Provider, state: CommitState) -> &'static str {
     match (provider, state) {
         (_, CommitState::Pending) => "pending",
         (_, CommitState::Success) => "success",
@@ -92,16 +97,16 @@ fn state_name(provider: Provider, state: CommitState) -> &'static str {
 /// Whether GitLab refused a commit status only because the commit is already in the requested state ("Cannot transition
 /// status via :enqueue from :pending"). This happens if a previous leader set the status and failed before recording
 /// that.
-pub(super) fn is_already_in_state(provider: Provider, requested: CommitState, message: &str) -> bool {
+pub(super) fn is_commit_already_in_state(provider: Provider, requested: CommitState, message: &str) -> bool {
     let Some((_, transition)) = message.split_once("Cannot transition status") else { return false };
     let Some((_, after_prefix)) = transition.split_once("from :") else { return false };
     let current_state = after_prefix.split(|c: char| !c.is_ascii_alphanumeric()).next();
-    provider == Provider::GitLab && current_state == Some(state_name(provider, requested))
+    provider == Provider::GitLab && current_state == Some(commit_state_name(provider, requested))
 }
 
 /// Converts the forge's response for an unknown commit to [`ForgeError::UnknownCommit`]. GitHub sends 422, GitLab 404
 /// "Commit Not Found", and Gitea 404 with git's error message. Other errors are returned unchanged.
-pub(super) fn map_unknown_commit(error: ForgeError, revision: &Revision) -> ForgeError {
+pub(super) fn to_unknown_commit_error(error: ForgeError, revision: &Revision) -> ForgeError {
     const UNKNOWN_COMMIT_MESSAGES: [&str; 3] = ["commit not found", "object does not exist", "commit does not exist"];
     let is_unknown_commit = match &error {
         ForgeError::Refused { status: 422, message } => message.contains("No commit found"),
@@ -115,8 +120,8 @@ pub(super) fn map_unknown_commit(error: ForgeError, revision: &Revision) -> Forg
 }
 
 /// The API path of the comments on a merge request.
-pub(super) fn comments_path(provider: Provider, project: &str, merge_request: u64) -> String {
-    let project = project_path(provider, project);
+pub(super) fn comment_list_api_path(provider: Provider, project: &str, merge_request: u64) -> String {
+    let project = project_api_path(provider, project);
     match provider {
         // In GitHub and Gitea a merge request is an issue with a branch.
         Provider::GitHub | Provider::Gitea => format!("{project}/issues/{merge_request}/comments"),
@@ -124,18 +129,23 @@ pub(super) fn comments_path(provider: Provider, project: &str, merge_request: u6
     }
 }
 
-pub(super) fn comment_path(provider: Provider, project: &str, merge_request: u64, comment_id: u64) -> String {
+pub(super) fn single_comment_api_path(
+    provider: Provider,
+    project: &str,
+    merge_request: u64,
+    comment_id: u64,
+) -> String {
     match provider {
         Provider::GitHub | Provider::Gitea => {
-            format!("{}/issues/comments/{comment_id}", project_path(provider, project))
+            format!("{}/issues/comments/{comment_id}", project_api_path(provider, project))
         }
-        Provider::GitLab => format!("{}/{comment_id}", comments_path(provider, project, merge_request)),
+        Provider::GitLab => format!("{}/{comment_id}", comment_list_api_path(provider, project, merge_request)),
     }
 }
 
 /// The query string that requests one page of comments, oldest first. Returns `None` for Gitea, which returns all
 /// comments in one response.
-pub(super) fn page_query(provider: Provider, page: usize, per_page: usize) -> Option<String> {
+pub(super) fn comments_page_query(provider: Provider, page: usize, per_page: usize) -> Option<String> {
     match provider {
         Provider::GitHub => Some(format!("?per_page={per_page}&page={page}")),
         Provider::GitLab => Some(format!("?per_page={per_page}&page={page}&order_by=created_at&sort=asc")),

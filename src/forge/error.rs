@@ -13,12 +13,12 @@ pub enum ForgeError {
     #[error("`{project}` is no project on {provider}")]
     BadProject { provider: Provider, project: String },
     #[error("failed to prepare the connection: {why}")]
-    ClientSetup { why: String },
+    ClientSetupFailed { why: String },
     /// HTTP 401.
-    #[error("the forge rejected the token{}", message_suffix(message))]
+    #[error("the forge rejected the token{}", prefix_with_colon(message))]
     Unauthorized { message: String },
     /// HTTP 403, or 404: forges answer 404 for everything that a token may not see.
-    #[error("there is no such project, or the token may not do this ({status}{})", message_suffix(message))]
+    #[error("there is no such project, or the token may not do this ({status}{})", prefix_with_colon(message))]
     Forbidden { status: u16, message: String },
     #[error("the commit {} is not known there", revision.short())]
     UnknownCommit { revision: Revision },
@@ -26,7 +26,7 @@ pub enum ForgeError {
     #[error("the forge limits the number of requests ({status})")]
     Throttled { status: u16, retry_after: Option<Duration> },
     /// An HTTP 4xx response that no more specific variant covers.
-    #[error("it was refused ({status}{})", message_suffix(message))]
+    #[error("it was refused ({status}{})", prefix_with_colon(message))]
     Refused { status: u16, message: String },
     /// An HTTP redirect. It is not followed, because that would send the access token to the new address.
     #[error(
@@ -41,15 +41,15 @@ pub enum ForgeError {
     #[error("it cannot be reached: {why}")]
     Unreachable { why: String },
     #[error("its answer is longer than {limit} bytes")]
-    TooLong { limit: usize },
+    ResponseTooLarge { limit: usize },
     #[error("its answer is not understood: {why}")]
-    NotUnderstood { why: String },
+    InvalidResponse { why: String },
     #[error("the merge request has more than {limit} comments")]
     TooManyComments { limit: usize },
 }
 
 /// The message of the forge after a colon; empty if there is none.
-fn message_suffix(message: &str) -> String {
+fn prefix_with_colon(message: &str) -> String {
     if message.is_empty() { String::new() } else { format!(": {message}") }
 }
 
@@ -64,14 +64,14 @@ impl ForgeError {
             Self::BadToken
             | Self::BadUrl { .. }
             | Self::BadProject { .. }
-            | Self::ClientSetup { .. }
+            | Self::ClientSetupFailed { .. }
             | Self::Unauthorized { .. }
             | Self::Forbidden { .. }
             | Self::UnknownCommit { .. }
             | Self::Refused { .. }
             | Self::Redirected { .. }
-            | Self::TooLong { .. }
-            | Self::NotUnderstood { .. }
+            | Self::ResponseTooLarge { .. }
+            | Self::InvalidResponse { .. }
             | Self::TooManyComments { .. } => false,
         }
     }
@@ -83,7 +83,7 @@ impl ForgeError {
             Self::BadToken
             | Self::BadUrl { .. }
             | Self::BadProject { .. }
-            | Self::ClientSetup { .. }
+            | Self::ClientSetupFailed { .. }
             | Self::Unauthorized { .. }
             | Self::Forbidden { .. }
             | Self::UnknownCommit { .. }
@@ -91,8 +91,8 @@ impl ForgeError {
             | Self::Redirected { .. }
             | Self::TimedOut
             | Self::Unreachable { .. }
-            | Self::TooLong { .. }
-            | Self::NotUnderstood { .. }
+            | Self::ResponseTooLarge { .. }
+            | Self::InvalidResponse { .. }
             | Self::TooManyComments { .. } => None,
         }
     }

@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a response body. The largest expected one is a page of 100 comments of 64 KiB each.
 const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 /// How many characters of the forge's own message an error contains.
-const MAX_MESSAGE_CHARS: usize = 200;
+const MAX_ERROR_MESSAGE_CHARS: usize = 200;
 /// The cap on the delay from a `Retry-After` header. hafen retries after this time at the latest, because an operator
 /// may have fixed the forge's problem before the requested delay is over.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
@@ -48,7 +48,8 @@ impl ForgeHttpClient {
         if let Some(path) = ca_file {
             builder = builder.tls_certs_merge(read_certificates(path)?);
         }
-        let client = builder.build().map_err(|error| ForgeError::ClientSetup { why: root_cause_message(&error) })?;
+        let client =
+            builder.build().map_err(|error| ForgeError::ClientSetupFailed { why: root_cause_message(&error) })?;
         Ok(Self { client, provider, base_url, token, timeout: REQUEST_TIMEOUT })
     }
 
@@ -68,7 +69,7 @@ impl ForgeHttpClient {
         if bytes.is_empty() {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&bytes).map_err(|error| ForgeError::NotUnderstood { why: error.to_string() })
+        serde_json::from_slice(&bytes).map_err(|error| ForgeError::InvalidResponse { why: error.to_string() })
     }
 
     async fn send(
@@ -82,7 +83,7 @@ impl ForgeHttpClient {
         let mut secret = HeaderValue::try_from(secret).map_err(|_| ForgeError::BadToken)?;
         secret.set_sensitive(true);
         let mut request = self.client.request(method, url).header(name, secret);
-        for (name, value) in dialect::common_headers(self.provider) {
+        for (name, value) in dialect::api_request_headers(self.provider) {
             request = request.header(*name, *value);
         }
         if let Some(body) = body {
@@ -94,7 +95,7 @@ impl ForgeHttpClient {
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| self.transport_error(&error))? {
             if bytes.len() + chunk.len() > MAX_RESPONSE_BYTES {
-                return Err(ForgeError::TooLong { limit: MAX_RESPONSE_BYTES });
+                return Err(ForgeError::ResponseTooLarge { limit: MAX_RESPONSE_BYTES });
             }
             bytes.extend_from_slice(&chunk);
         }
@@ -141,7 +142,7 @@ impl ForgeHttpClient {
             None => String::new(),
         };
         let line: String = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-        truncate(&self.redact_token(line.trim()), MAX_MESSAGE_CHARS)
+        truncate(&self.redact_token(line.trim()), MAX_ERROR_MESSAGE_CHARS)
     }
 
     fn redact_token(&self, text: &str) -> String {
@@ -152,7 +153,9 @@ impl ForgeHttpClient {
         if error.is_timeout() {
             return ForgeError::TimedOut;
         }
-        ForgeError::Unreachable { why: truncate(&self.redact_token(&root_cause_message(error)), MAX_MESSAGE_CHARS) }
+        ForgeError::Unreachable {
+            why: truncate(&self.redact_token(&root_cause_message(error)), MAX_ERROR_MESSAGE_CHARS),
+        }
     }
 }
 
@@ -167,7 +170,7 @@ fn read_certificates(path: &str) -> Result<Vec<Certificate>, ForgeError> {
 }
 
 fn ca_file_error(path: &str, reason: impl std::fmt::Display) -> ForgeError {
-    ForgeError::ClientSetup { why: format!("the certificates in `{path}` (`ca`): {reason}") }
+    ForgeError::ClientSetupFailed { why: format!("the certificates in `{path}` (`ca`): {reason}") }
 }
 
 /// Parses the `Retry-After` header as seconds. The date form of the header is ignored, because no forge sends it.

@@ -64,7 +64,7 @@ impl ForgeClient {
     ///
     /// # Errors
     ///
-    /// [`ForgeError::BadUrl`], [`ForgeError::BadProject`] or [`ForgeError::ClientSetup`]: nothing was sent.
+    /// [`ForgeError::BadUrl`], [`ForgeError::BadProject`] or [`ForgeError::ClientSetupFailed`]: nothing was sent.
     pub fn new(
         provider: Provider,
         url: &str,

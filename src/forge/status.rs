@@ -18,24 +18,24 @@ impl ForgeClient {
         target_url: Option<&str>,
     ) -> Result<(), ForgeError> {
         let revision = &status.revision;
-        let body = dialect::status_body(self.provider, status, context, target_url);
+        let body = dialect::commit_status_json(self.provider, status, context, target_url);
         let result = match self.provider {
-            Provider::GitLab => self.set_status_in_pipelines(status, context, body).await,
+            Provider::GitLab => self.set_status_in_gitlab_pipelines(status, context, body).await,
             Provider::GitHub | Provider::Gitea => self.post_status(revision, status.state, &body).await,
         };
         match result {
-            Err(ForgeError::ServerError { status: 500, .. }) if self.is_unknown_to_gitea(revision).await => {
+            Err(ForgeError::ServerError { status: 500, .. }) if self.is_commit_unknown_to_gitea(revision).await => {
                 Err(ForgeError::UnknownCommit { revision: revision.clone() })
             }
-            result => result.map_err(|error| dialect::map_unknown_commit(error, revision)),
+            result => result.map_err(|error| dialect::to_unknown_commit_error(error, revision)),
         }
     }
 
     async fn post_status(&self, revision: &Revision, state: CommitState, body: &Value) -> Result<(), ForgeError> {
-        let path = dialect::status_path(self.provider, &self.project, revision);
+        let path = dialect::commit_status_api_path(self.provider, &self.project, revision);
         match self.http.request_json(Method::POST, &path, Some(body)).await {
             Err(ForgeError::Refused { status: 400, message })
-                if dialect::is_already_in_state(self.provider, state, &message) =>
+                if dialect::is_commit_already_in_state(self.provider, state, &message) =>
             {
                 Ok(())
             }
@@ -45,13 +45,13 @@ impl ForgeClient {
 
     /// Sets a commit status on GitLab, in every pipeline where that status is pending. By default GitLab updates only
     /// the commit's newest pipeline, so the status would stay pending in older pipelines.
-    async fn set_status_in_pipelines(
+    async fn set_status_in_gitlab_pipelines(
         &self,
         status: &CommitStatus,
         context: &str,
         body: Value,
     ) -> Result<(), ForgeError> {
-        let project = dialect::project_path(self.provider, &self.project);
+        let project = dialect::project_api_path(self.provider, &self.project);
         let revision = &status.revision;
         let name = percent_encode(context);
         let path = format!("{project}/repository/commits/{revision}/statuses?name={name}");
@@ -88,8 +88,8 @@ impl ForgeClient {
 
     /// Whether the forge is Gitea and does not know the commit. This needs a separate request: setting the status of an
     /// unknown commit fails with a bare HTTP 500.
-    async fn is_unknown_to_gitea(&self, revision: &Revision) -> bool {
-        let path = format!("{}/git/commits/{revision}", dialect::project_path(self.provider, &self.project));
+    async fn is_commit_unknown_to_gitea(&self, revision: &Revision) -> bool {
+        let path = format!("{}/git/commits/{revision}", dialect::project_api_path(self.provider, &self.project));
         self.provider == Provider::Gitea
             && matches!(
                 self.http.request_json(Method::GET, &path, None).await,

@@ -191,7 +191,10 @@ async fn every_refusal_is_classified_and_never_shows_the_token() {
         assert!(!format!("{error} {error:?} {forge:?}").contains(TOKEN));
     }
     let page = forge.set_status(&status(CommitState::Success, "healthy"), "hafen/prod", None).await;
-    assert!(matches!(page, Err(ForgeError::NotUnderstood { .. })), "a page to log in is no acknowledgement: {page:?}");
+    assert!(
+        matches!(page, Err(ForgeError::InvalidResponse { .. })),
+        "a page to log in is no acknowledgement: {page:?}"
+    );
     assert_eq!(server.await.unwrap(), Vec::<String>::new());
 }
 
@@ -254,7 +257,7 @@ async fn silent_slow_and_endless_responses_end_in_an_error() {
     let mut forge = forge(Provider::Gitea, &url, "ops/cluster");
     forge.http.set_timeout(Duration::from_secs(20));
     let error = forge.set_status(&status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err();
-    assert_eq!(error, ForgeError::TooLong { limit: 8 * 1024 * 1024 });
+    assert_eq!(error, ForgeError::ResponseTooLarge { limit: 8 * 1024 * 1024 });
 
     // Nothing listens on this port.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -26,14 +26,14 @@ impl FileMode {
 
 /// Replaces a file. After this returns, the new content survives a power loss.
 pub fn replace(path: &Path, content: &[u8], mode: FileMode) -> io::Result<()> {
-    let replacement = Replacement::create(path, mode)?;
+    let replacement = AtomicFileReplacement::create(path, mode)?;
     replacement.file().write_all(content)?;
     replacement.commit()
 }
 
 /// Like [`replace`], but without `fsync`. Use it for files whose content may be lost in a power failure.
 pub fn replace_unsynced(path: &Path, content: &[u8], mode: FileMode) -> io::Result<()> {
-    let mut replacement = Replacement::create(path, mode)?;
+    let mut replacement = AtomicFileReplacement::create(path, mode)?;
     replacement.file().write_all(content)?;
     replacement.rename()
 }
@@ -54,15 +54,15 @@ pub fn temporary_path(path: &Path) -> PathBuf {
 }
 
 /// A pending atomic replacement of a file: the temporary file that receives the new content. Dropping it without
-/// [`Replacement::commit`] keeps the old content.
+/// [`AtomicFileReplacement::commit`] keeps the old content.
 #[derive(Debug)]
-pub struct Replacement {
+pub struct AtomicFileReplacement {
     path: PathBuf,
     file: File,
-    is_renamed: bool,
+    is_renamed_into_place: bool,
 }
 
-impl Replacement {
+impl AtomicFileReplacement {
     /// Creates an empty temporary file for the new content of `path`.
     pub fn create(path: &Path, mode: FileMode) -> io::Result<Self> {
         let temp_path = temporary_path(path);
@@ -77,7 +77,7 @@ impl Replacement {
             options.mode(bits);
         }
         let file = options.write(true).create_new(true).open(&temp_path)?;
-        let replacement = Self { path: path.to_owned(), file, is_renamed: false };
+        let replacement = Self { path: path.to_owned(), file, is_renamed_into_place: false };
         if let FileMode::Exact(bits) = mode {
             replacement.file.set_permissions(Permissions::from_mode(bits))?;
         }
@@ -98,14 +98,14 @@ impl Replacement {
 
     fn rename(&mut self) -> io::Result<()> {
         fs::rename(temporary_path(&self.path), &self.path)?;
-        self.is_renamed = true;
+        self.is_renamed_into_place = true;
         Ok(())
     }
 }
 
-impl Drop for Replacement {
+impl Drop for AtomicFileReplacement {
     fn drop(&mut self) {
-        if !self.is_renamed {
+        if !self.is_renamed_into_place {
             // Remove the unfinished temporary file. A failure to do so is ignored, because the caller reports the
             // original error.
             let _ = fs::remove_file(temporary_path(&self.path));
@@ -133,7 +133,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("conf");
         replace_unsynced(&path, b"old", FileMode::Default).unwrap();
-        let replacement = Replacement::create(&path, FileMode::Default).unwrap();
+        let replacement = AtomicFileReplacement::create(&path, FileMode::Default).unwrap();
         replacement.file().write_all(b"ne").unwrap();
         drop(replacement);
         assert_eq!(fs::read(&path).unwrap(), b"old");

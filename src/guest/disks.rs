@@ -1,32 +1,33 @@
 //! Creates a disk once, grows it, and destroys it.
 
 use crate::{
-    DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestResult, GuestVolume, LibvirtRequest, VolumeStage, Work,
+    DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestResult, GuestVolume, LibvirtRequest,
+    VolumeCreationStage, Work,
 };
 use hafen_model::DiskId;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest, GuestDisk, SizeMib};
-use hafen_state::{DiskReport, Membership, STRICT_LEVEL};
+use hafen_state::{DiskReport, Membership, STRICT_CHECKS_FEATURE_LEVEL};
 use std::time::Duration;
 
 /// A volume that this cluster has created or adopted.
 #[derive(Clone, Copy)]
-pub(super) struct OwnedVolume {
-    pub stage: VolumeStage,
+pub(super) struct ClusterOwnedVolume {
+    pub stage: VolumeCreationStage,
     pub size: SizeMib,
 }
 
 impl Work<'_> {
     /// Prepares a disk for a start, and creates it if it is new.
-    pub(super) fn open_disk(&self, id: &DiskId, disk: &GuestDisk, timeout: Duration) -> GuestResult {
+    pub(super) fn prepare_disk_for_start(&self, id: &DiskId, disk: &GuestDisk, timeout: Duration) -> GuestResult {
         let volume = self.volume(id)?;
         if volume.record.place != disk.location {
-            return Err(DiskError::OtherLocation(volume.record.place).into());
+            return Err(DiskError::LocationDiffersFromManifest(volume.record.place).into());
         }
         if disk.location.is_drbd_pair() {
-            self.open_pair(&volume, disk, timeout)?;
+            self.prepare_drbd_disk(&volume, disk, timeout)?;
         } else {
-            self.open_unreplicated(&volume, disk)?;
+            self.prepare_unreplicated_disk(&volume, disk)?;
         }
         // Ignore an error: the guest can start with the old size. The next reconciliation tries to grow the disk again,
         // and reports the error.
@@ -34,9 +35,9 @@ impl Work<'_> {
         Ok(())
     }
 
-    fn open_unreplicated(&self, volume: &GuestVolume, disk: &GuestDisk) -> GuestResult {
-        let existing_volume = self.find_owned_volume(volume)?;
-        if let Some(OwnedVolume { stage: VolumeStage::Ready, size }) = existing_volume {
+    fn prepare_unreplicated_disk(&self, volume: &GuestVolume, disk: &GuestDisk) -> GuestResult {
+        let existing_volume = self.find_cluster_owned_volume(volume)?;
+        if let Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size }) = existing_volume {
             if !volume.record.created {
                 self.report_disk(&volume.id, DiskReport::Made(size))?;
             }
@@ -45,7 +46,7 @@ impl Work<'_> {
         if volume.record.created {
             if planted(Planted::MissingDiskMadeAnew) {
                 self.host.create_volume(volume, SizeMib(1))?;
-                return self.host.set_stage(volume, VolumeStage::Ready);
+                return self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready);
             }
             return Err(DiskError::Missing(volume.record.place.clone()).into());
         }
@@ -59,30 +60,32 @@ impl Work<'_> {
             self.host.remove_volume(volume)?;
             return Err(error);
         }
-        self.fill_from_image(volume, disk, size)
+        self.write_image_to_new_disk(volume, disk, size)
     }
 
     /// Looks for the volume of a disk. Fails if the volume exists but this cluster did not create it, unless an
     /// operator has adopted it.
-    pub(super) fn find_owned_volume(&self, volume: &GuestVolume) -> GuestResult<Option<OwnedVolume>> {
+    pub(super) fn find_cluster_owned_volume(&self, volume: &GuestVolume) -> GuestResult<Option<ClusterOwnedVolume>> {
         let Some(existing_volume) = self.host.find_volume(volume)? else { return Ok(None) };
         let record = &volume.record;
         // A volume that an operator has just adopted may still be marked as incomplete, from hafen's failed attempt to
         // create it. That marker must be ignored, or the volume would be overwritten.
         let is_newly_adopted = record.adopted
             && !record.created
-            && self.cluster.state().feature_level >= STRICT_LEVEL
+            && self.cluster.state().feature_level >= STRICT_CHECKS_FEATURE_LEVEL
             && !planted(Planted::AdoptedDiskRemade);
         if let Some(stage) = existing_volume.stage
-            && (stage == VolumeStage::Ready || !is_newly_adopted)
+            && (stage == VolumeCreationStage::Ready || !is_newly_adopted)
         {
-            return Ok(Some(OwnedVolume { stage, size: existing_volume.size }));
+            return Ok(Some(ClusterOwnedVolume { stage, size: existing_volume.size }));
         }
         if !record.adopted {
-            return Err(DiskError::Foreign { disk: volume.id.clone(), location: record.place.clone() }.into());
+            return Err(
+                DiskError::NotCreatedByCluster { disk: volume.id.clone(), location: record.place.clone() }.into()
+            );
         }
-        self.host.set_stage(volume, VolumeStage::Ready)?;
-        Ok(Some(OwnedVolume { stage: VolumeStage::Ready, size: existing_volume.size }))
+        self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;
+        Ok(Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size: existing_volume.size }))
     }
 
     /// Fetches the image of a new disk, and records in the Raft log that its creation begins, which the cluster may
@@ -94,7 +97,7 @@ impl Work<'_> {
             None => None,
         };
         if !was_adopted && self.volume(id)?.record.adopted {
-            return Err(DiskError::AdoptedDuringFetch.into());
+            return Err(DiskError::AdoptedDuringImageDownload.into());
         }
         let size = disk.size.max(image_size).ok_or(DiskError::NoSizeOrImage)?;
         self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
@@ -110,7 +113,7 @@ impl Work<'_> {
         if !is_migratable || !matches!(volume.record.place, DiskLocation::Folder(_)) {
             return Ok(());
         }
-        self.host.write_share_token(volume, state.index)?;
+        self.host.write_shared_dir_test_file(volume, state.index)?;
         let eligible_nodes = spec.files.of_resource(self.name).into_iter().flat_map(|set| set.eligible_nodes.keys());
         let mut result = Ok(());
         for node in eligible_nodes {
@@ -122,9 +125,9 @@ impl Work<'_> {
             let error = match self.cluster.ask_peer(node, self.name, request) {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(_)) => {
-                    DiskError::NotSharedWith { node: node.clone(), location: volume.record.place.clone() }.into()
+                    DiskError::DirNotSharedWithNode { node: node.clone(), location: volume.record.place.clone() }.into()
                 }
-                Err(error) => GuestError::AskWhetherShared { node: node.clone(), cause: Box::new(error) },
+                Err(error) => GuestError::SharedStorageCheckFailed { node: node.clone(), cause: Box::new(error) },
             };
             result = Err(error);
         }
@@ -132,19 +135,19 @@ impl Work<'_> {
     }
 
     /// Writes the image of a new disk, if it has one, and reports the disk as created.
-    pub(super) fn fill_from_image(&self, volume: &GuestVolume, disk: &GuestDisk, size: SizeMib) -> GuestResult {
+    pub(super) fn write_image_to_new_disk(&self, volume: &GuestVolume, disk: &GuestDisk, size: SizeMib) -> GuestResult {
         if let Some(image) = &disk.image {
             self.host.write_image(volume, image, &|percent| {
                 // The percentage is only displayed, so a lost report does no harm.
                 self.report_disk(&volume.id, DiskReport::Fills { size, percent }).ok();
             })?;
         }
-        self.host.set_stage(volume, VolumeStage::Ready)?;
+        self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;
         self.report_disk(&volume.id, DiskReport::Made(size))
     }
 
     /// The size to which a disk must grow: the size in the manifest, if the disk exists and is smaller. Otherwise None.
-    pub(super) fn pending_size(&self, volume: &GuestVolume) -> Option<SizeMib> {
+    pub(super) fn size_to_grow_to(&self, volume: &GuestVolume) -> Option<SizeMib> {
         let state = self.cluster.state();
         let desired_size = state.spec()?.guests.all.get(self.name)?.disks.get(&volume.id)?.size;
         if volume.record.created && desired_size > volume.record.size { desired_size } else { None }
@@ -152,11 +155,11 @@ impl Work<'_> {
 
     /// Grows a disk that this node has open. If the guest runs, libvirt is informed of the new size.
     pub(super) fn grow(&self, volume: &GuestVolume, running_guest: Option<&Guest>) -> GuestResult {
-        let Some(mut size) = self.pending_size(volume) else { return Ok(()) };
+        let Some(mut size) = self.size_to_grow_to(volume) else { return Ok(()) };
         let is_drbd_pair = volume.record.place.is_drbd_pair();
         if is_drbd_pair {
             if !self.host.drbd_status(volume)?.is_some_and(|status| status.is_in_sync()) {
-                return Err(DiskError::GrowsWhenInSync(size).into());
+                return Err(DiskError::ResizeNeedsSyncedReplicas(size).into());
             }
         } else if let Some(existing_volume) = self.host.find_volume(volume)? {
             // Somebody may have grown the volume by hand. Never pass a smaller size, because libvirt would truncate the
@@ -176,8 +179,8 @@ impl Work<'_> {
     /// Deletes this node's volume of a disk, unless something uses it.
     pub(super) fn destroy(&self, volume: &GuestVolume) -> GuestResult {
         let state = self.cluster.state();
-        if let Some(disk_user) = self.host.volume_user(volume, &state.referenced_paths(&volume.id)) {
-            if state.feature_level < STRICT_LEVEL {
+        if let Some(disk_user) = self.host.describe_volume_user(volume, &state.referenced_paths(&volume.id)) {
+            if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
                 return Err(DiskError::InUse(disk_user).into());
             }
             // Reporting the disk as in use cancels the request to destroy it. Otherwise the disk would be destroyed as
@@ -185,7 +188,7 @@ impl Work<'_> {
             return self.report_disk(&volume.id, DiskReport::InUse(disk_user));
         }
         self.report_disk(&volume.id, DiskReport::Destroys)?;
-        self.take_down(volume)?;
+        self.take_down_drbd_resource(volume)?;
         let existing_volume = match self.host.find_volume(volume) {
             Ok(existing_volume) => existing_volume,
             Err(error) if volume.record.created => return Err(error),

@@ -1,10 +1,10 @@
 //! Disks that DRBD replicates between two nodes: which requests hafen sends to DRBD, and when. Such a disk is called a
 //! pair. `state::disks` has the rules for a disk replica that is behind, which means that it has missed writes.
 
-use crate::disks::OwnedVolume;
+use crate::disks::ClusterOwnedVolume;
 use crate::{
-    AttemptOutcome, DiskError, DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestError,
-    GuestResult, GuestVolume, RETRY_INTERVAL, SETTLE_TIMEOUT, VolumeStage, Work,
+    DiskError, DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GUEST_STATE_CHANGE_TIMEOUT, GuestClusterView,
+    GuestError, GuestResult, GuestVolume, RETRY_INTERVAL, RetryLoopOutcome, VolumeCreationStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::GuestDisk;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// hafen's answer to DRBD's `fence-peer` handler. DRBD runs the handler when a primary has lost its peer, and blocks
 /// writes until the handler exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FencePeerVerdict {
+pub enum DrbdFencePeerVerdict {
     /// Writes may continue, because the Raft log has recorded that the peer's disk replica is outdated.
     ResumeWrites,
     /// There is no decision yet. The handler script must ask again, because DRBD runs it only once.
@@ -23,7 +23,7 @@ pub enum FencePeerVerdict {
     Refuse,
 }
 
-impl FencePeerVerdict {
+impl DrbdFencePeerVerdict {
     /// Proposes to record in the Raft log that the peer's replica of a disk is outdated, and returns the verdict for
     /// the handler.
     pub fn request(cluster: &dyn GuestClusterView, node: &NodeId, disk: &DiskId) -> Self {
@@ -46,7 +46,7 @@ impl FencePeerVerdict {
 
 impl Work<'_> {
     /// The guest's DRBD disks that have a disk replica on this node.
-    pub(super) fn local_pairs(&self) -> Vec<GuestVolume> {
+    pub(super) fn local_drbd_disks(&self) -> Vec<GuestVolume> {
         let state = self.cluster.state();
         let local_disks = state.disks_of(self.name).filter(|(_, record)| record.place.peer_of(self.node).is_some());
         local_disks.map(|(id, record)| GuestVolume { id: id.clone(), record: record.clone() }).collect()
@@ -54,27 +54,27 @@ impl Work<'_> {
 
     /// The other node of a DRBD disk.
     fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, DiskError> {
-        volume.record.place.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOn(self.node.clone()))
+        volume.record.place.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOnNode(self.node.clone()))
     }
 
-    fn report_peer_behind(&self, volume: &GuestVolume) -> GuestResult {
+    fn report_peer_replica_outdated(&self, volume: &GuestVolume) -> GuestResult {
         self.report_disk(&volume.id, DiskReport::Behind(self.peer(volume)?.clone()))
     }
 
     /// The DRBD status of a disk. Fails if its DRBD resource is not up on this node.
     fn require_drbd_status(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
-        Ok(self.host.drbd_status(volume)?.ok_or(DiskError::UnknownToDrbd)?)
+        Ok(self.host.drbd_status(volume)?.ok_or(DiskError::DrbdResourceNotUp)?)
     }
 
     /// Makes this node the DRBD primary of a disk. If the disk is new, also writes its image.
-    pub(super) fn open_pair(&self, volume: &GuestVolume, disk: &GuestDisk, timeout: Duration) -> GuestResult {
+    pub(super) fn prepare_drbd_disk(&self, volume: &GuestVolume, disk: &GuestDisk, timeout: Duration) -> GuestResult {
         let id = &volume.id;
         if !volume.record.created {
             self.begin_disk_creation(id, disk)?;
         }
         self.retry(timeout, RETRY_INTERVAL, || {
-            let status = self.ensure_up(&self.volume(id)?)?;
-            self.try_promote(&self.volume(id)?, status)
+            let status = self.ensure_drbd_resource_up(&self.volume(id)?)?;
+            self.try_promote_drbd_disk(&self.volume(id)?, status)
         })?;
         let volume = self.volume(id)?;
         if volume.record.created {
@@ -87,64 +87,69 @@ impl Work<'_> {
         self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
         self.host.extend_volume(&volume, size)?;
         self.host.drbd(&volume, DrbdRequest::Resize(size))?;
-        self.fill_from_image(&volume, disk, size)
+        self.write_image_to_new_disk(&volume, disk, size)
     }
 
-    fn try_promote(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<AttemptOutcome> {
+    fn try_promote_drbd_disk(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<RetryLoopOutcome> {
         let peer = self.peer(volume)?;
         if status.is_primary {
-            Ok(AttemptOutcome::Done(()))
+            Ok(RetryLoopOutcome::Done(()))
         } else if volume.record.created {
-            self.try_promote_existing(volume, peer, status)
+            self.try_promote_existing_drbd_disk(volume, peer, status)
         } else {
-            self.try_promote_new(volume, peer, status)
+            self.try_promote_new_drbd_disk(volume, peer, status)
         }
     }
 
     /// Tries to make this node the DRBD primary of a disk that has no data yet. Both nodes must be ready for that.
-    fn try_promote_new(&self, volume: &GuestVolume, peer: &NodeId, status: DrbdStatus) -> GuestResult<AttemptOutcome> {
+    fn try_promote_new_drbd_disk(
+        &self,
+        volume: &GuestVolume,
+        peer: &NodeId,
+        status: DrbdStatus,
+    ) -> GuestResult<RetryLoopOutcome> {
         let record = &volume.record;
         // A DRBD connection is not enough, because the peer may still have a volume of an earlier cluster attached. So
         // also wait for the peer's report, which it sends only after it has checked its volume.
         let peer_replica = record.copies.get(peer);
         if status.peer.is_none() || peer_replica.is_none_or(|replica| replica.state == DiskReplicaState::Down) {
             let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
-            return Ok(AttemptOutcome::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
+            return Ok(RetryLoopOutcome::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
         }
         self.report_disk(&volume.id, DiskReport::Fills { size: record.size.unwrap_or_default(), percent: 0 })?;
-        self.report_peer_behind(volume)?;
+        self.report_peer_replica_outdated(volume)?;
         let force = !status.is_peer_up_to_date();
-        Ok(AttemptOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+        Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
     }
 
     /// Tries to make this node the DRBD primary of a disk that has data. That is allowed only if this node has the
     /// newest data.
-    fn try_promote_existing(
+    fn try_promote_existing_drbd_disk(
         &self,
         volume: &GuestVolume,
         peer: &NodeId,
         status: DrbdStatus,
-    ) -> GuestResult<AttemptOutcome> {
+    ) -> GuestResult<RetryLoopOutcome> {
         if let Err(error) = self.check_has_newest_data(volume, peer, status.disk_state) {
-            return Ok(AttemptOutcome::Retry(error.into()));
+            return Ok(RetryLoopOutcome::Retry(error.into()));
         }
         // This node has the only claim on the guest. So if DRBD still shows the peer as primary, the peer is in fact
         // powered off.
         let has_peer = status.peer.is_some_and(|peer| !peer.is_primary);
         if !has_peer || !status.is_peer_up_to_date() {
-            self.report_peer_behind(volume)?;
+            self.report_peer_replica_outdated(volume)?;
         }
         if has_peer {
-            return Ok(AttemptOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: false })));
+            return Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: false })));
         }
         self.host.drbd(volume, DrbdRequest::Disconnect)?;
         // A resync may have begun before the disconnect, so the state is read again.
         let disk_state = self.require_drbd_status(volume)?.disk_state;
         if let Err(error) = self.check_has_newest_data(volume, peer, disk_state) {
-            return Ok(AttemptOutcome::Retry(error.into()));
+            return Ok(RetryLoopOutcome::Retry(error.into()));
         }
         let force = disk_state == DrbdDiskState::Outdated;
-        Ok(AttemptOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+        Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
     }
 
     fn check_has_newest_data(
@@ -155,19 +160,24 @@ impl Work<'_> {
     ) -> Result<(), DiskError> {
         match disk_state {
             DrbdDiskState::UpToDate => Ok(()),
-            DrbdDiskState::Consistent | DrbdDiskState::Outdated if volume.record.is_peer_behind(self.node) => Ok(()),
+            DrbdDiskState::Consistent | DrbdDiskState::Outdated
+                if volume.record.is_peer_replica_outdated(self.node) =>
+            {
+                Ok(())
+            }
             DrbdDiskState::Consistent | DrbdDiskState::Outdated => {
-                Err(DiskError::PeerMayBeNewer { peer: peer.clone() })
+                Err(DiskError::PeerMayHaveNewerData { peer: peer.clone() })
             }
             DrbdDiskState::Inconsistent | DrbdDiskState::Diskless => Err(DiskError::ReplicaIncomplete),
         }
     }
 
     /// Brings the disk's DRBD resource up on this node, and lets it connect to its peer. Returns its status.
-    pub(super) fn ensure_up(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
+    pub(super) fn ensure_drbd_resource_up(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
         let record = &volume.record;
         if !record.created
-            && let Some(OwnedVolume { stage: VolumeStage::Ready, size }) = self.find_owned_volume(volume)?
+            && let Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size }) =
+                self.find_cluster_owned_volume(volume)?
         {
             self.report_disk(&volume.id, DiskReport::Made(size))?;
         }
@@ -179,26 +189,26 @@ impl Work<'_> {
             Some(status) if status.is_primary => status,
             Some(status) if untrusted_since_index.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
             Some(_) | None => {
-                self.take_down(volume)?;
+                self.take_down_drbd_resource(volume)?;
                 if let Some(noted_at) = untrusted_since_index {
-                    self.wipe(volume, noted_at)?;
+                    self.mark_disk_replica_empty(volume, noted_at)?;
                 }
-                self.bring_up(volume)?;
+                self.bring_drbd_resource_up(volume)?;
                 self.require_drbd_status(volume)?
             }
         };
         if status.is_standalone {
-            let discard = behind.is_some() && record.peer_behind_note(self.node).is_none() && !status.is_primary;
+            let discard = behind.is_some() && record.outdated_peer_replica(self.node).is_none() && !status.is_primary;
             self.host.drbd(volume, DrbdRequest::Connect { discard })?;
         }
         Ok(status)
     }
 
     /// Marks this node's disk replica as empty, so that it gets new DRBD metadata and a full resync.
-    fn wipe(&self, volume: &GuestVolume, noted_at: LogIndex) -> GuestResult {
+    fn mark_disk_replica_empty(&self, volume: &GuestVolume, noted_at: LogIndex) -> GuestResult {
         self.report_disk(&volume.id, DiskReport::Wipes { noted_at })?;
-        if self.find_owned_volume(volume)?.is_some() {
-            self.host.set_stage(volume, VolumeStage::Allocated)?;
+        if self.find_cluster_owned_volume(volume)?.is_some() {
+            self.host.set_volume_creation_stage(volume, VolumeCreationStage::Allocated)?;
         }
         self.report_disk(&volume.id, DiskReport::Wiped { noted_at })
     }
@@ -210,23 +220,25 @@ impl Work<'_> {
         }
         let state = self.cluster.state();
         let peer = self.peer(volume)?;
-        if !state.disks.get(&volume.id).is_some_and(|record| state.has_usable_replica(record, peer)) {
+        if !state.disks.get(&volume.id).is_some_and(|record| state.has_usable_disk_replica(record, peer)) {
             return Err(DiskError::ReplicaMissing { peer: peer.clone() }.into());
         }
         Ok(())
     }
 
     /// Creates and formats the volume if necessary, and attaches it to DRBD.
-    fn bring_up(&self, volume: &GuestVolume) -> GuestResult {
+    fn bring_drbd_resource_up(&self, volume: &GuestVolume) -> GuestResult {
         let record = &volume.record;
-        let stage = self.find_owned_volume(volume)?.map(|existing_volume| existing_volume.stage);
-        if record.created && matches!(stage, None | Some(VolumeStage::Allocated)) {
+        let stage = self.find_cluster_owned_volume(volume)?.map(|existing_volume| existing_volume.stage);
+        if record.created && matches!(stage, None | Some(VolumeCreationStage::Allocated)) {
             self.prepare_full_resync(volume)?;
         }
         match stage {
-            Some(VolumeStage::Formatted) if record.created => self.host.set_stage(volume, VolumeStage::Ready)?,
-            Some(VolumeStage::Ready | VolumeStage::Formatted) => {}
-            Some(VolumeStage::Allocated) | None => {
+            Some(VolumeCreationStage::Formatted) if record.created => {
+                self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?
+            }
+            Some(VolumeCreationStage::Ready | VolumeCreationStage::Formatted) => {}
+            Some(VolumeCreationStage::Allocated) | None => {
                 let size = record.size.ok_or(DiskError::CreationNotBegun)?;
                 if stage.is_none() {
                     self.host.create_volume(volume, size)?;
@@ -234,14 +246,14 @@ impl Work<'_> {
                     self.host.extend_volume(volume, size)?;
                 }
                 self.host.drbd(volume, DrbdRequest::Format)?;
-                self.host.set_stage(volume, VolumeStage::Formatted)?;
+                self.host.set_volume_creation_stage(volume, VolumeCreationStage::Formatted)?;
             }
         }
         self.host.drbd(volume, DrbdRequest::Up)
     }
 
     /// Takes the disk's DRBD resource down on this node. Does nothing if the disk is not replicated or is down already.
-    pub(super) fn take_down(&self, volume: &GuestVolume) -> GuestResult {
+    pub(super) fn take_down_drbd_resource(&self, volume: &GuestVolume) -> GuestResult {
         if volume.record.place.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
             self.host.drbd(volume, DrbdRequest::Down)?;
         }
@@ -250,7 +262,7 @@ impl Work<'_> {
 
     /// Reports to the cluster which disk replica has missed writes or is in sync again. The caller must read
     /// `drbd_status` after `volume`, so that the status is not older than the disk's record.
-    pub(super) fn report_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
+    pub(super) fn report_drbd_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
         let GuestVolume { id, record } = volume;
         let peer = self.peer(volume)?;
         if let Some(behind) = record.behind.get(peer)
@@ -266,18 +278,18 @@ impl Work<'_> {
         if drbd_status.disk_state == DrbdDiskState::Diskless {
             self.report_disk(id, DiskReport::Behind(self.node.clone()))
         } else if drbd_status.is_suspended && drbd_status.peer.is_none() {
-            self.report_peer_behind(volume)?;
+            self.report_peer_replica_outdated(volume)?;
             self.host.drbd(volume, DrbdRequest::ResumeWrites)
-        } else if !drbd_status.is_peer_up_to_date() && !record.is_peer_behind(self.node) {
-            self.report_peer_behind(volume)
+        } else if !drbd_status.is_peer_up_to_date() && !record.is_peer_replica_outdated(self.node) {
+            self.report_peer_replica_outdated(volume)
         } else {
             Ok(())
         }
     }
 
     /// Makes all writes fail that DRBD is blocking on the guest's disks.
-    pub(super) fn abandon_suspended(&self) -> GuestResult {
-        for volume in self.local_pairs() {
+    pub(super) fn fail_suspended_drbd_writes(&self) -> GuestResult {
+        for volume in self.local_drbd_disks() {
             if self.host.drbd_status(&volume)?.is_some_and(|drbd_status| drbd_status.is_suspended) {
                 self.host.drbd(&volume, DrbdRequest::Abandon)?;
             }
@@ -286,14 +298,16 @@ impl Work<'_> {
     }
 
     /// Makes this node DRBD secondary for all disks of the guest. The guest's process must be gone.
-    pub(super) fn demote_pairs(&self) -> GuestResult {
-        for volume in self.local_pairs() {
-            self.retry(SETTLE_TIMEOUT, RETRY_INTERVAL, || Ok(AttemptOutcome::retry_on_error(self.demote(&volume))))?;
+    pub(super) fn demote_drbd_disks(&self) -> GuestResult {
+        for volume in self.local_drbd_disks() {
+            self.retry(GUEST_STATE_CHANGE_TIMEOUT, RETRY_INTERVAL, || {
+                Ok(RetryLoopOutcome::retry_on_error(self.demote_drbd_disk(&volume)))
+            })?;
         }
         Ok(())
     }
 
-    pub(super) fn demote(&self, volume: &GuestVolume) -> GuestResult {
+    pub(super) fn demote_drbd_disk(&self, volume: &GuestVolume) -> GuestResult {
         let Some(drbd_status) = self.host.drbd_status(volume)?.filter(|drbd_status| drbd_status.is_primary) else {
             return Ok(());
         };
@@ -303,25 +317,25 @@ impl Work<'_> {
         self.host.drbd(volume, DrbdRequest::Demote)?;
         if drbd_status.allows_two_primaries {
             // Ignore an error: reconciliation on both nodes retries this until it works.
-            self.forbid_two_primaries(volume).ok();
+            self.disable_drbd_dual_primary(volume).ok();
         }
         Ok(())
     }
 
-    pub(super) fn forbid_two_primaries(&self, volume: &GuestVolume) -> GuestResult {
+    pub(super) fn disable_drbd_dual_primary(&self, volume: &GuestVolume) -> GuestResult {
         if planted(Planted::TwoPrimariesLeft) {
             return Ok(());
         }
         self.host
-            .drbd(volume, DrbdRequest::AllowTwo(false))
-            .map_err(|error| GuestError::ForbidTwoPrimaries(Box::new(error)))
+            .drbd(volume, DrbdRequest::AllowTwoPrimaries(false))
+            .map_err(|error| GuestError::DisableDualPrimaryFailed(Box::new(error)))
     }
 
     /// Takes the guest's DRBD resources down before this node shuts down. Otherwise the peer's writes would block until
     /// DRBD times out.
-    pub fn take_down_pairs(&self) -> GuestResult {
-        for volume in self.local_pairs() {
-            self.take_down(&volume)?;
+    pub fn take_down_all_drbd_resources(&self) -> GuestResult {
+        for volume in self.local_drbd_disks() {
+            self.take_down_drbd_resource(&volume)?;
         }
         Ok(())
     }

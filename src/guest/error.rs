@@ -27,13 +27,13 @@ pub enum GuestError {
     #[error(transparent)]
     PeerRefused(#[from] PeerRefusal),
     #[error("the disk {disk}: {cause}")]
-    OpenDisk { disk: DiskId, cause: Box<GuestError> },
+    PrepareDiskFailed { disk: DiskId, cause: Box<GuestError> },
     #[error("on {node}: {cause}")]
-    PrepareTarget { node: NodeId, cause: Box<GuestError> },
+    PrepareDestinationFailed { node: NodeId, cause: Box<GuestError> },
     #[error("{node} could not be asked whether it shares the folder: {cause}")]
-    AskWhetherShared { node: NodeId, cause: Box<GuestError> },
+    SharedStorageCheckFailed { node: NodeId, cause: Box<GuestError> },
     #[error("two primaries are still allowed: {0}")]
-    ForbidTwoPrimaries(Box<GuestError>),
+    DisableDualPrimaryFailed(Box<GuestError>),
     #[error("a guest has no action `{0}`")]
     UnsupportedAction(ActionKind),
     #[error("its process is gone")]
@@ -56,34 +56,34 @@ pub enum DiskError {
     Unknown(DiskId),
     /// The disk is recorded in the Raft log at this location, but its manifest names another one.
     #[error("it lies {0}")]
-    OtherLocation(DiskLocation),
+    LocationDiffersFromManifest(DiskLocation),
     #[error("it is not {0} any more, and no empty one is made: is that mounted?")]
     Missing(DiskLocation),
     #[error("this cluster did not make what lies {location}; `hafen vm disk adopt {disk}` uses it")]
-    Foreign { disk: DiskId, location: DiskLocation },
+    NotCreatedByCluster { disk: DiskId, location: DiskLocation },
     #[error("it was adopted while its image was fetched; the next start uses it")]
-    AdoptedDuringFetch,
+    AdoptedDuringImageDownload,
     #[error("no such disk is kept; give it a `size` or an `image`")]
     NoSizeOrImage,
     #[error("{node} does not see a new file {location}: is it shared?")]
-    NotSharedWith { node: NodeId, location: DiskLocation },
+    DirNotSharedWithNode { node: NodeId, location: DiskLocation },
     #[error("the disk {disk} is not {location}: is the folder mounted, and shared?")]
-    ShareTokenMissing { disk: DiskId, location: DiskLocation },
+    SharedDirTestFileMissing { disk: DiskId, location: DiskLocation },
     #[error("it grows to {0} when both copies are in sync")]
-    GrowsWhenInSync(SizeMib),
+    ResizeNeedsSyncedReplicas(SizeMib),
     /// Holds the host's description of what uses the disk.
     #[error("{0}")]
     InUse(String),
     #[error("{0} has no copy of it")]
-    NoReplicaOn(NodeId),
+    NoReplicaOnNode(NodeId),
     #[error("DRBD does not have it")]
-    UnknownToDrbd,
+    DrbdResourceNotUp,
     /// A new DRBD disk needs both nodes, and the peer is not ready. `peer_error` is the last error that the peer has
     /// reported, or empty.
     #[error("a new disk needs {peer} too, which is not ready. {peer_error}")]
     PeerNotReady { peer: NodeId, peer_error: String },
     #[error("the copy on {peer} may be newer, and does not connect")]
-    PeerMayBeNewer { peer: NodeId },
+    PeerMayHaveNewerData { peer: NodeId },
     #[error("this copy is not whole")]
     ReplicaIncomplete,
     #[error("this copy is missing; it is made anew when {peer} has the data")]
@@ -100,17 +100,17 @@ pub enum MigrationError {
     #[error("its process is still here")]
     SourceStillRuns,
     #[error("the target or its copy was lost")]
-    TargetLost,
+    DestinationLost,
     #[error("it did not end in time")]
     TimedOut,
     #[error("nobody knows how it ended")]
     OutcomeUnknown,
     #[error("the last move has not ended")]
-    PreviousStillRuns,
+    PreviousMigrationStillRuns,
     #[error("it is behind the log")]
-    TargetBehindLog,
+    DestinationBehindRaftLog,
     #[error("it is in maintenance")]
-    TargetInMaintenance,
+    DestinationInMaintenance,
     #[error("the guest is unknown")]
     UnknownGuest,
     #[error("{0} is not there")]

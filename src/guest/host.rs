@@ -21,11 +21,11 @@ pub trait GuestHost {
     fn kill(&self, guest: &Guest) -> GuestResult;
     /// Whether the guest is marked as unresumed: its process, if there is one, was started paused and has never run. A
     /// reboot of the host clears the mark.
-    fn is_marked_unresumed(&self) -> GuestResult<bool>;
-    fn set_unresumed_mark(&self, marked: bool) -> GuestResult;
+    fn has_never_resumed_marker(&self) -> GuestResult<bool>;
+    fn set_never_resumed_marker(&self, marked: bool) -> GuestResult;
     /// Checks that libvirt answers and that bridges and devices exist, and provides the CD-ROMs. For an incoming
     /// migration, it also checks that enough memory is free.
-    fn prepare_host(&self, guest: &Guest, start_kind: StartKind) -> GuestResult;
+    fn prepare_host(&self, guest: &Guest, start_kind: GuestStartKind) -> GuestResult;
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult;
     fn is_paused(&self, guest: &Guest) -> GuestResult<bool>;
 
@@ -38,24 +38,24 @@ pub trait GuestHost {
     /// The size and creation stage of a disk's volume. Returns None only if the storage is readable and the volume does
     /// not exist.
     fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>>;
-    /// Creates a volume at [`VolumeStage::Allocated`].
+    /// Creates a volume at [`VolumeCreationStage::Allocated`].
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
     /// Stores a marker with the volume that says that this cluster owns it, and how far its creation has got.
-    fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult;
+    fn set_volume_creation_stage(&self, volume: &GuestVolume, stage: VolumeCreationStage) -> GuestResult;
     /// Grows a volume to `size`, unless it is that large already.
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult;
     /// Describes who uses a volume: a process that has it open, or a resource in `resource_paths` whose path leads to
     /// it. None if it is unused.
-    fn volume_user(&self, volume: &GuestVolume, resource_paths: &[(ResourceId, String)]) -> Option<String>;
+    fn describe_volume_user(&self, volume: &GuestVolume, resource_paths: &[(ResourceId, String)]) -> Option<String>;
     /// Fetches and checks an image, and returns the size of the disk in it.
     fn fetch_image(&self, image: &DiskImage) -> GuestResult<SizeMib>;
     /// Writes a fetched image, and calls `progress` with the percentage at intervals.
     fn write_image(&self, volume: &GuestVolume, image: &DiskImage, progress: &dyn Fn(u8)) -> GuestResult;
     /// Writes `token` to a small file next to a disk file. Another node that reads the same token has proved that the
     /// directory is on shared storage.
-    fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult;
-    fn read_share_token(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>>;
+    fn write_shared_dir_test_file(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult;
+    fn read_shared_dir_test_file(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>>;
 
     /// The DRBD status of a disk. None if its DRBD resource is not up on this host.
     fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>>;
@@ -74,7 +74,7 @@ pub trait GuestClusterView {
 
 /// How a guest comes to run on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StartKind {
+pub enum GuestStartKind {
     Boot,
     IncomingMigration,
 }
@@ -124,13 +124,13 @@ pub struct GuestVolume {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInfo {
     /// How far hafen has got with creating the volume. None if the volume has no marker of this cluster.
-    pub stage: Option<VolumeStage>,
+    pub stage: Option<VolumeCreationStage>,
     pub size: SizeMib,
 }
 
 /// How far the creation of a volume has progressed. This is stored with the volume, not in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum VolumeStage {
+pub enum VolumeCreationStage {
     Allocated,
     /// DRBD's metadata has been written to the volume.
     Formatted,
@@ -195,7 +195,7 @@ pub enum DrbdRequest {
     },
     Demote,
     /// Sets `allow-two-primaries`, which a live migration needs.
-    AllowTwo(bool),
+    AllowTwoPrimaries(bool),
     ResumeWrites,
     /// Detaches the local disk from DRBD, so that the blocked writes fail.
     Abandon,

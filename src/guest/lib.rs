@@ -25,11 +25,11 @@ mod lifecycle;
 mod migration;
 mod reconcile;
 
-pub use drbd::FencePeerVerdict;
+pub use drbd::DrbdFencePeerVerdict;
 pub use error::{DiskError, DiskReportError, GuestError, GuestResult, MigrationError, PeerRefusal};
 pub use host::{
     DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
-    GuestVolume, LibvirtRequest, MigrationProgress, StartKind, VolumeInfo, VolumeStage,
+    GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
 };
 
 use hafen_model::spec::guest::Guest;
@@ -45,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a failed request to libvirt or DRBD is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a guest's process may take to exit, or DRBD to notice that the process has closed its disk.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
+const GUEST_STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The exit codes of OCF 1.1 that actions on guests use.
 const OCF_SUCCESS: ExecStatus = ExecStatus::Exited(0);
@@ -61,13 +61,13 @@ pub struct Work<'a> {
 }
 
 /// The result of one iteration of the loop in [`Work::retry`].
-enum AttemptOutcome<T = ()> {
+enum RetryLoopOutcome<T = ()> {
     Done(T),
     /// A later attempt may succeed. If no time is left, this is the error.
     Retry(GuestError),
 }
 
-impl<T> AttemptOutcome<T> {
+impl<T> RetryLoopOutcome<T> {
     fn retry_on_error(result: GuestResult<T>) -> Self {
         match result {
             Ok(value) => Self::Done(value),
@@ -104,7 +104,7 @@ impl Work<'_> {
     /// The guest that an action is about.
     fn requested_guest(&self, request: &AgentRequest) -> Arc<Guest> {
         let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();
-        match self.cluster.state().effective_guest(self.name) {
+        match self.cluster.state().effective_guest_settings(self.name) {
             Some(guest) if guest.uuid == uuid => Arc::clone(guest),
             // A node that was fenced may have to stop a guest that the cluster state no longer has. The UUID from the
             // request is enough for that.
@@ -116,10 +116,12 @@ impl Work<'_> {
         match self.probe(guest, request) {
             Ok(GuestProbeResult::Running) => (OCF_SUCCESS, String::new()),
             Ok(GuestProbeResult::Stopped) => (OCF_NOT_RUNNING, GuestError::ProcessGone.to_string()),
-            Ok(GuestProbeResult::LeftoverProcess) => {
+            Ok(GuestProbeResult::LeftoverPausedProcess) => {
                 (OCF_ERR_GENERIC, "a process is left of a start or move that failed".to_owned())
             }
-            Ok(GuestProbeResult::LeftoverPrimary(disk)) => (OCF_ERR_GENERIC, format!("the copy of {disk} is primary")),
+            Ok(GuestProbeResult::DiskStillDrbdPrimary(disk)) => {
+                (OCF_ERR_GENERIC, format!("the copy of {disk} is primary"))
+            }
             Err(error) => (ExecStatus::NotRun, error.to_string()),
         }
     }
@@ -129,14 +131,14 @@ impl Work<'_> {
         &self,
         timeout: Duration,
         interval: Duration,
-        mut attempt: impl FnMut() -> GuestResult<AttemptOutcome<T>>,
+        mut attempt: impl FnMut() -> GuestResult<RetryLoopOutcome<T>>,
     ) -> GuestResult<T> {
         let deadline = self.host.now() + timeout;
         loop {
             match attempt()? {
-                AttemptOutcome::Done(value) => return Ok(value),
-                AttemptOutcome::Retry(error) if self.host.now() >= deadline => return Err(error),
-                AttemptOutcome::Retry(_) => self.host.sleep(interval)?,
+                RetryLoopOutcome::Done(value) => return Ok(value),
+                RetryLoopOutcome::Retry(error) if self.host.now() >= deadline => return Err(error),
+                RetryLoopOutcome::Retry(_) => self.host.sleep(interval)?,
             }
         }
     }

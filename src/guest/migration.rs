@@ -2,9 +2,9 @@
 //! the destination.
 
 use crate::{
-    AttemptOutcome, DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult,
-    LibvirtRequest, MigrationError, MigrationProgress, POLL_INTERVAL, PeerRefusal, SETTLE_TIMEOUT, StartKind,
-    VolumeStage, Work,
+    DiskError, DrbdRequest, GUEST_STATE_CHANGE_TIMEOUT, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult,
+    GuestStartKind, LibvirtRequest, MigrationError, MigrationProgress, POLL_INTERVAL, PeerRefusal, RetryLoopOutcome,
+    VolumeCreationStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest};
@@ -22,7 +22,7 @@ struct ActiveMigration {
 
 /// Whether to keep waiting for `virsh migrate` if the cluster cancels the migration in the meantime.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CancelPolicy {
+enum MigrationCancelPolicy {
     Fail,
     KeepWaiting,
 }
@@ -53,34 +53,36 @@ impl Work<'_> {
             virsh_result?;
         }
         self.wait_for_exit(guest, MigrationError::SourceStillRuns.into())?;
-        self.demote_pairs()
+        self.demote_drbd_disks()
     }
 
     fn begin_migration(&self, guest: &Guest, migration: &ActiveMigration) -> GuestResult {
         for (id, disk) in &guest.disks {
             if matches!(disk.location, DiskLocation::Folder(_)) {
-                self.host.write_share_token(&self.volume(id)?, migration.id)?;
+                self.host.write_shared_dir_test_file(&self.volume(id)?, migration.id)?;
             }
         }
-        self.prepare_target(migration)
-            .map_err(|error| GuestError::PrepareTarget { node: migration.target.clone(), cause: Box::new(error) })?;
+        self.prepare_destination_host(migration).map_err(|error| GuestError::PrepareDestinationFailed {
+            node: migration.target.clone(),
+            cause: Box::new(error),
+        })?;
         self.host.begin_migration(guest, &migration.target, migration.id)
     }
 
-    fn prepare_target(&self, migration: &ActiveMigration) -> GuestResult {
+    fn prepare_destination_host(&self, migration: &ActiveMigration) -> GuestResult {
         let response = self.cluster.ask_peer(&migration.target, self.name, GuestPeerRequest::Prepare(migration.id))?;
         Ok(response?)
     }
 
     /// Like [`Self::await_migration`], but aborts the migration if the wait fails.
     fn await_or_abort_migration(&self, guest: &Guest, timeout: Duration) -> GuestResult<GuestResult> {
-        let error = match self.await_migration(timeout, CancelPolicy::Fail) {
+        let error = match self.await_migration(timeout, MigrationCancelPolicy::Fail) {
             Ok(virsh_result) => return Ok(virsh_result),
             Err(error) => error,
         };
         self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
         // If the abort came too late, the migration has succeeded.
-        match self.await_migration(SETTLE_TIMEOUT, CancelPolicy::KeepWaiting) {
+        match self.await_migration(GUEST_STATE_CHANGE_TIMEOUT, MigrationCancelPolicy::KeepWaiting) {
             Ok(Ok(())) => Ok(Ok(())),
             Ok(Err(_)) | Err(_) => Err(error),
         }
@@ -88,80 +90,85 @@ impl Work<'_> {
 
     /// Waits for `virsh migrate` to exit. The inner result is that of `virsh`. The outer error says why the wait ended
     /// before `virsh` did.
-    fn await_migration(&self, timeout: Duration, cancel_policy: CancelPolicy) -> GuestResult<GuestResult> {
+    fn await_migration(&self, timeout: Duration, cancel_policy: MigrationCancelPolicy) -> GuestResult<GuestResult> {
         self.retry(timeout, POLL_INTERVAL, || {
             let (_, progress) = self.host.last_migration()?.ok_or(MigrationError::OutcomeUnknown)?;
             if let MigrationProgress::Ended(virsh_result) = progress {
-                return Ok(AttemptOutcome::Done(virsh_result));
+                return Ok(RetryLoopOutcome::Done(virsh_result));
             }
-            if cancel_policy == CancelPolicy::Fail && self.active_migration().is_none() {
-                return Err(MigrationError::TargetLost.into());
+            if cancel_policy == MigrationCancelPolicy::Fail && self.active_migration().is_none() {
+                return Err(MigrationError::DestinationLost.into());
             }
-            Ok(AttemptOutcome::Retry(MigrationError::TimedOut.into()))
+            Ok(RetryLoopOutcome::Retry(MigrationError::TimedOut.into()))
         })
     }
 
     /// Handles another node's request about this guest.
     pub fn answer(&self, request: &GuestPeerRequest) -> GuestPeerResponse {
         let result = match request {
-            GuestPeerRequest::Prepare(migration_id) => self.prepare_incoming(*migration_id),
-            GuestPeerRequest::Shares { disk, token } => self.check_share_token(disk, *token),
+            GuestPeerRequest::Prepare(migration_id) => self.prepare_incoming_migration(*migration_id),
+            GuestPeerRequest::Shares { disk, token } => self.check_shared_dir_test_file(disk, *token),
         };
         result.map_err(PeerRefusal::from)
     }
 
     /// Checks that this host sees the token that another host has written next to a disk file.
-    fn check_share_token(&self, disk: &DiskId, token: LogIndex) -> GuestResult {
+    fn check_shared_dir_test_file(&self, disk: &DiskId, token: LogIndex) -> GuestResult {
         let volume = self.volume(disk)?;
-        if self.host.read_share_token(&volume)? != Some(token) {
-            return Err(DiskError::ShareTokenMissing { disk: volume.id, location: volume.record.place }.into());
+        if self.host.read_shared_dir_test_file(&volume)? != Some(token) {
+            return Err(DiskError::SharedDirTestFileMissing { disk: volume.id, location: volume.record.place }.into());
         }
         Ok(())
     }
 
     /// Prepares this host to receive the guest.
-    fn prepare_incoming(&self, migration_id: LogIndex) -> GuestResult {
-        self.wait_until_applied(migration_id)?;
+    fn prepare_incoming_migration(&self, migration_id: LogIndex) -> GuestResult {
+        self.wait_until_log_index_applied(migration_id)?;
         if self.active_migration() != Some(ActiveMigration { target: self.node.clone(), id: migration_id }) {
             return Err(MigrationError::Cancelled.into());
         }
         let state = self.cluster.state();
         if state.is_unmanaged_on(self.name, self.node) {
-            return Err(MigrationError::TargetInMaintenance.into());
+            return Err(MigrationError::DestinationInMaintenance.into());
         }
-        let guest = state.effective_guest(self.name).ok_or(MigrationError::UnknownGuest)?;
+        let guest = state.effective_guest_settings(self.name).ok_or(MigrationError::UnknownGuest)?;
         if self.host.has_process(guest)? {
             self.kill_and_wait(guest)?;
         }
         self.host.forget_migration()?;
-        self.host.prepare_host(guest, StartKind::IncomingMigration)?;
+        self.host.prepare_host(guest, GuestStartKind::IncomingMigration)?;
         for (id, disk) in &guest.disks {
-            self.check_incoming_disk(id, &disk.location, migration_id)?;
+            self.check_disk_ready_for_migration(id, &disk.location, migration_id)?;
         }
-        self.host.set_unresumed_mark(true)?;
+        self.host.set_never_resumed_marker(true)?;
         for id in guest.replicated_disks() {
             let volume = self.volume(id)?;
-            self.host.drbd(&volume, DrbdRequest::AllowTwo(true))?;
+            self.host.drbd(&volume, DrbdRequest::AllowTwoPrimaries(true))?;
             self.host.drbd(&volume, DrbdRequest::Promote { force: false })?;
         }
         Ok(())
     }
 
-    fn wait_until_applied(&self, index: LogIndex) -> GuestResult {
-        self.retry(SETTLE_TIMEOUT, POLL_INTERVAL, || {
+    fn wait_until_log_index_applied(&self, index: LogIndex) -> GuestResult {
+        self.retry(GUEST_STATE_CHANGE_TIMEOUT, POLL_INTERVAL, || {
             if self.cluster.state().index < index {
-                return Ok(AttemptOutcome::Retry(MigrationError::TargetBehindLog.into()));
+                return Ok(RetryLoopOutcome::Retry(MigrationError::DestinationBehindRaftLog.into()));
             }
-            Ok(AttemptOutcome::Done(()))
+            Ok(RetryLoopOutcome::Done(()))
         })
     }
 
     /// Checks that this host has the same data for a disk as the source.
-    fn check_incoming_disk(&self, id: &DiskId, location: &DiskLocation, migration_id: LogIndex) -> GuestResult {
+    fn check_disk_ready_for_migration(
+        &self,
+        id: &DiskId,
+        location: &DiskLocation,
+        migration_id: LogIndex,
+    ) -> GuestResult {
         match location {
-            DiskLocation::Folder(_) => self.check_share_token(id, migration_id),
+            DiskLocation::Folder(_) => self.check_shared_dir_test_file(id, migration_id),
             DiskLocation::Rbd(_) => match self.host.find_volume(&self.volume(id)?)? {
-                Some(existing_volume) if existing_volume.stage == Some(VolumeStage::Ready) => Ok(()),
+                Some(existing_volume) if existing_volume.stage == Some(VolumeCreationStage::Ready) => Ok(()),
                 Some(_) | None => Err(MigrationError::DiskMissing(id.clone()).into()),
             },
             DiskLocation::Volume { .. } => match self.host.drbd_status(&self.volume(id)?)? {

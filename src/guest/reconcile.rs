@@ -7,10 +7,10 @@ use hafen_state::{Claim, DiskReplicaState, DiskReport, State};
 use std::time::Duration;
 
 /// The delay until the next reconciliation while the guest or a disk still differs from the cluster state.
-const FAST_RECHECK_DELAY: Duration = Duration::from_secs(1);
+const FAST_RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay until the next reconciliation if something can change without a log entry. Examples are DRBD's status, and
 /// a process that libvirt starts late.
-const SLOW_RECHECK_DELAY: Duration = Duration::from_secs(5);
+const SLOW_RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Work<'_> {
     /// Reconciles the guest and its disks, and returns the delay until the next run. Returns None if no run is needed
@@ -21,8 +21,8 @@ impl Work<'_> {
             return None;
         }
         let mut delays = Vec::new();
-        if let Some(guest) = state.effective_guest(self.name) {
-            delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECHECK_DELAY)));
+        if let Some(guest) = state.effective_guest_settings(self.name) {
+            delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECONCILE_INTERVAL)));
         }
         for (id, record) in state.disks_of(self.name) {
             delays.push(self.reconcile_disk(&state, &GuestVolume { id: id.clone(), record: record.clone() }));
@@ -33,13 +33,13 @@ impl Work<'_> {
     /// Cleans up after failed starts and migrations. Returns the delay until the next run.
     fn reconcile_guest(&self, state: &State, guest: &Guest) -> GuestResult<Option<Duration>> {
         let Some(claim) = state.claim_on(self.name, self.node) else {
-            if !self.host.is_marked_unresumed()? {
+            if !self.host.has_never_resumed_marker()? {
                 return Ok(None);
             }
             if self.host.has_process(guest)? && self.host.is_paused(guest)? {
                 self.kill_and_wait(guest)?;
             }
-            return Ok(Some(SLOW_RECHECK_DELAY));
+            return Ok(Some(SLOW_RECONCILE_INTERVAL));
         };
         if !claim.is_running() {
             return Ok(None);
@@ -51,7 +51,7 @@ impl Work<'_> {
             // transfer runs.
             self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
             if matches!(progress, MigrationProgress::Running) {
-                return Ok(Some(FAST_RECHECK_DELAY));
+                return Ok(Some(FAST_RECONCILE_INTERVAL));
             }
             if self.host.is_paused(guest)? {
                 self.host.libvirt(guest, LibvirtRequest::Resume)?;
@@ -60,8 +60,8 @@ impl Work<'_> {
         }
         // The guest runs although it is marked as never resumed. This happens if an incoming migration failed, and an
         // operator then migrated the guest here by hand.
-        if self.host.is_marked_unresumed()? && !self.host.is_paused(guest)? {
-            self.host.set_unresumed_mark(false)?;
+        if self.host.has_never_resumed_marker()? && !self.host.is_paused(guest)? {
+            self.host.set_never_resumed_marker(false)?;
         }
         self.host.libvirt(guest, LibvirtRequest::Undefine)?;
         Ok(None)
@@ -76,14 +76,14 @@ impl Work<'_> {
         let result = if record.destroy_pending_on.contains(self.node) {
             self.destroy(volume)
         } else if has_replica && is_needed {
-            self.ensure_up(volume).and_then(|status| {
+            self.ensure_drbd_resource_up(volume).and_then(|status| {
                 drbd_status = Some(status);
-                self.reconcile_replica(state, volume, status)
+                self.reconcile_drbd_replica(state, volume, status)
             })
         } else if has_replica {
-            self.take_down(volume)
+            self.take_down_drbd_resource(volume)
         } else {
-            self.grow_online(state, volume)
+            self.grow_disk_of_running_guest(state, volume)
         };
 
         let replica_state = drbd_status.map_or(DiskReplicaState::Down, |status| replica_state(status.disk_state));
@@ -99,55 +99,55 @@ impl Work<'_> {
                 None => result.is_err() || (has_replica && is_needed),
             };
         if has_changed && self.report_disk(id, DiskReport::Copy { state: replica_state, error }).is_err() {
-            return Some(FAST_RECHECK_DELAY);
+            return Some(FAST_RECONCILE_INTERVAL);
         }
 
         match drbd_status {
             Some(status) if status.is_in_sync() && !status.allows_two_primaries && record.behind.is_empty() => {
-                Some(SLOW_RECHECK_DELAY)
+                Some(SLOW_RECONCILE_INTERVAL)
             }
-            Some(_) => Some(FAST_RECHECK_DELAY),
-            None if result.is_err() => Some(SLOW_RECHECK_DELAY),
+            Some(_) => Some(FAST_RECONCILE_INTERVAL),
+            None if result.is_err() => Some(SLOW_RECONCILE_INTERVAL),
             None => None,
         }
     }
 
     /// Reconciles the DRBD role, options and size of a disk whose DRBD resource is up on this node.
-    fn reconcile_replica(&self, state: &State, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
+    fn reconcile_drbd_replica(&self, state: &State, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
         if state.claim_on(self.name, self.node).is_none() && status.is_primary {
-            return self.demote(volume);
+            return self.demote_drbd_disk(volume);
         }
         if state.is_migrating(self.name) {
             return Ok(());
         }
         // Report the sync state even if forbidding two primaries fails, because each of the two steps may be waiting
         // for the other.
-        let forbid_result = if status.allows_two_primaries { self.forbid_two_primaries(volume) } else { Ok(()) };
-        self.report_sync_state(volume, status)?;
+        let forbid_result = if status.allows_two_primaries { self.disable_drbd_dual_primary(volume) } else { Ok(()) };
+        self.report_drbd_sync_state(volume, status)?;
         forbid_result?;
 
-        let pending_size = self.pending_size(volume);
+        let size_to_grow_to = self.size_to_grow_to(volume);
         let size = if !volume.record.created {
             volume.record.size
         } else if status.is_in_sync() && state.is_disk_in_use(&volume.id) {
             // Grow the volume only while the disk is in sync and in use. DRBD's metadata is at the end of the volume,
             // and only the node that runs the guest can move it to the new end.
-            pending_size
+            size_to_grow_to
         } else {
             None
         };
         if let Some(size) = size {
             self.host.extend_volume(volume, size)?;
         }
-        self.grow_online(state, volume)
+        self.grow_disk_of_running_guest(state, volume)
     }
 
     /// Grows a disk if its guest runs on this node.
-    fn grow_online(&self, state: &State, volume: &GuestVolume) -> GuestResult {
+    fn grow_disk_of_running_guest(&self, state: &State, volume: &GuestVolume) -> GuestResult {
         let runs_here = state.claim_on(self.name, self.node).is_some_and(Claim::is_running);
         if runs_here
             && state.is_disk_in_use(&volume.id)
-            && let Some(guest) = state.effective_guest(self.name)
+            && let Some(guest) = state.effective_guest_settings(self.name)
         {
             self.grow(volume, Some(guest))?;
         }

@@ -4,8 +4,8 @@
 //! reason why it is refused.
 //!
 //! Format: version (1 byte), payload (postcard: header, from version 3 on the sender's [`ReportedLogProgress`], then as
-//! many [`HeardEntry`] as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 and 3. It writes version 3 only
-//! if it was given a log progress to send, which happens as soon as every member can read version 3.
+//! many [`LastHeardEntry`] as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 and 3. It writes version 3
+//! only if it was given a log progress to send, which happens as soon as every member can read version 3.
 //!
 //! Invariants: a datagram is never longer than [`MAX_DATAGRAM_BYTES`], so it is never fragmented; no part of a payload
 //! is decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier
@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 pub const MAX_DATAGRAM_BYTES: usize = 1400;
 
 /// The datagram version that has no log progress. The previous release can read only this version.
-const VERSION_WITHOUT_PROGRESS: u8 = 2;
-const VERSION_WITH_PROGRESS: u8 = 3;
+const VERSION_WITHOUT_LOG_PROGRESS: u8 = 2;
+const VERSION_WITH_LOG_PROGRESS: u8 = 3;
 const MAC_BYTES: usize = 32;
 
 /// One heartbeat. It says that the sender's daemon is alive, and from which other nodes the sender receives heartbeats.
@@ -36,7 +36,7 @@ pub struct Heartbeat {
     /// How well the sender keeps up with the log. None if it does not follow the log yet, or if some node cannot read
     /// this field.
     pub log_progress: Option<ReportedLogProgress>,
-    pub heard: Vec<HeardEntry>,
+    pub heard: Vec<LastHeardEntry>,
 }
 
 /// How well a node keeps up with the cluster, as the node itself reports it. Heartbeats alone do not show this: they
@@ -59,7 +59,7 @@ pub struct ReportedLogProgress {
 
 /// The part of a heartbeat in which the sender reports the last heartbeat that it received from another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeardEntry {
+pub struct LastHeardEntry {
     pub node: NodeId,
     /// The boot and daemon start from which the sender received heartbeats. `None` if it has received none from `node`.
     pub incarnation: Option<Incarnation>,
@@ -92,7 +92,7 @@ pub enum HeartbeatRefusal {
     #[error("its sender is not a known peer")]
     UnknownSender,
     #[error("it bears this node's own name")]
-    OwnName,
+    SenderHasOwnName,
 }
 
 /// Signs and verifies the heartbeats of one cluster.
@@ -111,7 +111,7 @@ struct WireHeader {
 }
 
 #[derive(Serialize, Deserialize)]
-struct WireHeard {
+struct WireLastHeardEntry {
     node: NodeId,
     incarnation: Option<WireIncarnation>,
     seq: u64,
@@ -121,14 +121,14 @@ struct WireHeard {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct WireIncarnation {
-    boot: WireBoot,
+    boot: WireBootId,
     counter: u64,
 }
 
 /// A boot id as it is sent in a heartbeat. A kernel's boot id is a UUID, which is sent in binary form to save space.
 /// Any other boot id is sent as a string.
 #[derive(Clone, Serialize, Deserialize)]
-enum WireBoot {
+enum WireBootId {
     Uuid(u128),
     Text(String),
     /// A UUID, plus the number that distinguishes machines which joined under the same node name. Used from feature
@@ -152,20 +152,20 @@ impl HeartbeatCodec {
             link: beat.link,
         };
         let mut bytes =
-            vec![if beat.log_progress.is_some() { VERSION_WITH_PROGRESS } else { VERSION_WITHOUT_PROGRESS }];
+            vec![if beat.log_progress.is_some() { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS }];
         append(&mut bytes, &header);
         if let Some(log_progress) = &beat.log_progress {
             append(&mut bytes, log_progress);
         }
         let mut entries_written = 0;
-        for heard_entry in &beat.heard {
+        for last_heard_entry in &beat.heard {
             let previous_len = bytes.len();
-            let wire_entry = WireHeard {
-                node: heard_entry.node.clone(),
-                incarnation: heard_entry.incarnation.as_ref().map(to_wire),
-                seq: heard_entry.seq,
-                age_ms: heard_entry.age_ms,
-                acknowledged: heard_entry.acknowledged,
+            let wire_entry = WireLastHeardEntry {
+                node: last_heard_entry.node.clone(),
+                incarnation: last_heard_entry.incarnation.as_ref().map(to_wire),
+                seq: last_heard_entry.seq,
+                age_ms: last_heard_entry.age_ms,
+                acknowledged: last_heard_entry.acknowledged,
             };
             append(&mut bytes, &wire_entry);
             if bytes.len() + MAC_BYTES > MAX_DATAGRAM_BYTES {
@@ -182,8 +182,9 @@ impl HeartbeatCodec {
     /// Signs any payload and decodes it. This lets fuzz tests reach the decoder, because they cannot guess a valid
     /// signature. A payload of even length is decoded as datagram version 3, and one of odd length as version 2.
     #[doc(hidden)]
-    pub fn decode_signed(&self, payload: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
-        let version = if payload.len().is_multiple_of(2) { VERSION_WITH_PROGRESS } else { VERSION_WITHOUT_PROGRESS };
+    pub fn sign_and_decode(&self, payload: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
+        let version =
+            if payload.len().is_multiple_of(2) { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS };
         let mut bytes = vec![version];
         bytes.extend_from_slice(payload);
         let mac = hmac::sign(&self.key, &bytes);
@@ -196,8 +197,8 @@ impl HeartbeatCodec {
         let (signed_bytes, mac) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
         let (version, payload) = signed_bytes.split_first().ok_or(HeartbeatRefusal::TooShort)?;
         let has_progress = match *version {
-            VERSION_WITHOUT_PROGRESS => false,
-            VERSION_WITH_PROGRESS => true,
+            VERSION_WITHOUT_LOG_PROGRESS => false,
+            VERSION_WITH_LOG_PROGRESS => true,
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
         hmac::verify(&self.key, signed_bytes, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
@@ -209,8 +210,8 @@ impl HeartbeatCodec {
         let log_progress = if has_progress { Some(take(&mut rest)?) } else { None };
         let mut heard = Vec::new();
         while !rest.is_empty() {
-            let WireHeard { node, incarnation, seq, age_ms, acknowledged } = take(&mut rest)?;
-            heard.push(HeardEntry { node, incarnation: incarnation.map(from_wire), seq, age_ms, acknowledged });
+            let WireLastHeardEntry { node, incarnation, seq, age_ms, acknowledged } = take(&mut rest)?;
+            heard.push(LastHeardEntry { node, incarnation: incarnation.map(from_wire), seq, age_ms, acknowledged });
         }
         let incarnation = from_wire(header.incarnation);
         Ok(Heartbeat { from: header.from, incarnation, seq: header.seq, link: header.link, log_progress, heard })
@@ -238,20 +239,20 @@ fn to_wire(incarnation: &Incarnation) -> WireIncarnation {
     let (text, machine_number) = incarnation.boot.split_machine_number();
     let uuid = u128::from_str_radix(&text.replace('-', ""), 16).ok().filter(|uuid| uuid_text(*uuid) == text);
     let boot = match uuid {
-        Some(uuid) if incarnation.boot.as_str() == text => WireBoot::Uuid(uuid),
+        Some(uuid) if incarnation.boot.as_str() == text => WireBootId::Uuid(uuid),
         Some(uuid) if BootId::new(text).with_machine_number(machine_number) == incarnation.boot => {
-            WireBoot::Numbered(uuid, machine_number)
+            WireBootId::Numbered(uuid, machine_number)
         }
-        Some(_) | None => WireBoot::Text(incarnation.boot.as_str().to_owned()),
+        Some(_) | None => WireBootId::Text(incarnation.boot.as_str().to_owned()),
     };
     WireIncarnation { boot, counter: incarnation.counter }
 }
 
 fn from_wire(incarnation: WireIncarnation) -> Incarnation {
     let boot = match incarnation.boot {
-        WireBoot::Uuid(uuid) => BootId::new(uuid_text(uuid)),
-        WireBoot::Text(text) => BootId::new(text),
-        WireBoot::Numbered(uuid, machine_number) => BootId::new(uuid_text(uuid)).with_machine_number(machine_number),
+        WireBootId::Uuid(uuid) => BootId::new(uuid_text(uuid)),
+        WireBootId::Text(text) => BootId::new(text),
+        WireBootId::Numbered(uuid, machine_number) => BootId::new(uuid_text(uuid)).with_machine_number(machine_number),
     };
     Incarnation { boot, counter: incarnation.counter }
 }
@@ -272,14 +273,14 @@ mod tests {
     fn beat() -> Heartbeat {
         let uuid = incarnation("0f9d6f4e-7f3a-4a3e-9d7e-0123456789ab");
         let heard = vec![
-            HeardEntry {
+            LastHeardEntry {
                 node: "n2".into(),
                 incarnation: Some(uuid.clone()),
                 seq: 7,
                 age_ms: 12,
                 acknowledged: Some(6),
             },
-            HeardEntry { node: "n3".into(), incarnation: None, seq: 0, age_ms: 5_000, acknowledged: None },
+            LastHeardEntry { node: "n3".into(), incarnation: None, seq: 0, age_ms: 5_000, acknowledged: None },
         ];
         Heartbeat { from: "n1".into(), incarnation: incarnation("a boot"), seq: 9, link: 1, log_progress: None, heard }
     }
@@ -349,8 +350,9 @@ mod tests {
     fn a_long_list_is_cut_to_one_datagram() {
         let mut beat = beat();
         let template = beat.heard[0].clone();
-        beat.heard =
-            (0..64).map(|number| HeardEntry { node: format!("node-{number}").into(), ..template.clone() }).collect();
+        beat.heard = (0..64)
+            .map(|number| LastHeardEntry { node: format!("node-{number}").into(), ..template.clone() })
+            .collect();
         let codec = HeartbeatCodec::new(&"0".repeat(32), &[1; 32]);
         let (bytes, entries_written) = codec.encode(&beat);
         assert!(
@@ -365,7 +367,7 @@ mod tests {
         #[test]
         fn no_payload_causes_a_panic_even_with_a_valid_signature(payload: Vec<u8>) {
             let codec = HeartbeatCodec::new("c", &[1; 32]);
-            let mut bytes = vec![VERSION_WITH_PROGRESS];
+            let mut bytes = vec![VERSION_WITH_LOG_PROGRESS];
             // Half of the payloads begin with a valid beat.
             if payload.len() % 2 == 0 {
                 bytes = codec.encode(&if payload.len() % 4 == 0 { beat() } else { beat_with_progress() }).0;

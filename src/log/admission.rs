@@ -17,12 +17,12 @@
 
 use super::elections::ElectionControl;
 use super::error::{LogError, RaftRequestError};
-use super::network::{Framing, RpcKind, Transport, TransportError};
+use super::network::{RaftRequestCodec, RpcKind, Transport, TransportError};
 use super::raft::{LogIdentity, Raft};
 use super::store::RaftLogStore;
 use super::types::{LogId, raft_id};
-use crate::admission_round::{AdmissionRound, AdmissionStep, AwaitedMembers, RECENT_QUORUM_WINDOW};
-use crate::floors::{FloorTracker, LogFloor, LogFloors, LogPosition};
+use crate::admission_round::{AwaitedMembers, RECENT_QUORUM_WINDOW, StartupQueryRound, StartupQueryStep};
+use crate::floors::{AckedLogPosition, AckedLogPositions, AckedPositionTracker, LogPosition};
 use hafen_model::{LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -33,16 +33,16 @@ use tokio::time::Instant;
 
 /// Timeout of one request that asks a member which log entries this node has acknowledged. The timeout allows for a
 /// member that is just starting and has not opened its port yet.
-const FLOOR_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const ACKED_POSITION_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a member that has not answered is asked again.
-const FLOOR_QUERY_PAUSE: Duration = Duration::from_millis(100);
+const ACKED_POSITION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Decides whether this node may vote and acknowledge log entries. All clones of this value share one state.
 #[derive(Clone)]
-pub(super) struct Admission {
+pub(super) struct RaftParticipationGate {
     pub(super) own_id: u64,
     joined_at: LogIndex,
-    pub(super) floors: FloorTracker,
+    pub(super) floors: AckedPositionTracker,
     pub(super) store: RaftLogStore,
     /// The last entry in the snapshot that this node loaded at its start. The log may lack the entries up to this one.
     pub(super) startup_snapshot: Option<LogId>,
@@ -51,17 +51,17 @@ pub(super) struct Admission {
     generation: u64,
     /// The members that this node waits for at the start.
     pub(super) awaited: watch::Sender<AwaitedMembers>,
-    quorum_contact: Arc<Mutex<QuorumContact>>,
+    quorum_contact: Arc<Mutex<LastQuorumContact>>,
 }
 
 /// When this node last had contact with a quorum, since its daemon started.
 #[derive(Default)]
-struct QuorumContact {
+struct LastQuorumContact {
     last_seen_at: Option<Instant>,
     committed: Option<LogId>,
 }
 
-impl Admission {
+impl RaftParticipationGate {
     pub(super) fn new(
         identity: &LogIdentity,
         joined_at: LogIndex,
@@ -84,34 +84,39 @@ impl Admission {
 
     /// Records what the sender of a request knows about each voter's disk. Fails if this node must not handle the
     /// request, for example because its own disk has lost data. Called before the request itself is handled.
-    pub(super) async fn merge_and_check_floors(&self, floors: &LogFloors) -> Result<(), RaftRequestError> {
+    pub(super) async fn merge_and_check_acked_positions(
+        &self,
+        floors: &AckedLogPositions,
+    ) -> Result<(), RaftRequestError> {
         if floors
             .get(&self.own_id)
-            .is_some_and(|floor| floor.predates(self.joined_at) && floor.is_above(&self.position()))
+            .is_some_and(|floor| floor.predates_log_index(self.joined_at) && floor.is_ahead_of(&self.position()))
         {
-            return Err(RaftRequestError::Joining);
+            return Err(RaftRequestError::NotCaughtUpAfterJoin);
         }
         self.floors.merge(floors);
-        self.check_own_floor("another voter").await.map_err(|error| RaftRequestError::Stopped(error.to_string()))?;
+        self.check_no_acked_data_lost("another voter")
+            .await
+            .map_err(|error| RaftRequestError::Stopped(error.to_string()))?;
         match self.store.halt_reason() {
             Some(reason) => Err(RaftRequestError::Stopped(reason.to_string())),
-            None if self.elections.is_admitted() => Ok(()),
-            None => Err(RaftRequestError::NotAdmitted),
+            None if self.elections.has_passed_startup_check() => Ok(()),
+            None => Err(RaftRequestError::StartupCheckPending),
         }
     }
 
     /// Fails if this disk lacks something that this node is known to have stored.
-    async fn check_own_floor(&self, reporter: &str) -> Result<(), LogError> {
+    async fn check_no_acked_data_lost(&self, reporter: &str) -> Result<(), LogError> {
         let Some(floor) = self.floors.get(self.own_id) else { return Ok(()) };
         let position = self.position();
-        if !floor.is_above(&position) || floor.predates(self.joined_at) {
+        if !floor.is_ahead_of(&position) || floor.predates_log_index(self.joined_at) {
             return Ok(());
         }
         let error = LogError::Reverted {
             path: self.store.path().to_path_buf(),
             what: format!("{reporter} knows that it had {floor}, and it has {position}"),
         };
-        self.store.retire(error.clone()).await;
+        self.store.halt_permanently(error.clone()).await;
         Err(error)
     }
 
@@ -121,20 +126,22 @@ impl Admission {
     }
 
     /// Whether the local log contains the entry that admitted this machine to the cluster.
-    pub(super) fn has_own_admission_entry(&self) -> bool {
+    pub(super) fn has_own_join_entry(&self) -> bool {
         self.position().last.map_or(0, |last| last.index) >= self.joined_at.0
     }
 
     /// Whether this node may send Raft requests, vote, and acknowledge log entries.
     pub(super) fn may_participate(&self) -> bool {
-        self.elections.is_admitted() && self.store.halt_reason().is_none()
+        self.elections.has_passed_startup_check() && self.store.halt_reason().is_none()
     }
 
     /// Stops this node for good if another node reported a newer generation. That means that `hafen recover` has
     /// continued the cluster without this node.
-    pub(super) async fn halt_if_newer_generation(&self, generation: u64) {
+    pub(super) async fn halt_if_recovered_elsewhere(&self, generation: u64) {
         if generation > self.generation && self.store.halt_reason().is_none() {
-            self.store.retire(LogError::LeftBehind { path: self.store.path().to_path_buf(), generation }).await;
+            self.store
+                .halt_permanently(LogError::LeftBehind { path: self.store.path().to_path_buf(), generation })
+                .await;
         }
     }
 
@@ -144,19 +151,19 @@ impl Admission {
     pub(super) async fn halt_as_replaced(&self) {
         if self.store.halt_reason().is_none() {
             let path = self.store.path().to_path_buf();
-            self.store.retire(LogError::LeftBehind { path, generation: self.generation }).await;
+            self.store.halt_permanently(LogError::LeftBehind { path, generation: self.generation }).await;
         }
     }
 
     /// Records on the leader that a quorum acknowledged it `age` ago.
-    pub(super) fn record_quorum(&self, age: Duration) {
+    pub(super) fn record_quorum_contact(&self, age: Duration) {
         let mut contact = self.lock_quorum_contact();
         contact.last_seen_at = contact.last_seen_at.max(Instant::now().checked_sub(age));
     }
 
     /// Records on a follower the commit index that the leader reports. Only a growing index proves a quorum, because a
     /// leader that has lost its quorum still sends heartbeats.
-    pub(super) fn record_commit(&self, committed: Option<LogId>) {
+    pub(super) fn record_leader_commit(&self, committed: Option<LogId>) {
         let mut contact = self.lock_quorum_contact();
         if contact.committed.is_some() && committed > contact.committed {
             contact.last_seen_at = Some(Instant::now());
@@ -164,24 +171,24 @@ impl Admission {
         contact.committed = contact.committed.max(committed);
     }
 
-    fn lock_quorum_contact(&self) -> MutexGuard<'_, QuorumContact> {
+    fn lock_quorum_contact(&self) -> MutexGuard<'_, LastQuorumContact> {
         // No update panics halfway, so the value is consistent even after a panic elsewhere.
         self.quorum_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells the voter with this Raft id what its disk must contain, as far as this node knows.
-    pub(super) fn answer_floor_query(&self, id: u64) -> FloorReply {
+    pub(super) fn answer_acked_position_query(&self, id: u64) -> AckedPositionReply {
         let last_seen_at = self.lock_quorum_contact().last_seen_at;
         let had_recent_quorum = last_seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECENT_QUORUM_WINDOW);
-        FloorReply { floor: self.floors.get(id), had_recent_quorum }
+        AckedPositionReply { floor: self.floors.get(id), had_recent_quorum }
     }
 
     /// Asks the other members whether this node's disk has lost anything. If not, lets this node take part in Raft.
-    pub(super) async fn query_members_and_admit<T: Transport>(
+    pub(super) async fn run_startup_disk_check<T: Transport>(
         self,
         raft: Raft,
         transport: T,
-        framing: Framing,
+        framing: RaftRequestCodec,
         silent_member_timeout: Duration,
     ) {
         // A halted node never takes part in Raft, so there is nothing to ask.
@@ -191,17 +198,23 @@ impl Admission {
         let Some(OtherMembers { voters, peers }) = self.other_members(&raft).await else { return };
         let (reply_sender, mut reply_receiver) = mpsc::unbounded_channel();
         for peer in &peers {
-            tokio::spawn(query_member(transport.clone(), framing, peer.clone(), self.clone(), reply_sender.clone()));
+            tokio::spawn(query_acked_position(
+                transport.clone(),
+                framing,
+                peer.clone(),
+                self.clone(),
+                reply_sender.clone(),
+            ));
         }
         drop(reply_sender);
-        let mut round = AdmissionRound::new(voters, peers, silent_member_timeout, Instant::now());
-        while let AdmissionStep::Wait(deadline) = round.next_step(Instant::now()) {
+        let mut round = StartupQueryRound::new(voters, peers, silent_member_timeout, Instant::now());
+        while let StartupQueryStep::Wait(deadline) = round.next_step(Instant::now()) {
             self.awaited.send_replace(round.awaited());
             let reply = match deadline {
                 Some(deadline) => tokio::time::timeout_at(deadline, reply_receiver.recv()).await,
                 None => Ok(reply_receiver.recv().await),
             };
-            let (peer, FloorReply { floor, had_recent_quorum }) = match reply {
+            let (peer, AckedPositionReply { floor, had_recent_quorum }) = match reply {
                 Ok(Some(reply)) => reply,
                 // All query tasks have ended, and too few members answered. Either `hafen recover` has continued the
                 // cluster without this node, or the log is closing.
@@ -212,7 +225,7 @@ impl Admission {
             if let Some(floor) = floor {
                 self.floors.raise(self.own_id, &floor);
             }
-            if let Err(error) = self.check_own_floor(peer.as_str()).await {
+            if let Err(error) = self.check_no_acked_data_lost(peer.as_str()).await {
                 tracing::error!(%error, "this node does not take part");
                 return;
             }
@@ -263,48 +276,48 @@ struct OtherMembers {
 
 /// A member's reply to a starting node that asks what its own disk must contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FloorReply {
+pub(super) struct AckedPositionReply {
     /// The minimum that the asking node must have on its disk, as far as the replying node knows.
-    floor: Option<LogFloor>,
+    floor: Option<AckedLogPosition>,
     /// Whether the answering node had contact with a quorum recently.
     had_recent_quorum: bool,
 }
 
 /// Asks one member what this node's disk must contain. Retries until it replies, or until the reply is no longer
 /// needed.
-async fn query_member<T: Transport>(
+async fn query_acked_position<T: Transport>(
     transport: T,
-    framing: Framing,
+    framing: RaftRequestCodec,
     peer: NodeId,
-    admission: Admission,
-    reply_sender: mpsc::UnboundedSender<(NodeId, FloorReply)>,
+    admission: RaftParticipationGate,
+    reply_sender: mpsc::UnboundedSender<(NodeId, AckedPositionReply)>,
 ) {
-    let Ok(body) = framing.frame(&LogFloors::new(), &admission.own_id) else { return };
+    let Ok(body) = framing.frame(&AckedLogPositions::new(), &admission.own_id) else { return };
     while !reply_sender.is_closed() && admission.store.halt_reason().is_none() {
-        match transport.send(&peer, RpcKind::FloorQuery, body.clone(), FLOOR_QUERY_TIMEOUT).await {
+        match transport.send(&peer, RpcKind::AckedPositionQuery, body.clone(), ACKED_POSITION_QUERY_TIMEOUT).await {
             Ok(reply) => {
-                if let Some(reply) = decode_floor_reply(&reply) {
+                if let Some(reply) = decode_acked_position_reply(&reply) {
                     let _ = reply_sender.send((peer, reply));
                     return;
                 }
             }
-            Err(TransportError::LeftBehind { generation }) => admission.halt_if_newer_generation(generation).await,
+            Err(TransportError::LeftBehind { generation }) => admission.halt_if_recovered_elsewhere(generation).await,
             Err(TransportError::Replaced) => admission.halt_as_replaced().await,
             Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
         }
-        tokio::time::sleep(FLOOR_QUERY_PAUSE).await;
+        tokio::time::sleep(ACKED_POSITION_RETRY_PAUSE).await;
     }
 }
 
-/// Decodes a [`FloorReply`]. Nodes of the previous release omit `had_recent_quorum`. The field is taken as true for
-/// such nodes, which selects the short wait for members that do not answer. That matches the previous release, which
-/// does not wait for those members at all.
-fn decode_floor_reply(bytes: &[u8]) -> Option<FloorReply> {
+/// Decodes a [`AckedPositionReply`]. Nodes of the previous release omit `had_recent_quorum`. The field is taken as true
+/// for such nodes, which selects the short wait for members that do not answer. That matches the previous release,
+/// which does not wait for those members at all.
+fn decode_acked_position_reply(bytes: &[u8]) -> Option<AckedPositionReply> {
     if let Ok(reply) = postcard::from_bytes(bytes) {
         return Some(reply);
     }
     let floor = postcard::from_bytes(bytes).ok()?;
-    Some(FloorReply { floor, had_recent_quorum: true })
+    Some(AckedPositionReply { floor, had_recent_quorum: true })
 }
 
 #[cfg(test)]
@@ -313,16 +326,16 @@ mod tests {
 
     #[test]
     fn the_floor_reply_is_compatible_with_the_last_release() {
-        let floor = Some(LogFloor::default());
+        let floor = Some(AckedLogPosition::default());
         for (floor, had_recent_quorum) in [(floor, true), (floor, false), (None, false)] {
             let reply = postcard::to_stdvec(&(floor, had_recent_quorum)).expect("encodes");
-            assert_eq!(postcard::to_stdvec(&FloorReply { floor, had_recent_quorum }).expect("encodes"), reply);
-            assert_eq!(decode_floor_reply(&reply), Some(FloorReply { floor, had_recent_quorum }));
+            assert_eq!(postcard::to_stdvec(&AckedPositionReply { floor, had_recent_quorum }).expect("encodes"), reply);
+            assert_eq!(decode_acked_position_reply(&reply), Some(AckedPositionReply { floor, had_recent_quorum }));
             assert_eq!(postcard::from_bytes(&reply), Ok(floor), "as the last release reads it");
             let reply = postcard::to_stdvec(&floor).expect("encodes");
             assert_eq!(
-                decode_floor_reply(&reply),
-                Some(FloorReply { floor, had_recent_quorum: true }),
+                decode_acked_position_reply(&reply),
+                Some(AckedPositionReply { floor, had_recent_quorum: true }),
                 "as the last release says it"
             );
         }

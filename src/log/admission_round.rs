@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 /// How long a node that starts in a running cluster waits for replies from all members. A majority must reply in any
 /// case. The time is enough for a daemon that starts at the same moment to open its port.
-pub(super) const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const RUNNING_CLUSTER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// If the cluster had a quorum within this time, nobody can have run `hafen recover` since. A recovery takes longer:
 /// the operator must notice the loss, make sure that the other nodes are off, and restart a daemon. Even an idle
 /// cluster proves its quorum often enough, because it commits an entry every 30 s.
@@ -35,7 +35,7 @@ pub enum AwaitedMembers {
 }
 
 /// Tracks which members have replied to a starting node, and decides how long the node waits for the rest.
-pub(super) struct AdmissionRound {
+pub(super) struct StartupQueryRound {
     started_at: Instant,
     /// The voters other than this node.
     voters: BTreeSet<NodeId>,
@@ -49,13 +49,13 @@ pub(super) struct AdmissionRound {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum AdmissionStep {
+pub(super) enum StartupQueryStep {
     Admit,
     /// Wait for another reply, until the deadline if one is given.
     Wait(Option<Instant>),
 }
 
-impl AdmissionRound {
+impl StartupQueryRound {
     pub(super) fn new(
         voters: BTreeSet<NodeId>,
         other_members: BTreeSet<NodeId>,
@@ -70,7 +70,7 @@ impl AdmissionRound {
             had_recent_quorum: false,
             silent_member_timeout,
         };
-        round.update_majority(now);
+        round.record_if_majority_replied(now);
         round
     }
 
@@ -78,10 +78,10 @@ impl AdmissionRound {
     pub(super) fn record_reply(&mut self, peer: &NodeId, had_recent_quorum: bool, now: Instant) {
         self.silent_members.remove(peer);
         self.had_recent_quorum |= had_recent_quorum;
-        self.update_majority(now);
+        self.record_if_majority_replied(now);
     }
 
-    fn update_majority(&mut self, now: Instant) {
+    fn record_if_majority_replied(&mut self, now: Instant) {
         // This many other voters are a majority together with this node.
         let required_replies = self.voters.len().div_ceil(2);
         if self.voters.difference(&self.silent_members).count() >= required_replies {
@@ -89,17 +89,17 @@ impl AdmissionRound {
         }
     }
 
-    pub(super) fn next_step(&self, now: Instant) -> AdmissionStep {
-        let Some(majority_reached_at) = self.majority_reached_at else { return AdmissionStep::Wait(None) };
+    pub(super) fn next_step(&self, now: Instant) -> StartupQueryStep {
+        let Some(majority_reached_at) = self.majority_reached_at else { return StartupQueryStep::Wait(None) };
         let deadline = if self.had_recent_quorum {
-            self.started_at + RUNNING_CLUSTER_TIMEOUT
+            self.started_at + RUNNING_CLUSTER_REPLY_TIMEOUT
         } else {
             majority_reached_at + self.silent_member_timeout
         };
         if self.silent_members.is_empty() || now >= deadline {
-            AdmissionStep::Admit
+            StartupQueryStep::Admit
         } else {
-            AdmissionStep::Wait(Some(deadline))
+            StartupQueryStep::Wait(Some(deadline))
         }
     }
 
@@ -110,7 +110,7 @@ impl AdmissionRound {
         if self.silent_members.is_empty() {
             return AwaitedMembers::Nobody;
         }
-        let timeout = if self.had_recent_quorum { RUNNING_CLUSTER_TIMEOUT } else { self.silent_member_timeout };
+        let timeout = if self.had_recent_quorum { RUNNING_CLUSTER_REPLY_TIMEOUT } else { self.silent_member_timeout };
         AwaitedMembers::Silent(self.silent_members.iter().cloned().collect(), timeout)
     }
 }
@@ -129,17 +129,17 @@ mod tests {
     fn a_restarted_majority_waits_a_limited_time_for_the_other_members() {
         let started_at = Instant::now();
         let mut round =
-            AdmissionRound::new(names(&["n2", "n3"]), names(&["n2", "n3", "w"]), SILENT_MEMBER_TIMEOUT, started_at);
+            StartupQueryRound::new(names(&["n2", "n3"]), names(&["n2", "n3", "w"]), SILENT_MEMBER_TIMEOUT, started_at);
         assert_eq!(
             round.next_step(started_at + SILENT_MEMBER_TIMEOUT * 9),
-            AdmissionStep::Wait(None),
+            StartupQueryStep::Wait(None),
             "one of three decides nothing, however long it waits"
         );
         assert_eq!(round.awaited(), AwaitedMembers::Majority(vec!["n2".into(), "n3".into()]));
         // The network came up late. The time for the silent members begins with the majority.
         let later = started_at + SILENT_MEMBER_TIMEOUT * 9;
         round.record_reply(&"n2".into(), false, later);
-        assert_eq!(round.next_step(later), AdmissionStep::Wait(Some(later + SILENT_MEMBER_TIMEOUT)));
+        assert_eq!(round.next_step(later), StartupQueryStep::Wait(Some(later + SILENT_MEMBER_TIMEOUT)));
         assert_eq!(
             round.awaited(),
             AwaitedMembers::Silent(vec!["n3".into(), "w".into()], SILENT_MEMBER_TIMEOUT),
@@ -147,23 +147,26 @@ mod tests {
         );
         assert_eq!(
             round.next_step(later + SILENT_MEMBER_TIMEOUT),
-            AdmissionStep::Admit,
+            StartupQueryStep::Admit,
             "a dead machine never answers"
         );
         round.record_reply(&"n3".into(), false, later);
         round.record_reply(&"w".into(), false, later);
-        assert_eq!((round.next_step(later), round.awaited()), (AdmissionStep::Admit, AwaitedMembers::Nobody));
+        assert_eq!((round.next_step(later), round.awaited()), (StartupQueryStep::Admit, AwaitedMembers::Nobody));
     }
 
     #[test]
     fn a_daemon_that_restarts_in_a_running_cluster_waits_only_briefly() {
         let started_at = Instant::now();
         let mut round =
-            AdmissionRound::new(names(&["n2", "n3"]), names(&["n2", "n3"]), SILENT_MEMBER_TIMEOUT, started_at);
+            StartupQueryRound::new(names(&["n2", "n3"]), names(&["n2", "n3"]), SILENT_MEMBER_TIMEOUT, started_at);
         round.record_reply(&"n2".into(), true, started_at);
-        assert_eq!(round.next_step(started_at), AdmissionStep::Wait(Some(started_at + RUNNING_CLUSTER_TIMEOUT)));
-        assert_eq!(round.next_step(started_at + RUNNING_CLUSTER_TIMEOUT), AdmissionStep::Admit);
-        let single_node = AdmissionRound::new(names(&[]), names(&[]), SILENT_MEMBER_TIMEOUT, started_at);
-        assert_eq!(single_node.next_step(started_at), AdmissionStep::Admit);
+        assert_eq!(
+            round.next_step(started_at),
+            StartupQueryStep::Wait(Some(started_at + RUNNING_CLUSTER_REPLY_TIMEOUT))
+        );
+        assert_eq!(round.next_step(started_at + RUNNING_CLUSTER_REPLY_TIMEOUT), StartupQueryStep::Admit);
+        let single_node = StartupQueryRound::new(names(&[]), names(&[]), SILENT_MEMBER_TIMEOUT, started_at);
+        assert_eq!(single_node.next_step(started_at), StartupQueryStep::Admit);
     }
 }

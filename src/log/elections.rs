@@ -35,23 +35,26 @@ pub(super) struct ElectionControl {
 
 struct ElectionConditions {
     has_joined: bool,
-    is_allowed: bool,
+    is_allowed_by_daemon: bool,
     is_backing_off: bool,
 }
 
 impl ElectionControl {
     pub(super) fn new() -> Self {
-        let conditions =
-            Arc::new(Mutex::new(ElectionConditions { has_joined: false, is_allowed: true, is_backing_off: false }));
+        let conditions = Arc::new(Mutex::new(ElectionConditions {
+            has_joined: false,
+            is_allowed_by_daemon: true,
+            is_backing_off: false,
+        }));
         Self { admitted: watch::Sender::new(false), conditions }
     }
 
-    pub(super) fn is_admitted(&self) -> bool {
+    pub(super) fn has_passed_startup_check(&self) -> bool {
         *self.admitted.borrow()
     }
 
     /// A channel that becomes true once the startup check of this node's disk has passed. It never changes back.
-    pub(super) fn watch_admitted(&self) -> watch::Receiver<bool> {
+    pub(super) fn watch_startup_check_passed(&self) -> watch::Receiver<bool> {
         self.admitted.subscribe()
     }
 
@@ -61,7 +64,7 @@ impl ElectionControl {
     }
 
     pub(super) fn set_allowed(&self, raft: &Raft, allowed: bool) {
-        self.update(raft, |conditions| conditions.is_allowed = allowed);
+        self.update(raft, |conditions| conditions.is_allowed_by_daemon = allowed);
     }
 
     /// Changes a condition and sets openraft's switch under one lock. Otherwise two changes at once could leave the
@@ -69,13 +72,17 @@ impl ElectionControl {
     fn update(&self, raft: &Raft, change: impl FnOnce(&mut ElectionConditions)) {
         let mut conditions = self.conditions.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut conditions);
-        raft.runtime_config()
-            .elect(self.is_admitted() && conditions.has_joined && conditions.is_allowed && !conditions.is_backing_off);
+        raft.runtime_config().elect(
+            self.has_passed_startup_check()
+                && conditions.has_joined
+                && conditions.is_allowed_by_daemon
+                && !conditions.is_backing_off,
+        );
     }
 
     /// Waits until this node has applied the log entry at `joined_at`, which admitted it. Then allows it to stand for
     /// election.
-    pub(super) async fn allow_after_admission_entry(self, raft: Raft, joined_at: LogIndex) {
+    pub(super) async fn allow_elections_after_join(self, raft: Raft, joined_at: LogIndex) {
         let mut metrics = raft.metrics();
         if metrics.wait_for(|metrics| metrics.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
             self.update(&raft, |conditions| conditions.has_joined = true);

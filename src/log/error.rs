@@ -40,11 +40,11 @@ pub enum LogError {
     )]
     LeftBehind { path: PathBuf, generation: u64 },
     #[error("`{path}` belongs to {found}, not to {wanted}; use another data directory")]
-    OtherIdentity { path: PathBuf, found: String, wanted: String },
+    IdentityMismatch { path: PathBuf, found: String, wanted: String },
     #[error("`{path}` is in use by another daemon")]
     Locked { path: PathBuf },
     #[error("entry {index} of the log cannot be read by this version ({why}): install a newer one; nothing is lost")]
-    Undecodable { index: u64, why: String },
+    UndecodableEntry { index: u64, why: String },
     #[error("the snapshot of the log cannot be read by this version ({why}): install a newer one; nothing is lost")]
     UndecodableSnapshot { why: String },
     #[error("failed to use `{path}`: {text}")]
@@ -92,11 +92,11 @@ pub enum MembershipError {
     #[error("this node does not lead (leader: {})", leader.as_ref().map_or("none", NodeId::as_str))]
     NotLeader { leader: Option<NodeId> },
     #[error("`{name}` has the same raft id as member `{other}`; choose another node name")]
-    Collision { name: NodeId, other: NodeId },
+    RaftIdCollision { name: NodeId, other: NodeId },
     #[error("`{name}` is not a member; add it as a learner first")]
     UnknownMember { name: NodeId },
     #[error("`{name}` is not this node's name, which is `{own}`")]
-    NotSelf { name: NodeId, own: NodeId },
+    NotOwnName { name: NodeId, own: NodeId },
     #[error("`{name}` has not caught up with the log yet")]
     NotCaughtUp { name: NodeId },
     #[error("at least one voter must remain")]
@@ -112,7 +112,7 @@ pub enum MembershipError {
 
 impl MembershipError {
     pub(super) fn collision(node: &RaftNode, other: &RaftNode) -> Self {
-        Self::Collision { name: node.name.clone(), other: other.name.clone() }
+        Self::RaftIdCollision { name: node.name.clone(), other: other.name.clone() }
     }
 }
 
@@ -132,9 +132,9 @@ pub enum RaftRequestError {
     #[error("the cluster goes on in generation {generation}, without this node")]
     LeftBehind { generation: u64 },
     #[error("this node has started and still asks the other voters what it acknowledged before")]
-    NotAdmitted,
+    StartupCheckPending,
     #[error("this machine has replaced the one that the request is meant for, and has not caught up yet")]
-    Joining,
+    NotCaughtUpAfterJoin,
     #[error("no correct member sends this request: {0}")]
     Implausible(#[from] ImplausibleRequest),
 }

@@ -5,11 +5,11 @@
 //! candidate that lacks committed entries. The disk itself shows no sign of this, because its vote and its log are
 //! equally old and so match each other. But the other voters know what this voter acknowledged.
 //!
-//! A [`LogFloor`] is the log position that a voter has acknowledged, and so the minimum that it must have on its disk.
-//! This module calls that position the voter's floor. It is computed from the voter's own answers and, for a leader or
-//! candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each voter writes
-//! them to disk with its next transaction, without an extra fsync. A voter compares its disk with its floor at every
-//! request, and asks the others for its floor when it starts (`admission`).
+//! A [`AckedLogPosition`] is the log position that a voter has acknowledged, and so the minimum that it must have on
+//! its disk. This module calls that position the voter's floor. It is computed from the voter's own answers and, for a
+//! leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each
+//! voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its
+//! floor at every request, and asks the others for its floor when it starts (`admission`).
 //!
 //! Invariants: a floor is never above what is durable at that voter; a voter that lost nothing is never below its
 //! floor.
@@ -30,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The Raft term and log position that a voter has acknowledged. The voter must have at least that much on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(super) struct LogFloor {
+pub(super) struct AckedLogPosition {
     /// The voter voted in this term, or followed a leader of this term.
     term: u64,
     /// The last log entry that the voter had in `term`. The leader of a later term may have replaced the entry.
@@ -39,7 +39,7 @@ pub(super) struct LogFloor {
     committed: Option<LogId>,
 }
 
-impl LogFloor {
+impl AckedLogPosition {
     /// The minimum disk content of a voter that has saved this vote.
     pub(super) fn of_voter(vote: &Vote) -> Self {
         Self { term: vote.leader_id().term, ..Self::default() }
@@ -69,19 +69,19 @@ impl LogFloor {
     }
 
     /// Whether `matched` and `committed` both lie before the log entry at `index`.
-    pub(super) fn predates(&self, index: LogIndex) -> bool {
+    pub(super) fn predates_log_index(&self, index: LogIndex) -> bool {
         [self.matched, self.committed].into_iter().all(|id| id.map_or(0, |id| id.index) < index.0)
     }
 
     /// Whether the voter has acknowledged more than its disk contains at `position`. If so, the disk has lost data.
-    pub(super) fn is_above(&self, position: &LogPosition) -> bool {
+    pub(super) fn is_ahead_of(&self, position: &LogPosition) -> bool {
         position.term < self.term
             || position.last < self.committed
             || (position.term == self.term && position.last < self.matched)
     }
 }
 
-impl fmt::Display for LogFloor {
+impl fmt::Display for AckedLogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         LogPosition { term: self.term, last: self.matched.max(self.committed) }.fmt(f)
     }
@@ -104,16 +104,16 @@ impl fmt::Display for LogPosition {
 }
 
 /// The minimum that each voter must have on its disk, by Raft id.
-pub(super) type LogFloors = BTreeMap<u64, LogFloor>;
+pub(super) type AckedLogPositions = BTreeMap<u64, AckedLogPosition>;
 
 /// Tracks the minimum that each voter, including this node, must have on its disk. All clones of this value share one
 /// state.
 #[derive(Clone, Default)]
-pub(super) struct FloorTracker(Arc<Mutex<FloorTrackerState>>);
+pub(super) struct AckedPositionTracker(Arc<Mutex<AckedPositionTrackerState>>);
 
 #[derive(Default)]
-struct FloorTrackerState {
-    floors: LogFloors,
+struct AckedPositionTrackerState {
+    floors: AckedLogPositions,
     /// The Raft ids of the current voters. While the voters are not known yet (None), acknowledged positions are
     /// recorded for any id.
     voters: Option<BTreeSet<u64>>,
@@ -121,20 +121,20 @@ struct FloorTrackerState {
     is_dirty: bool,
 }
 
-impl FloorTracker {
-    pub(super) fn load(&self, floors: LogFloors) {
+impl AckedPositionTracker {
+    pub(super) fn load(&self, floors: AckedLogPositions) {
         self.lock().floors = floors;
     }
 
-    pub(super) fn get(&self, id: u64) -> Option<LogFloor> {
+    pub(super) fn get(&self, id: u64) -> Option<AckedLogPosition> {
         self.lock().floors.get(&id).copied()
     }
 
-    pub(super) fn all(&self) -> LogFloors {
+    pub(super) fn all(&self) -> AckedLogPositions {
         self.lock().floors.clone()
     }
 
-    pub(super) fn raise(&self, id: u64, floor: &LogFloor) {
+    pub(super) fn raise(&self, id: u64, floor: &AckedLogPosition) {
         let mut tracker_state = self.lock();
         if tracker_state.voters.as_ref().is_some_and(|voters| !voters.contains(&id)) {
             return;
@@ -148,7 +148,7 @@ impl FloorTracker {
         }
     }
 
-    pub(super) fn merge(&self, floors: &LogFloors) {
+    pub(super) fn merge(&self, floors: &AckedLogPositions) {
         for (id, floor) in floors {
             self.raise(*id, floor);
         }
@@ -167,19 +167,19 @@ impl FloorTracker {
     }
 
     /// The acknowledged log positions of all voters, if any of them has changed since they were last written to disk.
-    pub(super) fn unsaved(&self) -> Option<LogFloors> {
+    pub(super) fn unsaved_positions(&self) -> Option<AckedLogPositions> {
         let tracker_state = self.lock();
         if tracker_state.is_dirty { Some(tracker_state.floors.clone()) } else { None }
     }
 
     /// Records that these acknowledged positions were written to disk. If a position has advanced in the meantime, the
     /// tracker still counts as unsaved.
-    pub(super) fn mark_saved(&self, floors: &LogFloors) {
+    pub(super) fn mark_saved(&self, floors: &AckedLogPositions) {
         let mut tracker_state = self.lock();
         tracker_state.is_dirty &= tracker_state.floors != *floors;
     }
 
-    fn lock(&self) -> MutexGuard<'_, FloorTrackerState> {
+    fn lock(&self) -> MutexGuard<'_, AckedPositionTrackerState> {
         // No update panics halfway, so the map is consistent even after a panic elsewhere.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -200,36 +200,36 @@ mod tests {
 
     #[test]
     fn a_disk_is_below_its_floor_only_if_something_is_lost() {
-        let mut floor = LogFloor::of_follower(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        let mut floor = AckedLogPosition::of_follower(&vote(3), entry_id(3, 100), entry_id(3, 90));
         let position = |term, last| LogPosition { term, last };
-        assert!(!floor.is_above(&position(3, entry_id(3, 100))));
-        assert!(!floor.is_above(&position(4, entry_id(4, 98))), "a later leader replaced what was not committed");
-        assert!(!floor.is_above(&position(4, entry_id(3, 97))), "and was just about to");
-        assert!(floor.is_above(&position(3, entry_id(3, 99))), "in the same term nothing is replaced");
-        assert!(floor.is_above(&position(4, entry_id(3, 89))), "what was committed is never replaced");
-        assert!(floor.is_above(&position(2, entry_id(3, 100))), "its vote is gone");
-        assert!(floor.is_above(&position(0, None)));
-        let sent = LogFloor::of_leader(&vote(3), entry_id(3, 100), entry_id(3, 90));
-        assert!(sent.is_above(&position(3, entry_id(3, 99))), "what it sent to nobody but one was on its own disk");
-        assert!(!sent.is_above(&position(3, entry_id(3, 100))));
-        floor.raise(&LogFloor::of_voter(&vote(5)));
-        assert!(floor.is_above(&position(4, entry_id(4, 200))));
-        assert!(!floor.is_above(&position(5, entry_id(3, 95))), "what it had in term 3 may be replaced by now");
-        floor.raise(&LogFloor::of_follower(&vote(4), entry_id(4, 120), entry_id(4, 120)));
-        assert!(floor.is_above(&position(5, entry_id(4, 119))), "late word of what is committed counts");
+        assert!(!floor.is_ahead_of(&position(3, entry_id(3, 100))));
+        assert!(!floor.is_ahead_of(&position(4, entry_id(4, 98))), "a later leader replaced what was not committed");
+        assert!(!floor.is_ahead_of(&position(4, entry_id(3, 97))), "and was just about to");
+        assert!(floor.is_ahead_of(&position(3, entry_id(3, 99))), "in the same term nothing is replaced");
+        assert!(floor.is_ahead_of(&position(4, entry_id(3, 89))), "what was committed is never replaced");
+        assert!(floor.is_ahead_of(&position(2, entry_id(3, 100))), "its vote is gone");
+        assert!(floor.is_ahead_of(&position(0, None)));
+        let sent = AckedLogPosition::of_leader(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        assert!(sent.is_ahead_of(&position(3, entry_id(3, 99))), "what it sent to nobody but one was on its own disk");
+        assert!(!sent.is_ahead_of(&position(3, entry_id(3, 100))));
+        floor.raise(&AckedLogPosition::of_voter(&vote(5)));
+        assert!(floor.is_ahead_of(&position(4, entry_id(4, 200))));
+        assert!(!floor.is_ahead_of(&position(5, entry_id(3, 95))), "what it had in term 3 may be replaced by now");
+        floor.raise(&AckedLogPosition::of_follower(&vote(4), entry_id(4, 120), entry_id(4, 120)));
+        assert!(floor.is_ahead_of(&position(5, entry_id(4, 119))), "late word of what is committed counts");
     }
 
     #[test]
     fn the_floor_of_a_removed_voter_is_dropped_and_not_merged_again() {
-        let tracker = FloorTracker::default();
-        tracker.raise(1, &LogFloor::of_voter(&vote(3)));
-        tracker.raise(2, &LogFloor::of_voter(&vote(3)));
-        let saved = tracker.unsaved().expect("is new");
+        let tracker = AckedPositionTracker::default();
+        tracker.raise(1, &AckedLogPosition::of_voter(&vote(3)));
+        tracker.raise(2, &AckedLogPosition::of_voter(&vote(3)));
+        let saved = tracker.unsaved_positions().expect("is new");
         tracker.mark_saved(&saved);
-        tracker.raise(2, &LogFloor::of_voter(&vote(2)));
-        assert_eq!(tracker.unsaved(), None, "nothing new");
+        tracker.raise(2, &AckedLogPosition::of_voter(&vote(2)));
+        assert_eq!(tracker.unsaved_positions(), None, "nothing new");
         tracker.set_voters([1].into());
-        assert_eq!(tracker.unsaved().expect("is new").keys().copied().collect::<Vec<_>>(), [1]);
+        assert_eq!(tracker.unsaved_positions().expect("is new").keys().copied().collect::<Vec<_>>(), [1]);
         tracker.merge(&saved);
         assert_eq!(tracker.get(2), None);
     }

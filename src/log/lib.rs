@@ -61,8 +61,8 @@ pub use error::{LogError, MembershipError, RaftRequestError};
 pub use log_file::is_open;
 pub use network::{RpcKind, Transport, TransportError};
 pub use raft::{Candidacy, LogConfig, LogIdentity, LogView, RaftLog};
-pub use recover::{SingleNodeRecovery, read_generation};
-pub use reverted::RevertReport;
+pub use recover::{SingleNodeRecovery, read_recovery_generation};
+pub use reverted::DiskRollbackReport;
 pub use types::{RaftNode, raft_id};
 pub use validate::ImplausibleRequest;
 
@@ -70,11 +70,11 @@ pub use validate::ImplausibleRequest;
 #[doc(hidden)]
 pub fn decode_snapshot(bytes: &tokio_util::bytes::Bytes) {
     let _ = snapshot::parse(bytes);
-    let _ = snapshot::parse(&snapshot::with_header(bytes));
+    let _ = snapshot::parse(&snapshot::prepend_magic_and_checksum(bytes));
 }
 
 /// Parses the body of a request between nodes as every kind of request. For `fuzzing`.
 #[doc(hidden)]
 pub fn decode_requests(body: &[u8]) {
-    network::decode_all(body);
+    network::decode_as_every_request(body);
 }

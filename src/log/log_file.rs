@@ -14,7 +14,7 @@
 //! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
 
 use crate::error::LogError;
-use crate::floors::{FloorTracker, LogFloors};
+use crate::floors::{AckedLogPositions, AckedPositionTracker};
 use crate::raft::LogIdentity;
 use crate::types::{LogId, RaftEntry, Vote, short_digest};
 use openraft::RaftLogId as _;
@@ -31,17 +31,17 @@ use std::time::Duration;
 /// Name of the log file in the data directory.
 pub(super) const LOG_FILE: &str = "log.redb";
 /// Name of the temporary copy that replaces the log file at a start.
-pub(super) const COPY_FILE: &str = "log.redb.new";
+pub(super) const TEMP_LOG_COPY_FILE: &str = "log.redb.new";
 const LOCK_FILE: &str = "log.lock";
 /// How often to try to take the lock file. [`is_open`] holds the lock for a moment, so one failure does not prove that
 /// another daemon has the log open.
 const LOCK_TRIES: u32 = 5;
-const LOCK_PAUSE: Duration = Duration::from_millis(20);
+const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// How many bytes are read and written at a time when the log file is copied.
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 /// redb's page cache. The log is at most some tens of MiB, and `store` serves most reads from memory.
-const CACHE_BYTES: usize = 4 << 20;
+const REDB_CACHE_BYTES: usize = 4 << 20;
 /// The first byte of every record: its format.
 const RECORD_FORMAT: u8 = 1;
 /// How many bytes of the SHA-256 a record carries. Protects against accidents, not against forged records.
@@ -53,9 +53,9 @@ const IDENTITY_KEY: &str = "identity";
 const VOTE_KEY: &str = "vote";
 const COMMITTED_KEY: &str = "committed";
 const PURGED_KEY: &str = "purged";
-const FLOORS_KEY: &str = "floors";
-const REVERTED_KEY: &str = "reverted";
-const LEFT_BEHIND_KEY: &str = "left-behind";
+const ACKED_POSITIONS_KEY: &str = "floors";
+const DATA_LOSS_REASON_KEY: &str = "reverted";
+const EXCLUDED_BY_RECOVERY_KEY: &str = "left-behind";
 
 /// The open log file. Only one process can open the log of a data directory.
 pub(super) struct LogFile {
@@ -64,9 +64,9 @@ pub(super) struct LogFile {
     /// The last committed entry, as a hint: with it, a starting node can apply its log without the leader. Written with
     /// the next transaction.
     committed: Option<LogId>,
-    committed_dirty: bool,
+    is_commit_index_unsaved: bool,
     /// The minimum that each voter must have on its disk. Changes are written with the next transaction.
-    floors: FloorTracker,
+    floors: AckedPositionTracker,
     /// Locks the data directory while the file is open.
     _lock: File,
 }
@@ -81,7 +81,7 @@ pub(super) struct LoadedLog {
     /// The encoded size of each entry.
     pub entry_sizes: BTreeMap<u64, u32>,
     /// Why this log may only be read, if an earlier start recorded a reason.
-    pub retirement_reason: Option<LogError>,
+    pub permanent_halt_reason: Option<LogError>,
 }
 
 /// An entry in its stored form.
@@ -127,13 +127,13 @@ impl LogFile {
             private_open_options().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
         }
         let mut builder = Database::builder();
-        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(file_existed);
+        builder.set_cache_size(REDB_CACHE_BYTES).set_check_integrity_on_open(file_existed);
         let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
         let mut log_file = Self::from_database(db, path, lock)?;
         let mut loaded = log_file.load()?;
         log_file.committed = loaded.committed;
-        loaded.retirement_reason = log_file.read_retirement_reason()?;
-        log_file.floors.load(log_file.read_meta::<LogFloors>(FLOORS_KEY)?.unwrap_or_default());
+        loaded.permanent_halt_reason = log_file.read_permanent_halt_reason()?;
+        log_file.floors.load(log_file.read_meta::<AckedLogPositions>(ACKED_POSITIONS_KEY)?.unwrap_or_default());
         let snapshot_exists = dir.join(crate::snapshot::SNAPSHOT_FILE).exists();
         log_file.check_identity(identity, loaded.last.is_some() || loaded.vote.is_some() || snapshot_exists)?;
         if !file_existed {
@@ -144,8 +144,14 @@ impl LogFile {
 
     /// Wraps an open database, and creates its tables if it has none.
     fn from_database(db: Database, path: PathBuf, lock: File) -> Result<Self, LogError> {
-        let mut log_file =
-            Self { db, path, committed: None, committed_dirty: false, floors: FloorTracker::default(), _lock: lock };
+        let mut log_file = Self {
+            db,
+            path,
+            committed: None,
+            is_commit_index_unsaved: false,
+            floors: AckedPositionTracker::default(),
+            _lock: lock,
+        };
         log_file.create_tables()?;
         Ok(log_file)
     }
@@ -195,11 +201,11 @@ impl LogFile {
     /// Remembers how far the log is committed. The value is written with the next transaction. Losing it is harmless,
     /// because no acknowledgement to the leader depends on it.
     pub(super) fn set_committed(&mut self, committed: Option<LogId>) {
-        self.committed_dirty |= self.committed != committed;
+        self.is_commit_index_unsaved |= self.committed != committed;
         self.committed = committed;
     }
 
-    pub(super) fn floors(&self) -> &FloorTracker {
+    pub(super) fn floors(&self) -> &AckedPositionTracker {
         &self.floors
     }
 
@@ -208,20 +214,20 @@ impl LogFile {
     }
 
     /// Records that this log must not be used again, and why.
-    pub(super) fn retire(&mut self, reason: &LogError) -> Result<(), LogError> {
+    pub(super) fn halt_permanently(&mut self, reason: &LogError) -> Result<(), LogError> {
         match reason {
-            LogError::LeftBehind { generation, .. } => self.write_meta(LEFT_BEHIND_KEY, generation),
-            LogError::Reverted { what, .. } => self.write_meta(REVERTED_KEY, what),
-            other => self.write_meta(REVERTED_KEY, &other.to_string()),
+            LogError::LeftBehind { generation, .. } => self.write_meta(EXCLUDED_BY_RECOVERY_KEY, generation),
+            LogError::Reverted { what, .. } => self.write_meta(DATA_LOSS_REASON_KEY, what),
+            other => self.write_meta(DATA_LOSS_REASON_KEY, &other.to_string()),
         }
     }
 
-    /// The reason that [`Self::retire`] recorded.
-    fn read_retirement_reason(&self) -> Result<Option<LogError>, LogError> {
-        if let Some(reason) = self.read_meta::<String>(REVERTED_KEY)? {
+    /// The reason that [`Self::halt_permanently`] recorded.
+    fn read_permanent_halt_reason(&self) -> Result<Option<LogError>, LogError> {
+        if let Some(reason) = self.read_meta::<String>(DATA_LOSS_REASON_KEY)? {
             return Ok(Some(LogError::Reverted { path: self.path.clone(), what: reason }));
         }
-        let generation = self.read_meta::<u64>(LEFT_BEHIND_KEY)?;
+        let generation = self.read_meta::<u64>(EXCLUDED_BY_RECOVERY_KEY)?;
         Ok(generation.map(|generation| LogError::LeftBehind { path: self.path.clone(), generation }))
     }
 
@@ -253,7 +259,7 @@ impl LogFile {
     /// Writes the commit index and the log positions that the voters have acknowledged, if they have unsaved changes.
     /// Called when the log is closed.
     pub(super) fn flush(&mut self) -> Result<(), LogError> {
-        if self.committed_dirty || self.floors.unsaved().is_some() {
+        if self.is_commit_index_unsaved || self.floors.unsaved_positions().is_some() {
             self.write_transaction(|_| Ok(()))
         } else {
             Ok(())
@@ -311,7 +317,7 @@ impl LogFile {
         rewrite_log_file(dir)?;
         catch_redb_panic(&path, || {
             let mut builder = Database::builder();
-            builder.set_cache_size(CACHE_BYTES);
+            builder.set_cache_size(REDB_CACHE_BYTES);
             let db = builder.create(&path).map_err(|error| open_error(&path, error))?;
             Self::from_database(db, path.clone(), lock)?.read_meta::<LogIdentity>(IDENTITY_KEY)
         })?
@@ -321,7 +327,7 @@ impl LogFile {
     fn check_identity(&mut self, expected: &LogIdentity, has_content: bool) -> Result<(), LogError> {
         match self.read_meta::<LogIdentity>(IDENTITY_KEY)? {
             Some(stored_identity) if stored_identity == *expected => Ok(()),
-            Some(stored_identity) => Err(self.other_identity_error(expected, &stored_identity)),
+            Some(stored_identity) => Err(self.identity_mismatch_error(expected, &stored_identity)),
             None if has_content => {
                 Err(self.corrupt_error("it has no identity, or the log was removed while its snapshot stayed"))
             }
@@ -345,17 +351,17 @@ impl LogFile {
         change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
     ) -> Result<(), LogError> {
         let mut pending_meta = Vec::new();
-        if self.committed_dirty
+        if self.is_commit_index_unsaved
             && let Some(id) = &self.committed
         {
             pending_meta.push((COMMITTED_KEY, self.encode_meta(COMMITTED_KEY, id)?));
         }
-        let floors = self.floors.unsaved();
+        let floors = self.floors.unsaved_positions();
         if let Some(floors) = &floors {
-            pending_meta.push((FLOORS_KEY, self.encode_meta(FLOORS_KEY, floors)?));
+            pending_meta.push((ACKED_POSITIONS_KEY, self.encode_meta(ACKED_POSITIONS_KEY, floors)?));
         }
         commit_durably(&self.db, change, &pending_meta).map_err(|error| self.redb_error(error))?;
-        self.committed_dirty = false;
+        self.is_commit_index_unsaved = false;
         if let Some(floors) = floors {
             self.floors.mark_saved(&floors);
         }
@@ -405,8 +411,8 @@ impl LogFile {
         LogError::from_redb(&self.path, error.into())
     }
 
-    pub(super) fn other_identity_error(&self, expected: &LogIdentity, stored: &LogIdentity) -> LogError {
-        LogError::OtherIdentity { path: self.path.clone(), found: stored.to_string(), wanted: expected.to_string() }
+    pub(super) fn identity_mismatch_error(&self, expected: &LogIdentity, stored: &LogIdentity) -> LogError {
+        LogError::IdentityMismatch { path: self.path.clone(), found: stored.to_string(), wanted: expected.to_string() }
     }
 
     fn corrupt_error(&self, reason: impl Into<String>) -> LogError {
@@ -444,7 +450,7 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
 /// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites an unfinished copy from an
 /// earlier start.
 fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
-    let copy_path = dir.join(COPY_FILE);
+    let copy_path = dir.join(TEMP_LOG_COPY_FILE);
     if let Err(error) = replace_with_copy(&dir.join(LOG_FILE), &copy_path) {
         // The unfinished copy would only occupy space on a full disk. An error here does not matter.
         let _ = std::fs::remove_file(&copy_path);
@@ -479,7 +485,7 @@ pub fn is_open(dir: &Path) -> bool {
 fn lock(path: &Path) -> Result<File, LogError> {
     for _ in 1..LOCK_TRIES {
         match try_lock(path) {
-            Err(LogError::Locked { .. }) => std::thread::sleep(LOCK_PAUSE),
+            Err(LogError::Locked { .. }) => std::thread::sleep(LOCK_RETRY_PAUSE),
             other => return other,
         }
     }
@@ -612,17 +618,17 @@ mod tests {
 
     /// The other records of format 1.
     const FORMAT_1_META: [(&str, &str); 6] = [
-        (LEFT_BEHIND_KEY, "011883e69d6cf6e6bc03"),
+        (EXCLUDED_BY_RECOVERY_KEY, "011883e69d6cf6e6bc03"),
         (VOTE_KEY, "01a55f91ec764bde1a03010701"),
         (IDENTITY_KEY, "014c60f7098623d1ba02633101026e31"),
         (PURGED_KEY, "01ebc36a323bb88892ac0202"),
-        (FLOORS_KEY, "01dd9a7d05d40a66ce01070501050900"),
-        (REVERTED_KEY, "011951d2b56e4877b103776879"),
+        (ACKED_POSITIONS_KEY, "01dd9a7d05d40a66ce01070501050900"),
+        (DATA_LOSS_REASON_KEY, "011951d2b56e4877b103776879"),
     ];
 
     #[test]
     fn votes_identities_and_floors_of_every_format_so_far_are_read() {
-        use crate::floors::LogFloor;
+        use crate::floors::AckedLogPosition;
         use openraft::testing::log_id;
         fn check<T: Serialize + for<'de> Deserialize<'de> + PartialEq + std::fmt::Debug>(key: &str, value: T) {
             let (_, hex) = FORMAT_1_META.into_iter().find(|(listed_key, _)| *listed_key == key).expect("is listed");
@@ -635,9 +641,9 @@ mod tests {
         check(VOTE_KEY, Vote::new_committed(3, 7));
         check(IDENTITY_KEY, LogIdentity { cluster: "c1".into(), generation: 1, node: "n1".into() });
         check(PURGED_KEY, log_id(300, 0, 2));
-        let floor = LogFloor::of_follower(&Vote::new(5, 1), Some(log_id(5, 0, 9)), None);
-        check(FLOORS_KEY, LogFloors::from([(7, floor)]));
-        check(REVERTED_KEY, "why".to_owned());
-        check(LEFT_BEHIND_KEY, 3_u64);
+        let floor = AckedLogPosition::of_follower(&Vote::new(5, 1), Some(log_id(5, 0, 9)), None);
+        check(ACKED_POSITIONS_KEY, AckedLogPositions::from([(7, floor)]));
+        check(DATA_LOSS_REASON_KEY, "why".to_owned());
+        check(EXCLUDED_BY_RECOVERY_KEY, 3_u64);
     }
 }

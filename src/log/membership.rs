@@ -4,7 +4,7 @@
 //! Every call describes the wanted result, and does nothing if that result already holds. So a caller can repeat it
 //! after `Unknown`. If a change is interrupted in its joint configuration, the next leader finishes it.
 
-use super::admission::Admission;
+use super::admission::RaftParticipationGate;
 use super::error::MembershipError;
 use super::network::Transport;
 use super::raft::{LogMetrics, Raft, RaftLog, view_from_metrics};
@@ -20,9 +20,9 @@ use tokio::time::timeout;
 
 /// Timeout of a change of members. A change needs two commits and a reachable learner; if it takes longer, there is no
 /// quorum.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A learner has caught up if it lacks at most this many entries: they fit into one append request.
-const MAX_CAUGHT_UP_LAG: u64 = 100;
+const MAX_LEARNER_LAG_ENTRIES: u64 = 100;
 
 /// Serializes this node's changes of the Raft membership. Each change takes two commits, which must not interleave with
 /// another change.
@@ -30,10 +30,10 @@ pub(super) type MembershipLock = Arc<Mutex<()>>;
 
 impl<T: Transport> RaftLog<T> {
     /// Makes this node the sole voter of a new cluster, and waits until it leads.
-    pub async fn initialize_single(&self, node: RaftNode) -> Result<(), MembershipError> {
+    pub async fn initialize_single_node_cluster(&self, node: RaftNode) -> Result<(), MembershipError> {
         let own_name = self.inner.identity.node.clone();
         if node.name != own_name {
-            return Err(MembershipError::NotSelf { name: node.name, own: own_name });
+            return Err(MembershipError::NotOwnName { name: node.name, own: own_name });
         }
         let members = BTreeMap::from([(raft_id(&own_name), node)]);
         match self.inner.raft.initialize(members).await {
@@ -46,7 +46,7 @@ impl<T: Transport> RaftLog<T> {
         let mut view_receiver = self.watch_view();
         let becomes_leader =
             view_receiver.wait_for(|view| view.leadership.is_self && view.leadership.applied_index > 0);
-        match timeout(CHANGE_TIMEOUT, becomes_leader).await {
+        match timeout(MEMBERSHIP_CHANGE_TIMEOUT, becomes_leader).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(MembershipError::Unknown("this node does not lead yet".to_owned())),
         }
@@ -65,8 +65,11 @@ impl<T: Transport> RaftLog<T> {
             Some(_) => return self.set_addresses(node).await,
             None => {}
         }
-        self.change_membership(ChangeMembers::AddNodes(BTreeMap::from([(id, node)])), RemovedVoters::BecomeLearners)
-            .await
+        self.change_membership(
+            ChangeMembers::AddNodes(BTreeMap::from([(id, node)])),
+            RemovedVoterPolicy::BecomeLearners,
+        )
+        .await
     }
 
     /// Changes the addresses of a member.
@@ -82,7 +85,7 @@ impl<T: Transport> RaftLog<T> {
             Some(_) => {
                 self.change_membership(
                     ChangeMembers::SetNodes(BTreeMap::from([(id, node)])),
-                    RemovedVoters::BecomeLearners,
+                    RemovedVoterPolicy::BecomeLearners,
                 )
                 .await
             }
@@ -106,8 +109,11 @@ impl<T: Transport> RaftLog<T> {
         let current_voter_ids: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
         for (id, name) in desired_voters.iter().filter(|(id, _)| !current_voter_ids.contains(id)) {
             self.wait_until_caught_up(*id, name).await?;
-            self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([*id])), RemovedVoters::BecomeLearners)
-                .await?;
+            self.change_membership(
+                ChangeMembers::AddVoterIds(BTreeSet::from([*id])),
+                RemovedVoterPolicy::BecomeLearners,
+            )
+            .await?;
         }
         // Remove this node last: after that it cannot change the membership any more.
         let own_id = raft_id(&self.inner.identity.node);
@@ -115,8 +121,11 @@ impl<T: Transport> RaftLog<T> {
             current_voter_ids.into_iter().filter(|id| !desired_voters.contains_key(id)).collect();
         removed_voter_ids.sort_by_key(|id| *id == own_id);
         for id in removed_voter_ids {
-            self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoters::BecomeLearners)
-                .await?;
+            self.change_membership(
+                ChangeMembers::RemoveVoters(BTreeSet::from([id])),
+                RemovedVoterPolicy::BecomeLearners,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -132,19 +141,21 @@ impl<T: Transport> RaftLog<T> {
         let voters: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
         if !voters.contains(&id) {
             return self
-                .change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), RemovedVoters::LeaveCluster)
+                .change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), RemovedVoterPolicy::LeaveCluster)
                 .await;
         }
         if voters.len() == 1 {
             return Err(MembershipError::NoVoters);
         }
-        self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoters::LeaveCluster).await
+        self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoterPolicy::LeaveCluster)
+            .await
     }
 
     /// Fails unless this node leads. Only the leader is sure to know the current membership. Any other node could
     /// wrongly conclude that a change has already been made.
     fn require_leader(&self) -> Result<(), MembershipError> {
-        let leadership = view_from_metrics(&self.metrics(), self.inner.admission.elections.is_admitted()).leadership;
+        let leadership =
+            view_from_metrics(&self.metrics(), self.inner.admission.elections.has_passed_startup_check()).leadership;
         if leadership.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: leadership.leader }) }
     }
 
@@ -154,11 +165,12 @@ impl<T: Transport> RaftLog<T> {
         let mut metrics = self.inner.raft.metrics();
         let has_caught_up = metrics.wait_for(|metrics| {
             let added_at = metrics.membership_config.log_id().map_or(0, |id| id.index);
-            let required_index = metrics.last_log_index.unwrap_or(0).saturating_sub(MAX_CAUGHT_UP_LAG).max(added_at);
+            let required_index =
+                metrics.last_log_index.unwrap_or(0).saturating_sub(MAX_LEARNER_LAG_ENTRIES).max(added_at);
             let Some(replication) = &metrics.replication else { return true };
             replication.get(&id).copied().flatten().is_some_and(|matching| matching.index >= required_index)
         });
-        match timeout(CHANGE_TIMEOUT, has_caught_up).await {
+        match timeout(MEMBERSHIP_CHANGE_TIMEOUT, has_caught_up).await {
             // The wait also ends if this node no longer leads. The caller's membership change then fails with
             // `NotLeader`.
             Ok(_) => Ok(()),
@@ -177,11 +189,13 @@ impl<T: Transport> RaftLog<T> {
     async fn change_membership(
         &self,
         members_change: ChangeMembers<u64, RaftNode>,
-        removed_voters: RemovedVoters,
+        removed_voters: RemovedVoterPolicy,
     ) -> Result<(), MembershipError> {
-        let keep_as_learners = matches!(removed_voters, RemovedVoters::BecomeLearners);
+        let keep_as_learners = matches!(removed_voters, RemovedVoterPolicy::BecomeLearners);
         let _guard = self.inner.membership_lock.lock().await;
-        let result = timeout(CHANGE_TIMEOUT, self.inner.raft.change_membership(members_change, keep_as_learners)).await;
+        let result =
+            timeout(MEMBERSHIP_CHANGE_TIMEOUT, self.inner.raft.change_membership(members_change, keep_as_learners))
+                .await;
         let error = match result {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => error,
@@ -206,7 +220,7 @@ impl<T: Transport> RaftLog<T> {
 }
 
 /// What a removed voter becomes.
-enum RemovedVoters {
+enum RemovedVoterPolicy {
     BecomeLearners,
     LeaveCluster,
 }
@@ -214,19 +228,19 @@ enum RemovedVoters {
 /// Finishes changes of the voters that were interrupted in Raft's joint configuration. Runs until Raft ends, and acts
 /// only while this node leads. Without this task, the cluster would stay in the joint configuration, and would always
 /// need a majority of the old voters too.
-pub(super) async fn finish_joint_memberships(
+pub(super) async fn finish_interrupted_voter_changes(
     raft: Raft,
-    admission: Admission,
+    admission: RaftParticipationGate,
     membership_lock: MembershipLock,
     pause: Duration,
 ) {
     let mut metrics = raft.metrics();
-    while metrics.wait_for(leads_joint_membership).await.is_ok() {
+    while metrics.wait_for(is_leader_in_joint_consensus).await.is_ok() {
         let guard = membership_lock.lock().await;
-        if admission.may_participate() && leads_joint_membership(&raft.metrics().borrow()) {
+        if admission.may_participate() && is_leader_in_joint_consensus(&raft.metrics().borrow()) {
             // An empty change makes openraft leave the joint configuration and keep only the new voters.
             let final_change = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
-            if !matches!(timeout(CHANGE_TIMEOUT, final_change).await, Ok(Ok(_))) {
+            if !matches!(timeout(MEMBERSHIP_CHANGE_TIMEOUT, final_change).await, Ok(Ok(_))) {
                 tracing::info!("an interrupted change of voters could not be finished yet");
             }
         }
@@ -235,6 +249,6 @@ pub(super) async fn finish_joint_memberships(
     }
 }
 
-fn leads_joint_membership(metrics: &LogMetrics) -> bool {
+fn is_leader_in_joint_consensus(metrics: &LogMetrics) -> bool {
     metrics.current_leader == Some(metrics.id) && metrics.membership_config.membership().get_joint_config().len() > 1
 }

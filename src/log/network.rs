@@ -6,12 +6,12 @@
 //! check of its disk has passed (`admission`). A frame of another cluster, generation or format is refused without
 //! decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
 
-use super::admission::Admission;
+use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
 use super::raft::LogIdentity;
 use super::types::{RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
-use crate::floors::{LogFloor, LogFloors};
-use crate::validate::check_single_leader;
+use crate::floors::{AckedLogPosition, AckedLogPositions};
+use crate::validate::check_one_leader_per_term;
 use hafen_model::NodeId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
@@ -32,10 +32,10 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Raft waits before it contacts an unreachable peer again. Doubles up to [`RaftConnector::max_backoff`].
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const FRAME_FORMAT: u8 = 2;
-const TAG_BYTES: usize = 8;
+const CLUSTER_TAG_BYTES: usize = 8;
 /// A node recognises requests whose generation is at most this far ahead of its own. Each `hafen recover` raises the
 /// generation by one.
-const MAX_GENERATIONS_AHEAD: u64 = 16;
+const MAX_RECOVERIES_AHEAD: u64 = 16;
 
 /// The kind of a request. Each kind has its own route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -47,14 +47,14 @@ pub enum RpcKind {
     /// A proposal for the leader.
     Forward,
     /// Asks what the receiver knows about the sender's earlier acknowledgements.
-    FloorQuery,
+    AckedPositionQuery,
     /// Reports that the sender's disk lost data or was restored from a backup.
     Reverted,
 }
 
 impl RpcKind {
     pub const ALL: [Self; 6] =
-        [Self::Append, Self::Vote, Self::Snapshot, Self::Forward, Self::FloorQuery, Self::Reverted];
+        [Self::Append, Self::Vote, Self::Snapshot, Self::Forward, Self::AckedPositionQuery, Self::Reverted];
 
     /// The last segment of the route.
     pub fn as_str(self) -> &'static str {
@@ -63,7 +63,7 @@ impl RpcKind {
             Self::Vote => "vote",
             Self::Snapshot => "snapshot",
             Self::Forward => "forward",
-            Self::FloorQuery => "known",
+            Self::AckedPositionQuery => "known",
             Self::Reverted => "reverted",
         }
     }
@@ -72,7 +72,7 @@ impl RpcKind {
     pub fn max_bytes(self) -> usize {
         match self {
             Self::Snapshot => MAX_SNAPSHOT_BYTES,
-            Self::Append | Self::Vote | Self::Forward | Self::FloorQuery | Self::Reverted => MAX_RPC_BYTES,
+            Self::Append | Self::Vote | Self::Forward | Self::AckedPositionQuery | Self::Reverted => MAX_RPC_BYTES,
         }
     }
 }
@@ -110,21 +110,21 @@ pub trait Transport: Clone + Send + Sync + 'static {
 /// Encodes and decodes Raft requests. It holds a hash of the cluster id and the generation (the number of recoveries),
 /// with which every request is tagged.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Framing([u8; TAG_BYTES]);
+pub(super) struct RaftRequestCodec([u8; CLUSTER_TAG_BYTES]);
 
-impl Framing {
+impl RaftRequestCodec {
     pub(super) fn new(identity: &LogIdentity) -> Self {
         Self(short_digest(&[&identity.generation.to_be_bytes(), identity.cluster.as_bytes()]))
     }
 
     /// The generation of the request's sender, if it is higher than this node's. That means that `hafen recover` has
     /// continued this cluster without this node.
-    pub(super) fn newer_generation(self, identity: &LogIdentity, body: &[u8]) -> Option<u64> {
-        let tag = body.get(1..=TAG_BYTES)?;
+    pub(super) fn newer_recovery_generation(self, identity: &LogIdentity, body: &[u8]) -> Option<u64> {
+        let tag = body.get(1..=CLUSTER_TAG_BYTES)?;
         if tag == self.0 {
             return None;
         }
-        for generations_ahead in 1..=MAX_GENERATIONS_AHEAD {
+        for generations_ahead in 1..=MAX_RECOVERIES_AHEAD {
             let generation = identity.generation.saturating_add(generations_ahead);
             if Self::new(&LogIdentity { generation, ..identity.clone() }).0 == tag {
                 return Some(generation);
@@ -133,7 +133,7 @@ impl Framing {
         None
     }
 
-    pub(super) fn frame<T: Serialize>(self, floors: &LogFloors, request: &T) -> Result<Bytes, postcard::Error> {
+    pub(super) fn frame<T: Serialize>(self, floors: &AckedLogPositions, request: &T) -> Result<Bytes, postcard::Error> {
         let mut header = Vec::with_capacity(256);
         header.push(FRAME_FORMAT);
         header.extend_from_slice(&self.0);
@@ -144,12 +144,12 @@ impl Framing {
         self,
         kind: RpcKind,
         body: &[u8],
-    ) -> Result<(LogFloors, T), RaftRequestError> {
+    ) -> Result<(AckedLogPositions, T), RaftRequestError> {
         if body.len() > kind.max_bytes() {
             return Err(RaftRequestError::TooLarge { limit: kind.max_bytes() });
         }
         let (format, rest) = body.split_first().ok_or(RaftRequestError::ForeignCluster)?;
-        let (tag, request) = rest.split_at_checked(TAG_BYTES).ok_or(RaftRequestError::ForeignCluster)?;
+        let (tag, request) = rest.split_at_checked(CLUSTER_TAG_BYTES).ok_or(RaftRequestError::ForeignCluster)?;
         if *format != FRAME_FORMAT || tag != self.0 {
             return Err(RaftRequestError::ForeignCluster);
         }
@@ -157,17 +157,17 @@ impl Framing {
     }
 }
 
-/// Decodes `body` as each kind of request, both with and without a leading [`LogFloors`]. Used for fuzzing.
-pub(super) fn decode_all(body: &[u8]) {
+/// Decodes `body` as each kind of request, both with and without a leading [`AckedLogPositions`]. Used for fuzzing.
+pub(super) fn decode_as_every_request(body: &[u8]) {
     fn decode<T: for<'de> Deserialize<'de>>(body: &[u8]) {
-        let _ = postcard::from_bytes::<(LogFloors, T)>(body);
+        let _ = postcard::from_bytes::<(AckedLogPositions, T)>(body);
         let _ = postcard::from_bytes::<T>(body);
     }
     decode::<AppendEntriesRequest<TypeConfig>>(body);
     decode::<VoteRequest<u64>>(body);
     decode::<SnapshotRequest>(body);
     decode::<super::propose::ForwardedProposal>(body);
-    decode::<super::reverted::RevertReport>(body);
+    decode::<super::reverted::DiskRollbackReport>(body);
 }
 
 /// A snapshot in a request.
@@ -181,8 +181,8 @@ pub(super) struct SnapshotRequest {
 /// Creates a connection to each peer for openraft.
 pub(super) struct RaftConnector<T> {
     pub(super) transport: T,
-    pub(super) framing: Framing,
-    pub(super) admission: Admission,
+    pub(super) framing: RaftRequestCodec,
+    pub(super) admission: RaftParticipationGate,
     /// The longest pause before an unreachable peer is contacted again. It is shorter than an election timeout, so that
     /// a returning peer hears from its leader before it stands for election.
     pub(super) max_backoff: Duration,
@@ -206,8 +206,8 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
 /// Raft's connection to one peer.
 pub(super) struct RaftPeerConnection<T> {
     transport: T,
-    framing: Framing,
-    admission: Admission,
+    framing: RaftRequestCodec,
+    admission: RaftParticipationGate,
     peer_id: u64,
     peer: NodeId,
     max_backoff: Duration,
@@ -223,7 +223,7 @@ impl<T: Transport> RaftPeerConnection<T> {
         // Send nothing until the other members have confirmed that this node's disk lost nothing. Before that, no node
         // may follow this node or vote for it. Raft retries after a pause.
         if !self.admission.may_participate() {
-            return Err(Unreachable::new(&RaftRequestError::NotAdmitted));
+            return Err(Unreachable::new(&RaftRequestError::StartupCheckPending));
         }
         let body =
             self.framing.frame(&self.admission.floors.all(), request).map_err(|error| Unreachable::new(&error))?;
@@ -234,7 +234,9 @@ impl<T: Transport> RaftPeerConnection<T> {
         }
         let result = self.transport.send(&self.peer, kind, body, timeout).await;
         match result {
-            Err(TransportError::LeftBehind { generation }) => self.admission.halt_if_newer_generation(generation).await,
+            Err(TransportError::LeftBehind { generation }) => {
+                self.admission.halt_if_recovered_elsewhere(generation).await
+            }
             Err(TransportError::Replaced) => self.admission.halt_as_replaced().await,
             Ok(_) | Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
         }
@@ -253,7 +255,7 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         let response = self.call(RpcKind::Append, &rpc, option.hard_ttl()).await?;
         if let AppendEntriesResponse::HigherVote(vote) = &response {
-            check_single_leader(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
+            check_one_leader_per_term(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
         }
         let last_sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
         let matched = match &response {
@@ -263,14 +265,16 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         };
         // Record what the follower must now have on its disk, before Raft counts its acknowledgement.
         if let Some(matched) = matched {
-            self.admission.floors.raise(self.peer_id, &LogFloor::of_follower(&rpc.vote, matched, rpc.leader_commit));
+            self.admission
+                .floors
+                .raise(self.peer_id, &AckedLogPosition::of_follower(&rpc.vote, matched, rpc.leader_commit));
         }
         Ok(response)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
         let response: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, option.hard_ttl()).await?;
-        self.admission.floors.raise(self.peer_id, &LogFloor::of_voter(&response.vote));
+        self.admission.floors.raise(self.peer_id, &AckedLogPosition::of_voter(&response.vote));
         Ok(response)
     }
 
@@ -287,7 +291,7 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
                 // Return `Unreachable`, not `StreamingError::Network`: after the latter, openraft would send the
                 // snapshot again without a pause.
                 let response: SnapshotResponse<u64> = response.map_err(StreamingError::Unreachable)?;
-                check_single_leader(&vote, &response.vote).map_err(|error| Unreachable::new(&error))?;
+                check_one_leader_per_term(&vote, &response.vote).map_err(|error| Unreachable::new(&error))?;
                 Ok(response)
             }
             closed = cancel => Err(StreamingError::Closed(closed)),
@@ -309,18 +313,18 @@ mod tests {
     #[test]
     fn frames_of_another_cluster_or_generation_are_refused_unread() {
         let framing = |cluster: &str, generation| {
-            Framing::new(&LogIdentity { cluster: cluster.to_owned(), generation, node: NodeId::from("n1") })
+            RaftRequestCodec::new(&LogIdentity { cluster: cluster.to_owned(), generation, node: NodeId::from("n1") })
         };
-        let floors = LogFloors::from([(7, LogFloor::default())]);
+        let floors = AckedLogPositions::from([(7, AckedLogPosition::default())]);
         let body = framing("prod", 1).frame(&floors, &"hello").expect("encodes");
         assert_eq!(framing("prod", 1).unframe::<String>(RpcKind::Vote, &body), Ok((floors, "hello".to_owned())));
         for other in [framing("prod", 2), framing("test", 1)] {
             assert_eq!(other.unframe::<String>(RpcKind::Vote, &body), Err(RaftRequestError::ForeignCluster));
         }
         let n1 = |generation| LogIdentity { cluster: "prod".into(), generation, node: NodeId::from("n1") };
-        assert_eq!(framing("prod", 0).newer_generation(&n1(0), &body), Some(1));
-        assert_eq!(framing("prod", 1).newer_generation(&n1(1), &body), None, "it is this one");
-        assert_eq!(framing("prod", 2).newer_generation(&n1(2), &body), None, "it is an older one");
+        assert_eq!(framing("prod", 0).newer_recovery_generation(&n1(0), &body), Some(1));
+        assert_eq!(framing("prod", 1).newer_recovery_generation(&n1(1), &body), None, "it is this one");
+        assert_eq!(framing("prod", 2).newer_recovery_generation(&n1(2), &body), None, "it is an older one");
         for length in 0..9 {
             assert_eq!(
                 framing("prod", 1).unframe::<String>(RpcKind::Vote, &body[..length]),

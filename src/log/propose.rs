@@ -19,10 +19,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, timeout_at};
 
 /// How long to wait for a new leader before the same leader is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(30);
+const PROPOSAL_RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// After this many election timeouts without an answer from a quorum, a leader proposes nothing: the proposal would
 /// only time out.
-const STALE_ELECTION_TIMEOUTS: u32 = 3;
+const MAX_ELECTION_TIMEOUTS_WITHOUT_QUORUM: u32 = 3;
 
 /// A proposal on its way to the leader.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ impl<T: Transport> Log for RaftLog<T> {
                 // Wait briefly for a new leader. The result is ignored: if Raft has ended, the halt check at the top of
                 // the loop returns.
                 LeaderReply::NotLeader => {
-                    drop(timeout_at(deadline.min(Instant::now() + RETRY_PAUSE), view_receiver.changed()).await)
+                    drop(timeout_at(deadline.min(Instant::now() + PROPOSAL_RETRY_PAUSE), view_receiver.changed()).await)
                 }
             }
         }
@@ -97,7 +97,7 @@ impl<T: Transport> Log for RaftLog<T> {
 
 impl<T: Transport> RaftLog<T> {
     /// Proposes an entry that another node forwarded. Never forwards it again.
-    pub(super) async fn handle_forwarded(&self, request: ForwardedProposal) -> LeaderReply {
+    pub(super) async fn handle_forwarded_proposal(&self, request: ForwardedProposal) -> LeaderReply {
         if request.entry.0.len() > MAX_ENTRY_BYTES || !self.can_propose(&self.inner.view.borrow().clone()) {
             return LeaderReply::NotLeader;
         }
@@ -114,7 +114,7 @@ impl<T: Transport> RaftLog<T> {
     /// voter needs no acknowledgement.
     fn can_propose(&self, view: &LogView) -> bool {
         let leadership = &view.leadership;
-        let stale_after = self.inner.config.election_max * STALE_ELECTION_TIMEOUTS;
+        let stale_after = self.inner.config.election_max * MAX_ELECTION_TIMEOUTS_WITHOUT_QUORUM;
         leadership.is_self && (leadership.voters.len() == 1 || view.quorum_ack_age.is_none_or(|age| age <= stale_after))
     }
 
@@ -155,7 +155,7 @@ impl<T: Transport> RaftLog<T> {
             Err(TransportError::NotSent(_)) => LeaderReply::NotLeader,
             Err(TransportError::Unknown(reason)) => LeaderReply::Unknown(format!("{leader}: {reason}")),
             Err(TransportError::LeftBehind { generation }) => {
-                self.inner.admission.halt_if_newer_generation(generation).await;
+                self.inner.admission.halt_if_recovered_elsewhere(generation).await;
                 LeaderReply::NotLeader
             }
             Err(TransportError::Replaced) => {

@@ -6,12 +6,12 @@
 //! used from any runtime. When the last clone is dropped, Raft stops abruptly; `shutdown` stops it in order and closes
 //! the file.
 
-use super::admission::Admission;
+use super::admission::RaftParticipationGate;
 use super::elections::{self, ElectionControl};
 use super::error::LogError;
-use super::membership::{MembershipLock, finish_joint_memberships};
-use super::network::{Framing, RaftConnector, Transport};
-use super::reverted::RevertReport;
+use super::membership::{MembershipLock, finish_interrupted_voter_changes};
+use super::network::{RaftConnector, RaftRequestCodec, Transport};
+use super::reverted::DiskRollbackReport;
 use super::store::{HaltSignal, RaftLogStore};
 use super::types::{RaftNode, TypeConfig, raft_id};
 use crate::admission_round::AwaitedMembers;
@@ -49,11 +49,11 @@ pub struct LogConfig {
     /// lease of the old leader (`election_max`) has expired.
     pub election_min: Duration,
     pub election_max: Duration,
-    /// A snapshot is taken after this many entries, or as soon as the log holds `snapshot_bytes`.
-    pub snapshot_entries: u64,
-    pub snapshot_bytes: u64,
+    /// A snapshot is taken after this many entries, or as soon as the log holds `snapshot_after_bytes`.
+    pub snapshot_after_entries: u64,
+    pub snapshot_after_bytes: u64,
     /// How many entries are kept after a snapshot, for followers that are a little behind.
-    pub keep_entries: u64,
+    pub entries_kept_after_snapshot: u64,
     /// Timeout of a proposal.
     pub propose_timeout: Duration,
     /// How long a starting node waits for the remaining members after a majority has replied. An operator may have run
@@ -76,9 +76,9 @@ impl LogConfig {
         append_timeout: Duration::from_millis(100),
         election_min: Duration::from_millis(300),
         election_max: Duration::from_millis(620),
-        snapshot_entries: 5_000,
-        snapshot_bytes: 8 << 20,
-        keep_entries: 1_000,
+        snapshot_after_entries: 5_000,
+        snapshot_after_bytes: 8 << 20,
+        entries_kept_after_snapshot: 1_000,
         propose_timeout: Duration::from_secs(10),
         // A network switch that boots together with the machines opens its ports within 6 s (three hello intervals of
         // rapid spanning tree). A request that was lost until then is sent again within 2 s. Keep this timeout short,
@@ -106,10 +106,10 @@ impl LogConfig {
             election_timeout_min: saturating_ms(self.election_min),
             election_timeout_max: saturating_ms(self.election_max),
             install_snapshot_timeout: UNUSED_SNAPSHOT_TIMEOUT_MS,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
-            max_in_snapshot_log_to_keep: self.keep_entries,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries),
+            max_in_snapshot_log_to_keep: self.entries_kept_after_snapshot,
             // openraft requires a value above that of the snapshot policy.
-            replication_lag_threshold: self.snapshot_entries.saturating_mul(2),
+            replication_lag_threshold: self.snapshot_after_entries.saturating_mul(2),
             ..openraft::Config::default()
         }
         .validate()
@@ -165,17 +165,17 @@ pub struct RaftLog<T> {
 pub(super) struct RaftLogInner<T> {
     pub(super) raft: Raft,
     pub(super) transport: T,
-    pub(super) framing: Framing,
+    pub(super) framing: RaftRequestCodec,
     pub(super) identity: LogIdentity,
     pub(super) config: LogConfig,
     pub(super) publisher: StatePublisher,
     pub(super) view: watch::Sender<LogView>,
     pub(super) halt: HaltSignal,
     pub(super) store: RaftLogStore,
-    pub(super) admission: Admission,
+    pub(super) admission: RaftParticipationGate,
     pub(super) membership_lock: MembershipLock,
     /// The nodes that reported that their disk lost data or was restored from a backup.
-    pub(super) revert_reports: watch::Sender<BTreeMap<NodeId, RevertReport>>,
+    pub(super) disk_rollback_reports: watch::Sender<BTreeMap<NodeId, DiskRollbackReport>>,
     _runtime: RaftRuntime,
 }
 
@@ -194,13 +194,18 @@ impl<T: Transport> RaftLog<T> {
         let runtime = RaftRuntime::start().map_err(|error| LogError::from_io(dir, &error))?;
         let halt = HaltSignal::new();
         let publisher = StatePublisher::new();
-        let framing = Framing::new(&identity);
+        let framing = RaftRequestCodec::new(&identity);
         let (store, state_machine) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
         let elections = ElectionControl::new();
         let own_id = raft_id(&identity.node);
         let joined_at = if planted(Planted::StandsBeforeJoin) { LogIndex(0) } else { config.joined_at };
-        let admission =
-            Admission::new(&identity, joined_at, store.clone(), state_machine.last_applied(), elections.clone());
+        let admission = RaftParticipationGate::new(
+            &identity,
+            joined_at,
+            store.clone(),
+            state_machine.last_applied(),
+            elections.clone(),
+        );
         let network = RaftConnector {
             transport: transport.clone(),
             framing,
@@ -222,7 +227,7 @@ impl<T: Transport> RaftLog<T> {
                 return Err(halt.get().unwrap_or_else(|| LogError::Stopped(error.to_string())));
             }
         };
-        if let Some(reason) = store.retirement_reason() {
+        if let Some(reason) = store.permanent_halt_reason() {
             halt.set(reason);
         }
         let view = watch::Sender::new(view_from_metrics(&raft.metrics().borrow(), false));
@@ -234,8 +239,8 @@ impl<T: Transport> RaftLog<T> {
             store: store.clone(),
             admission: admission.clone(),
             halt: halt.clone(),
-            max_log_bytes: config.snapshot_bytes,
-            snapshot_index_at_request: None,
+            max_log_bytes: config.snapshot_after_bytes,
+            snapshot_index_before_compaction: None,
         };
         let membership_lock = MembershipLock::default();
         runtime.spawn(async move { watcher.run().await });
@@ -245,14 +250,14 @@ impl<T: Transport> RaftLog<T> {
             config,
             elections::random_fraction,
         ));
-        runtime.spawn(admission.elections.clone().allow_after_admission_entry(raft.clone(), joined_at));
-        runtime.spawn(finish_joint_memberships(
+        runtime.spawn(admission.elections.clone().allow_elections_after_join(raft.clone(), joined_at));
+        runtime.spawn(finish_interrupted_voter_changes(
             raft.clone(),
             admission.clone(),
             membership_lock.clone(),
             config.heartbeat_interval,
         ));
-        runtime.spawn(admission.clone().query_members_and_admit(
+        runtime.spawn(admission.clone().run_startup_disk_check(
             raft.clone(),
             transport.clone(),
             framing,
@@ -270,7 +275,7 @@ impl<T: Transport> RaftLog<T> {
             store,
             admission,
             membership_lock,
-            revert_reports: watch::Sender::default(),
+            disk_rollback_reports: watch::Sender::default(),
             _runtime: runtime,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -308,7 +313,7 @@ impl<T: Transport> RaftLog<T> {
     }
 
     /// The members whose replies this starting node waits for before it takes part in Raft.
-    pub fn watch_awaited(&self) -> watch::Receiver<AwaitedMembers> {
+    pub fn watch_awaited_members(&self) -> watch::Receiver<AwaitedMembers> {
         self.inner.admission.awaited.subscribe()
     }
 
@@ -350,7 +355,7 @@ async fn open_storage(
         let store = RaftLogStore::open(&dir, &identity, &halt)?;
         let state_machine = LogStateMachine::open(&dir, publisher, halt)?;
         let store = store.with_snapshot_end(state_machine.watch_snapshot_end());
-        state_machine.check_covers_purged(dir.as_path(), store.purged())?;
+        state_machine.check_snapshot_covers_purged(dir.as_path(), store.purged())?;
         Ok((store, state_machine))
     });
     open_task.await.unwrap_or_else(|error| Err(LogError::Stopped(error.to_string())))
@@ -378,12 +383,12 @@ struct MetricsWatcher {
     view: watch::Sender<LogView>,
     raft: Raft,
     store: RaftLogStore,
-    admission: Admission,
+    admission: RaftParticipationGate,
     halt: HaltSignal,
     max_log_bytes: u64,
     /// Set while a snapshot that was requested because of the log's size is pending. The value is the index of the
     /// previous snapshot, so a higher index shows that the new one is done.
-    snapshot_index_at_request: Option<u64>,
+    snapshot_index_before_compaction: Option<u64>,
 }
 
 impl MetricsWatcher {
@@ -405,7 +410,7 @@ impl MetricsWatcher {
     }
 
     async fn follow_metrics(&mut self) {
-        let mut admitted_receiver = self.elections.watch_admitted();
+        let mut admitted_receiver = self.elections.watch_startup_check_passed();
         let mut halt_receiver = self.halt.subscribe();
         loop {
             let changed = tokio::select! {
@@ -426,7 +431,7 @@ impl MetricsWatcher {
             if let Some(age) = view.quorum_ack_age
                 && view.leadership.voters.len() > 1
             {
-                self.admission.record_quorum(age);
+                self.admission.record_quorum_contact(age);
             }
             self.view.send_if_modified(|previous| {
                 // `quorum_ack_age` changes with every heartbeat. Store the new value, but wake the subscribers only if
@@ -451,20 +456,20 @@ impl MetricsWatcher {
     /// a snapshot, and then a purge of all entries in it.
     async fn limit_log_size(&mut self, metrics: &LogMetrics) -> Result<(), Fatal<u64>> {
         if self.store.log_bytes() <= self.max_log_bytes {
-            self.snapshot_index_at_request = None;
+            self.snapshot_index_before_compaction = None;
             return Ok(());
         }
         let snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
         let applied_index = metrics.last_applied.map_or(0, |id| id.index);
         let purged_index = metrics.purged.map_or(0, |id| id.index);
         if snapshot_index > purged_index
-            && self.snapshot_index_at_request.is_some_and(|previous_snapshot| snapshot_index > previous_snapshot)
+            && self.snapshot_index_before_compaction.is_some_and(|previous_snapshot| snapshot_index > previous_snapshot)
         {
-            self.snapshot_index_at_request = None;
+            self.snapshot_index_before_compaction = None;
             return self.raft.trigger().purge_log(snapshot_index).await;
         }
-        if self.snapshot_index_at_request.is_none() && applied_index > snapshot_index {
-            self.snapshot_index_at_request = Some(snapshot_index);
+        if self.snapshot_index_before_compaction.is_none() && applied_index > snapshot_index {
+            self.snapshot_index_before_compaction = Some(snapshot_index);
             return self.raft.trigger().snapshot().await;
         }
         Ok(())
@@ -473,9 +478,9 @@ impl MetricsWatcher {
 
 /// Derives the leader and the members from Raft's metrics. This node does not count as leader until the startup check
 /// of its disk has passed, even if openraft made it leader again after its restart.
-pub(super) fn view_from_metrics(metrics: &LogMetrics, is_admitted: bool) -> LogView {
+pub(super) fn view_from_metrics(metrics: &LogMetrics, has_passed_startup_check: bool) -> LogView {
     let membership = metrics.membership_config.membership();
-    let current_leader = metrics.current_leader.filter(|leader| is_admitted || *leader != metrics.id);
+    let current_leader = metrics.current_leader.filter(|leader| has_passed_startup_check || *leader != metrics.id);
     let leader = current_leader.and_then(|id| membership.get_node(&id)).map(|node| node.name.clone());
     let is_self = current_leader == Some(metrics.id);
     LogView {

@@ -20,7 +20,7 @@ use std::path::Path;
 
 /// Reads the generation (the number of recoveries) of the log in a data directory. None if there is no log yet. The
 /// daemon must not be running. This call blocks.
-pub fn read_generation(dir: &Path) -> Result<Option<u64>, LogError> {
+pub fn read_recovery_generation(dir: &Path) -> Result<Option<u64>, LogError> {
     Ok(LogFile::read_identity(dir)?.map(|identity| identity.generation))
 }
 
@@ -40,14 +40,16 @@ impl SingleNodeRecovery {
     /// start afterwards. The daemon must not be running. This call blocks.
     pub fn prepare(dir: &Path, identity: &LogIdentity, node: RaftNode) -> Result<Self, LogError> {
         let (log_file, loaded) = LogFile::open(dir, identity)?;
-        if let Some(reason) = loaded.retirement_reason {
+        if let Some(reason) = loaded.permanent_halt_reason {
             return Err(reason);
         }
         if node.name != identity.node {
-            return Err(log_file.other_identity_error(&LogIdentity { node: node.name, ..identity.clone() }, identity));
+            return Err(
+                log_file.identity_mismatch_error(&LogIdentity { node: node.name, ..identity.clone() }, identity)
+            );
         }
         let state_machine = LogStateMachine::open(dir, StatePublisher::new(), HaltSignal::new())?;
-        state_machine.check_covers_purged(dir, loaded.purged)?;
+        state_machine.check_snapshot_covers_purged(dir, loaded.purged)?;
         let snapshot = state_machine.last_applied();
         let last_ids: Vec<LogId> = loaded.last.into_iter().chain(snapshot).collect();
         // The new entry must come after the end of both the log and the snapshot. Otherwise it would count as applied,

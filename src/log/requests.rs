@@ -3,9 +3,9 @@
 use super::error::{LogError, RaftRequestError};
 use super::network::{RpcKind, SnapshotRequest, Transport};
 use super::raft::RaftLog;
-use super::reverted::RevertReport;
+use super::reverted::DiskRollbackReport;
 use super::types::{Snapshot, TypeConfig};
-use crate::floors::{LogFloor, LogFloors};
+use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::RequestValidator;
 use hafen_state::storage::snapshot::{self as codec, SnapshotError};
 use openraft::RaftLogId as _;
@@ -19,8 +19,8 @@ impl<T: Transport> RaftLog<T> {
     /// append is fsynced before this returns.
     pub async fn handle(&self, kind: RpcKind, body: Bytes) -> Result<Bytes, RaftRequestError> {
         let inner = &self.inner;
-        if let Some(generation) = inner.framing.newer_generation(&inner.identity, &body) {
-            inner.admission.halt_if_newer_generation(generation).await;
+        if let Some(generation) = inner.framing.newer_recovery_generation(&inner.identity, &body) {
+            inner.admission.halt_if_recovered_elsewhere(generation).await;
         }
         // Tell the sender that `hafen recover` has continued the cluster elsewhere. The sender may be unable to reach
         // the recovered node itself.
@@ -45,15 +45,15 @@ impl<T: Transport> RaftLog<T> {
             // came back with an empty disk.
             RpcKind::Forward => {
                 let (_, request) = inner.framing.unframe(kind, &body)?;
-                encode_response(&self.handle_forwarded(request).await)
+                encode_response(&self.handle_forwarded_proposal(request).await)
             }
-            RpcKind::FloorQuery => {
+            RpcKind::AckedPositionQuery => {
                 let (_, id) = inner.framing.unframe::<u64>(kind, &body)?;
-                encode_response(&inner.admission.answer_floor_query(id))
+                encode_response(&inner.admission.answer_acked_position_query(id))
             }
             RpcKind::Reverted => {
-                let (_, report) = inner.framing.unframe::<RevertReport>(kind, &body)?;
-                inner.revert_reports.send_modify(|reports| {
+                let (_, report) = inner.framing.unframe::<DiskRollbackReport>(kind, &body)?;
+                inner.disk_rollback_reports.send_modify(|reports| {
                     reports.insert(report.node.clone(), report);
                 });
                 encode_response(&())
@@ -63,28 +63,34 @@ impl<T: Transport> RaftLog<T> {
 
     async fn handle_append(
         &self,
-        floors: &LogFloors,
+        floors: &AckedLogPositions,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<Bytes, RaftRequestError> {
         let admission = &self.inner.admission;
         self.validator().check_append(&request)?;
-        admission.merge_and_check_floors(floors).await?;
+        admission.merge_and_check_acked_positions(floors).await?;
         if let Some(leader) = request.vote.leader_id().voted_for() {
             let last_sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
-            admission.floors.raise(leader, &LogFloor::of_leader(&request.vote, last_sent, request.leader_commit));
+            admission
+                .floors
+                .raise(leader, &AckedLogPosition::of_leader(&request.vote, last_sent, request.leader_commit));
         }
-        admission.record_commit(request.leader_commit);
+        admission.record_leader_commit(request.leader_commit);
         encode_response(&self.inner.raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
     }
 
-    async fn handle_vote(&self, floors: &LogFloors, request: VoteRequest<u64>) -> Result<Bytes, RaftRequestError> {
+    async fn handle_vote(
+        &self,
+        floors: &AckedLogPositions,
+        request: VoteRequest<u64>,
+    ) -> Result<Bytes, RaftRequestError> {
         let admission = &self.inner.admission;
         self.validator().check_candidate(&request.vote)?;
-        admission.merge_and_check_floors(floors).await?;
+        admission.merge_and_check_acked_positions(floors).await?;
         // Do not vote before this machine has the entry that admitted it. The candidate may mean the previous machine
         // of this name, which had entries that this one still lacks.
-        if !admission.has_own_admission_entry() {
-            return Err(RaftRequestError::Joining);
+        if !admission.has_own_join_entry() {
+            return Err(RaftRequestError::NotCaughtUpAfterJoin);
         }
         let vote = request.vote;
         let response = self.inner.raft.vote(request).await.map_err(|error| self.stopped_error(&error))?;
@@ -94,19 +100,23 @@ impl<T: Transport> RaftLog<T> {
         if response.vote_granted
             && let Some(candidate) = vote.leader_id().voted_for()
         {
-            admission.floors.raise(candidate, &LogFloor::of_voter(&vote));
+            admission.floors.raise(candidate, &AckedLogPosition::of_voter(&vote));
         }
         encode_response(&response)
     }
 
-    async fn handle_snapshot(&self, floors: &LogFloors, request: SnapshotRequest) -> Result<Bytes, RaftRequestError> {
+    async fn handle_snapshot(
+        &self,
+        floors: &AckedLogPositions,
+        request: SnapshotRequest,
+    ) -> Result<Bytes, RaftRequestError> {
         self.validator().check_snapshot(&request.vote, request.meta.last_log_id)?;
         // Refuse only a damaged snapshot. A snapshot in a newer format goes on to Raft: installing it halts this node
         // with the advice to upgrade.
         if let Err(SnapshotError::Damaged(reason)) = codec::decode(&request.state.0) {
             return Err(RaftRequestError::Malformed(reason));
         }
-        self.inner.admission.merge_and_check_floors(floors).await?;
+        self.inner.admission.merge_and_check_acked_positions(floors).await?;
         let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
         let install_result = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
         encode_response(&install_result.map_err(|error| self.stopped_error(&error))?)

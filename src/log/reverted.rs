@@ -13,11 +13,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Timeout for sending the report of a data loss to one peer.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+const DISK_ROLLBACK_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's report that its disk lost data or was restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RevertReport {
+pub struct DiskRollbackReport {
     pub node: NodeId,
     pub boot: BootId,
     pub why: String,
@@ -25,14 +25,18 @@ pub struct RevertReport {
 
 impl<T: Transport> RaftLog<T> {
     /// Sends this report to one peer.
-    pub async fn send_revert_report(&self, peer: &NodeId, report: &RevertReport) -> Result<(), TransportError> {
+    pub async fn send_disk_rollback_report(
+        &self,
+        peer: &NodeId,
+        report: &DiskRollbackReport,
+    ) -> Result<(), TransportError> {
         let body = self.inner.framing.frame(&Default::default(), report);
         let body = body.map_err(|error| TransportError::NotSent(error.to_string()))?;
-        self.inner.transport.send(peer, RpcKind::Reverted, body, REPORT_TIMEOUT).await.map(drop)
+        self.inner.transport.send(peer, RpcKind::Reverted, body, DISK_ROLLBACK_REPORT_TIMEOUT).await.map(drop)
     }
 
     /// The reports that this daemon has received from other nodes since its start.
-    pub fn watch_revert_reports(&self) -> watch::Receiver<BTreeMap<NodeId, RevertReport>> {
-        self.inner.revert_reports.subscribe()
+    pub fn watch_disk_rollback_reports(&self) -> watch::Receiver<BTreeMap<NodeId, DiskRollbackReport>> {
+        self.inner.disk_rollback_reports.subscribe()
     }
 }

@@ -86,7 +86,7 @@ fn read(path: &Path) -> Result<Option<(SnapshotMeta, Bytes)>, LogError> {
 }
 
 /// Prepends the magic and a correct checksum to `rest`. For `fuzzing`.
-pub(super) fn with_header(rest: &[u8]) -> Bytes {
+pub(super) fn prepend_magic_and_checksum(rest: &[u8]) -> Bytes {
     let digest: [u8; 32] = sha2::Sha256::digest(rest).into();
     [MAGIC.as_slice(), &digest, rest].concat().into()
 }

@@ -77,7 +77,7 @@ impl LogStateMachine {
     }
 
     /// Fails if the snapshot lacks entries that were purged from the log: they exist nowhere else.
-    pub(super) fn check_covers_purged(&self, dir: &Path, purged: Option<LogId>) -> Result<(), LogError> {
+    pub(super) fn check_snapshot_covers_purged(&self, dir: &Path, purged: Option<LogId>) -> Result<(), LogError> {
         match purged {
             Some(purged) if self.last_applied < Some(purged) => Err(LogError::corrupt(
                 &dir.join(SNAPSHOT_FILE),
@@ -122,7 +122,7 @@ impl LogStateMachine {
         events: &mut Vec<Event>,
     ) -> Result<CommandResults, LogError> {
         let entry = codec::decode_entry(&proposal.entry.0)
-            .map_err(|error| LogError::Undecodable { index: id.index, why: error.to_string() })?;
+            .map_err(|error| LogError::UndecodableEntry { index: id.index, why: error.to_string() })?;
         if proposal.only_term.is_some_and(|term| term != id.leader_id.term) {
             return Ok(entry.commands.iter().map(|_| Err(Refusal::NotLeader)).collect());
         }

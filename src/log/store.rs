@@ -12,7 +12,7 @@
 use super::error::LogError;
 use super::raft::LogIdentity;
 use super::types::{LogId, RaftEntry, StorageError, TypeConfig, Vote};
-use crate::floors::{FloorTracker, LogPosition};
+use crate::floors::{AckedPositionTracker, LogPosition};
 use crate::log_file::{EncodedEntry, LoadedLog, LogFile, catch_redb_panic};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogId as _, RaftLogReader, StorageIOError};
@@ -25,13 +25,13 @@ use tokio::sync::{oneshot, watch};
 
 /// How many of the newest entries stay in memory, by number and by size. Followers that are up to date never need older
 /// ones.
-const MAX_TAIL_ENTRIES: usize = 1024;
-const MAX_TAIL_BYTES: u64 = 2 << 20;
+const MAX_CACHED_ENTRIES: usize = 1024;
+const MAX_CACHED_ENTRY_BYTES: u64 = 2 << 20;
 /// The maximum size of the entries in one append RPC. Small enough to be sent and fsynced within a heartbeat on a LAN.
 pub(super) const MAX_APPEND_BYTES: u64 = 512 << 10;
 
 type LogFileJob = Box<dyn FnOnce(&mut LogFile) + Send>;
-type SnapshotEndWatch = watch::Receiver<Option<LogId>>;
+type LastSnapshotEntryWatch = watch::Receiver<Option<LogId>>;
 
 /// Why the node stopped, if it did. Keeps the first reason.
 #[derive(Clone)]
@@ -103,7 +103,7 @@ fn run_unless_halted<T>(halt: &HaltSignal, job: impl FnOnce() -> Result<T, LogEr
 
 /// Metadata of the log and its newest entries, held in memory so that most queries need not read the file.
 #[derive(Default)]
-struct LogSummary {
+struct LogCache {
     vote: Option<Vote>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -113,20 +113,22 @@ struct LogSummary {
     total_bytes: u64,
     /// The newest entries, without a gap, up to the last one.
     tail: BTreeMap<u64, (RaftEntry, u32)>,
-    tail_bytes: u64,
+    cached_entry_bytes: u64,
 }
 
-impl LogSummary {
+impl LogCache {
     fn push(&mut self, entry: RaftEntry, size: u32) {
         let id = *entry.get_log_id();
         self.entry_sizes.insert(id.index, size);
         self.total_bytes += u64::from(size);
         self.tail.insert(id.index, (entry, size));
-        self.tail_bytes += u64::from(size);
+        self.cached_entry_bytes += u64::from(size);
         self.last = Some(id);
-        while self.tail.len() > MAX_TAIL_ENTRIES || (self.tail_bytes > MAX_TAIL_BYTES && self.tail.len() > 1) {
+        while self.tail.len() > MAX_CACHED_ENTRIES
+            || (self.cached_entry_bytes > MAX_CACHED_ENTRY_BYTES && self.tail.len() > 1)
+        {
             let Some((_, (_, size))) = self.tail.pop_first() else { break };
-            self.tail_bytes = self.tail_bytes.saturating_sub(u64::from(size));
+            self.cached_entry_bytes = self.cached_entry_bytes.saturating_sub(u64::from(size));
         }
     }
 
@@ -139,7 +141,7 @@ impl LogSummary {
 
     fn recount_bytes(&mut self) {
         self.total_bytes = self.entry_sizes.values().map(|size| u64::from(*size)).sum();
-        self.tail_bytes = self.tail.values().map(|(_, size)| u64::from(*size)).sum();
+        self.cached_entry_bytes = self.tail.values().map(|(_, size)| u64::from(*size)).sum();
     }
 
     /// The part of a range that is in the log.
@@ -180,13 +182,13 @@ impl LogSummary {
 #[derive(Clone)]
 pub(super) struct RaftLogStore {
     queue: LogFileQueue,
-    summary: Arc<Mutex<LogSummary>>,
-    floors: FloorTracker,
+    summary: Arc<Mutex<LogCache>>,
+    floors: AckedPositionTracker,
     path: Arc<PathBuf>,
     /// Why this log may only be read, if an earlier start recorded a reason.
-    retirement_reason: Option<LogError>,
+    permanent_halt_reason: Option<LogError>,
     /// The last entry that a durable snapshot contains. The channel closes when the writer of snapshots is dropped.
-    snapshot_end: SnapshotEndWatch,
+    snapshot_end: LastSnapshotEntryWatch,
     /// This channel closes when the file is closed.
     closed: watch::Receiver<()>,
 }
@@ -207,42 +209,42 @@ impl RaftLogStore {
         std::thread::Builder::new()
             .name("raft-store".to_owned())
             .spawn(move || run_store_thread(log_file, &job_receiver, &thread_halt, closed_sender))?;
-        let LoadedLog { vote, committed, purged, last, entry_sizes, retirement_reason } = loaded;
-        let mut summary = LogSummary { vote, committed, purged, last, entry_sizes, ..LogSummary::default() };
+        let LoadedLog { vote, committed, purged, last, entry_sizes, permanent_halt_reason } = loaded;
+        let mut summary = LogCache { vote, committed, purged, last, entry_sizes, ..LogCache::default() };
         summary.recount_bytes();
         // Start with a closed channel, so that no entry can be purged until `with_snapshot_end` sets the real one.
         let (_, snapshot_end) = watch::channel(None);
         let queue = LogFileQueue { jobs, halt: halt.clone() };
         let summary = Arc::new(Mutex::new(summary));
-        Ok(Self { queue, summary, floors, path, retirement_reason, snapshot_end, closed })
+        Ok(Self { queue, summary, floors, path, permanent_halt_reason, snapshot_end, closed })
     }
 
     /// Sets the channel that reports the last entry in a durable snapshot. Entries up to that one may be purged.
-    pub(super) fn with_snapshot_end(self, snapshot_end: SnapshotEndWatch) -> Self {
+    pub(super) fn with_snapshot_end(self, snapshot_end: LastSnapshotEntryWatch) -> Self {
         Self { snapshot_end, ..self }
     }
 
     pub(super) fn purged(&self) -> Option<LogId> {
-        self.lock_summary().purged
+        self.lock_log_cache().purged
     }
 
     pub(super) fn committed(&self) -> Option<LogId> {
-        self.lock_summary().committed
+        self.lock_log_cache().committed
     }
 
     /// Encoded size of all entries that are not purged.
     pub(super) fn log_bytes(&self) -> u64 {
-        self.lock_summary().total_bytes
+        self.lock_log_cache().total_bytes
     }
 
     /// The tracker of what each voter must have on its disk. Its changes are written with the next transaction.
-    pub(super) fn floors(&self) -> FloorTracker {
+    pub(super) fn floors(&self) -> AckedPositionTracker {
         self.floors.clone()
     }
 
     /// Why this log must not be used again, if an earlier start recorded a reason.
-    pub(super) fn retirement_reason(&self) -> Option<&LogError> {
-        self.retirement_reason.as_ref()
+    pub(super) fn permanent_halt_reason(&self) -> Option<&LogError> {
+        self.permanent_halt_reason.as_ref()
     }
 
     /// Why this node stopped, if it did.
@@ -256,18 +258,18 @@ impl RaftLogStore {
 
     /// The term and the last entry of this voter; never less than what it has acknowledged.
     pub(super) fn position(&self) -> LogPosition {
-        let summary = self.lock_summary();
+        let summary = self.lock_log_cache();
         LogPosition { term: summary.vote.map_or(0, |vote| vote.leader_id().term), last: summary.last }
     }
 
     /// Stops this node for good, and records on its disk that this log must not be used again.
-    pub(super) async fn retire(&self, error: LogError) {
+    pub(super) async fn halt_permanently(&self, error: LogError) {
         let halt = self.queue.halt.clone();
         let job_halt = halt.clone();
         let reason = error.clone();
         let job = move |log_file: &mut LogFile| {
             // Stop even if the record cannot be written. After a restart, the other nodes report the reason again.
-            if let Err(error) = log_file.retire(&reason) {
+            if let Err(error) = log_file.halt_permanently(&reason) {
                 tracing::error!(%error, "it could not be written down that this log must not be used again");
             }
             // Set the halt reason in the same queued job that writes it to disk. If two callers stop the log at once,
@@ -292,7 +294,7 @@ impl RaftLogStore {
         while closed.changed().await.is_ok() {}
     }
 
-    fn lock_summary(&self) -> MutexGuard<'_, LogSummary> {
+    fn lock_log_cache(&self) -> MutexGuard<'_, LogCache> {
         // The few updates of the summary do not panic halfway. If one did, the node is about to stop anyway.
         self.summary.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -300,7 +302,7 @@ impl RaftLogStore {
     async fn read(&self, range: Option<RangeInclusive<u64>>) -> Result<Vec<RaftEntry>, StorageError> {
         let Some(range) = range else { return Ok(Vec::new()) };
         {
-            let summary = self.lock_summary();
+            let summary = self.lock_log_cache();
             if summary.tail.first_key_value().is_some_and(|(first, _)| first <= range.start()) {
                 return Ok(summary.tail.range(range).map(|(_, (entry, _))| entry.clone()).collect());
             }
@@ -316,7 +318,7 @@ impl RaftLogStore {
 /// Raft continues, and can receive the snapshot from its leader. No writer of a snapshot waits for this thread, so
 /// there is no deadlock.
 fn wait_for_snapshot(
-    snapshot_end: &mut SnapshotEndWatch,
+    snapshot_end: &mut LastSnapshotEntryWatch,
     halt: &HaltSignal,
     last_purged: LogId,
 ) -> Result<(), LogError> {
@@ -365,13 +367,13 @@ impl RaftLogReader<TypeConfig> for RaftLogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, StorageError> {
-        let range = self.lock_summary().clamp(&range);
+        let range = self.lock_log_cache().clamp(&range);
         self.read(range).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, StorageError> {
         let range = {
-            let summary = self.lock_summary();
+            let summary = self.lock_log_cache();
             summary.clamp(&(start..end)).map(|range| summary.limit_to_one_request(range))
         };
         self.read(range).await
@@ -382,7 +384,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let summary = self.lock_summary();
+        let summary = self.lock_log_cache();
         Ok(LogState { last_purged_log_id: summary.purged, last_log_id: summary.last })
     }
 
@@ -393,22 +395,22 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
         self.queue.call(move |log_file| log_file.save_vote(&vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
-        self.lock_summary().vote = Some(vote);
+        self.lock_log_cache().vote = Some(vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        Ok(self.lock_summary().vote)
+        Ok(self.lock_log_cache().vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        self.lock_summary().committed = committed;
+        self.lock_log_cache().committed = committed;
         self.queue.send(move |log_file| log_file.set_committed(committed)).map_err(|e| StorageIOError::write(&e))?;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
-        Ok(self.lock_summary().committed)
+        Ok(self.lock_log_cache().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
@@ -418,7 +420,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     {
         let mut records = Vec::new();
         {
-            let mut summary = self.lock_summary();
+            let mut summary = self.lock_log_cache();
             for entry in entries {
                 if let EntryPayload::Normal(proposal) = &entry.payload {
                     proposal.mark_appended();
@@ -438,13 +440,13 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        self.lock_summary().retain(|index| index < log_id.index);
+        self.lock_log_cache().retain(|index| index < log_id.index);
         let new_last_id = match log_id.index.checked_sub(1) {
             Some(index) => self.try_get_log_entries(index..=index).await?.first().map(|entry| *entry.get_log_id()),
             None => None,
         };
         {
-            let mut summary = self.lock_summary();
+            let mut summary = self.lock_log_cache();
             summary.last = new_last_id.or(summary.purged);
         }
         let from_index = log_id.index;
@@ -459,7 +461,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     /// purges them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         {
-            let mut summary = self.lock_summary();
+            let mut summary = self.lock_log_cache();
             summary.retain(|index| index > log_id.index);
             summary.purged = summary.purged.max(Some(log_id));
             if summary.entry_sizes.is_empty() {

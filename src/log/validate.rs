@@ -9,7 +9,7 @@ use openraft::raft::AppendEntriesRequest;
 
 /// The upper limit for terms and log indexes in a request. No real log reaches it, and adding to a smaller number
 /// cannot overflow.
-const MAX_COUNTER: u64 = 1 << 62;
+const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 
 /// Why no correct member can have sent a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -21,7 +21,7 @@ pub enum ImplausibleRequest {
     #[error("its entries are not in sequence")]
     OutOfSequence,
     #[error("its entry {index} of term {term} contradicts the committed log")]
-    Forked { term: u64, index: u64 },
+    ConflictsWithCommittedLog { term: u64, index: u64 },
 }
 
 /// Checks requests against this node's vote and committed log. If these values are outdated, the checks only become
@@ -65,7 +65,11 @@ impl RequestValidator {
 
     fn check_sender(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
         let is_other_node = vote.leader_id().voted_for().is_some_and(|sender| sender != self.own_id);
-        if is_other_node && vote.leader_id().term < MAX_COUNTER { Ok(()) } else { Err(ImplausibleRequest::BadVote) }
+        if is_other_node && vote.leader_id().term < MAX_TERM_OR_INDEX {
+            Ok(())
+        } else {
+            Err(ImplausibleRequest::BadVote)
+        }
     }
 
     fn check_leader(&self, vote: &Vote) -> Result<(), ImplausibleRequest> {
@@ -73,7 +77,7 @@ impl RequestValidator {
             return Err(ImplausibleRequest::BadVote);
         }
         self.check_sender(vote)?;
-        check_single_leader(&self.vote, vote)
+        check_one_leader_per_term(&self.vote, vote)
     }
 
     /// Checks a log id in a request from the leader with this `vote`. Fails if it is impossible, or contradicts this
@@ -81,7 +85,7 @@ impl RequestValidator {
     fn check_entry(&self, vote: &Vote, id: LogId) -> Result<(), ImplausibleRequest> {
         let term = id.leader_id.term;
         let index = id.index;
-        if term > vote.leader_id().term || index >= MAX_COUNTER {
+        if term > vote.leader_id().term || index >= MAX_TERM_OR_INDEX {
             return Err(ImplausibleRequest::OutOfSequence);
         }
         // A leader of an older term may have any entries, so they are not checked. Raft rejects its request, and the
@@ -95,13 +99,13 @@ impl RequestValidator {
         if id.cmp(&committed) == index.cmp(&committed.index) {
             Ok(())
         } else {
-            Err(ImplausibleRequest::Forked { term, index })
+            Err(ImplausibleRequest::ConflictsWithCommittedLog { term, index })
         }
     }
 }
 
 /// Fails if two different nodes were elected in the same term.
-pub(super) fn check_single_leader(own_vote: &Vote, other_vote: &Vote) -> Result<(), ImplausibleRequest> {
+pub(super) fn check_one_leader_per_term(own_vote: &Vote, other_vote: &Vote) -> Result<(), ImplausibleRequest> {
     let term = own_vote.leader_id().term;
     let are_rivals =
         term == other_vote.leader_id().term && own_vote.leader_id().voted_for() != other_vote.leader_id().voted_for();
@@ -139,12 +143,24 @@ mod tests {
     #[test]
     fn entries_of_a_forked_log_are_refused() {
         let leader = Vote::new_committed(6, 3);
-        assert_eq!(append(leader, (6, 40), &[]), Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
-        assert_eq!(append(leader, (1, 39), &[(6, 40)]), Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
-        assert_eq!(append(leader, (3, 100), &[]), Err(ImplausibleRequest::Forked { term: 3, index: 100 }));
-        assert_eq!(append(leader, (3, 101), &[]), Err(ImplausibleRequest::Forked { term: 3, index: 101 }));
+        assert_eq!(
+            append(leader, (6, 40), &[]),
+            Err(ImplausibleRequest::ConflictsWithCommittedLog { term: 6, index: 40 })
+        );
+        assert_eq!(
+            append(leader, (1, 39), &[(6, 40)]),
+            Err(ImplausibleRequest::ConflictsWithCommittedLog { term: 6, index: 40 })
+        );
+        assert_eq!(
+            append(leader, (3, 100), &[]),
+            Err(ImplausibleRequest::ConflictsWithCommittedLog { term: 3, index: 100 })
+        );
+        assert_eq!(
+            append(leader, (3, 101), &[]),
+            Err(ImplausibleRequest::ConflictsWithCommittedLog { term: 3, index: 101 })
+        );
         let snapshot = validator().check_snapshot(&leader, Some(log_id(6, 0, 40)));
-        assert_eq!(snapshot, Err(ImplausibleRequest::Forked { term: 6, index: 40 }));
+        assert_eq!(snapshot, Err(ImplausibleRequest::ConflictsWithCommittedLog { term: 6, index: 40 }));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! All values in the generated documents get the source span of the `address` field, so that findings point at that
 //! field.
 
-use super::generated::{new_document, roots_of_kind};
+use super::generated::{document_roots_of_kind, new_document};
 use super::schema::structure::to_json;
 use super::yaml::tree::{YamlDocument, YamlNode};
 use hafen_model::Kind;
@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 /// The settings that the generated address resource copies from its service, so that the address stays up as long as
 /// the service does.
-const COPIED_FIELDS: [&str; 3] = ["managed", "maintenance", "quorumLoss"];
+const FIELDS_COPIED_FROM_SERVICE: [&str; 3] = ["managed", "maintenance", "quorumLoss"];
 
 /// Parses `IP` or `IP/PREFIX` into the IP address and the optional prefix length.
 pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {
@@ -28,32 +28,32 @@ pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {
 /// exist, as in the output of `hafen render`, are not generated again.
 pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)> {
     let mut clone_by_resource = BTreeMap::new();
-    for (_, clone) in roots_of_kind(documents, Kind::Clone) {
+    for (_, clone) in document_roots_of_kind(documents, Kind::Clone) {
         clone_by_resource.insert(clone.str_at(&["spec", "resource"]), clone);
     }
     let mut generated = Vec::new();
-    for (file, resource) in roots_of_kind(documents, Kind::Resource) {
+    for (file, resource) in document_roots_of_kind(documents, Kind::Resource) {
         let clone = clone_by_resource.get(&resource.name()).copied();
-        if let Some(new_documents) = address_documents(resource, clone) {
+        if let Some(new_documents) = generate_address_documents(resource, clone) {
             generated.extend(new_documents.map(|document| (file, document)));
         }
     }
     if !generated.is_empty() {
         let existing_documents: BTreeSet<_> =
-            documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
-        generated.retain(|(_, document)| !existing_documents.contains(&document_identity(&document.root)));
+            documents.iter().map(|(_, document)| document_dedup_key(&document.root)).collect();
+        generated.retain(|(_, document)| !existing_documents.contains(&document_dedup_key(&document.root)));
     }
     generated
 }
 
 /// The key that decides whether a generated document already exists: kind, name and IP address. A resource with the
 /// same name but another IP address does not match, and is later reported as a duplicate name.
-fn document_identity(root: &YamlNode) -> [Option<&str>; 3] {
+fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 3] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "params", "ip"])]
 }
 
 /// The Resource, the Order and the Colocation for the `address` of a resource, if it has a valid one.
-fn address_documents(resource: &YamlNode, clone: Option<&YamlNode>) -> Option<[YamlDocument; 3]> {
+fn generate_address_documents(resource: &YamlNode, clone: Option<&YamlNode>) -> Option<[YamlDocument; 3]> {
     let address_node = resource.get_path(&["spec", "address"])?;
     let (ip, prefix) = parse_cidr(address_node.as_str()?)?;
     let name = format!("{}-address", resource.name()?);
@@ -63,7 +63,7 @@ fn address_documents(resource: &YamlNode, clone: Option<&YamlNode>) -> Option<[Y
     if let Some(prefix) = prefix {
         address["params"]["cidr_netmask"] = prefix.to_string().into();
     }
-    for field in COPIED_FIELDS {
+    for field in FIELDS_COPIED_FROM_SERVICE {
         let path = ["spec", field];
         if let Some(value) = resource.get_path(&path).or_else(|| clone?.get_path(&path)) {
             address[field] = to_json(value);

@@ -10,22 +10,23 @@
 //! The snapshot leaves out descriptions of optional parameters, default values, and whether an agent can reload. A
 //! running cluster takes such facts only from the agents that are installed on its nodes.
 
-use crate::check::agents::agent_family;
+use crate::check::agents::agent_name_prefix;
 use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
 use std::collections::{BTreeMap, BTreeSet};
 
-const AGENT_SNAPSHOT: &str = include_str!("agents.txt");
+const BUNDLED_AGENT_METADATA: &str = include_str!("agents.txt");
 
 /// Completes a catalogue with agents from the snapshot of Debian's packages that is compiled into hafen. For a provider
 /// with no agent installed on this machine, it adds the names of all agents. For the agents in `names` that are not
 /// installed, it also adds the metadata.
 pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> AgentCatalogue {
     let installed_families: BTreeSet<String> =
-        catalogue.installed.iter().filter_map(|name| agent_family(name)).map(str::to_owned).collect();
-    for agent in parse_snapshot(AGENT_SNAPSHOT) {
+        catalogue.installed.iter().filter_map(|name| agent_name_prefix(name)).map(str::to_owned).collect();
+    for agent in parse_bundled_agents(BUNDLED_AGENT_METADATA) {
         let is_installed = catalogue.installed.contains(agent.name) || catalogue.metadata.contains_key(agent.name);
         let is_referenced = names.contains(agent.name);
-        let family_is_installed = agent_family(agent.name).is_some_and(|family| installed_families.contains(family));
+        let family_is_installed =
+            agent_name_prefix(agent.name).is_some_and(|family| installed_families.contains(family));
         if is_installed || (family_is_installed && !is_referenced) {
             continue;
         }
@@ -39,7 +40,7 @@ pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> Agen
 
 /// The Debian packages from which the built-in agent metadata was taken, as `PACKAGE VERSION`.
 pub fn packages() -> BTreeSet<&'static str> {
-    parse_snapshot(AGENT_SNAPSHOT).map(|agent| agent.package).collect()
+    parse_bundled_agents(BUNDLED_AGENT_METADATA).map(|agent| agent.package).collect()
 }
 
 /// Formats agent metadata in the format of `agents.txt`. `agents` maps each agent's name to its package (with the
@@ -53,7 +54,7 @@ pub fn format_snapshot(agents: &BTreeMap<String, (String, AgentMetadata)>) -> St
     for (name, (package, metadata)) in agents {
         let mut timeouts = Vec::new();
         for (action, meta) in &metadata.actions {
-            if SNAPSHOT_ACTIONS.contains(&action.as_str())
+            if RECORDED_AGENT_ACTIONS.contains(&action.as_str())
                 && let Some(timeout) = meta.timeout
             {
                 timeouts.push(format!("{action}={}", duration::format(timeout)));
@@ -84,7 +85,8 @@ const ESCAPED_SPACE: &str = "%20";
 
 /// The agent actions that `agents.txt` records. The manifest checks need their suggested timeouts, or need to know
 /// whether the agent supports them.
-const SNAPSHOT_ACTIONS: [&str; 7] = ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];
+const RECORDED_AGENT_ACTIONS: [&str; 7] =
+    ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];
 
 /// One agent's entry in `agents.txt`, the built-in snapshot of agent metadata. Timeouts and parameters are still
 /// unparsed.
@@ -97,7 +99,7 @@ struct BundledAgent<'a> {
 
 /// Parses text in the format of `agents.txt` into one entry per agent. Malformed lines are skipped; a test checks that
 /// `agents.txt` has none.
-fn parse_snapshot(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
+fn parse_bundled_agents(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
     let mut rest = snapshot;
     std::iter::from_fn(move || {
         while !rest.is_empty() {
@@ -171,13 +173,16 @@ mod tests {
 
     #[test]
     fn the_snapshot_reads_back_as_it_was_written() {
-        let parsed = parse_snapshot(AGENT_SNAPSHOT)
+        let parsed = parse_bundled_agents(BUNDLED_AGENT_METADATA)
             .map(|agent| (agent.name.to_owned(), (agent.package.to_owned(), agent.to_metadata())))
             .collect::<BTreeMap<_, _>>();
         assert!(parsed.len() > 200, "{}", parsed.len());
         let rewritten = format_snapshot(&parsed);
-        let first_difference = rewritten.lines().zip(AGENT_SNAPSHOT.lines()).find(|(a, b)| a != b);
-        assert!(rewritten == AGENT_SNAPSHOT, "written again it differs, run `make agents`: {first_difference:?}");
+        let first_difference = rewritten.lines().zip(BUNDLED_AGENT_METADATA.lines()).find(|(a, b)| a != b);
+        assert!(
+            rewritten == BUNDLED_AGENT_METADATA,
+            "written again it differs, run `make agents`: {first_difference:?}"
+        );
         let (package, address) = &parsed["ocf:heartbeat:IPaddr2"];
         assert!(package.starts_with("resource-agents "));
         assert!(address.parameters["ip"].must_be_set() && address.parameters["ip"].unique);

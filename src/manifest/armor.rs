@@ -22,7 +22,7 @@ const ARMOR_LINE_LENGTH: usize = 64;
 /// 16-byte authentication tag.
 const MIN_PAYLOAD_BYTES: usize = 32;
 /// The age recipient type of the keys that nodes have.
-pub(super) const NODE_KEY_KIND: &str = "X25519";
+pub(super) const NODE_RECIPIENT_TYPE: &str = "X25519";
 
 /// Why no node can decrypt a secret. Each message is printed after the words "the secret `NAME`".
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,9 +30,9 @@ pub(super) enum ArmorError {
     #[error("is longer than {} KiB", MAX_ARMOR_BYTES / 1024)]
     TooLong,
     #[error("does not begin with `{ARMOR_BEGIN}`")]
-    NoBeginLine,
+    MissingBeginMarker,
     #[error("does not end with `{ARMOR_END}`")]
-    NoEndLine,
+    MissingEndMarker,
     #[error("has lines of a wrong length: something is missing")]
     WrongLineLength,
     #[error("has characters that are no base64")]
@@ -40,11 +40,11 @@ pub(super) enum ArmorError {
     #[error("is no age file: its header cannot be read")]
     InvalidHeader,
     #[error("is encrypted with a passphrase, which no node has")]
-    Passphrase,
+    PassphraseEncrypted,
     #[error("is encrypted for no node: its recipients are post-quantum keys")]
     OnlyPostQuantumKeys,
     #[error("is encrypted for no node: its recipients are {}", .kinds.join(", "))]
-    NoNodeKey { kinds: Vec<String> },
+    NoNodeRecipient { kinds: Vec<String> },
     #[error("has {count} recipients; {MAX_RECIPIENTS} are allowed")]
     TooManyRecipients { count: usize },
 }
@@ -54,17 +54,17 @@ impl ArmorError {
     pub fn help(&self) -> &'static str {
         match self {
             Self::TooLong
-            | Self::NoBeginLine
-            | Self::NoEndLine
+            | Self::MissingBeginMarker
+            | Self::MissingEndMarker
             | Self::WrongLineLength
             | Self::InvalidBase64
             | Self::InvalidHeader => "encrypt it again: `age --armor -r RECIPIENT`, and paste all of it below `age: |`",
-            Self::Passphrase => "encrypt it for the nodes that need it: `age --armor -r RECIPIENT`",
+            Self::PassphraseEncrypted => "encrypt it for the nodes that need it: `age --armor -r RECIPIENT`",
             Self::OnlyPostQuantumKeys => {
                 "age does not mix these with the keys of nodes: `hafen keygen --file ~/hafen.key` makes you one of \
                  their kind"
             }
-            Self::NoNodeKey { .. } => {
+            Self::NoNodeRecipient { .. } => {
                 "encrypt it for the nodes, too: `hafen keygen` on a node prints its recipient (`age1…`)"
             }
             Self::TooManyRecipients { .. } => "encrypt it for the nodes that need it alone",
@@ -77,13 +77,13 @@ impl ArmorError {
 pub(super) fn recipient_kinds(text: &str) -> Result<Vec<String>, ArmorError> {
     let recipient_types = parse_header(&dearmor(text)?).ok_or(ArmorError::InvalidHeader)?;
     if recipient_types.iter().any(|kind| kind == "scrypt") {
-        return Err(ArmorError::Passphrase);
+        return Err(ArmorError::PassphraseEncrypted);
     }
     if recipient_types.iter().all(|kind| kind.starts_with("mlkem")) {
         return Err(ArmorError::OnlyPostQuantumKeys);
     }
-    if !recipient_types.iter().any(|kind| kind == NODE_KEY_KIND) {
-        return Err(ArmorError::NoNodeKey { kinds: recipient_types });
+    if !recipient_types.iter().any(|kind| kind == NODE_RECIPIENT_TYPE) {
+        return Err(ArmorError::NoNodeRecipient { kinds: recipient_types });
     }
     if recipient_types.len() > MAX_RECIPIENTS {
         return Err(ArmorError::TooManyRecipients { count: recipient_types.len() });
@@ -103,8 +103,8 @@ fn dearmor(text: &str) -> Result<Vec<u8>, ArmorError> {
     let lines: Vec<&str> = text.trim().lines().map(str::trim_end).collect();
     let base64_lines = match lines.as_slice() {
         [first, base64_lines @ .., last] if *first == ARMOR_BEGIN && *last == ARMOR_END => base64_lines,
-        [first, ..] if *first == ARMOR_BEGIN => return Err(ArmorError::NoEndLine),
-        _ => return Err(ArmorError::NoBeginLine),
+        [first, ..] if *first == ARMOR_BEGIN => return Err(ArmorError::MissingEndMarker),
+        _ => return Err(ArmorError::MissingBeginMarker),
     };
     let full_lines = base64_lines.split_last().map_or(&[][..], |(_, full_lines)| full_lines);
     if base64_lines.is_empty() || full_lines.iter().any(|line| line.len() != ARMOR_LINE_LENGTH) {
@@ -171,21 +171,24 @@ mod tests {
         let with_stanzas = |stanzas: &str| armor(&format!("{AGE_VERSION_LINE}\n{stanzas}{MAC_LINE}"), 40);
         let good = with_stanzas(X25519_STANZA);
         for (text, expected) in [
-            (with_stanzas("-> scrypt salt 18\nYm9keQ\n"), ArmorError::Passphrase),
-            (with_stanzas("-> ssh-ed25519 a b\nYm9keQ\n"), ArmorError::NoNodeKey { kinds: vec!["ssh-ed25519".into()] }),
+            (with_stanzas("-> scrypt salt 18\nYm9keQ\n"), ArmorError::PassphraseEncrypted),
+            (
+                with_stanzas("-> ssh-ed25519 a b\nYm9keQ\n"),
+                ArmorError::NoNodeRecipient { kinds: vec!["ssh-ed25519".into()] },
+            ),
             (with_stanzas(&X25519_STANZA.repeat(MAX_RECIPIENTS + 1)), ArmorError::TooManyRecipients { count: 101 }),
             (with_stanzas(""), ArmorError::InvalidHeader),
             (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{MAC_LINE}"), 31), ArmorError::InvalidHeader),
             (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}"), 40), ArmorError::InvalidHeader),
             (armor(&format!("age-encryption.org/v9\n{X25519_STANZA}{MAC_LINE}"), 40), ArmorError::InvalidHeader),
-            (good.replace(ARMOR_END, ""), ArmorError::NoEndLine),
-            (good.replace(ARMOR_BEGIN, ""), ArmorError::NoBeginLine),
+            (good.replace(ARMOR_END, ""), ArmorError::MissingEndMarker),
+            (good.replace(ARMOR_BEGIN, ""), ArmorError::MissingBeginMarker),
             (good.replacen("YWdl", "YW l", 1), ArmorError::InvalidBase64),
             (good.replacen("YWdl", "", 1), ArmorError::WrongLineLength),
             (format!("{ARMOR_BEGIN}\n{ARMOR_END}"), ArmorError::WrongLineLength),
             (format!("{ARMOR_BEGIN}\n{}\n{ARMOR_END}", "A".repeat(MAX_ARMOR_BYTES)), ArmorError::TooLong),
-            ("hunter2".into(), ArmorError::NoBeginLine),
-            (String::new(), ArmorError::NoBeginLine),
+            ("hunter2".into(), ArmorError::MissingBeginMarker),
+            (String::new(), ArmorError::MissingBeginMarker),
         ] {
             assert_eq!(recipient_kinds(&text), Err(expected));
         }

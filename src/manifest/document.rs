@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// One manifest document: its YAML nodes, its kind, name and labels, and its deserialized `spec`.
-pub(super) struct Doc {
+pub(super) struct ManifestDoc {
     pub file: usize,
     pub root: YamlNode,
     pub kind: Kind,
@@ -45,11 +45,14 @@ pub(super) enum RawSpec {
     Scenario(raw::RawScenario),
 }
 
-impl Doc {
+impl ManifestDoc {
     /// The span of the value at this path below `spec`. Falls back to the span of the document's name if the field is
     /// absent.
     pub fn span(&self, path: &[&str]) -> SourceSpan {
-        self.root.get("spec").and_then(|spec| spec.get_path(path)).map_or_else(|| self.name_span(), YamlNode::head_span)
+        self.root
+            .get("spec")
+            .and_then(|spec| spec.get_path(path))
+            .map_or_else(|| self.name_span(), YamlNode::short_span)
     }
 
     /// The source span of the key of a field below `spec`.
@@ -71,7 +74,7 @@ pub(super) enum NameSpace {
     Kind(Kind),
 }
 
-pub(super) fn name_space(kind: Kind) -> NameSpace {
+pub(super) fn name_space_of_kind(kind: Kind) -> NameSpace {
     match kind {
         Kind::Resource | Kind::Group | Kind::Clone | Kind::Bundle => NameSpace::Resources,
         Kind::Cluster
@@ -90,18 +93,18 @@ pub(super) fn name_space(kind: Kind) -> NameSpace {
 
 /// All documents, ordered by file and position.
 pub(super) struct DocumentTree {
-    pub docs: Vec<Doc>,
+    pub docs: Vec<ManifestDoc>,
     doc_index_by_name: BTreeMap<NameSpace, BTreeMap<String, usize>>,
     /// The kinds that have at least one malformed document. Checks that need all documents of such a kind are skipped.
-    pub broken_kinds: BTreeSet<Kind>,
+    pub kinds_with_invalid_docs: BTreeSet<Kind>,
     /// True if the kind of a document is unknown, or if a file could not be read to its end.
-    pub is_incomplete: bool,
+    pub has_unreadable_documents: bool,
 }
 
 macro_rules! document_iterators {
     ($($method:ident: $variant:ident($raw:ident)),* $(,)?) => { $(
         /// The well-formed documents of this kind, ordered by file and position.
-        pub fn $method(&self) -> impl Iterator<Item = (&Doc, &raw::$raw)> {
+        pub fn $method(&self) -> impl Iterator<Item = (&ManifestDoc, &raw::$raw)> {
             self.docs.iter().filter_map(|doc| match &doc.spec {
                 Some(RawSpec::$variant(spec)) => Some((doc, spec)),
                 _ => None,
@@ -146,20 +149,26 @@ impl DocumentTree {
 
     /// The document with this kind and name. Resources, groups and clones share one name space, so each of these kinds
     /// finds all of them.
-    pub fn find(&self, kind: Kind, name: &str) -> Option<&Doc> {
-        self.doc_index_by_name.get(&name_space(kind)).and_then(|names| names.get(name)).map(|index| &self.docs[*index])
+    pub fn find(&self, kind: Kind, name: &str) -> Option<&ManifestDoc> {
+        self.doc_index_by_name
+            .get(&name_space_of_kind(kind))
+            .and_then(|names| names.get(name))
+            .map(|index| &self.docs[*index])
     }
 
     /// Maps the name of each Resource, Group, Clone and Bundle to its index in declaration order: by file path, then by
     /// position in the file.
-    pub fn resource_ranks(&self) -> BTreeMap<&str, u32> {
-        let services = self.docs.iter().filter(|doc| name_space(doc.kind) == NameSpace::Resources);
+    pub fn resource_declaration_order(&self) -> BTreeMap<&str, u32> {
+        let services = self.docs.iter().filter(|doc| name_space_of_kind(doc.kind) == NameSpace::Resources);
         services.zip(0..).map(|(doc, rank)| (doc.name.as_str(), rank)).collect()
     }
 
     /// All names that a reference to this kind can use.
     pub fn names(&self, kind: Kind) -> impl Iterator<Item = &str> {
-        self.doc_index_by_name.get(&name_space(kind)).into_iter().flat_map(|names| names.keys().map(String::as_str))
+        self.doc_index_by_name
+            .get(&name_space_of_kind(kind))
+            .into_iter()
+            .flat_map(|names| names.keys().map(String::as_str))
     }
 }
 
@@ -169,25 +178,25 @@ pub(super) fn read_documents(documents: Vec<(usize, YamlDocument)>, report: &mut
     let mut tree = DocumentTree {
         docs: Vec::new(),
         doc_index_by_name: BTreeMap::new(),
-        broken_kinds: BTreeSet::new(),
-        is_incomplete: report.has_errors(),
+        kinds_with_invalid_docs: BTreeSet::new(),
+        has_unreadable_documents: report.has_errors(),
     };
     for (file, document) in documents {
         match read_document(&schemas, file, document, report) {
             Some(doc) => {
                 if doc.spec.is_none() {
-                    tree.broken_kinds.insert(doc.kind);
+                    tree.kinds_with_invalid_docs.insert(doc.kind);
                 }
                 register_document(&mut tree, doc, report);
             }
-            None => tree.is_incomplete = true,
+            None => tree.has_unreadable_documents = true,
         }
     }
     tree
 }
 
-fn register_document(tree: &mut DocumentTree, doc: Doc, report: &mut FindingReport) {
-    let names = tree.doc_index_by_name.entry(name_space(doc.kind)).or_default();
+fn register_document(tree: &mut DocumentTree, doc: ManifestDoc, report: &mut FindingReport) {
+    let names = tree.doc_index_by_name.entry(name_space_of_kind(doc.kind)).or_default();
     let index = tree.docs.len();
     // Do not report a duplicate name for Cluster documents. A second Cluster gets its own finding, whatever its name
     // is.
@@ -215,18 +224,18 @@ fn read_document(
     file: usize,
     document: YamlDocument,
     report: &mut FindingReport,
-) -> Option<Doc> {
+) -> Option<ManifestDoc> {
     let root = document.root;
     if !root.is_map() {
         if !document.has_errors {
             let help = "write `apiVersion`, `kind`, `metadata` and `spec`".to_owned();
-            report.add(Code::NotADocument, file, root.head_span(), "this document is not a map", Some(help));
+            report.add(Code::NotADocument, file, root.short_span(), "this document is not a map", Some(help));
         }
         return None;
     }
-    let kind = check_header(file, &root, document.has_errors, report)?;
+    let kind = check_api_version_and_kind(file, &root, document.has_errors, report)?;
     let name = root.name().unwrap_or_default().to_owned();
-    let mut doc = Doc { file, root, kind, name, labels: BTreeMap::new(), spec: None };
+    let mut doc = ManifestDoc { file, root, kind, name, labels: BTreeMap::new(), spec: None };
     // Skip the schema check if a syntax error cut the document short. Fields that seem to be missing may be written
     // after the syntax error.
     let is_valid = !document.is_truncated && structure::check(schemas, schemas.for_kind(kind), file, &doc.root, report);
@@ -238,48 +247,53 @@ fn read_document(
 
 /// Checks `apiVersion` and `kind`, and returns the kind if both are known. Only then can the document be checked
 /// against a schema.
-pub(super) fn check_header(file: usize, root: &YamlNode, has_errors: bool, report: &mut FindingReport) -> Option<Kind> {
+pub(super) fn check_api_version_and_kind(
+    file: usize,
+    root: &YamlNode,
+    has_errors: bool,
+    report: &mut FindingReport,
+) -> Option<Kind> {
     let is_known_version = root.str_at(&["apiVersion"]) == Some(API_VERSION);
     // After a syntax error, do not report `apiVersion` or `kind` as missing. They may be in the part that was not
     // parsed, and the syntax error is already reported.
     if !is_known_version && (!has_errors || root.get("apiVersion").is_some()) {
-        report_api_version(file, root, report);
+        report_bad_api_version(file, root, report);
     }
     let kind = root.kind();
     if kind.is_none() && (!has_errors || root.get("kind").is_some()) {
-        report_kind(file, root, report);
+        report_bad_kind(file, root, report);
     }
     if is_known_version { kind } else { None }
 }
 
 /// Reports a missing or unknown `apiVersion`.
-fn report_api_version(file: usize, root: &YamlNode, report: &mut FindingReport) {
+fn report_bad_api_version(file: usize, root: &YamlNode, report: &mut FindingReport) {
     let help = Some(format!("write `apiVersion: {API_VERSION}`"));
     let Some(node) = root.get("apiVersion") else {
-        report.add(Code::MissingField, file, root.head_span(), "`apiVersion` is missing in this document", help);
+        report.add(Code::MissingField, file, root.short_span(), "`apiVersion` is missing in this document", help);
         return;
     };
     let message = format!("unknown apiVersion `{}`", node.as_str().unwrap_or("(not a string)"));
-    report.add(Code::UnknownApiVersion, file, node.head_span(), message, help);
+    report.add(Code::UnknownApiVersion, file, node.short_span(), message, help);
 }
 
 /// Reports a missing or unknown `kind`.
-fn report_kind(file: usize, root: &YamlNode, report: &mut FindingReport) {
+fn report_bad_kind(file: usize, root: &YamlNode, report: &mut FindingReport) {
     let kind_names = Kind::ALL.map(Kind::as_str);
     let all_kinds = format!("the kinds are {}", kind_names.join(", "));
     let Some(node) = root.get("kind") else {
-        report.add(Code::MissingField, file, root.head_span(), "`kind` is missing in this document", Some(all_kinds));
+        report.add(Code::MissingField, file, root.short_span(), "`kind` is missing in this document", Some(all_kinds));
         return;
     };
     let text = node.as_str().unwrap_or("(not a string)");
     let help = did_you_mean(text, kind_names).unwrap_or(all_kinds);
-    report.add(Code::UnknownKind, file, node.head_span(), format!("unknown kind `{text}`"), Some(help));
+    report.add(Code::UnknownKind, file, node.short_span(), format!("unknown kind `{text}`"), Some(help));
 }
 
-fn deserialize(doc: &mut Doc, report: &mut FindingReport) {
+fn deserialize(doc: &mut ManifestDoc, report: &mut FindingReport) {
     let metadata: Option<RawMetadata> = deserialize_section(doc, "metadata", report);
     doc.labels =
-        metadata.and_then(|metadata| metadata.labels).unwrap_or_default().into_iter().map(into_label).collect();
+        metadata.and_then(|metadata| metadata.labels).unwrap_or_default().into_iter().map(into_string_pair).collect();
     doc.spec = match doc.kind {
         Kind::Cluster => deserialize_section(doc, "spec", report).map(RawSpec::Cluster),
         Kind::Node => deserialize_section(doc, "spec", report).map(RawSpec::Node),
@@ -300,20 +314,20 @@ fn deserialize(doc: &mut Doc, report: &mut FindingReport) {
     };
 }
 
-fn into_label((key, value): (String, raw::RawString)) -> (String, String) {
+fn into_string_pair((key, value): (String, raw::RawString)) -> (String, String) {
     (key, value.0)
 }
 
 /// Deserializes the section `metadata` or `spec`. A value that passed the schema check can still fail here; the finding
 /// then points at the field where serde stopped.
-fn deserialize_section<T: DeserializeOwned>(doc: &Doc, key: &str, report: &mut FindingReport) -> Option<T> {
+fn deserialize_section<T: DeserializeOwned>(doc: &ManifestDoc, key: &str, report: &mut FindingReport) -> Option<T> {
     let node = doc.root.get(key)?;
     match serde_path_to_error::deserialize(structure::to_json(node)) {
         Ok(value) => Some(value),
         Err(error) => {
             let path: Vec<String> = error.path().iter().map(ToString::to_string).collect();
             let path: Vec<&str> = path.iter().map(|segment| segment.trim_matches(['[', ']'])).collect();
-            let span = node.get_path(&path).unwrap_or(node).head_span();
+            let span = node.get_path(&path).unwrap_or(node).short_span();
             report.add(Code::WrongType, doc.file, span, error.into_inner().to_string(), None);
             None
         }

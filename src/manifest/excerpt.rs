@@ -49,7 +49,7 @@ impl<'a> DocumentExcerpt<'a> {
 
     /// Returns the whole file with this document replaced by `edited_text`. Browsers normalize line endings, so each
     /// existing line gets its original ending back. New lines get the ending of the document's first line.
-    pub fn with_text(&self, edited_text: &str) -> String {
+    pub fn file_with_edited_text(&self, edited_text: &str) -> String {
         let lines_with_endings: Vec<&str> = self.text.split_inclusive('\n').collect();
         let default_ending =
             if lines_with_endings.first().is_some_and(|line| line.ends_with("\r\n")) { "\r\n" } else { "\n" };
@@ -92,10 +92,12 @@ impl<'a> DocumentExcerpt<'a> {
                     stack.extend(items.iter().enumerate().rev().map(|(index, item)| (format!("{name}[{index}]"), item)))
                 }
                 YamlValue::Scalar(scalar) => {
-                    fields.extend(self.value_range(&line_starts, node, &scalar.text).map(|byte_range| EditableField {
-                        name: name.trim_start_matches('.').to_owned(),
-                        value: scalar.text.clone(),
-                        byte_range,
+                    fields.extend(self.editable_value_byte_range(&line_starts, node, &scalar.text).map(|byte_range| {
+                        EditableField {
+                            name: name.trim_start_matches('.').to_owned(),
+                            value: scalar.text.clone(),
+                            byte_range,
+                        }
                     }))
                 }
             }
@@ -106,12 +108,12 @@ impl<'a> DocumentExcerpt<'a> {
         fields
     }
 
-    fn value_range(&self, line_starts: &[usize], node: &YamlNode, value: &str) -> Option<Range<usize>> {
+    fn editable_value_byte_range(&self, line_starts: &[usize], node: &YamlNode, value: &str) -> Option<Range<usize>> {
         let line_start = *line_starts.get((node.span.line as usize).checked_sub(1)?)?;
         let start =
             line_start + self.text[line_start..].char_indices().nth((node.span.column as usize).checked_sub(1)?)?.0;
         let is_plain = matches!(&node.value, YamlValue::Scalar(scalar) if scalar.is_plain);
-        let source_text = if is_plain { value.to_owned() } else { quote_like(value, &self.text[start..]) };
+        let source_text = if is_plain { value.to_owned() } else { quote_in_same_style(value, &self.text[start..]) };
         let is_editable = !source_text.is_empty()
             && self.text[start..].starts_with(&source_text)
             && !value.contains(char::is_control);
@@ -120,7 +122,7 @@ impl<'a> DocumentExcerpt<'a> {
 
     /// Returns the whole file with some values replaced. `new_value_at` gives the new value for an index into
     /// [`Self::fields`]. A value keeps its quotes, and is quoted if YAML requires it.
-    pub fn with_values<'v>(&self, new_value_at: impl Fn(usize) -> Option<&'v str>) -> String {
+    pub fn file_with_edited_values<'v>(&self, new_value_at: impl Fn(usize) -> Option<&'v str>) -> String {
         let mut text = self.text.to_owned();
         for (index, field) in self.fields().into_iter().enumerate().rev() {
             let Some(value) = new_value_at(index).filter(|value| *value != field.value) else { continue };
@@ -128,8 +130,11 @@ impl<'a> DocumentExcerpt<'a> {
             let is_plain_safe = value.contains(char::is_alphanumeric)
                 && !value.ends_with(':')
                 && value.chars().all(|c| c.is_alphanumeric() || "_./:=+-".contains(c));
-            let new_text =
-                if is_plain_safe && old_text == field.value { value.to_owned() } else { quote_like(value, old_text) };
+            let new_text = if is_plain_safe && old_text == field.value {
+                value.to_owned()
+            } else {
+                quote_in_same_style(value, old_text)
+            };
             text.replace_range(field.byte_range, &new_text);
         }
         [self.text_before, &text, self.text_after].concat()
@@ -137,7 +142,7 @@ impl<'a> DocumentExcerpt<'a> {
 }
 
 /// Quotes a value, with single quotes if the original text has them and the value allows it.
-fn quote_like(value: &str, original: &str) -> String {
+fn quote_in_same_style(value: &str, original: &str) -> String {
     if original.starts_with('\'') && !value.contains(char::is_control) {
         return format!("'{}'", value.replace('\'', "''"));
     }
@@ -156,13 +161,16 @@ mod tests {
         for line in [None, Some(1), Some(4), Some(10), Some(99)] {
             let excerpt = DocumentExcerpt::at_line(FILE, line);
             let from_browser = excerpt.text.replace("\r\n", "\n").replace('\n', "\r\n");
-            assert_eq!(excerpt.with_text(&from_browser), FILE, "{line:?}");
+            assert_eq!(excerpt.file_with_edited_text(&from_browser), FILE, "{line:?}");
         }
         let excerpt = DocumentExcerpt::at_line(FILE, Some(4));
         assert_eq!(excerpt.first_line(), 3);
-        assert_eq!(excerpt.with_text(excerpt.text.replace("one", "two").trim_end()), FILE.replace("one", "two"));
+        assert_eq!(
+            excerpt.file_with_edited_text(excerpt.text.replace("one", "two").trim_end()),
+            FILE.replace("one", "two")
+        );
         assert_eq!(excerpt.fields().iter().map(|field| &field.name).collect::<Vec<_>>(), ["p.é", "p.b", "l[0]"]);
-        assert_eq!(excerpt.with_values(|index| (index == 0).then_some("two")), FILE.replace("one", "two"));
+        assert_eq!(excerpt.file_with_edited_values(|index| (index == 0).then_some("two")), FILE.replace("one", "two"));
     }
 
     proptest! {
@@ -170,7 +178,7 @@ mod tests {
 
         #[test]
         fn a_value_reads_as_it_was_typed(values in prop::collection::vec("[ -~é]{0,6}|[a:.-]{1,3}", 3)) {
-            let file = DocumentExcerpt::at_line(FILE, Some(4)).with_values(|index| Some(&values[index]));
+            let file = DocumentExcerpt::at_line(FILE, Some(4)).file_with_edited_values(|index| Some(&values[index]));
             let read_back: Vec<String> = DocumentExcerpt::at_line(&file, Some(4)).fields().into_iter().map(|field| field.value).collect();
             prop_assert_eq!(read_back, values);
         }

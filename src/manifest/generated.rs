@@ -6,7 +6,7 @@ use hafen_model::Kind;
 use serde_json::{Value as Json, json};
 
 /// The root nodes of all documents of one kind, each with the index of its file.
-pub(super) fn roots_of_kind(documents: &[(usize, YamlDocument)], kind: Kind) -> Vec<(usize, &YamlNode)> {
+pub(super) fn document_roots_of_kind(documents: &[(usize, YamlDocument)], kind: Kind) -> Vec<(usize, &YamlNode)> {
     let roots = documents.iter().map(|(file, document)| (*file, &document.root));
     roots.filter(|(_, root)| root.kind() == Some(kind)).collect()
 }

@@ -44,7 +44,7 @@ pub use canonical::{FormatFileError, format_file};
 pub use check::signatures::SignersFile;
 pub use findings::{codes, examples};
 pub use listing::listing;
-pub use overlay::{add_base_files, cluster_dirs};
+pub use overlay::{add_overlay_base_files, cluster_dirs};
 pub use rendered::{
     FieldOrigin, FieldSource, RenderedDocument, RenderedField, RenderedLine, RenderedManifests, render_manifests,
 };
@@ -84,7 +84,7 @@ pub struct SourceTree {
 
 /// The result of parsing and validating all manifests of a cluster.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Loaded {
+pub struct LoadedManifests {
     /// The validated configuration of the cluster. `None` if and only if the findings contain an error.
     pub spec: Option<Spec>,
     /// The Scenario documents, which `hafen simulate` runs. Empty if there is no spec.
@@ -97,7 +97,7 @@ pub struct Loaded {
     pub signers: Vec<SignersFile>,
     /// The resources that a waiver comment exempts from the Cluster's `survive` check, each with the waiver's reason.
     /// The caller runs that check, because it needs the planner.
-    pub survive_waivers: BTreeMap<ResourceId, String>,
+    pub survive_check_waivers: BTreeMap<ResourceId, String>,
 }
 
 /// A finding that a comment waives: `# hafen: ignore[HA0605] reason`.
@@ -120,17 +120,17 @@ pub enum Purpose {
 }
 
 /// Parses and validates the manifests that a cluster will run. The order of the files does not matter.
-pub fn load(files: &[SourceFile], catalogue: &AgentCatalogue) -> Loaded {
-    load_for(Purpose::Run, files, catalogue)
+pub fn load(files: &[SourceFile], catalogue: &AgentCatalogue) -> LoadedManifests {
+    load_for_purpose(Purpose::Run, files, catalogue)
 }
 
 /// Like [`load`], but `purpose` decides which findings are errors.
-pub fn load_for(purpose: Purpose, files: &[SourceFile], catalogue: &AgentCatalogue) -> Loaded {
+pub fn load_for_purpose(purpose: Purpose, files: &[SourceFile], catalogue: &AgentCatalogue) -> LoadedManifests {
     load_and_check(purpose, files, &[], catalogue)
 }
 
 /// Like [`load`], but also reports each file in [`SourceTree::skipped`].
-pub fn load_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> Loaded {
+pub fn load_source_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> LoadedManifests {
     load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
 }
 
@@ -146,18 +146,18 @@ fn load_and_check(
     files: &[SourceFile],
     skipped: &[SkippedFile],
     catalogue: &AgentCatalogue,
-) -> Loaded {
+) -> LoadedManifests {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(purpose, &files);
     report.add_skipped_files(skipped);
     let documents = parse_files(&files, &mut report);
     let waivers = findings::waivers::parse_waivers(&files, &documents, &mut report);
     report.set_waivers(waivers);
-    let documents = assemble_documents(&files, documents, &mut report);
+    let documents = apply_overlays_and_expand(&files, documents, &mut report);
     let tree = document::read_documents(documents, &mut report);
-    if !resolve::constraints::check_pair_limits(&tree, &mut report) {
+    if !resolve::constraints::check_constraint_set_sizes(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
-        return Loaded { diagnostics, waived, ..Loaded::default() };
+        return LoadedManifests { diagnostics, waived, ..LoadedManifests::default() };
     }
     check::references::check(&tree, &mut report);
     let topology = ResourceTopology::from_tree(&tree);
@@ -184,8 +184,8 @@ fn load_and_check(
         spec.guests = guests::resolve(&tree, &spec.files);
         check::node_needs::check(&tree, spec, &mut report);
     }
-    let survive_waivers =
-        spec.as_ref().map(|spec| collect_survive_waivers(&tree, spec, &mut report)).unwrap_or_default();
+    let survive_check_waivers =
+        spec.as_ref().map(|spec| collect_survive_check_waivers(&tree, spec, &mut report)).unwrap_or_default();
     report.report_unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
     if report.has_errors() {
         spec = None;
@@ -193,10 +193,10 @@ fn load_and_check(
     let scenarios = if spec.is_some() { scenarios::resolve_scenarios(&tree, &files) } else { Vec::new() };
     let signers = check::signatures::signers_files(&tree, &files);
     let (diagnostics, waived) = report.finish();
-    Loaded { spec, scenarios, diagnostics, waived, signers, survive_waivers }
+    LoadedManifests { spec, scenarios, diagnostics, waived, signers, survive_check_waivers }
 }
 
-fn collect_survive_waivers(
+fn collect_survive_check_waivers(
     tree: &document::DocumentTree,
     spec: &Spec,
     report: &mut FindingReport,
@@ -207,7 +207,9 @@ fn collect_survive_waivers(
     }
     let resources = tree.resources().map(|(doc, _)| doc);
     for doc in resources.chain(tree.groups().map(|(doc, _)| doc)).chain(tree.clones().map(|(doc, _)| doc)) {
-        let Some(reason) = report.use_waiver(codes::Code::DoesNotSurvive, doc.file, doc.name_span()) else { continue };
+        let Some(reason) = report.apply_matching_waiver(codes::Code::LossNotSurvived, doc.file, doc.name_span()) else {
+            continue;
+        };
         for member in spec.primitives_of(&ResourceId::new(doc.name.as_str())) {
             waivers.insert(member.clone(), reason.clone());
         }
@@ -220,13 +222,13 @@ pub fn referenced_agents(files: &[SourceFile]) -> BTreeSet<String> {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Run, &files);
     let documents = parse_files(&files, &mut report);
-    let documents = assemble_documents(&files, documents, &mut report);
+    let documents = apply_overlays_and_expand(&files, documents, &mut report);
     let agents = documents.iter().filter_map(|(_, document)| document.root.get_path(&["spec", "agent"]));
-    agents.filter_map(YamlNode::as_str).filter(|name| has_metadata(name)).map(str::to_owned).collect()
+    agents.filter_map(YamlNode::as_str).filter(|name| agent_provides_metadata(name)).map(str::to_owned).collect()
 }
 
 /// Whether an agent is a program that prints its metadata.
-fn has_metadata(name: &str) -> bool {
+fn agent_provides_metadata(name: &str) -> bool {
     match name.parse() {
         Ok(AgentRef::Ocf { .. }) => true,
         Ok(AgentRef::Systemd { .. } | AgentRef::Foreign { .. }) => false,
@@ -236,7 +238,7 @@ fn has_metadata(name: &str) -> bool {
 }
 
 /// The documents of one cluster, with overlays applied and addresses and guests expanded.
-fn assemble_documents(
+fn apply_overlays_and_expand(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
     report: &mut FindingReport,

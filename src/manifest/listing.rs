@@ -10,7 +10,7 @@ use super::yaml::tree::{YamlDocument, YamlNode, YamlValue};
 use super::{Purpose, SourceFile, armor, overlay, parse_files, sops, sorted_by_path, templates};
 use crate::check::secret_refs;
 use hafen_model::secrets::encrypted_placeholder;
-use hafen_model::{Digest, Kind, ListedField, ListedObject, ManifestListing, Origin, SopsText, SopsValue};
+use hafen_model::{Digest, Kind, ListedDocument, ListedField, ManifestListing, Origin, SopsText, SopsValue};
 use std::collections::BTreeMap;
 
 /// Lists all fields of these files. If two documents have the same kind and name, the first is used.
@@ -20,16 +20,20 @@ pub fn listing(files: &[SourceFile]) -> ManifestListing {
     let mut report = FindingReport::new(Purpose::Plan, &files);
     let documents = parse_files(&files, &mut report);
     for (file, document) in overlay::apply_overlays(&files, documents, &mut report) {
-        if let Some((kind, name, mut object)) = list_document(&files, file, &document) {
+        if let Some((kind, name, mut object)) = list_document_fields(&files, file, &document) {
             redact_secrets(&mut object, &files);
-            list_templates(&mut object, &files, file, &document.root);
+            add_template_digest_fields(&mut object, &files, file, &document.root);
             listing.objects.entry(kind).or_default().entry(name).or_insert(object);
         }
     }
     listing
 }
 
-fn list_document(files: &[&SourceFile], file: usize, document: &YamlDocument) -> Option<(Kind, String, ListedObject)> {
+fn list_document_fields(
+    files: &[&SourceFile],
+    file: usize,
+    document: &YamlDocument,
+) -> Option<(Kind, String, ListedDocument)> {
     let root = &document.root;
     let kind = root.kind()?;
     let name_node = root.get_path(&["metadata", "name"])?;
@@ -42,14 +46,14 @@ fn list_document(files: &[&SourceFile], file: usize, document: &YamlDocument) ->
         lister.add_field(&join_field_path("metadata", &entry.key.text), &entry.key.text, &entry.value);
     }
     let location = name_node.span.origin(files, file);
-    Some((kind, name, ListedObject { at: location, fields: lister.fields }))
+    Some((kind, name, ListedDocument { at: location, fields: lister.fields }))
 }
 
 /// Adds a field `files.PATH.content` for each template. It holds a digest of the template and its includes, so that a
 /// change to any of them appears in a diff.
-fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize, root: &YamlNode) {
+fn add_template_digest_fields(object: &mut ListedDocument, files: &[&SourceFile], file: usize, root: &YamlNode) {
     for entry in root.entries_at(&["spec", "files"]) {
-        let mut unvisited_paths = templates::templates_of_entry(files, file, &entry.value);
+        let mut unvisited_paths = templates::templates_of_file_entry(files, file, &entry.value);
         let mut visited_files = Vec::new();
         let mut combined_text = String::new();
         while let Some(path) = unvisited_paths.pop() {
@@ -75,7 +79,7 @@ fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize,
 
 /// Replaces each encrypted value by a short digest, so that a diff shows a change but no ciphertext. A value in a SOPS
 /// file is not part of the manifest, so its digest is added as an extra field.
-fn redact_secrets(object: &mut ListedObject, files: &[&SourceFile]) {
+fn redact_secrets(object: &mut ListedDocument, files: &[&SourceFile]) {
     let mut sops_keys = BTreeMap::new();
     for (name, field) in object.fields.iter_mut().filter(|(name, _)| name.starts_with("secrets")) {
         if name.ends_with(".age") {
@@ -86,7 +90,7 @@ fn redact_secrets(object: &mut ListedObject, files: &[&SourceFile]) {
     }
     for (secret, key) in sops_keys {
         let Some(file_field) = object.fields.get(&format!("{secret}.sops.file")) else { continue };
-        let path = secret_refs::resolve_relative(&file_field.at.file, &file_field.value);
+        let path = secret_refs::resolve_path_from_file(&file_field.at.file, &file_field.value);
         let Some(file) = path.and_then(|path| files.iter().find(|file| file.path == path)) else { continue };
         let Ok(sops_file) = sops::parse_file(file) else { continue };
         let mut values = sops_file.document.values.iter().zip(&sops_file.spans);
@@ -133,7 +137,7 @@ impl FieldLister<'_> {
                 }
             }
             YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {
-                let location = node.head_span().origin(self.files, self.file);
+                let location = node.short_span().origin(self.files, self.file);
                 let field = ListedField { value: format_inline(node), name: name.to_owned(), at: location };
                 self.fields.insert(path.to_owned(), field);
             }

@@ -98,7 +98,7 @@ pub fn render_manifests(files: &[SourceFile]) -> RenderedManifests {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Plan, &files);
     let documents = parse_files(&files, &mut report);
-    let mut documents = super::assemble_documents(&files, documents, &mut report);
+    let mut documents = super::apply_overlays_and_expand(&files, documents, &mut report);
     for (file, document) in &mut documents {
         make_template_paths_root_relative(&files, *file, &mut document.root);
     }
@@ -159,7 +159,7 @@ impl YamlWriter<'_, '_> {
                     self.lines.push(RenderedLine { text: key, field: None });
                     self.write_map(&entry.value, depth + 1, "", &path);
                 }
-                YamlValue::List(items) if !items.is_empty() && !self.is_inline(&entry.value) => {
+                YamlValue::List(items) if !items.is_empty() && !self.should_write_list_inline(&entry.value) => {
                     self.lines.push(RenderedLine { text: key, field: None });
                     self.write_list(items, depth + 1, &path);
                 }
@@ -176,7 +176,8 @@ impl YamlWriter<'_, '_> {
             let dash = format!("{}- ", "  ".repeat(depth));
             match &item.value {
                 YamlValue::Map(fields) if !fields.is_empty() => self.write_map(item, depth + 1, &dash, &path),
-                // Everything else goes on one line. That includes a nested list, even if `is_inline` would reject it.
+                // Everything else goes on one line. That includes a nested list, even if `should_write_list_inline`
+                // would reject it.
                 YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => self.write_line(dash, item, &path),
             }
         }
@@ -184,7 +185,7 @@ impl YamlWriter<'_, '_> {
 
     /// Whether to write a list on one line, in brackets. All its items must be scalars from the same file, variable or
     /// patch, because each line shows only one origin.
-    fn is_inline(&self, list: &YamlNode) -> bool {
+    fn should_write_list_inline(&self, list: &YamlNode) -> bool {
         fn provenances(node: &YamlNode) -> Vec<(u32, u32)> {
             match &node.value {
                 YamlValue::List(items) => items.iter().flat_map(provenances).collect(),
@@ -195,12 +196,13 @@ impl YamlWriter<'_, '_> {
     }
 
     fn write_line(&mut self, prefix: String, node: &YamlNode, path: &str) {
-        // All items of an inline list have the same origin (see `is_inline`), so the first item stands for all.
+        // All items of an inline list have the same origin (see `should_write_list_inline`), so the first item stands
+        // for all.
         let item_span = match &node.value {
             YamlValue::List(_) => first_scalar(node).map(|item| item.span).filter(|span| span.provenance_id > 0),
             YamlValue::Map(_) | YamlValue::Scalar(_) => None,
         };
-        let origin = self.field_origin(item_span.unwrap_or_else(|| node.head_span()));
+        let origin = self.field_origin(item_span.unwrap_or_else(|| node.short_span()));
         let field = RenderedField { path: path.to_owned(), value: to_json(node), origin };
         self.lines.push(RenderedLine { text: format!("{prefix}{}", format_inline(node)), field: Some(field) });
     }
@@ -210,7 +212,7 @@ impl YamlWriter<'_, '_> {
         let mut origin =
             FieldOrigin { from: FieldSource::Own, file, line, column, variables: Vec::new(), related: Vec::new() };
         let Some(provenance) = self.report.provenance(span) else {
-            if self.report.is_base_file(span.file_or(self.file)) {
+            if self.report.is_overlay_base_file(span.file_index_or(self.file)) {
                 origin.from = FieldSource::Base;
             }
             return origin;

@@ -16,14 +16,14 @@ pub(super) fn resolve_scenarios(tree: &DocumentTree, files: &[&SourceFile]) -> V
         scenarios.push(Scenario {
             name: doc.name.clone(),
             origin: doc.name_span().origin(files, doc.file),
-            steps: raw.steps.iter().map(step_faults).collect(),
+            steps: raw.steps.iter().map(scenario_step_faults).collect(),
             expect: resolve_expectation(&raw.expect),
         });
     }
     scenarios
 }
 
-fn step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
+fn scenario_step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
     let mut faults = Vec::new();
     faults.extend(names_to_ids(&raw.device_up).map(ScenarioFault::DeviceUp));
     faults.extend(names_to_ids(&raw.device_down).map(ScenarioFault::DeviceDown));

@@ -19,9 +19,9 @@ use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 /// needs all values to verify the file's MAC.
 pub(super) const MAX_SOPS_BYTES: usize = 64 * 1024;
 /// The maximum number of values in one SOPS file. A node decrypts all of them to verify the file's MAC.
-const MAX_VALUES: usize = 1_000;
+const MAX_SOPS_VALUES: usize = 1_000;
 /// A file with one of these substrings in its name is expected to be encrypted.
-const FILE_NAME_MARKERS: [&str; 2] = [".enc.", ".sops."];
+const SOPS_FILE_NAME_MARKERS: [&str; 2] = [".enc.", ".sops."];
 pub(super) const ENCRYPTED_PREFIX: &str = "ENC[AES256_GCM,";
 
 /// A valid SOPS file.
@@ -40,7 +40,7 @@ pub(super) enum SopsError {
     NotEncrypted,
     #[error("it is larger than {} KiB", MAX_SOPS_BYTES / 1024)]
     TooLarge,
-    #[error("it has more than {MAX_VALUES} values")]
+    #[error("it has more than {MAX_SOPS_VALUES} values")]
     TooManyValues,
     #[error("it is no text")]
     NotText,
@@ -55,7 +55,7 @@ pub(super) enum SopsError {
     #[error("it has no `sops.lastmodified`")]
     NoLastModified,
     #[error("its key is split among groups, which is not supported")]
-    KeyGroups,
+    KeyGroupsUnsupported,
     #[error("an entry of `sops.age` has no `recipient` or no `enc`")]
     IncompleteRecipient,
     #[error("it has no age recipient, and nodes have no other keys")]
@@ -66,7 +66,7 @@ pub(super) enum SopsError {
 /// (see `sops_manifest`).
 pub(super) fn is_sops_file(file: &SourceFile) -> bool {
     let name = file.path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    FILE_NAME_MARKERS.iter().any(|marker| name.contains(marker))
+    SOPS_FILE_NAME_MARKERS.iter().any(|marker| name.contains(marker))
         || file.text().is_some_and(|text| text.lines().any(|line| line.starts_with("sops:")))
 }
 
@@ -85,7 +85,7 @@ pub(super) fn parse_file(file: &SourceFile) -> Result<SopsFile, SopsError> {
     // Keys that are split among `key_groups` are not supported. `shamir_threshold` does not indicate a split, because
     // SOPS also writes it for a single group.
     if sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
-        return Err(SopsError::KeyGroups);
+        return Err(SopsError::KeyGroupsUnsupported);
     }
     let mut recipients = Vec::new();
     if let Some(YamlNode { value: YamlValue::List(items), .. }) = sops.get("age") {
@@ -173,7 +173,7 @@ impl SopsValueCollector {
             }
             YamlValue::Scalar(scalar) => {
                 let Some(text) = to_sops_text(&scalar.text, scalar.resolve()) else { return Ok(()) };
-                if self.values.len() == MAX_VALUES {
+                if self.values.len() == MAX_SOPS_VALUES {
                     return Err(SopsError::TooManyValues);
                 }
                 self.values.push(SopsValue { key: key.to_owned(), associated_data: associated_data.to_owned(), text });
@@ -260,10 +260,10 @@ mod tests {
             (SOPS_METADATA.replace("lastmodified", "l"), SopsError::NoLastModified),
             (SOPS_METADATA.replace("  age:\n", "  pgp:\n"), SopsError::NoAgeRecipient),
             (SOPS_METADATA.replace("enc:", "e:"), SopsError::IncompleteRecipient),
-            (format!("{SOPS_METADATA}  key_groups: [{{}}, {{}}]\n"), SopsError::KeyGroups),
+            (format!("{SOPS_METADATA}  key_groups: [{{}}, {{}}]\n"), SopsError::KeyGroupsUnsupported),
             (format!("{SOPS_METADATA}---\na: b\n"), SopsError::SeveralDocuments),
             (format!("{SOPS_METADATA}\n: : ["), SopsError::InvalidYaml),
-            (format!("a: [{}]\n{SOPS_METADATA}", "1,".repeat(MAX_VALUES + 1)), SopsError::TooManyValues),
+            (format!("a: [{}]\n{SOPS_METADATA}", "1,".repeat(MAX_SOPS_VALUES + 1)), SopsError::TooManyValues),
             (format!("a: {}\n{SOPS_METADATA}", "x".repeat(MAX_SOPS_BYTES)), SopsError::TooLarge),
         ] {
             assert_eq!(parse_text("s.yaml", &text), Err(expected));

@@ -94,12 +94,12 @@ fn first_encrypted_span(node: &YamlNode) -> Option<SourceSpan> {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Loaded, Purpose, SourceFile, load_for};
+    use crate::{LoadedManifests, Purpose, SourceFile, load_for_purpose};
     use hafen_model::{AgentCatalogue, SecretRef};
 
     const ENCRYPTED_VALUE: &str = "ENC[AES256_GCM,data:x]";
 
-    fn load(path: &str, text: &str) -> Loaded {
+    fn load(path: &str, text: &str) -> LoadedManifests {
         let sops = format!(
             "sops:\n  mac: {ENCRYPTED_VALUE}\n  lastmodified: now\n  age: [{{ recipient: age1x, enc: abc }}]\n"
         );
@@ -108,7 +108,7 @@ mod tests {
             bytes: include_bytes!("../../e2e/tests/local/validate/mistakes/base.yaml").into(),
         };
         let file = SourceFile { path: path.into(), bytes: format!("{text}\n{sops}").into() };
-        load_for(Purpose::Plan, &[base, file], &AgentCatalogue::default())
+        load_for_purpose(Purpose::Plan, &[base, file], &AgentCatalogue::default())
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::findings::FindingReport;
 use super::yaml::tree::YamlNode;
-use super::{Purpose, SourceFile, assemble_documents, parse_files, sorted_by_path};
+use super::{Purpose, SourceFile, apply_overlays_and_expand, parse_files, sorted_by_path};
 use hafen_files::{MAX_TOTAL_TEMPLATE_BYTES, included_paths, resolve_relative_path};
 use hafen_model::Digest;
 use hafen_model::git::files::{SNIFF_BYTES, begins_like_manifest, is_manifest};
@@ -42,11 +42,11 @@ fn referenced_templates(files: &[SourceFile]) -> Vec<String> {
     }
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Plan, &files);
-    let documents = assemble_documents(&files, parse_files(&files, &mut report), &mut report);
+    let documents = apply_overlays_and_expand(&files, parse_files(&files, &mut report), &mut report);
     let mut paths = Vec::new();
     for (file, document) in &documents {
         for entry in document.root.entries_at(&["spec", "files"]) {
-            paths.extend(templates_of_entry(&files, *file, &entry.value));
+            paths.extend(templates_of_file_entry(&files, *file, &entry.value));
         }
     }
     paths
@@ -54,7 +54,7 @@ fn referenced_templates(files: &[SourceFile]) -> Vec<String> {
 
 /// The paths of the template files that one entry of `spec.files` refers to: its `template`, or the includes of its
 /// inline `text`.
-pub(super) fn templates_of_entry(files: &[&SourceFile], file: usize, entry: &YamlNode) -> Vec<String> {
+pub(super) fn templates_of_file_entry(files: &[&SourceFile], file: usize, entry: &YamlNode) -> Vec<String> {
     match template_source(files, file, entry) {
         Some((name, Some(text))) => included_paths(&name, text),
         Some((path, None)) => vec![path],
@@ -72,7 +72,7 @@ pub(super) fn template_source<'a>(
     let value = entry.get("template").or(entry.get("text"))?;
     let text = value.as_str()?;
     // The path is relative to the file in which it is written. For a patched field, that is the overlay's file.
-    let manifest_path = &files.get(value.span.file_or(file))?.path;
+    let manifest_path = &files.get(value.span.file_index_or(file))?.path;
     if entry.get("template").is_some() {
         return Some((resolve_relative_path(manifest_path, text)?, None));
     }

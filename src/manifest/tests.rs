@@ -4,8 +4,8 @@ use super::testing::source_tree;
 use super::*;
 use expect_test::expect_file;
 use hafen_model::{
-    ActionMeta, AgentMetadata, DeepMonitor, Kind, MonitorDepths, ObjectRef, OnFail, OpName, ParameterMeta, QuorumLoss,
-    Requires, Resource, Severity,
+    ActionMeta, AgentMetadata, DeepMonitor, DocumentRef, Kind, MonitorDepths, OnFail, OpName, ParameterMeta,
+    QuorumLoss, Requires, Resource, Severity,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ fn file(path: &str, text: impl Into<Vec<u8>>) -> SourceFile {
 fn repository_path(name: &str) -> PathBuf {
     hafen_model::testing::repository_path(name)
 }
-fn load_text(text: &str) -> Loaded {
+fn load_text(text: &str) -> LoadedManifests {
     load(&[file("a.yaml", text)], &AgentCatalogue::default())
 }
 
@@ -80,7 +80,7 @@ fn cases_produce_their_expected_findings() {
                 _ => files.push(file(name, text)),
             }
         }
-        let loaded = load_tree(&source_tree(files.clone()), &catalogue);
+        let loaded = load_source_tree(&source_tree(files.clone()), &catalogue);
         assert_eq!(
             loaded.spec.is_none(),
             loaded.diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error)
@@ -235,7 +235,7 @@ fn origins_give_the_location_of_every_document() {
     let spec = load(&example_files("quickstart"), &AgentCatalogue::default()).spec.unwrap();
     assert_eq!(spec.origins.len(), 8);
     assert_eq!(spec.origin(Kind::Resource, "web-ip").unwrap().to_string(), "web.yaml:10:19");
-    assert!(spec.origins.contains_key(&ObjectRef { kind: Kind::Cluster, name: "quickstart".into() }));
+    assert!(spec.origins.contains_key(&DocumentRef { kind: Kind::Cluster, name: "quickstart".into() }));
 }
 
 #[test]

@@ -9,31 +9,31 @@ use std::fmt;
 use std::time::Duration;
 
 /// When a claim is released, the state records a probe result with this text.
-pub const RELEASED_PROBE_TEXT: &str = "stopped";
+pub const CLAIM_RELEASED_PROBE_TEXT: &str = "stopped";
 
-/// Turns an agent's output into the text of a probe report. Output that equals [`RELEASED_PROBE_TEXT`] gets a full
-/// stop, so that it is not mistaken for the release of a claim.
+/// Turns an agent's output into the text of a probe report. Output that equals [`CLAIM_RELEASED_PROBE_TEXT`] gets a
+/// full stop, so that it is not mistaken for the release of a claim.
 pub fn probe_text(output: String) -> String {
-    if output == RELEASED_PROBE_TEXT { output + "." } else { output }
+    if output == CLAIM_RELEASED_PROBE_TEXT { output + "." } else { output }
 }
 
 /// The phrase by which the message of a probe or monitor refers to the node on which it ran.
-pub const THIS_NODE: &str = "this node";
+pub const THIS_NODE_PHRASE: &str = "this node";
 
 /// Replaces "this node" in a message with the node's name, so that the message makes sense on other nodes.
 pub fn with_node_name(text: &str, node: &NodeId) -> String {
-    text.replace(THIS_NODE, node.as_str())
+    text.replace(THIS_NODE_PHRASE, node.as_str())
 }
 
 /// The text of a probe that says what is wrong on a node, and which command fixes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Advice<'a> {
+pub struct ProblemWithFix<'a> {
     pub problem: &'a str,
     /// The command that fixes the problem, to be run on the node that was probed. None: no single command helps.
     pub command: Option<&'a str>,
 }
 
-impl<'a> Advice<'a> {
+impl<'a> ProblemWithFix<'a> {
     const COMMAND_PREFIX: &'static str = ": run `";
     const COMMAND_SUFFIX: &'static str = "` on this node";
 
@@ -50,7 +50,7 @@ impl<'a> Advice<'a> {
     }
 }
 
-impl fmt::Display for Advice<'_> {
+impl fmt::Display for ProblemWithFix<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.command {
             Some(command) => write!(f, "{}{}{command}{}", self.problem, Self::COMMAND_PREFIX, Self::COMMAND_SUFFIX),
@@ -84,36 +84,36 @@ impl<'a> FailureText<'a> {
 /// The text of a [`Reason::NoNode`](crate::Reason::NoNode) for a resource whose mandatory colocation partner is
 /// missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MissingPartner {
+pub struct MissingColocationPartner {
     pub partner: ResourceId,
-    pub state: PartnerState,
+    pub state: ColocationPartnerState,
 }
 
 /// In which way the other resource of a mandatory colocation is missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PartnerState {
+pub enum ColocationPartnerState {
     RunsNowhere,
     /// The partner does not run on the node that was chosen for the dependent resource.
     NotOnNode,
 }
 
-impl MissingPartner {
+impl MissingColocationPartner {
     const PREFIX: &'static str = "it must run with ";
 
     /// Parses the text of a `Reason::NoNode`. Returns `None` if that text is not about a missing colocation partner.
     pub fn parse(text: &str) -> Option<Self> {
         let (partner, _) = text.strip_prefix(Self::PREFIX)?.split_once(',')?;
-        let candidates = [PartnerState::RunsNowhere, PartnerState::NotOnNode];
+        let candidates = [ColocationPartnerState::RunsNowhere, ColocationPartnerState::NotOnNode];
         let mut candidates = candidates.into_iter().map(|state| Self { partner: partner.into(), state });
         candidates.find(|candidate| candidate.to_string() == text)
     }
 }
 
-impl fmt::Display for MissingPartner {
+impl fmt::Display for MissingColocationPartner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match self.state {
-            PartnerState::RunsNowhere => "runs nowhere",
-            PartnerState::NotOnNode => "does not run there",
+            ColocationPartnerState::RunsNowhere => "runs nowhere",
+            ColocationPartnerState::NotOnNode => "does not run there",
         };
         write!(f, "{}{}, which {state}", Self::PREFIX, self.partner)
     }
@@ -160,24 +160,24 @@ impl fmt::Display for SuspicionCause {
 }
 
 /// The text of the event that records that the cluster follows a new commit.
-pub fn new_target_event(revision: &Revision, actor: &str) -> String {
+pub fn new_target_event_text(revision: &Revision, actor: &str) -> String {
     format!("following {} ({actor})", revision.short())
 }
 
-/// Extracts the abbreviated commit id from a string that [`new_target_event`] produced. Returns `None` for any other
-/// string.
+/// Extracts the abbreviated commit id from a string that [`new_target_event_text`] produced. Returns `None` for any
+/// other string.
 pub fn revision_of_new_target_event(text: &str) -> Option<&str> {
     text.strip_prefix("following ")?.split(' ').next()
 }
 
 /// The text of an event about an override that an operator has set or ended.
-pub fn override_event(actor: &str, description: &str) -> String {
+pub fn override_event_text(actor: &str, description: &str) -> String {
     format!("{actor}: {description}")
 }
 
-/// Whether [`override_event`] produced this string for the operator `actor`.
+/// Whether [`override_event_text`] produced this string for the operator `actor`.
 pub fn is_override_event_by(text: &str, actor: &str) -> bool {
-    text.starts_with(&override_event(actor, ""))
+    text.starts_with(&override_event_text(actor, ""))
 }
 
 #[cfg(test)]
@@ -187,8 +187,8 @@ mod tests {
     #[test]
     fn advice_of_released_versions_is_read_and_written() {
         let text = "unit web is enabled at boot: run `systemctl disable web` on this node";
-        let advice = Advice { problem: "unit web is enabled at boot", command: Some("systemctl disable web") };
-        assert_eq!(Advice::parse(text), advice);
+        let advice = ProblemWithFix { problem: "unit web is enabled at boot", command: Some("systemctl disable web") };
+        assert_eq!(ProblemWithFix::parse(text), advice);
         assert_eq!(advice.to_string(), text);
     }
 
@@ -197,13 +197,13 @@ mod tests {
         for text in
             ["bad config: run mode `x` is unknown", "pgsql: run initdb first", "", "a: run `b` or `c` on this node"]
         {
-            assert_eq!(Advice::parse(text), Advice { problem: text, command: None });
+            assert_eq!(ProblemWithFix::parse(text), ProblemWithFix { problem: text, command: None });
         }
     }
 
     #[test]
     fn agent_output_is_not_taken_for_a_release() {
-        assert_ne!(probe_text("stopped".into()), RELEASED_PROBE_TEXT);
+        assert_ne!(probe_text("stopped".into()), CLAIM_RELEASED_PROBE_TEXT);
         assert_eq!(probe_text("not running".into()), "not running");
     }
 
@@ -219,14 +219,14 @@ mod tests {
     #[test]
     fn missing_partners_of_released_versions_are_read_and_written() {
         for (text, state) in [
-            ("it must run with fs, which runs nowhere", PartnerState::RunsNowhere),
-            ("it must run with fs, which does not run there", PartnerState::NotOnNode),
+            ("it must run with fs, which runs nowhere", ColocationPartnerState::RunsNowhere),
+            ("it must run with fs, which does not run there", ColocationPartnerState::NotOnNode),
         ] {
-            let missing = MissingPartner { partner: "fs".into(), state };
+            let missing = MissingColocationPartner { partner: "fs".into(), state };
             assert_eq!(missing.to_string(), text);
-            assert_eq!(MissingPartner::parse(text), Some(missing));
+            assert_eq!(MissingColocationPartner::parse(text), Some(missing));
         }
-        assert_eq!(MissingPartner::parse("n1 cannot run it: it must run with root, which it is not"), None);
+        assert_eq!(MissingColocationPartner::parse("n1 cannot run it: it must run with root, which it is not"), None);
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Revision {
 }
 
 /// In a [`BootId`], separates the kernel's boot id from the machine's serial number.
-const MACHINE_SEPARATOR: char = '+';
+const MACHINE_NUMBER_SEPARATOR: char = '+';
 
 impl BootId {
     /// Appends a machine's serial number to this boot id. The cluster numbers machines as they are added, so a
@@ -89,13 +89,13 @@ impl BootId {
         if machine_number == 0 {
             self.clone()
         } else {
-            Self::new(format!("{self}{MACHINE_SEPARATOR}{machine_number:x}"))
+            Self::new(format!("{self}{MACHINE_NUMBER_SEPARATOR}{machine_number:x}"))
         }
     }
 
     /// Splits this id into the kernel's boot id and the machine's serial number. The number is 0 if the id has none.
     pub fn split_machine_number(&self) -> (&str, u64) {
-        if let Some((boot, number)) = self.0.rsplit_once(MACHINE_SEPARATOR)
+        if let Some((boot, number)) = self.0.rsplit_once(MACHINE_NUMBER_SEPARATOR)
             && let Ok(number) = u64::from_str_radix(number, 16)
         {
             return (boot, number);

@@ -31,10 +31,10 @@ pub use agent::action::{
 pub use agent::metadata::{
     ActionMeta, AgentCatalogue, AgentMetadata, AgentTraits, ParameterKind, ParameterMeta, ReloadSupport,
 };
-pub use agent::notice::{InstanceOnNode, NotifyData, NotifyInstances, NotifyPhase};
+pub use agent::notice::{InstanceOnNode, NotifyData, NotifyPhase, NotifyReplicaLists};
 pub use diagnostic::{Diagnostic, Severity};
-pub use git::forge::{CommitState, CommitStatus, ForgeReportTarget, Provider, StatusDelivery};
-pub use git::listing::{ListedField, ListedObject, ManifestListing};
+pub use git::forge::{CommitState, CommitStatus, ForgeStatusDestination, Provider, StatusDelivery};
+pub use git::listing::{ListedDocument, ListedField, ManifestListing};
 pub use git::plan_id::{ChangedPlanInput, PlanId};
 pub use git::signing::{SignatureKind, SignatureRule, Signers};
 pub use id::{
@@ -52,10 +52,10 @@ pub use spec::constraint::{
     Colocation, ColocationEnd, Discovery, Location, NodeSelector, Order, OrderAction, OrderEnd, OrderStrength, Strength,
 };
 pub use spec::constraint_sets::{ColocationSet, ColocationSets, OrderSet, OrderSets};
-pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, KNOWN_DEPTHS, MonitorDepths};
+pub use spec::depth::{CHECK_LEVEL_VARIABLE, DeepMonitor, MonitorDepths, OCF_CHECK_LEVELS};
 pub use spec::file_sets::{
-    ActionFiles, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus, OnChange,
-    ServicePlacement, ServicePlacements, TemplateNode, TemplateService,
+    ActionFileHandling, CommandLine, Delimiters, FileSet, FileSetId, FileSetPart, FileSets, FileSource, FileStatus,
+    OnChange, ServicePlacement, ServicePlacements, TemplateNode, TemplateService,
 };
 pub use spec::node::{
     Cluster, CommitConfirmation, ConfirmedBy, DEFAULT_PORT, DriftPolicy, FailureDetection, FenceWhen, FencingAction,
@@ -69,8 +69,8 @@ pub use spec::resource::{
 pub use spec::rule::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 pub use spec::score::Score;
 pub use spec::ticket::{OnLoss, Ticket};
-pub use spec::window::{ChangeWindow, Weekday, WindowsClosed};
-pub use spec::{Kind, ObjectRef, Origin, Spec};
+pub use spec::window::{ChangeWindow, NoChangeWindowOpen, Weekday};
+pub use spec::{DocumentRef, Kind, Origin, Spec};
 pub use text::parse_error::{DurationError, ParseError, ParseErrorKind};
 pub use watchdog::{LeaseInequality, LeaseTiming, WatchdogInfo, WatchdogKind};
 

@@ -1,7 +1,7 @@
 //! Reasons: why an instance runs where it does, or why an action waits. The plan, status, `why`, the API and events
 //! share them.
 
-use super::compat::{MissingPartner, PartnerState};
+use super::compat::{ColocationPartnerState, MissingColocationPartner};
 use super::{InstanceId, NodeId, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -45,7 +45,7 @@ pub enum Reason {
     NotProbed { node: NodeId },
     /// The action waits until `instance` has reached `role`. Without a role, it waits for that instance's own action.
     After { instance: InstanceId, role: Option<Role> },
-    /// No node may run the resource. Code must not parse `why`, except with [`MissingPartner::parse`].
+    /// No node may run the resource. Code must not parse `why`, except with [`MissingColocationPartner::parse`].
     NoNode { why: String },
     /// This part of the cluster has no quorum.
     NoQuorum,
@@ -76,22 +76,22 @@ pub enum Reason {
 impl Reason {
     /// The reason for an instance that no node may run, because its mandatory colocation partner does not run where it
     /// is needed.
-    pub fn colocation_partner_missing(partner: &ResourceId, state: PartnerState) -> Self {
-        Self::NoNode { why: MissingPartner { partner: partner.clone(), state }.to_string() }
+    pub fn colocation_partner_missing(partner: &ResourceId, state: ColocationPartnerState) -> Self {
+        Self::NoNode { why: MissingColocationPartner { partner: partner.clone(), state }.to_string() }
     }
 
     /// The instance that must run first, if there is one. The partner of a colocation has no instance number.
     pub fn prerequisite(&self) -> Option<InstanceId> {
         match self {
             Self::After { instance, .. } => Some(instance.clone()),
-            Self::NoNode { why } => Some(InstanceId::plain(MissingPartner::parse(why)?.partner)),
+            Self::NoNode { why } => Some(InstanceId::plain(MissingColocationPartner::parse(why)?.partner)),
             _ => None,
         }
     }
 
     /// Explains why a node is not proven off, as the rest of a sentence that begins with the node's name. Returns
     /// `None` for other kinds of reasons.
-    pub fn unproven_off_message(&self) -> Option<String> {
+    pub fn missing_off_proof_message(&self) -> Option<String> {
         match self {
             Self::FencingFailed { why, .. } => Some(format!("could not be powered off ({why}), it is tried again")),
             Self::NotProvenOff { why, .. } => Some(format!("is not proven off: {why}")),
@@ -121,9 +121,11 @@ impl fmt::Display for Reason {
             Self::FencingFailed { node, .. } => write!(
                 f,
                 "{node} {}; if it is off: `hafen fence confirm {node} --reason 'unplugged it'`",
-                self.unproven_off_message().unwrap_or_default()
+                self.missing_off_proof_message().unwrap_or_default()
             ),
-            Self::NotProvenOff { node, .. } => write!(f, "{node} {}", self.unproven_off_message().unwrap_or_default()),
+            Self::NotProvenOff { node, .. } => {
+                write!(f, "{node} {}", self.missing_off_proof_message().unwrap_or_default())
+            }
             Self::NotProbed { node } => write!(f, "{node} has not said yet what runs there"),
             Self::After { instance, role: Some(role) } => write!(f, "{instance} must be {role} before"),
             Self::After { instance, role: None } => write!(f, "{instance} comes before"),
@@ -156,7 +158,7 @@ mod tests {
     fn a_reason_names_what_must_run_first() {
         let after_db = |role| Reason::After { instance: InstanceId::numbered("db", 1), role };
         for (reason, prerequisite) in [
-            (Reason::colocation_partner_missing(&"fs".into(), PartnerState::RunsNowhere), Some("fs")),
+            (Reason::colocation_partner_missing(&"fs".into(), ColocationPartnerState::RunsNowhere), Some("fs")),
             (after_db(None), Some("db:1")),
             (after_db(Some(Role::Promoted)), Some("db:1")),
             (Reason::NoNode { why: "it is drained".into() }, None),

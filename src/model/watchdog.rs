@@ -102,7 +102,7 @@ impl LeaseTiming {
     }
 
     /// How long a node may continue to pet the watchdog, counted from when its newest acknowledged heartbeat was sent.
-    pub fn max_pet_duration(&self) -> Duration {
+    pub fn max_watchdog_pet_duration(&self) -> Duration {
         self.self_stop_after + self.stop_budget
     }
 

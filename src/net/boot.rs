@@ -31,9 +31,9 @@ struct ContainerIndicators {
     /// The inode number of this process's PID namespace.
     pid_namespace: u64,
     /// When the first process of this namespace started, in ticks since the kernel's boot.
-    init_start_ticks: u64,
+    init_process_start_ticks: u64,
     /// Whether one of the `CONTAINER_MARKER_FILES` exists.
-    has_marker_file: bool,
+    has_container_marker_file: bool,
     /// Whether at least one network interface is backed by a hardware device.
     has_physical_nic: bool,
 }
@@ -73,24 +73,24 @@ impl ContainerIndicators {
         let stat = fs::read_to_string(root.join("proc/1/stat")).ok()?;
         // The second field is the name of the process, which may contain any character. The start time is the twentieth
         // field after it.
-        let init_start_ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
+        let init_process_start_ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
         let interfaces = fs::read_dir(root.join("sys/class/net")).ok()?;
         let has_physical_nic = interfaces.flatten().any(|interface| interface.path().join("device").exists());
         Some(Self {
             pid_namespace,
-            init_start_ticks,
-            has_marker_file: CONTAINER_MARKER_FILES.iter().any(|marker_file| root.join(marker_file).exists()),
+            init_process_start_ticks,
+            has_container_marker_file: CONTAINER_MARKER_FILES.iter().any(|marker_file| root.join(marker_file).exists()),
             has_physical_nic,
         })
     }
 
     fn is_container(&self) -> bool {
-        self.pid_namespace != INITIAL_PID_NAMESPACE && self.has_marker_file && !self.has_physical_nic
+        self.pid_namespace != INITIAL_PID_NAMESPACE && self.has_container_marker_file && !self.has_physical_nic
     }
 
     /// The kernel's id with a suffix that differs for every start of the container.
     fn container_boot_id(&self, kernel_boot_id: &BootId) -> BootId {
-        BootId::new(format!("{kernel_boot_id}.{:x}.{:x}", self.init_start_ticks, self.pid_namespace))
+        BootId::new(format!("{kernel_boot_id}.{:x}.{:x}", self.init_process_start_ticks, self.pid_namespace))
     }
 }
 
@@ -103,8 +103,8 @@ mod tests {
     fn container() -> ContainerIndicators {
         ContainerIndicators {
             pid_namespace: 4_026_532_567,
-            init_start_ticks: 8_812_345,
-            has_marker_file: true,
+            init_process_start_ticks: 8_812_345,
+            has_container_marker_file: true,
             has_physical_nic: false,
         }
     }
@@ -116,12 +116,12 @@ mod tests {
     #[test]
     fn every_container_and_every_start_of_it_has_its_own_boot_id() {
         let first = id(container(), "");
-        let again = id(ContainerIndicators { init_start_ticks: 9_000_000, ..container() }, &first);
+        let again = id(ContainerIndicators { init_process_start_ticks: 9_000_000, ..container() }, &first);
         let other = id(ContainerIndicators { pid_namespace: 4_026_532_600, ..container() }, "");
         assert!(first != again && first != other && again != other);
         assert_eq!(id(container(), &first), first, "a daemon that is restarted is in the same boot");
         let longest = ContainerIndicators {
-            init_start_ticks: u64::from(u32::MAX) * 8,
+            init_process_start_ticks: u64::from(u32::MAX) * 8,
             pid_namespace: u64::from(u32::MAX),
             ..container()
         };
@@ -132,7 +132,7 @@ mod tests {
     fn a_machine_with_its_own_kernel_uses_the_kernel_boot_id() {
         let non_containers = [
             ContainerIndicators { pid_namespace: INITIAL_PID_NAMESPACE, ..container() },
-            ContainerIndicators { has_marker_file: false, ..container() },
+            ContainerIndicators { has_container_marker_file: false, ..container() },
             ContainerIndicators { has_physical_nic: true, ..container() },
         ];
         assert!(non_containers.into_iter().all(|indicators| id(indicators, "") == KERNEL_ID));
@@ -149,7 +149,7 @@ mod tests {
     fn a_changed_container_sign_does_not_change_the_boot_id() {
         let first = id(container(), "");
         assert_eq!(id(ContainerIndicators { has_physical_nic: true, ..container() }, &first), first);
-        assert_eq!(id(ContainerIndicators { has_marker_file: false, ..container() }, &first), first);
+        assert_eq!(id(ContainerIndicators { has_container_marker_file: false, ..container() }, &first), first);
         assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, &first).as_str(), first);
     }
 

@@ -1,7 +1,7 @@
 //! The cluster's CA and the certificates of nodes.
 //!
-//! [`server_name`] returns the name of a node in TLS, and [`belongs_to`] checks which node a certificate is for. The
-//! other functions create keys and certificates as PEM strings.
+//! [`server_name`] returns the name of a node in TLS, and [`certificate_belongs_to_node`] checks which node a
+//! certificate is for. The other functions create keys and certificates as PEM strings.
 //!
 //! A node's name in TLS is a hash of its name, because manifests allow names that DNS does not (underscores, 128
 //! characters, case-sensitive letters). A certificate is valid for servers and clients. Certificates are never revoked.
@@ -17,9 +17,9 @@ use rustls::pki_types::CertificateDer;
 use std::time::Duration;
 
 /// How far the clocks of two nodes may differ when they are set up.
-const CLOCK_TOLERANCE: Duration = Duration::from_secs(24 * 3600);
+const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(24 * 3600);
 /// How long a certificate is valid. Ten years is longer than a machine is in use, so none expires in a running cluster.
-const VALIDITY: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 /// How many hex digits of the hash of a node's name form its TLS name. 160 bits rule out collisions, and fit into a DNS
 /// label of at most 63 characters.
 const SERVER_NAME_HEX_DIGITS: usize = 40;
@@ -34,7 +34,7 @@ pub fn server_name(node: &NodeId) -> String {
 }
 
 /// Whether a certificate with these subject alternative names is that of `node`.
-pub fn belongs_to(names: &[String], node: &NodeId) -> bool {
+pub fn certificate_belongs_to_node(names: &[String], node: &NodeId) -> bool {
     let expected_name = server_name(node);
     names.iter().any(|name| name.eq_ignore_ascii_case(&expected_name))
 }
@@ -83,7 +83,7 @@ pub(super) fn new_signing_request() -> Result<(String, String), NetError> {
 }
 
 /// Signs the key of a request as the key of `node`. The request proves that its sender has the private key.
-pub(super) fn sign_request(
+pub(super) fn sign_certificate_request(
     ca_certificate: &str,
     ca_key: &str,
     node: &NodeId,
@@ -115,8 +115,8 @@ fn sign(
 fn certificate_params(common_name: &str, now_ms: u64) -> CertificateParams {
     let now = Duration::from_millis(now_ms.min(MAX_ISSUE_TIME_MS));
     let mut params = CertificateParams::default();
-    params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(CLOCK_TOLERANCE);
-    params.not_after = date_time_ymd(1970, 1, 1) + now + VALIDITY;
+    params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(CLOCK_SKEW_TOLERANCE);
+    params.not_after = date_time_ymd(1970, 1, 1) + now + CERTIFICATE_VALIDITY;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
     params
@@ -146,8 +146,8 @@ mod tests {
         let ca = new_ca("c", 0).unwrap();
         let node = new_node_certificate(&ca, &NodeId::new("n_1"), 1_790_000_000_000).unwrap();
         let names = dns_names(&CertificateDer::from_pem_slice(node.certificate.as_bytes()).unwrap());
-        assert!(belongs_to(&names, &NodeId::new("n_1")));
-        assert!(!belongs_to(&names, &NodeId::new("n_2")));
+        assert!(certificate_belongs_to_node(&names, &NodeId::new("n_1")));
+        assert!(!certificate_belongs_to_node(&names, &NodeId::new("n_2")));
     }
 
     #[test]
@@ -156,7 +156,7 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let params_with_other_name = CertificateParams::new(vec![server_name(&NodeId::new("n1"))]).unwrap();
         let request = params_with_other_name.serialize_request(&key).unwrap().pem().unwrap();
-        let signed = sign_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &request, 0).unwrap();
+        let signed = sign_certificate_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &request, 0).unwrap();
         let names = dns_names(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
         assert_eq!(names, [server_name(&NodeId::new("n2"))]);
     }

@@ -38,10 +38,10 @@ const MAX_DATAGRAMS_PER_READ: usize = 4096;
 /// is suspended. The kernel may grant less.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 /// The minimum time between two heartbeats. A shorter one would only add load; the `Fast` profile uses 50 ms.
-const MIN_INTERVAL: Duration = Duration::from_millis(10);
+const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest time that the heartbeat thread sleeps, even if the heartbeat interval is longer. A peer's first
 /// heartbeat is then noticed quickly.
-const MAX_SLEEP: Duration = Duration::from_millis(100);
+const MAX_HEARTBEAT_THREAD_SLEEP: Duration = Duration::from_millis(100);
 /// The maximum number of network links of a node. A link's number is sent in one byte, and no cluster needs more
 /// networks than this.
 const MAX_LINKS: usize = 8;
@@ -56,20 +56,20 @@ pub struct HeartbeatConfig {
     pub interval: Duration,
     /// If the heartbeat thread does not run for this long, it counts as stalled, and measures the silence of all peers
     /// from zero again. This must not exceed the time after which a node becomes suspect.
-    pub stall_after: Duration,
+    pub thread_stall_threshold: Duration,
     /// The nodes to exchange heartbeats with: all nodes if this node is a voter, otherwise only the voters.
     pub peers: BTreeMap<NodeId, PeerAddr>,
 }
 
 /// The running heartbeat thread. It ends when this is dropped.
 pub struct HeartbeatService {
-    shared: Arc<HeartbeatShared>,
+    shared: Arc<HeartbeatThreadShared>,
     changes: watch::Receiver<u64>,
-    snapshot_times: watch::Receiver<Duration>,
+    contact_update_times: watch::Receiver<Duration>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct HeartbeatShared {
+struct HeartbeatThreadShared {
     should_stop: AtomicBool,
     state: Mutex<HeartbeatState>,
 }
@@ -87,17 +87,18 @@ struct HeartbeatState {
 impl HeartbeatService {
     /// Opens the sockets and starts the thread.
     pub fn start(identity: &NodeIdentity, config: HeartbeatConfig) -> Result<Self, NetError> {
-        let HeartbeatConfig { incarnation, links, port, interval, stall_after, peers } = config;
+        let HeartbeatConfig { incarnation, links, port, interval, thread_stall_threshold, peers } = config;
         let links = socket_addresses(&links, port);
         let sockets = links.iter().map(|address| bind_socket(*address)).collect::<Result<Vec<_>, _>>()?;
-        let interval = interval.max(MIN_INTERVAL);
+        let interval = interval.max(MIN_HEARTBEAT_INTERVAL);
         let now = clock::time_since_boot();
-        let table = HeartbeatTable::new(identity.node.clone(), incarnation.clone(), interval, stall_after, now);
+        let table =
+            HeartbeatTable::new(identity.node.clone(), incarnation.clone(), interval, thread_stall_threshold, now);
         let state = Mutex::new(HeartbeatState { table, peers: Arc::default(), links, new_sockets: None });
-        let shared = Arc::new(HeartbeatShared { should_stop: AtomicBool::new(false), state });
+        let shared = Arc::new(HeartbeatThreadShared { should_stop: AtomicBool::new(false), state });
         shared.set_peers(peers);
         let (change_sender, changes) = watch::channel(0);
-        let (snapshot_time_sender, snapshot_times) = watch::channel(now);
+        let (contact_update_time_sender, contact_update_times) = watch::channel(now);
         let worker = HeartbeatWorker {
             local_node: identity.node.clone(),
             incarnation,
@@ -105,10 +106,10 @@ impl HeartbeatService {
             sockets,
             shared: shared.clone(),
             changes: change_sender,
-            snapshot_times: snapshot_time_sender,
+            contact_update_times: contact_update_time_sender,
         };
         let thread = std::thread::Builder::new().name("heartbeat".into()).spawn(move || worker.run());
-        Ok(Self { shared, changes, snapshot_times, thread: Some(thread.map_err(NetError::Thread)?) })
+        Ok(Self { shared, changes, contact_update_times, thread: Some(thread.map_err(NetError::Thread)?) })
     }
 
     /// A snapshot of when each peer was last heard. [`HeartbeatContacts::as_of`] is the time of the snapshot.
@@ -124,8 +125,8 @@ impl HeartbeatService {
 
     /// A receiver that gets the time of each update of the heartbeat contacts ([`HeartbeatContacts::as_of`]), at least
     /// once per heartbeat interval. Use it to watch how long a peer stays silent.
-    pub fn snapshot_times(&self) -> watch::Receiver<Duration> {
-        self.snapshot_times.clone()
+    pub fn contact_update_times(&self) -> watch::Receiver<Duration> {
+        self.contact_update_times.clone()
     }
 
     /// The sequence number of this node's next heartbeat, for [`HeartbeatContacts::has_echoed`]. A peer that echoes it
@@ -168,9 +169,9 @@ impl HeartbeatService {
         self.shared.lock().table.set_log_progress(log_progress);
     }
 
-    /// Changes the heartbeat interval and [`HeartbeatConfig::stall_after`], from the next heartbeat on.
-    pub fn set_timing(&self, interval: Duration, stall_after: Duration) {
-        self.shared.lock().table.set_timing(interval.max(MIN_INTERVAL), stall_after);
+    /// Changes the heartbeat interval and [`HeartbeatConfig::thread_stall_threshold`], from the next heartbeat on.
+    pub fn set_timing(&self, interval: Duration, thread_stall_threshold: Duration) {
+        self.shared.lock().table.set_timing(interval.max(MIN_HEARTBEAT_INTERVAL), thread_stall_threshold);
     }
 }
 
@@ -184,7 +185,7 @@ impl Drop for HeartbeatService {
     }
 }
 
-impl HeartbeatShared {
+impl HeartbeatThreadShared {
     fn set_peers(&self, mut peers: BTreeMap<NodeId, PeerAddr>) {
         let mut state = self.lock();
         let local_node = &state.table.contacts().local_node;
@@ -207,29 +208,31 @@ struct HeartbeatWorker {
     incarnation: Incarnation,
     codec: HeartbeatCodec,
     sockets: Vec<UdpSocket>,
-    shared: Arc<HeartbeatShared>,
+    shared: Arc<HeartbeatThreadShared>,
     changes: watch::Sender<u64>,
-    snapshot_times: watch::Sender<Duration>,
+    contact_update_times: watch::Sender<Duration>,
 }
 
 impl HeartbeatWorker {
     fn run(mut self) {
         let mut next_send_time = clock::time_since_boot();
         while !self.shared.should_stop.load(Ordering::Relaxed) {
-            self.apply_new_links();
-            let (interval, changes) = self.receive_all();
+            self.adopt_new_link_sockets();
+            let (interval, changes) = self.receive_pending_heartbeats();
             let now = clock::time_since_boot();
             if now >= next_send_time {
                 self.send();
                 next_send_time = (next_send_time + interval).max(now);
             }
             self.changes.send_if_modified(|published| std::mem::replace(published, changes) != changes);
-            std::thread::sleep(next_send_time.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_SLEEP));
+            std::thread::sleep(
+                next_send_time.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_HEARTBEAT_THREAD_SLEEP),
+            );
         }
     }
 
     /// Takes over the addresses that [`HeartbeatService::set_links`] has set.
-    fn apply_new_links(&mut self) {
+    fn adopt_new_link_sockets(&mut self) {
         let (links, new_sockets) = {
             let mut state = self.shared.lock();
             let Some(new_sockets) = state.new_sockets.take() else { return };
@@ -246,10 +249,10 @@ impl HeartbeatWorker {
 
     /// Processes all datagrams that have arrived, then publishes the time at which the heartbeat contacts were updated.
     /// Returns the heartbeat interval and the change count of the table.
-    fn receive_all(&self) -> (Duration, u64) {
+    fn receive_pending_heartbeats(&self) -> (Duration, u64) {
         let previous_read_time = {
             let mut state = self.shared.lock();
-            state.table.begin_receive(clock::time_since_boot());
+            state.table.begin_receive_batch(clock::time_since_boot());
             state.table.contacts().as_of
         };
         // One byte longer than a valid datagram, so that a longer one is detected instead of cut to a valid length.
@@ -267,14 +270,14 @@ impl HeartbeatWorker {
                 let now = clock::time_since_boot();
                 let arrived_at = now.saturating_sub(age).max(previous_read_time);
                 if let Err(reason) = heartbeat.and_then(|heartbeat| state.table.accept(&heartbeat, arrived_at)) {
-                    state.table.count_refused(reason);
+                    state.table.count_refused_datagram(reason);
                 }
             }
         }
         let mut state = self.shared.lock();
         let now = clock::time_since_boot();
-        state.table.finish_receive(now);
-        self.snapshot_times.send_replace(now);
+        state.table.finish_receive_batch(now);
+        self.contact_update_times.send_replace(now);
         (state.table.contacts().interval, state.table.change_count())
     }
 
@@ -283,7 +286,7 @@ impl HeartbeatWorker {
             let mut state = self.shared.lock();
             let now = clock::time_since_boot();
             let log_progress = state.table.log_progress_at(now, clock::wall_ms());
-            (state.table.next_seq(now), log_progress, state.table.heard_entries(), state.peers.clone())
+            (state.table.next_seq(now), log_progress, state.table.last_heard_entries(), state.peers.clone())
         };
         let mut heartbeat = Heartbeat {
             from: self.local_node.clone(),
@@ -307,7 +310,7 @@ impl HeartbeatWorker {
                 }
             }
         }
-        self.shared.lock().table.advance_rotation(entries_written);
+        self.shared.lock().table.advance_peer_list_rotation(entries_written);
     }
 }
 

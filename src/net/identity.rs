@@ -9,7 +9,7 @@
 //! node is still a member of the cluster.
 
 use super::certificate::{self, KeyAndCertificate};
-use super::{JoinGrant, JoinKey, NetError};
+use super::{JoinGrant, JoiningNodeKey, NetError};
 use hafen_fs::FileMode;
 use hafen_model::NodeId;
 use rustls::pki_types::pem::PemObject;
@@ -80,7 +80,12 @@ impl NodeIdentity {
     ///
     /// Fails with [`NetError::OtherCluster`] or [`NetError::IdentityExists`] if the data directory already belongs to a
     /// cluster.
-    pub fn store_joined(data_dir: &Path, node: &NodeId, key: &JoinKey, grant: &JoinGrant) -> Result<Self, NetError> {
+    pub fn store_after_join(
+        data_dir: &Path,
+        node: &NodeId,
+        key: &JoiningNodeKey,
+        grant: &JoinGrant,
+    ) -> Result<Self, NetError> {
         refuse_existing_identity(data_dir, Some(&grant.cluster_id))?;
         let identity = Self {
             cluster_id: grant.cluster_id.clone(),
@@ -92,7 +97,7 @@ impl NodeIdentity {
             ca_key_pem: grant.ca_key_pem.clone(),
             heartbeat_key: grant.heartbeat_key,
         };
-        identity.check_consistency(&identity_dir(data_dir))?;
+        identity.ensure_key_and_certificates_match(&identity_dir(data_dir))?;
         identity.store(data_dir)?;
         Ok(identity)
     }
@@ -101,7 +106,7 @@ impl NodeIdentity {
     pub fn load(data_dir: &Path) -> Result<Self, NetError> {
         let dir = identity_dir(data_dir);
         let metadata = read_metadata(&dir)?.ok_or_else(|| NetError::NoIdentity { path: dir.clone() })?;
-        ensure_private(&dir, DIR_MODE)?;
+        ensure_owner_only_permissions(&dir, DIR_MODE)?;
         let heartbeat_key_hex = read_private_file(&dir.join("heartbeat.key"))?;
         let ca_key_path = dir.join("ca.key");
         let identity = Self {
@@ -116,12 +121,12 @@ impl NodeIdentity {
                 |_| NetError::Damaged { path: dir.join("heartbeat.key"), reason: "expected 64 hex digits".into() },
             )?,
         };
-        identity.check_consistency(&dir)?;
+        identity.ensure_key_and_certificates_match(&dir)?;
         Ok(identity)
     }
 
     /// Fails unless this identity belongs to the expected cluster.
-    pub fn expect_cluster(&self, data_dir: &Path, expected_cluster: &str) -> Result<(), NetError> {
+    pub fn ensure_belongs_to_cluster(&self, data_dir: &Path, expected_cluster: &str) -> Result<(), NetError> {
         if self.cluster_id == expected_cluster {
             return Ok(());
         }
@@ -133,14 +138,14 @@ impl NodeIdentity {
     }
 
     /// Whether this node can sign the certificates of joining nodes.
-    pub fn can_sign(&self) -> bool {
+    pub fn can_sign_certificates(&self) -> bool {
         self.ca_key_pem.is_some()
     }
 
     /// Signs the key of a certificate request as the key of `node`. Uses only the public key of the request.
     pub fn sign_csr(&self, csr_pem: &str, node: &NodeId, now_ms: u64) -> Result<String, NetError> {
         let ca_key = self.ca_key_pem.as_deref().ok_or(NetError::NoCaKey)?;
-        certificate::sign_request(&self.ca_certificate_pem, ca_key, node, csr_pem, now_ms)
+        certificate::sign_certificate_request(&self.ca_certificate_pem, ca_key, node, csr_pem, now_ms)
     }
 
     /// The private key of the cluster's CA, as PEM. It is passed on to each node that joins.
@@ -156,7 +161,7 @@ impl NodeIdentity {
     /// SHA-256 of this node's certificate, as browsers show it.
     pub fn fingerprint(&self) -> Result<hafen_model::Digest, NetError> {
         Ok(self
-            .chain_der()?
+            .certificate_chain_der()?
             .first()
             .map(|node_certificate| hafen_model::Digest::of(node_certificate))
             .unwrap_or_default())
@@ -167,7 +172,7 @@ impl NodeIdentity {
     }
 
     /// This node's certificate and the CA's. A joining node receives the CA's certificate only in this chain.
-    pub(super) fn chain_der(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
+    pub(super) fn certificate_chain_der(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
         let node_certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).map_err(pem_error)?;
         Ok(vec![node_certificate, self.ca_der()?])
     }
@@ -178,9 +183,10 @@ impl NodeIdentity {
 
     /// Checks that the parts belong together: the certificate names this node and is signed by this CA. Does not check
     /// the validity period.
-    fn check_consistency(&self, dir: &Path) -> Result<(), NetError> {
-        let chain = self.chain_der().map_err(|_| damaged(&dir.join("node.pem"), "not a certificate in PEM"))?;
-        if !certificate::belongs_to(&certificate::dns_names(&chain[0]), &self.node) {
+    fn ensure_key_and_certificates_match(&self, dir: &Path) -> Result<(), NetError> {
+        let chain =
+            self.certificate_chain_der().map_err(|_| damaged(&dir.join("node.pem"), "not a certificate in PEM"))?;
+        if !certificate::certificate_belongs_to_node(&certificate::dns_names(&chain[0]), &self.node) {
             return Err(damaged(&dir.join("node.pem"), format!("it is not the certificate of node `{}`", self.node)));
         }
         self.key_der().map_err(|_| damaged(&dir.join("node.key"), "not a private key in PEM"))?;
@@ -289,7 +295,7 @@ fn read_metadata(dir: &Path) -> Result<Option<IdentityMetadata>, NetError> {
     Ok(Some(metadata))
 }
 
-fn ensure_private(path: &Path, expected_mode: u32) -> Result<(), NetError> {
+fn ensure_owner_only_permissions(path: &Path, expected_mode: u32) -> Result<(), NetError> {
     let metadata = fs::metadata(path).map_err(file_error(path))?;
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 == 0 {
@@ -301,7 +307,7 @@ fn ensure_private(path: &Path, expected_mode: u32) -> Result<(), NetError> {
 
 fn read_private_file(path: &Path) -> Result<String, NetError> {
     use std::io::Read;
-    ensure_private(path, FILE_MODE)?;
+    ensure_owner_only_permissions(path, FILE_MODE)?;
 
     let mut text = String::new();
     let file = fs::File::open(path).map_err(file_error(path))?;

@@ -1,8 +1,8 @@
 //! The client side of `hafen join`, which adds a machine to a cluster: the messages, the new node's key, and its HTTP
 //! client.
 //!
-//! The new node builds a [`PinnedClient`] from a [`JoinToken`], and posts a [`JoinRequest`]. It receives a
-//! [`JoinGrant`], which [`crate::NodeIdentity::store_joined`] writes to disk.
+//! The new node builds a [`CaPinnedClient`] from a [`JoinToken`], and posts a [`JoinRequest`]. It receives a
+//! [`JoinGrant`], which [`crate::NodeIdentity::store_after_join`] writes to disk.
 //!
 //! Invariants: the joining node talks only to a server whose certificate chain leads to the CA in the token, so only
 //! members receive the secret. The private key never leaves the joining node. The server side of a join, and the
@@ -69,13 +69,13 @@ impl std::fmt::Debug for JoinGrant {
 }
 
 /// The key of a node that is about to join.
-pub struct JoinKey {
+pub struct JoiningNodeKey {
     pub(super) key_pem: String,
     /// The certificate request for [`JoinRequest::csr`].
     pub csr_pem: String,
 }
 
-impl JoinKey {
+impl JoiningNodeKey {
     pub fn generate() -> Result<Self, NetError> {
         let (key_pem, csr_pem) = certificate::new_signing_request()?;
         Ok(Self { key_pem, csr_pem })
@@ -84,12 +84,12 @@ impl JoinKey {
 
 /// An HTTPS client that pins the CA whose fingerprint is in the join token. It accepts any server certificate of that
 /// CA, whatever its name.
-pub struct PinnedClient {
+pub struct CaPinnedClient {
     addresses: Vec<std::net::SocketAddr>,
     client: reqwest::Client,
 }
 
-impl PinnedClient {
+impl CaPinnedClient {
     pub fn new(token: &JoinToken) -> Result<Self, NetError> {
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls::pinned_client_config(token.ca_fingerprint)?)

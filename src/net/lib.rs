@@ -28,15 +28,16 @@ pub mod token;
 #[cfg(test)]
 mod tests;
 
-pub use certificate::{belongs_to, server_name};
+pub use certificate::{certificate_belongs_to_node, server_name};
 pub use contacts::{
-    BootContact, HeartbeatContact, HeartbeatContacts, LinkContact, LinkState, LocalLogProgress, PeerHeartbeatReport,
+    HeartbeatContact, HeartbeatContacts, LinkState, LocalLogProgress, PeerBootHeartbeats, PeerHeartbeatReport,
+    PeerLinkStatus,
 };
 pub use error::NetError;
 pub use hafen_heartbeat::{contacts, datagram};
 pub use heartbeat::{HeartbeatConfig, HeartbeatService};
 pub use identity::NodeIdentity;
-pub use join::{JoinGrant, JoinKey, JoinRequest, PinnedClient};
-pub use listener::{EndlessResponse, PeerCert, serve};
-pub use peers::{PeerAddr, PeerClients, RequestRetry};
+pub use join::{CaPinnedClient, JoinGrant, JoinRequest, JoiningNodeKey};
+pub use listener::{EndlessStreamMarker, PeerCert, serve};
+pub use peers::{PeerAddr, PeerClients, RequestRetryPolicy};
 pub use token::{JoinToken, TokenError, TokenRecord, TokenRole};

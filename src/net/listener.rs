@@ -40,7 +40,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent TLS handshakes. A further connection closes the oldest handshake. A member needs
 /// only milliseconds for its handshake, so an attacker would have to open this many new connections in that time to
 /// lock the member out.
-pub const MAX_HANDSHAKES: usize = 256;
+pub const MAX_CONCURRENT_TLS_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
 /// The maximum number of concurrent requests on a connection without a client certificate. Further requests wait in the
@@ -56,7 +56,7 @@ const MAX_ANONYMOUS_HEADER_BYTES: u32 = 16 * 1024;
 pub const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for responses on a connection without a client certificate. The connection is closed if no request
 /// begins or ends for this long. That is enough for the largest response over a slow link. Streams are exempt if they
-/// carry [`EndlessResponse`].
+/// carry [`EndlessStreamMarker`].
 pub const ANONYMOUS_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The limit of connections from members: 64 nodes with a few links and connections each.
 pub const MAX_MEMBER_CONNECTIONS: usize = 1024;
@@ -64,7 +64,7 @@ pub const MAX_MEMBER_CONNECTIONS: usize = 1024;
 /// hardly notice it.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// How long an HTTP/1 client may take to send the headers of a request.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often HTTP/2 peers are pinged, so that connections of dead peers are closed.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// How long open requests may continue after the shutdown began.
@@ -72,20 +72,20 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// The client of a request: the DNS names of its verified certificate, or `None` if it has no certificate.
 ///
-/// Compare them with [`crate::belongs_to`]. The route must check whether that node is still a member.
+/// Compare them with [`crate::certificate_belongs_to_node`]. The route must check whether that node is still a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCert(pub Option<Arc<Vec<String>>>);
 
 /// A response extension that marks a stream which runs until the client disconnects. It exempts the connection from the
 /// time-outs for anonymous clients. Use it only for authenticated callers.
 #[derive(Debug, Clone, Copy)]
-pub struct EndlessResponse;
+pub struct EndlessStreamMarker;
 
 /// The limits for anonymous clients. Tests use lower ones.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListenerLimits {
     pub max_handshakes: usize,
-    pub max_anonymous: usize,
+    pub max_anonymous_connections: usize,
     pub idle_timeout: Duration,
     pub response_timeout: Duration,
 }
@@ -93,8 +93,8 @@ pub(super) struct ListenerLimits {
 /// Serves until `shutdown` is cancelled. After that, open requests have 2 s to finish.
 pub async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, router: Router, shutdown: CancellationToken) {
     let limits = ListenerLimits {
-        max_handshakes: MAX_HANDSHAKES,
-        max_anonymous: MAX_ANONYMOUS_CONNECTIONS,
+        max_handshakes: MAX_CONCURRENT_TLS_HANDSHAKES,
+        max_anonymous_connections: MAX_ANONYMOUS_CONNECTIONS,
         idle_timeout: ANONYMOUS_IDLE_TIMEOUT,
         response_timeout: ANONYMOUS_RESPONSE_TIMEOUT,
     };
@@ -109,7 +109,7 @@ pub(super) async fn serve_with_limits(
     shutdown: CancellationToken,
 ) {
     let slots = ConnectionSlots {
-        anonymous: Arc::new(Semaphore::new(limits.max_anonymous)),
+        anonymous: Arc::new(Semaphore::new(limits.max_anonymous_connections)),
         members: Arc::new(Semaphore::new(MAX_MEMBER_CONNECTIONS)),
     };
     let acceptor = TlsAcceptor::from(tls);
@@ -214,23 +214,25 @@ async fn serve_connection(
     limits: ListenerLimits,
 ) {
     let is_anonymous = peer.0.is_none();
-    let load = Arc::new(watch::Sender::new(ConnectionLoad::default()));
+    let load = Arc::new(watch::Sender::new(OpenRequestCounts::default()));
     let load_receiver = load.subscribe();
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let mut request_guard = RequestGuard::begin(&load);
+        let mut request_guard = OpenRequestGuard::begin(&load);
         let mut request: Request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
         let response = router.clone().oneshot(request);
         async move {
             let response = response.await?;
-            if response.extensions().get::<EndlessResponse>().is_some() {
-                request_guard.mark_endless();
+            if response.extensions().get::<EndlessStreamMarker>().is_some() {
+                request_guard.mark_as_endless_stream();
             }
-            Ok::<_, std::convert::Infallible>(response.map(|body| GuardedBody { body, _request_guard: request_guard }))
+            Ok::<_, std::convert::Infallible>(
+                response.map(|body| BodyWithRequestGuard { body, _request_guard: request_guard }),
+            )
         }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(KEEP_ALIVE_INTERVAL);
     if is_anonymous {
         builder.http1().max_buf_size(ANONYMOUS_BUFFER_BYTES as usize);
@@ -245,7 +247,7 @@ async fn serve_connection(
     let should_close = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = wait_until_inactive(load_receiver, limits), if is_anonymous => {}
+            () = wait_until_connection_inactive(load_receiver, limits), if is_anonymous => {}
         }
     };
     let result = tokio::select! {
@@ -262,18 +264,18 @@ async fn serve_connection(
 
 /// The requests of a connection that are in progress. A request ends with the last byte of its answer.
 #[derive(Debug, Clone, Copy, Default)]
-struct ConnectionLoad {
+struct OpenRequestCounts {
     requests: usize,
-    /// How many of the `requests` are streams that carry [`EndlessResponse`].
-    endless_requests: usize,
+    /// How many of the `requests` are streams that carry [`EndlessStreamMarker`].
+    endless_stream_requests: usize,
 }
 
 /// Returns when a connection has been idle for `idle_timeout`, or when none of its open requests has finished and none
 /// has begun for `response_timeout`.
-async fn wait_until_inactive(mut load: watch::Receiver<ConnectionLoad>, limits: ListenerLimits) {
+async fn wait_until_connection_inactive(mut load: watch::Receiver<OpenRequestCounts>, limits: ListenerLimits) {
     loop {
-        let ConnectionLoad { requests, endless_requests } = *load.borrow_and_update();
-        let timeout = if endless_requests > 0 {
+        let OpenRequestCounts { requests, endless_stream_requests } = *load.borrow_and_update();
+        let timeout = if endless_stream_requests > 0 {
             Duration::MAX
         } else if requests > 0 {
             limits.response_timeout
@@ -288,40 +290,40 @@ async fn wait_until_inactive(mut load: watch::Receiver<ConnectionLoad>, limits: 
 }
 
 /// Counts one request as in progress until it is dropped.
-struct RequestGuard {
-    load: Arc<watch::Sender<ConnectionLoad>>,
-    is_endless: bool,
+struct OpenRequestGuard {
+    load: Arc<watch::Sender<OpenRequestCounts>>,
+    is_endless_stream: bool,
 }
 
-impl RequestGuard {
-    fn begin(load: &Arc<watch::Sender<ConnectionLoad>>) -> Self {
+impl OpenRequestGuard {
+    fn begin(load: &Arc<watch::Sender<OpenRequestCounts>>) -> Self {
         load.send_modify(|load| load.requests += 1);
-        Self { load: load.clone(), is_endless: false }
+        Self { load: load.clone(), is_endless_stream: false }
     }
 
-    fn mark_endless(&mut self) {
-        if !std::mem::replace(&mut self.is_endless, true) {
-            self.load.send_modify(|load| load.endless_requests += 1);
+    fn mark_as_endless_stream(&mut self) {
+        if !std::mem::replace(&mut self.is_endless_stream, true) {
+            self.load.send_modify(|load| load.endless_stream_requests += 1);
         }
     }
 }
 
-impl Drop for RequestGuard {
+impl Drop for OpenRequestGuard {
     fn drop(&mut self) {
         self.load.send_modify(|load| {
             load.requests -= 1;
-            load.endless_requests -= usize::from(self.is_endless);
+            load.endless_stream_requests -= usize::from(self.is_endless_stream);
         });
     }
 }
 
 /// A response body whose request counts as in progress until the body is sent completely or dropped.
-struct GuardedBody {
+struct BodyWithRequestGuard {
     body: Body,
-    _request_guard: RequestGuard,
+    _request_guard: OpenRequestGuard,
 }
 
-impl HttpBody for GuardedBody {
+impl HttpBody for BodyWithRequestGuard {
     type Data = Bytes;
     type Error = axum::Error;
 

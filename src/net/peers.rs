@@ -72,7 +72,7 @@ impl PeerAddr {
 
 /// Whether a request may be executed twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestRetry {
+pub enum RequestRetryPolicy {
     /// Executing the request twice is harmless. If one link gives no answer, the request is sent again over the next
     /// one.
     Idempotent,
@@ -185,23 +185,23 @@ impl PeerClients {
         path: &str,
         body: Bytes,
         timeout: Duration,
-        retry: RequestRetry,
+        retry: RequestRetryPolicy,
     ) -> Result<Bytes, NetError> {
         self.send(node, Method::POST, path, body, timeout, retry).await
     }
 
     /// GETs `path` of a peer.
     pub async fn get(&self, node: &NodeId, path: &str, timeout: Duration) -> Result<Bytes, NetError> {
-        self.send(node, Method::GET, path, Bytes::new(), timeout, RequestRetry::Idempotent).await
+        self.send(node, Method::GET, path, Bytes::new(), timeout, RequestRetryPolicy::Idempotent).await
     }
 
     /// Sends a POST without a body over the best link, and returns the response as soon as it begins.
     pub async fn stream(&self, node: &NodeId, path: &str, timeout: Duration) -> Result<reqwest::Response, NetError> {
         let (port, links) = self.links_by_preference(node).unwrap_or_default();
-        let (_, client) = links.first().ok_or_else(|| not_sent(node, "it is not a known peer"))?;
+        let (_, client) = links.first().ok_or_else(|| not_sent_error(node, "it is not a known peer"))?;
         let request = client.post(format!("https://{}:{port}{path}", certificate::server_name(node))).send();
-        let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| not_sent(node, elapsed))?;
-        let response = response.map_err(|error| not_sent(node, error))?;
+        let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| not_sent_error(node, elapsed))?;
+        let response = response.map_err(|error| not_sent_error(node, error))?;
         match response.status() {
             status if status.is_success() => Ok(response),
             status => {
@@ -217,20 +217,23 @@ impl PeerClients {
         path: &str,
         body: Bytes,
         timeout: Duration,
-        retry: RequestRetry,
+        retry: RequestRetryPolicy,
     ) -> Result<Bytes, NetError> {
         let deadline = Instant::now() + timeout;
 
-        let (port, links) = self.links_by_preference(node).ok_or_else(|| not_sent(node, "it is not a known peer"))?;
+        let (port, links) =
+            self.links_by_preference(node).ok_or_else(|| not_sent_error(node, "it is not a known peer"))?;
         let url = format!("https://{}:{port}{path}", certificate::server_name(node));
-        let mut worst_error = not_sent(node, "it has no addresses");
+        let mut worst_error = not_sent_error(node, "it has no addresses");
         let mut stale_connection = None;
         for (attempts_made, (index, client)) in links.iter().enumerate() {
             let time_left = deadline.saturating_duration_since(Instant::now());
             let link_timeout = match retry {
                 // At least one link remains, the current one, so this never divides by zero.
-                RequestRetry::Idempotent => time_left / u32::try_from(links.len() - attempts_made).unwrap_or(u32::MAX),
-                RequestRetry::Never => time_left,
+                RequestRetryPolicy::Idempotent => {
+                    time_left / u32::try_from(links.len() - attempts_made).unwrap_or(u32::MAX)
+                }
+                RequestRetryPolicy::Never => time_left,
             };
             let request = client.request(method.clone(), &url).body(body.clone());
             let error = match send_once(node, request, link_timeout).await {
@@ -241,7 +244,7 @@ impl PeerClients {
             self.mark_link_failed(node, *index);
             tracing::debug!(%node, link = index, %error, "a link failed");
             if matches!(error, NetError::OutcomeUnknown { .. }) {
-                if retry == RequestRetry::Never {
+                if retry == RequestRetryPolicy::Never {
                     return Err(error);
                 }
                 stale_connection.get_or_insert(client);
@@ -330,11 +333,11 @@ pub(super) async fn send_once(
 }
 
 async fn send_and_read(node: &NodeId, request: reqwest::RequestBuilder) -> Result<Bytes, NetError> {
-    let mut response = request.send().await.map_err(|error| classify_error(node, &error))?;
+    let mut response = request.send().await.map_err(|error| classify_delivery_error(node, &error))?;
     let status = response.status();
     let limit = if status.is_success() { MAX_RESPONSE_BYTES } else { MAX_ERROR_BODY_BYTES };
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| classify_error(node, &error))? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| classify_delivery_error(node, &error))? {
         let remaining_bytes = limit - body.len();
         body.extend_from_slice(&chunk[..chunk.len().min(remaining_bytes)]);
         if chunk.len() > remaining_bytes {
@@ -349,15 +352,15 @@ async fn send_and_read(node: &NodeId, request: reqwest::RequestBuilder) -> Resul
 }
 
 /// Distinguishes a request that cannot have reached the peer from one that may have.
-fn classify_error(node: &NodeId, error: &reqwest::Error) -> NetError {
+fn classify_delivery_error(node: &NodeId, error: &reqwest::Error) -> NetError {
     let reason = describe_request_error(error);
     if error.is_connect() || error.is_builder() {
-        return not_sent(node, reason);
+        return not_sent_error(node, reason);
     }
     NetError::OutcomeUnknown { node: node.clone(), reason }
 }
 
-fn not_sent(node: &NodeId, reason: impl ToString) -> NetError {
+fn not_sent_error(node: &NodeId, reason: impl ToString) -> NetError {
     NetError::NotSent { node: node.clone(), reason: reason.to_string() }
 }
 

@@ -8,9 +8,9 @@
 //! client without a certificate (browsers, joining nodes; the routes decide what it may do), but never a client with a
 //! certificate of another CA.
 //!
-//! The validity period of a certificate is ignored ([`verify_ignoring_validity`]): machines boot with clocks that are
-//! days off, and their time server may be a service of this cluster. A node with a certificate of the CA is a member
-//! for as long as the routes accept it.
+//! The validity period of a certificate is ignored ([`verify_ignoring_validity_period`]): machines boot with clocks
+//! that are days off, and their time server may be a service of this cluster. A node with a certificate of the CA is a
+//! member for as long as the routes accept it.
 
 use super::{NetError, NodeIdentity};
 use hafen_model::Digest;
@@ -37,7 +37,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, NetEr
         .with_protocol_versions(TLS_VERSIONS)
         .map_err(tls_error)?
         .with_client_cert_verifier(Arc::new(NoExpiryClientVerifier(verifier)))
-        .with_single_cert(identity.chain_der()?, identity.key_der()?)
+        .with_single_cert(identity.certificate_chain_der()?, identity.key_der()?)
         .map_err(tls_error)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
@@ -52,7 +52,7 @@ pub fn client_config(identity: &NodeIdentity) -> Result<ClientConfig, NetError> 
         .map_err(tls_error)?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(identity.chain_der()?, identity.key_der()?)
+        .with_client_auth_cert(identity.certificate_chain_der()?, identity.key_der()?)
         .map_err(tls_error)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
@@ -75,17 +75,17 @@ pub fn pinned_client_config(ca_fingerprint: Digest) -> Result<ClientConfig, NetE
 
 /// Whether the certificate of an identity is signed by its CA.
 pub(super) fn is_signed_by_own_ca(identity: &NodeIdentity) -> Result<bool, NetError> {
-    let chain = identity.chain_der()?;
+    let chain = identity.certificate_chain_der()?;
     let roots = root_store(identity)?;
     let algorithms = crypto_provider().signature_verification_algorithms;
     let certificate = ParsedCertificate::try_from(&chain[0]).map_err(tls_error)?;
     let verify = |now| verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms.all);
-    Ok(verify_ignoring_validity(UnixTime::now(), verify).is_ok())
+    Ok(verify_ignoring_validity_period(UnixTime::now(), verify).is_ok())
 }
 
 /// Verifies a certificate at the time `now`. If only the validity period is wrong, verifies it again at a time within
 /// that period.
-fn verify_ignoring_validity<T>(
+fn verify_ignoring_validity_period<T>(
     now: UnixTime,
     verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
 ) -> Result<T, rustls::Error> {
@@ -109,7 +109,7 @@ impl ServerCertVerifier for NoExpiryServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        verify_ignoring_validity(now, |now| {
+        verify_ignoring_validity_period(now, |now| {
             self.0.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
         })
     }
@@ -160,7 +160,7 @@ impl ClientCertVerifier for NoExpiryClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        verify_ignoring_validity(now, |now| self.0.verify_client_cert(end_entity, intermediates, now))
+        verify_ignoring_validity_period(now, |now| self.0.verify_client_cert(end_entity, intermediates, now))
     }
 
     fn verify_tls12_signature(
@@ -210,7 +210,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
         roots.add(ca.clone().into_owned())?;
         let server = ParsedCertificate::try_from(end_entity)?;
         let verify = |now| verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], now, self.algorithms.all);
-        verify_ignoring_validity(now, verify).map(|()| ServerCertVerified::assertion())
+        verify_ignoring_validity_period(now, verify).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -4,23 +4,23 @@
 
 /// The description of each known format, and line prefixes that identify it. The first matching format wins. The order
 /// matters, because `corosync.conf` also has lines that begin with `node`.
-const KNOWN_FORMATS: [(&str, &[&str]); 4] = [
+const NON_CIB_FORMATS: [(&str, &[&str]); 4] = [
     ("the output of `crm_mon`", &["Cluster Summary:", "Cluster name:", "Stack:"]),
     ("the output of `pcs config`", &["Cluster Name:", "Corosync Nodes:", "Pacemaker Nodes:", "pcs "]),
     ("`corosync.conf`, which has no resources", &["totem", "nodelist"]),
     ("the text of crmsh", &["node ", "primitive ", "group ", "ms ", "clone ", "location ", "property "]),
 ];
 /// How many lines at the start of a file are inspected to detect its format.
-const MAX_SNIFFED_LINES: usize = 200;
+const MAX_FORMAT_DETECTION_LINES: usize = 200;
 
-pub(super) fn describe_format(text: &str) -> &'static str {
+pub(super) fn describe_non_cib_format(text: &str) -> &'static str {
     match text.trim_start().chars().next() {
         None => return "an empty file",
         Some('{' | '[') => return "JSON",
         Some(_) => {}
     }
-    let lines: Vec<&str> = text.lines().take(MAX_SNIFFED_LINES).map(str::trim_start).collect();
-    for (description, prefixes) in KNOWN_FORMATS {
+    let lines: Vec<&str> = text.lines().take(MAX_FORMAT_DETECTION_LINES).map(str::trim_start).collect();
+    for (description, prefixes) in NON_CIB_FORMATS {
         if lines.iter().any(|line| prefixes.iter().any(|prefix| line.starts_with(prefix))) {
             return description;
         }

@@ -18,7 +18,7 @@ pub(super) enum CibValueType {
 
 /// How the import treats an attribute or a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NameSupport {
+pub(super) enum ImportSupport {
     Imported(CibValueType),
     /// The import ignores the name without a report, because it cannot change a plan. A comment in the table gives the
     /// reason.
@@ -28,17 +28,17 @@ pub(super) enum NameSupport {
 }
 
 use CibValueType::{Boolean, Duration, Score, Text};
-use NameSupport::{Harmless, Imported, Unsupported};
+use ImportSupport::{Harmless, Imported, Unsupported};
 
-type SupportTable = &'static [(&'static [&'static str], NameSupport)];
+type ImportSupportTable = &'static [(&'static [&'static str], ImportSupport)];
 
-fn lookup(table: SupportTable, name: &str) -> Option<NameSupport> {
+fn lookup_support(table: ImportSupportTable, name: &str) -> Option<ImportSupport> {
     table.iter().find(|(names, _)| names.contains(&name)).map(|(_, support)| *support)
 }
 
 /// How the import treats a cluster option. `None` if the option is unknown.
-pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
-    const CLUSTER_OPTIONS: SupportTable = &[
+pub(super) fn cluster_option_support(name: &str) -> Option<ImportSupport> {
+    const CLUSTER_OPTIONS: ImportSupportTable = &[
         (&["cluster-name", "no-quorum-policy", "placement-strategy", "node-health-strategy"], Imported(Text)),
         (&["fencing-action", "stonith-action"], Imported(Text)),
         (
@@ -88,12 +88,12 @@ pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
         // Pacemaker itself has ignored these settings since version 2.0.
         (&["default-resource-stickiness", "default-resource-failure-stickiness", "is-managed-default"], Harmless),
     ];
-    lookup(CLUSTER_OPTIONS, name)
+    lookup_support(CLUSTER_OPTIONS, name)
 }
 
 /// How the import treats a meta-attribute of a resource, group, clone or bundle. `None` if the name is unknown.
-pub(super) fn meta_attribute_support(name: &str) -> Option<NameSupport> {
-    const META_ATTRIBUTES: SupportTable = &[
+pub(super) fn meta_attribute_support(name: &str) -> Option<ImportSupport> {
+    const META_ATTRIBUTES: ImportSupportTable = &[
         (&["priority", "resource-stickiness", "migration-threshold"], Imported(Score)),
         (&["clone-max", "clone-node-max", "clone-min"], Imported(Score)),
         (&["promoted-max", "master-max", "promoted-node-max", "master-node-max"], Imported(Score)),
@@ -111,13 +111,13 @@ pub(super) fn meta_attribute_support(name: &str) -> Option<NameSupport> {
         (&["resource-failure-stickiness", "resource_stickiness", "is_managed", "target_role"], Harmless),
         (&["restart-type"], Unsupported),
     ];
-    lookup(META_ATTRIBUTES, name)
+    lookup_support(META_ATTRIBUTES, name)
 }
 
 /// How the import treats a setting of an operation, whether it is an attribute, a meta-attribute or in `op_defaults`.
 /// `None` if the name is unknown.
-pub(super) fn op_setting_support(name: &str) -> Option<NameSupport> {
-    const OPERATION_SETTINGS: SupportTable = &[
+pub(super) fn op_setting_support(name: &str) -> Option<ImportSupport> {
+    const OPERATION_SETTINGS: ImportSupportTable = &[
         (&["name", "on-fail", "role"], Imported(Text)),
         (&["interval", "timeout"], Imported(Duration)),
         (&["enabled"], Imported(Boolean)),
@@ -125,13 +125,13 @@ pub(super) fn op_setting_support(name: &str) -> Option<NameSupport> {
         (&["start-delay", "interval-origin", "record-pending", "prereq"], Harmless),
         (&["requires"], Unsupported),
     ];
-    lookup(OPERATION_SETTINGS, name)
+    lookup_support(OPERATION_SETTINGS, name)
 }
 
 /// The attributes and the children that an element may have.
 pub(super) struct ElementSchema {
     pub imported_attrs: &'static [&'static str],
-    pub harmless_attrs: &'static [&'static str],
+    pub safely_ignored_attrs: &'static [&'static str],
     /// Attributes that have no counterpart in hafen and can change a plan.
     pub unsupported_attrs: &'static [&'static str],
     pub children: &'static [&'static str],
@@ -139,7 +139,7 @@ pub(super) struct ElementSchema {
 
 impl ElementSchema {
     const fn new(imported_attrs: &'static [&'static str], children: &'static [&'static str]) -> Self {
-        Self { imported_attrs, harmless_attrs: &[], unsupported_attrs: &[], children }
+        Self { imported_attrs, safely_ignored_attrs: &[], unsupported_attrs: &[], children }
     }
 }
 
@@ -148,12 +148,12 @@ pub(super) const COMMON_ATTRS: [&str; 4] = ["id", "description", "id-ref", "name
 
 /// The schema of an element, or `None` if the element is unknown.
 pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
-    const SETTING_BLOCKS: &[&str] = &["meta_attributes", "instance_attributes", "utilization"];
-    const RULE_CHILDREN: &[&str] = &["rule", "expression", "date_expression", "rsc_expression", "op_expression"];
+    const NVPAIR_BLOCK_TAGS: &[&str] = &["meta_attributes", "instance_attributes", "utilization"];
+    const RULE_CHILD_TAGS: &[&str] = &["rule", "expression", "date_expression", "rsc_expression", "op_expression"];
     Some(match tag {
         "cib" => ElementSchema {
             // Versions, and who last changed the CIB.
-            harmless_attrs: &[
+            safely_ignored_attrs: &[
                 "crm_feature_set",
                 "validate-with",
                 "epoch",
@@ -221,19 +221,19 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
             ElementSchema::new(&[], &["meta_attributes", "docker", "podman", "rkt", "network", "storage", "primitive"])
         }
         "docker" | "podman" | "rkt" => ElementSchema {
-            harmless_attrs: &["image", "network", "run-command", "options"],
+            safely_ignored_attrs: &["image", "network", "run-command", "options"],
             ..ElementSchema::new(&["replicas", "replicas-per-host", "promoted-max", "masters"], &[])
         },
         "network" => ElementSchema {
-            harmless_attrs: &["host-interface", "host-netmask", "add-host"],
+            safely_ignored_attrs: &["host-interface", "host-netmask", "add-host"],
             ..ElementSchema::new(&["ip-range-start", "control-port"], &["port-mapping"])
         },
         "port-mapping" => {
-            ElementSchema { harmless_attrs: &["port", "internal-port", "range"], ..ElementSchema::new(&[], &[]) }
+            ElementSchema { safely_ignored_attrs: &["port", "internal-port", "range"], ..ElementSchema::new(&[], &[]) }
         }
         "storage" => ElementSchema::new(&[], &["storage-mapping"]),
         "storage-mapping" => ElementSchema {
-            harmless_attrs: &["source-dir", "source-dir-root", "target-dir", "options"],
+            safely_ignored_attrs: &["source-dir", "source-dir-root", "target-dir", "options"],
             ..ElementSchema::new(&[], &[])
         },
         "operations" => ElementSchema::new(&[], &["op"]),
@@ -271,13 +271,13 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
             &["target", "target-pattern", "target-attribute", "target-value", "index", "devices"],
             &[],
         ),
-        "rule" => ElementSchema::new(&["score", "score-attribute", "role", "boolean-op"], RULE_CHILDREN),
+        "rule" => ElementSchema::new(&["score", "score-attribute", "role", "boolean-op"], RULE_CHILD_TAGS),
         "expression" => ElementSchema::new(&["attribute", "operation", "value", "type", "value-source"], &[]),
         "date_expression" => ElementSchema::new(&["operation", "start", "end"], &["duration", "date_spec"]),
         "duration" => ElementSchema::new(&["seconds", "minutes", "hours", "days", "weeks", "months", "years"], &[]),
         "date_spec" => ElementSchema {
             // Pacemaker itself ignores the `moon` attribute.
-            harmless_attrs: &["moon"],
+            safely_ignored_attrs: &["moon"],
             ..ElementSchema::new(
                 &[
                     "seconds",
@@ -300,12 +300,12 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
         "tickets" => ElementSchema::new(&[], &["ticket_state"]),
         "ticket_state" => ElementSchema {
             // Only the ticket manager (booth) uses these attributes.
-            harmless_attrs: &["last-granted", "owner", "expires", "term", "booth-cfg-name"],
+            safely_ignored_attrs: &["last-granted", "owner", "expires", "term", "booth-cfg-name"],
             ..ElementSchema::new(&["granted", "standby"], &[])
         },
         "node_state" => ElementSchema {
             // These attributes are debugging information, or are older forms of attributes that the import reads.
-            harmless_attrs: &[
+            safely_ignored_attrs: &[
                 "ha",
                 "crm-debug-origin",
                 "shutdown",
@@ -320,13 +320,13 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
             ],
             ..ElementSchema::new(&["uname", "in_ccm", "crmd", "join", "expected"], &["lrm", "transient_attributes"])
         },
-        "transient_attributes" => ElementSchema::new(&[], SETTING_BLOCKS),
+        "transient_attributes" => ElementSchema::new(&[], NVPAIR_BLOCK_TAGS),
         "lrm" => ElementSchema::new(&[], &["lrm_resources", "lrm_agents"]),
         // Operation histories are by far the largest part of a CIB. The import reads their results, parameter digests
         // and migration peers. Their other attributes, such as durations and agent output, cannot change a plan.
         "lrm_resources" => ElementSchema::new(&[], &["lrm_resource"]),
         "lrm_resource" => ElementSchema {
-            harmless_attrs: &["container", "version"],
+            safely_ignored_attrs: &["container", "version"],
             ..ElementSchema::new(&["class", "provider", "type", "shutdown-lock"], &["lrm_rsc_op"])
         },
         _ => return None,

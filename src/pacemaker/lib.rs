@@ -1,8 +1,8 @@
 //! Imports a Pacemaker cluster: converts its CIB to a spec and a state of hafen.
 //!
 //! The import finds out what is configured, what state the cluster is in, and what has no counterpart in hafen. It
-//! takes the XML and the current time, and returns a [`CibImport`] with a [`Spec`], a [`State`] and one [`ImportLoss`]
-//! for each thing that was left out.
+//! takes the XML and the current time, and returns a [`CibImport`] with a [`Spec`], a [`State`] and one
+//! [`ImportOmission`] for each thing that was left out.
 //!
 //! Invariants: no input causes a panic, and the result is deterministic. Everything in the CIB that the import ignores
 //! is reported, unless `known_names` lists it as harmless.
@@ -33,24 +33,24 @@ mod unsupported;
 mod values;
 mod xml;
 
-pub use config::constraints::SetConstraints;
-pub use config::transient::TransientConstraint;
-pub use loss::ImportLoss;
+pub use config::constraints::ResourceSetConstraints;
+pub use config::transient::TemporaryConstraint;
+pub use loss::ImportOmission;
 pub use xml::{MAX_XML_BYTES, XmlError, XmlErrorKind};
 
 use config::bundles::BundleLayout;
 use config::constraints::ConstraintReader;
 use config::fencing::{fencing_levels, read_fence_devices};
 use config::location::LocationReader;
-use config::options::{CibOptions, IdResolver};
-use config::resources::{CibClusterSettings, CibServices, ResourceReader};
-use config::rules::{CibNodeFacts, CibRuleInput};
+use config::options::{CibOptions, IdRefResolver};
+use config::resources::{CibClusterSettings, CibResources, ResourceReader};
+use config::rules::{CibNodeProperties, CibRuleInput};
 use hafen_model::{
     BundlePart, Cluster, FenceWhen, FencingAction, FencingPolicy, NodeDefinition, NodeId, NodeRole, Placement,
     QuorumLoss, Score, Scoring, Spec,
 };
 use hafen_state::{Leader, OverrideScope, State};
-use loss::LossCollector;
+use loss::OmissionCollector;
 use renames::sanitize_name;
 use status::StatusReader;
 use status::nodes::ImportedNode;
@@ -63,27 +63,29 @@ use xml::{XmlElement, XmlTree};
 pub struct CibImport {
     pub spec: Spec,
     pub state: State,
-    pub losses: Vec<ImportLoss>,
+    pub losses: Vec<ImportOmission>,
     /// The order and colocation constraints that use resource sets, in their original form.
-    pub sets: SetConstraints,
+    pub sets: ResourceSetConstraints,
     /// Temporary constraints, such as those of `crm_resource --move`. `spec` includes them, because they are in force
     /// now.
-    pub transient_constraints: Vec<TransientConstraint>,
+    pub temporary_constraints: Vec<TemporaryConstraint>,
 }
 
 impl CibImport {
     /// The spec without the temporary constraints.
-    pub fn permanent_spec(&self) -> Spec {
+    pub fn spec_without_temporary_constraints(&self) -> Spec {
         let mut spec = self.spec.clone();
-        spec.locations
-            .retain(|name, _| !self.transient_constraints.iter().any(|constraint| constraint.produced_location(name)));
+        spec.locations.retain(|name, _| {
+            !self.temporary_constraints.iter().any(|constraint| constraint.is_source_of_location(name))
+        });
         spec
     }
 
-    /// The state to use with [`CibImport::permanent_spec`]. It contains the temporary moves and bans as overrides.
+    /// The state to use with [`CibImport::spec_without_temporary_constraints`]. It contains the temporary moves and
+    /// bans as overrides.
     pub fn state_with_overrides(&self) -> State {
         let mut state = self.state.clone();
-        for constraint in &self.transient_constraints {
+        for constraint in &self.temporary_constraints {
             if constraint.expires_ms.is_some_and(|end| end <= state.now_ms) {
                 continue;
             }
@@ -96,7 +98,7 @@ impl CibImport {
     }
 
     /// Whether something was left out that can change a plan.
-    pub fn is_lossy(&self) -> bool {
+    pub fn has_plan_changing_omission(&self) -> bool {
         self.losses.iter().any(|loss| loss.changes_plan)
     }
 }
@@ -123,10 +125,10 @@ pub enum ImportError {
 /// Reads a CIB. `now` is in seconds since 1970. Rules with dates and the expiry of failures depend on it.
 pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
     if !text.trim_start().starts_with('<') {
-        return Err(ImportError::Other { what: detect_format::describe_format(text) });
+        return Err(ImportError::Other { what: detect_format::describe_non_cib_format(text) });
     }
     let mut tree = XmlTree::parse(text)?;
-    let mut losses = LossCollector::default();
+    let mut losses = OmissionCollector::default();
     renames::rename_invalid_names(&mut tree, &mut losses);
     let root = tree.root();
     let configuration = match root.tag() {
@@ -135,7 +137,7 @@ pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
         "configuration" => root,
         tag => return Err(ImportError::NotACib { found: tag.chars().take(40).collect() }),
     };
-    let bundles = config::bundles::read_layouts(configuration);
+    let bundles = config::bundles::read_bundle_layouts(configuration);
     Ok(convert_cib(text, root, configuration, &bundles, losses, now))
 }
 
@@ -143,10 +145,10 @@ pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
 struct ImportContext<'g, 'a> {
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
-    id_resolver: &'g IdResolver<'a>,
+    id_ref_resolver: &'g IdRefResolver<'a>,
     options: &'g CibOptions<'a>,
-    services: &'g CibServices<'a>,
-    facts: &'g [CibNodeFacts<'a>],
+    services: &'g CibResources<'a>,
+    facts: &'g [CibNodeProperties<'a>],
     /// The number of nodes in the `configuration` section. They are the first entries of `facts`; the rest appear only
     /// in the status section.
     configured_node_count: usize,
@@ -160,16 +162,16 @@ fn convert_cib<'a>(
     root: XmlElement<'a>,
     configuration: XmlElement<'a>,
     bundles: &'a [BundleLayout],
-    mut losses: LossCollector,
+    mut losses: OmissionCollector,
     now: Option<i64>,
 ) -> CibImport {
-    unsupported::report_unused_content(root, &mut losses);
-    config::bundles::report_excess_replicas(configuration, &mut losses);
-    let id_resolver = IdResolver::new(configuration);
+    unsupported::report_unimported_content(root, &mut losses);
+    config::bundles::report_replicas_over_limit(configuration, &mut losses);
+    let id_ref_resolver = IdRefResolver::new(configuration);
     let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
     let crm_config = configuration.child("crm_config");
     let values = crm_config
-        .map(|element| id_resolver.block_values(element, "cluster_property_set", &rule_input))
+        .map(|element| id_ref_resolver.merge_nvpair_blocks(element, "cluster_property_set", &rule_input))
         .unwrap_or_default();
     let options = CibOptions(values);
     let fencing_enabled = status::nodes::fencing_enabled(&options);
@@ -185,9 +187,9 @@ fn convert_cib<'a>(
     };
     let status = root.child("status");
     match status {
-        None => losses.add_document_note(root, NO_STATUS_MESSAGE),
+        None => losses.add_note_about_whole_cib(root, NO_STATUS_MESSAGE),
         Some(status) if status.child("node_state").is_none() => {
-            losses.add_harmless(status, "no node is known to be up")
+            losses.add_harmless_omission(status, "no node is known to be up")
         }
         Some(_) => {}
     }
@@ -198,33 +200,34 @@ fn convert_cib<'a>(
         quorum_loss,
         ignores_quorum: no_quorum_policy == "ignore",
         uses_utilization: status::nodes::uses_utilization(&options),
-        has_unfencing: resources.is_some_and(|element| has_unfencing_device(element, &id_resolver, &rule_input)),
+        has_unfencing_provider: resources
+            .is_some_and(|element| has_unfencing_device(element, &id_ref_resolver, &rule_input)),
         now,
     };
     let reader = ResourceReader {
-        id_resolver: &id_resolver,
+        id_ref_resolver: &id_ref_resolver,
         settings,
         bundles,
         templates: BTreeMap::new(),
         rsc_defaults: configuration.child("rsc_defaults"),
         op_defaults: configuration.child("op_defaults"),
         losses: &mut losses,
-        services: CibServices::default(),
-        last_rank: 0,
+        services: CibResources::default(),
+        last_definition_position: 0,
     };
     let services = match resources {
         Some(resources) => reader.read(resources),
-        None => CibServices::default(),
+        None => CibResources::default(),
     };
     let dc_uuid = root.attr("dc-uuid");
     let (facts, mut nodes) =
-        status::nodes::read_nodes(&id_resolver, configuration, status, &options, dc_uuid, &services, now);
+        status::nodes::read_nodes(&id_ref_resolver, configuration, status, &options, dc_uuid, &services, now);
     let configured_node_count = nodes.iter().filter(|node| node.is_configured).count();
     report_dropped_nodes(configuration, &nodes, &mut losses);
     let context = ImportContext {
         configuration,
         status,
-        id_resolver: &id_resolver,
+        id_ref_resolver: &id_ref_resolver,
         options: &options,
         services: &services,
         facts: &facts,
@@ -233,11 +236,11 @@ fn convert_cib<'a>(
         fencing_enabled,
         now,
     };
-    report_manual_settings(&context, &nodes, &mut losses);
+    report_standby_and_maintenance(&context, &nodes, &mut losses);
     let mut spec = build_spec(&context, &nodes, quorum_loss, &mut losses);
-    let ConstraintDetails { mut skipped_probes, sets, transient_constraints } =
+    let ConstraintDataOutsideSpec { mut skipped_probes, sets, temporary_constraints } =
         read_constraints(&mut spec, &context, &mut losses);
-    config::containers::apply_containers(&mut spec, &services);
+    config::containers::apply_container_meta_attributes(&mut spec, &services);
     let reader = StatusReader::new(&spec, &context, &mut nodes);
     let mut state = reader.read();
     // On the cluster nodes, Pacemaker probes neither a bundle's remote connection nor the resource inside its
@@ -250,7 +253,7 @@ fn convert_cib<'a>(
     }
     config::locks::record_skipped_probes(&mut state, &spec, &services, &skipped_probes);
     for element in config::locks::apply_shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
-        losses.add_plan_changing(
+        losses.add_plan_changing_omission(
             element,
             "the resource waits for its node; this is written as the Location `shutdown-lock-NAME`",
         );
@@ -264,23 +267,24 @@ fn convert_cib<'a>(
     let has_quorum =
         status.is_none() || root.attr("have-quorum").is_none_or(|value| config::rules::is_true(Some(value)));
     state.without_quorum = !has_quorum && no_quorum_policy != "ignore";
-    CibImport { spec, state, losses: losses.finish(text), sets, transient_constraints }
+    CibImport { spec, state, losses: losses.finish(text), sets, temporary_constraints }
 }
 
 /// Whether a top-level fence device has the meta-attribute `provides=unfencing`.
 fn has_unfencing_device<'a>(
     resources: XmlElement<'a>,
-    id_resolver: &IdResolver<'a>,
+    id_ref_resolver: &IdRefResolver<'a>,
     rule_input: &CibRuleInput<'_>,
 ) -> bool {
     let mut devices = resources.children_named("primitive").filter(|element| element.attr("class") == Some("stonith"));
     devices.any(|element| {
-        id_resolver.block_values(element, "meta_attributes", rule_input).get("provides") == Some(&"unfencing")
+        id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", rule_input).get("provides")
+            == Some(&"unfencing")
     })
 }
 
 /// Reports the `node` elements that did not become one of `nodes`.
-fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], losses: &mut LossCollector) {
+fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], losses: &mut OmissionCollector) {
     for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
         if nodes.iter().any(|node| node.element.index() == element.index()) {
             continue;
@@ -288,30 +292,37 @@ fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>
         match element.attr("type").unwrap_or("") {
             // A remote node is dropped if no connection resource leads to it, or if it is a bundle node (the inside of
             // a container).
-            "remote" => losses.add_harmless(element, "no connection leads there"),
+            "remote" => losses.add_harmless_omission(element, "no connection leads there"),
             node_type => {
-                losses.add_plan_changing(element, format!("a node of type {node_type} has no counterpart yet"))
+                losses.add_plan_changing_omission(element, format!("a node of type {node_type} has no counterpart yet"))
             }
         }
     }
 }
 
 /// Reports standby and maintenance. In hafen an operator sets them with a command, so manifests do not contain them.
-fn report_manual_settings(context: &ImportContext<'_, '_>, nodes: &[ImportedNode<'_>], losses: &mut LossCollector) {
+fn report_standby_and_maintenance(
+    context: &ImportContext<'_, '_>,
+    nodes: &[ImportedNode<'_>],
+    losses: &mut OmissionCollector,
+) {
     for node in nodes {
-        let name = context.facts[node.facts_index].name;
+        let name = context.facts[node.node_properties_index].name;
         if node.in_standby {
-            losses.add_harmless(node.element, format!("drained by hand: `hafen drain {name}` does the same"));
+            losses.add_harmless_omission(node.element, format!("drained by hand: `hafen drain {name}` does the same"));
         }
         if node.in_maintenance {
-            losses
-                .add_harmless(node.element, format!("set by hand: `hafen maintenance on --node {name}` does the same"));
+            losses.add_harmless_omission(
+                node.element,
+                format!("set by hand: `hafen maintenance on --node {name}` does the same"),
+            );
         }
     }
     if context.options.bool_or(&["maintenance-mode"], false)
         && let Some(element) = context.configuration.child("crm_config")
     {
-        losses.add_harmless(element, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
+        losses
+            .add_harmless_omission(element, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
     }
 }
 
@@ -320,17 +331,18 @@ fn build_spec<'a>(
     context: &ImportContext<'_, 'a>,
     nodes: &[ImportedNode<'a>],
     quorum_loss: QuorumLoss,
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) -> Spec {
     let ImportContext { configuration, status, options, services, .. } = *context;
     // A fence device may name nodes that appear only in the status section. Ignore those nodes, because they get no
     // Node document.
     let configured_nodes = nodes.iter().filter(|node| node.is_configured);
-    let node_names: Vec<&str> = configured_nodes.clone().map(|node| context.facts[node.facts_index].name).collect();
+    let node_names: Vec<&str> =
+        configured_nodes.clone().map(|node| context.facts[node.node_properties_index].name).collect();
     let fence_devices = read_fence_devices(services, options, status, &node_names, losses);
     let mut definitions = BTreeMap::new();
     for node in configured_nodes {
-        let facts = &context.facts[node.facts_index];
+        let facts = &context.facts[node.node_properties_index];
         let mut definition = NodeDefinition::new(if node.is_remote { NodeRole::Remote } else { NodeRole::Voter });
         if node.is_remote {
             definition.connection = Some(facts.name.into());
@@ -385,7 +397,10 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
 
 /// Maps each CIB tag to the objects that have the tag, and each resource template to the primitives that use it.
 /// Constraints may name a tag or a template instead of a resource.
-fn tag_members<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) -> BTreeMap<&'a str, Vec<&'a str>> {
+fn members_by_tag_or_template<'a>(
+    configuration: XmlElement<'a>,
+    services: &CibResources<'a>,
+) -> BTreeMap<&'a str, Vec<&'a str>> {
     let tags = configuration.child("tags").into_iter().flat_map(|tags| tags.children_named("tag"));
     let mut members_by_name: BTreeMap<&str, Vec<&str>> =
         tags.map(|tag| (tag.id(), tag.children_named("obj_ref").map(XmlElement::id).collect())).collect();
@@ -402,39 +417,39 @@ fn tag_members<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) ->
 }
 
 /// What reading the constraints yields in addition to the Orders, Colocations and Locations in the spec.
-struct ConstraintDetails<'a> {
+struct ConstraintDataOutsideSpec<'a> {
     /// Pairs of a resource and a node on which it is not probed.
     skipped_probes: Vec<(&'a str, &'a str)>,
-    sets: SetConstraints,
-    transient_constraints: Vec<TransientConstraint>,
+    sets: ResourceSetConstraints,
+    temporary_constraints: Vec<TemporaryConstraint>,
 }
 
 /// Adds the constraints to a spec.
 fn read_constraints<'a>(
     spec: &mut Spec,
     context: &ImportContext<'_, 'a>,
-    losses: &mut LossCollector,
-) -> ConstraintDetails<'a> {
-    let ImportContext { configuration, id_resolver, services, now, .. } = *context;
+    losses: &mut OmissionCollector,
+) -> ConstraintDataOutsideSpec<'a> {
+    let ImportContext { configuration, id_ref_resolver, services, now, .. } = *context;
     let facts = &context.facts[..context.configured_node_count];
-    let tags = tag_members(configuration, services);
+    let tags = members_by_tag_or_template(configuration, services);
     let mut constraints = ConstraintReader {
         services,
         tags: &tags,
         losses,
         orders: BTreeMap::new(),
         colocations: BTreeMap::new(),
-        sets: SetConstraints::default(),
-        pair_count: 0,
+        sets: ResourceSetConstraints::default(),
+        expanded_pair_count: 0,
     };
     let mut location_reader = LocationReader {
-        id_resolver,
+        id_ref_resolver,
         nodes: facts,
         bundle_node_names: services.bundle_node_names.clone(),
         now,
         locations: BTreeMap::new(),
         skipped_probes: Vec::new(),
-        transient_constraints: Vec::new(),
+        temporary_constraints: Vec::new(),
     };
     for element in configuration.child("constraints").into_iter().flat_map(XmlElement::children) {
         match element.tag() {
@@ -442,26 +457,28 @@ fn read_constraints<'a>(
             "rsc_colocation" => constraints.read_colocation(element),
             "rsc_location" => location_reader.read_location(element, &mut constraints),
             "rsc_ticket" => constraints.read_ticket(element, &mut spec.tickets),
-            tag => constraints.losses.add_plan_changing(element, format!("constraints of kind {tag} are not known")),
+            tag => constraints
+                .losses
+                .add_plan_changing_omission(element, format!("constraints of kind {tag} are not known")),
         }
     }
-    add_health_locations(&mut location_reader, context, constraints.losses);
+    add_node_health_locations(&mut location_reader, context, constraints.losses);
     spec.orders = constraints.orders;
     spec.colocations = constraints.colocations;
     spec.locations = location_reader.locations;
-    ConstraintDetails {
+    ConstraintDataOutsideSpec {
         skipped_probes: location_reader.skipped_probes,
         sets: constraints.sets,
-        transient_constraints: location_reader.transient_constraints,
+        temporary_constraints: location_reader.temporary_constraints,
     }
 }
 
 /// Converts the current node health scores (`node-health-strategy`) to Locations. Resources with
 /// `allow-unhealthy-nodes` get none.
-fn add_health_locations(
+fn add_node_health_locations(
     reader: &mut LocationReader<'_, '_>,
     context: &ImportContext<'_, '_>,
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) {
     let mut scores = BTreeMap::new();
     for facts in reader.nodes {
@@ -475,10 +492,10 @@ fn add_health_locations(
     }
     if let Some(element) = context.configuration.child("crm_config") {
         let message = "`node-health-strategy` is written as what it comes to now, in the Locations `health-NAME`";
-        losses.add_plan_changing(element, message);
+        losses.add_plan_changing_omission(element, message);
     }
     let services = context.services;
-    for name in &services.top_level_ids {
+    for name in &services.top_level_resource_ids {
         let allows_unhealthy_nodes = services.primitives_of(name).iter().all(|member| {
             config::rules::is_true(services.primitives[member].meta.get("allow-unhealthy-nodes").copied())
         });

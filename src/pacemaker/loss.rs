@@ -1,6 +1,6 @@
 //! Collects what an import leaves out.
 //!
-//! The other modules of the import report each omission here. The result is a list of [`ImportLoss`] values without
+//! The other modules of the import report each omission here. The result is a list of [`ImportOmission`] values without
 //! duplicates, in the order in which they appear in the XML.
 
 use super::xml::XmlElement;
@@ -9,7 +9,7 @@ use std::fmt;
 
 /// Something in a CIB that the import leaves out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ImportLoss {
+pub struct ImportOmission {
     /// The element: its tag, and its id if it has one.
     #[serde(rename = "at")]
     pub element: String,
@@ -22,34 +22,34 @@ pub struct ImportLoss {
     pub changes_plan: bool,
 }
 
-impl fmt::Display for ImportLoss {
+impl fmt::Display for ImportOmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "line {}: {}: {}", self.line, self.element, self.message)
     }
 }
 
 #[derive(Default)]
-pub(super) struct LossCollector {
+pub(super) struct OmissionCollector {
     /// The omissions reported so far. Their `line` field holds a byte offset in the XML, until `finish` converts it to
     /// a line number.
-    losses: Vec<ImportLoss>,
+    losses: Vec<ImportOmission>,
 }
 
-impl LossCollector {
+impl OmissionCollector {
     /// Reports something that is left out and can change a plan.
-    pub fn add_plan_changing(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
+    pub fn add_plan_changing_omission(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
         self.add(element, message.into(), true);
     }
 
     /// Reports something that is left out and cannot change a plan.
-    pub fn add_harmless(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
+    pub fn add_harmless_omission(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
         self.add(element, message.into(), false);
     }
 
     /// Adds a note about the CIB as a whole, such as a missing section. The note is listed first, and does not count as
     /// an omission that can change a plan.
-    pub fn add_document_note(&mut self, root: XmlElement<'_>, message: &str) {
-        self.losses.push(ImportLoss {
+    pub fn add_note_about_whole_cib(&mut self, root: XmlElement<'_>, message: &str) {
+        self.losses.push(ImportOmission {
             element: root.tag().to_owned(),
             line: 0,
             message: message.to_owned(),
@@ -62,11 +62,11 @@ impl LossCollector {
             "" => element.tag().to_owned(),
             id => format!("{} {id}", element.tag()),
         };
-        self.losses.push(ImportLoss { element: element_label, line: element.offset(), message, changes_plan });
+        self.losses.push(ImportOmission { element: element_label, line: element.offset(), message, changes_plan });
     }
 
     /// Sorts the omissions, and replaces their byte offsets by line numbers in one pass over the text.
-    pub fn finish(mut self, text: &str) -> Vec<ImportLoss> {
+    pub fn finish(mut self, text: &str) -> Vec<ImportOmission> {
         self.losses.sort_by(|a, b| a.line.cmp(&b.line).then_with(|| a.cmp(b)));
         self.losses.dedup();
         let mut line = 1;

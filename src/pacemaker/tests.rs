@@ -1,7 +1,7 @@
 //! Imports small clusters from a CIB.
 
 use super::*;
-use hafen_manifest::{Purpose, SourceFile, load_for};
+use hafen_manifest::{Purpose, SourceFile, load_for_purpose};
 use hafen_model::{
     AgentCatalogue, DeepMonitor, Discovery, Location, MonitorDepths, NodeSelector, OnLoss, OrderStrength, ResourceId,
     Role, Strength, TargetRole,
@@ -266,7 +266,7 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
         imported.state.nodes
     );
     assert!(imported.losses[0].message.starts_with("this file holds no status"), "{:?}", imported.losses);
-    assert!(!imported.is_lossy(), "the manifests lack nothing");
+    assert!(!imported.has_plan_changing_omission(), "the manifests lack nothing");
     let outcome = hafen_plan::transition(&imported.spec, &imported.state);
     let starts: Vec<&str> = outcome.actions.iter().map(|action| action.resource.as_str()).collect();
     assert_eq!(starts, ["x", "y"], "{outcome:?}");
@@ -316,7 +316,7 @@ fn unsupported_elements_are_reported_as_losses() {
     let reported: Vec<(&str, bool)> =
         imported.losses.iter().map(|loss| (loss.element.as_str(), loss.changes_plan)).collect();
     assert_eq!(reported, [("mystery m", true), ("rsc_order o", true)]);
-    assert!(imported.is_lossy());
+    assert!(imported.has_plan_changing_omission());
 }
 
 #[test]
@@ -455,7 +455,7 @@ fn round_trip_spec(imported: &CibImport) -> Spec {
     let files = manifests::to_manifests(&imported.spec, &imported.sets).into_iter();
     let files: Vec<SourceFile> =
         files.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).collect();
-    let loaded = load_for(Purpose::Plan, &files, &AgentCatalogue::default());
+    let loaded = load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
     let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
     Spec { origins: BTreeMap::new(), ..spec }
 }
@@ -498,7 +498,7 @@ fn a_second_monitor_and_a_stopped_role_monitor_are_losses() {
     assert!(messages.contains(&"copies that are to be stopped are not watched: no monitor every 30s"), "{messages:?}");
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, std::time::Duration::from_secs(10));
-    assert!(!imported.is_lossy());
+    assert!(!imported.has_plan_changing_omission());
 }
 
 #[test]

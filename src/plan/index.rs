@@ -44,7 +44,7 @@ define_indexes! {
     /// A clone. Indexes are in order of name.
     CloneIdx,
     /// A placement unit, which the planner places as a whole: a clone with all its replicas, or an uncloned primitive.
-    UnitIdx,
+    PlacementUnitIdx,
     /// A colocation between two placement units.
     ColocationIdx,
     /// An instance that has a claim or an assignment. Indexes are in order of name.

@@ -32,7 +32,7 @@ mod testing;
 pub use explain::dry_run::{DryRun, DryRunRound};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,
-    obstacles_on_node, resources_with_failover, standby_resources,
+    obstacles_on_node, resources_node_could_take_over, resources_that_can_fail_over,
 };
 pub use explain::predict::{PredictedAction, PredictedKind, Prediction, predict, predict_with_outages};
 pub use explain::situation::situation;
@@ -42,9 +42,9 @@ pub use explain::unplaced::{UnpromotedResource, unplaced_instances, unpromoted_r
 pub use explain::{
     Explanation, InstanceExplanation, NodeExplanation, PromotionExplanation, ScoreContribution, explain,
 };
-pub use operator_stops::{OperatorStop, OperatorStops, is_target_deferred, operator_stops};
-pub use order::graph::{Graph, PendingAnnouncement, Step, StepKind};
-pub use order::{order, order_without_notices};
+pub use operator_stops::{OperatorStop, OperatorStops, is_target_delayed_by_override, operator_stops};
+pub use order::graph::{Graph, PendingCloneNotification, Step, StepKind};
+pub use order::{order, order_without_notifications};
 pub use pacemaker::sequence::SequencedEntry;
 pub use pacemaker::transition::{NodeRoles, TransitionAction, TransitionOp, TransitionOutcome, transition};
 pub use place::assign::{ProposedAssignment, assign};

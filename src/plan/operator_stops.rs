@@ -5,7 +5,7 @@
 
 use crate::InstanceVerdict;
 use hafen_model::{InstanceId, ResourceId, Spec};
-use hafen_state::{ClaimKey, Override, OverrideKind, OverrideScope, State, UnsettledFiles};
+use hafen_state::{ClaimKey, OutOfDateFileSet, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeMap;
 
 /// The resources that an operator stopped, and those that wait for them.
@@ -19,16 +19,16 @@ pub struct OperatorStop<'a> {
     pub stopped_name: &'a ResourceId,
     pub stop_override: &'a Override,
     /// True if the operator stopped this resource itself. False if the resource only depends on a stopped one.
-    pub is_direct: bool,
+    pub is_stopped_directly: bool,
 }
 
 /// Whether an override keeps the target from taking full effect. That is either a maintenance, or an operator's stop of
 /// a resource that the target has changed.
-pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
+pub fn is_target_delayed_by_override(spec: &Spec, state: &State) -> bool {
     if !state.awaited_monitors.is_empty() {
         return true;
     }
-    if !state.overrides.values().any(|override_entry| defers_target(spec, state, override_entry)) {
+    if !state.overrides.values().any(|override_entry| override_delays_target(spec, state, override_entry)) {
         return false;
     }
     // Look for claims with outdated parameters first. The prediction below misses such a claim if its node is lost,
@@ -37,27 +37,27 @@ pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
         return true;
     }
     let mut undeferred_state = state.clone();
-    undeferred_state.overrides.retain(|_, override_entry| !defers_target(spec, state, override_entry));
+    undeferred_state.overrides.retain(|_, override_entry| !override_delays_target(spec, state, override_entry));
     !crate::predict(spec, &undeferred_state).is_empty()
-        || undeferred_state.unsettled_files().iter().any(UnsettledFiles::is_under_way)
+        || undeferred_state.out_of_date_file_sets().iter().any(OutOfDateFileSet::is_under_way)
 }
 
-fn defers_target(spec: &Spec, state: &State, override_entry: &Override) -> bool {
+fn override_delays_target(spec: &Spec, state: &State, override_entry: &Override) -> bool {
     match (&override_entry.kind, &override_entry.scope) {
         (OverrideKind::Maintenance, _) => true,
         (OverrideKind::Stop, OverrideScope::Resource(name)) => {
-            spec.primitives_of(name).into_iter().any(|member| differs_from_last_good(spec, state, member))
+            spec.primitives_of(name).into_iter().any(|member| changed_since_last_good_target(spec, state, member))
         }
         _ => false,
     }
 }
 
 /// Whether a resource is new or changed since the last good target.
-fn differs_from_last_good(spec: &Spec, state: &State, name: &ResourceId) -> bool {
+fn changed_since_last_good_target(spec: &Spec, state: &State, name: &ResourceId) -> bool {
     let Some(last_good_spec) = state.last_good_spec() else { return false };
     let Some(current) = spec.resources.get(name) else { return false };
     let Some(previous) = last_good_spec.resources.get(name) else { return true };
-    !previous.has_same_agent_and_params(current) || !last_good_spec.has_same_extras(spec, name)
+    !previous.has_same_agent_and_params(current) || !last_good_spec.has_same_extension_settings(spec, name)
 }
 
 /// Whether a claim runs with outdated parameters, and a maintenance keeps it from being restarted.
@@ -80,7 +80,7 @@ pub fn operator_stops<'a, 'v>(
     for stop_override in state.overrides.values().filter(|override_entry| override_entry.kind == OverrideKind::Stop) {
         let OverrideScope::Resource(stopped_name) = &stop_override.scope else { continue };
         for member in spec.primitives_of(stopped_name) {
-            stops.insert(member.clone(), OperatorStop { stopped_name, stop_override, is_direct: true });
+            stops.insert(member.clone(), OperatorStop { stopped_name, stop_override, is_stopped_directly: true });
         }
     }
     if stops.is_empty() {
@@ -94,7 +94,7 @@ pub fn operator_stops<'a, 'v>(
     }
     let mut queue: Vec<ResourceId> = stops.keys().cloned().collect();
     while let Some(required_resource) = queue.pop() {
-        let stop = OperatorStop { is_direct: false, ..stops[&required_resource] };
+        let stop = OperatorStop { is_stopped_directly: false, ..stops[&required_resource] };
         for dependant in dependants_by_resource.remove(&required_resource).unwrap_or_default() {
             stops.entry(dependant.clone()).or_insert(stop);
             queue.push(dependant);
@@ -106,12 +106,12 @@ pub fn operator_stops<'a, 'v>(
 impl OperatorStops<'_> {
     /// The operator's stop that keeps `instance` from running, directly or through a resource that it needs. None: no
     /// operator's stop is the cause.
-    pub fn stop_of(&self, instance: &InstanceId, verdict: &InstanceVerdict) -> Option<OperatorStop<'_>> {
+    pub fn stop_affecting(&self, instance: &InstanceId, verdict: &InstanceVerdict) -> Option<OperatorStop<'_>> {
         match verdict {
-            InstanceVerdict::Keep => self.0.get(&instance.resource).filter(|stop| stop.is_direct).copied(),
+            InstanceVerdict::Keep => self.0.get(&instance.resource).filter(|stop| stop.is_stopped_directly).copied(),
             InstanceVerdict::Wait(_) | InstanceVerdict::Blocked(_) => {
                 let required_stop = self.0.get(&awaited_resource(verdict)?)?;
-                Some(OperatorStop { is_direct: false, ..*required_stop })
+                Some(OperatorStop { is_stopped_directly: false, ..*required_stop })
             }
             InstanceVerdict::Act => None,
         }
@@ -127,7 +127,7 @@ fn awaited_resource(verdict: &InstanceVerdict) -> Option<ResourceId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Planning, TestCluster};
+    use crate::testing::{TestCluster, TestClusterPlanning};
     use hafen_model::Strength;
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
         let stops = operator_stops(&w.spec, &w.state, &verdicts);
         let directness: Vec<(String, bool)> = verdicts
             .iter()
-            .filter_map(|(id, verdict)| Some((id.to_string(), stops.stop_of(id, verdict)?.is_direct)))
+            .filter_map(|(id, verdict)| Some((id.to_string(), stops.stop_affecting(id, verdict)?.is_stopped_directly)))
             .collect();
         assert_eq!(directness, [("db".into(), false), ("fs".into(), true), ("web".into(), false)], "{verdicts:?}");
     }

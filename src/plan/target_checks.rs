@@ -10,8 +10,10 @@
 
 use crate::explain::predict::PredictedKind;
 use crate::{assign, predict};
-use hafen_model::{ChangeWindow, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole, WindowsClosed};
-use hafen_state::{ClaimKey, OverrideKind, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State};
+use hafen_model::{ChangeWindow, NoChangeWindowOpen, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole};
+use hafen_state::{
+    ClaimKey, OverrideKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State,
+};
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
 
@@ -49,22 +51,22 @@ pub enum TargetRefusal {
     Suspended(String),
     #[error("the cluster returned from {}, which has the same manifests: {why}", revision.short())]
     Held { revision: Revision, why: String },
-    #[error("it disturbs {} and no change window is open: {}", abbreviated_list(disturbed), describe_next_window(opens.as_ref()))]
+    #[error("it disturbs {} and no change window is open: {}", abbreviated_list(disturbed), describe_next_change_window(opens.as_ref()))]
     OutsideWindow { disturbed: Vec<String>, opens: Option<Zoned> },
     #[error(
         "`files` and guests need this version of hafen on every node: an older one would start services without them"
     )]
-    FilesNeedNewerNodes,
+    FileSetsNeedUpgradedNodes,
     #[error(transparent)]
     RefusedByState(Refusal),
     #[error("it stops {} resources ({})", .0.len(), abbreviated_list(.0))]
-    StopsTooMany(Vec<ResourceId>),
+    StopsTooManyResources(Vec<ResourceId>),
     #[error("it stops {}, which ran before hafen managed it", abbreviated_list(.0))]
-    StopsTakenOver(Vec<ResourceId>),
+    StopsPreexistingServices(Vec<ResourceId>),
     #[error("it removes {0}, which is unmanaged and runs")]
     RemovesUnmanaged(ClaimKey),
     #[error("it may rename {0}, whose replicas differ; that needs this version of hafen on every node")]
-    RenamesAmongOlderNodes(ResourceId),
+    RenameNeedsUpgradedNodes(ResourceId),
     #[error("it lets {0} run only on nodes that are not known to have all writes, so that nothing is promoted")]
     LeavesNoPrimary(ResourceId),
     #[error("it removes the `promoteIf` of {resource} while {node} waits; `hafen rejoin {resource} --on {node}` first")]
@@ -74,7 +76,7 @@ pub enum TargetRefusal {
     #[error("only {reachable} of the {voters} voters it names are reachable: no quorum")]
     NoQuorum { reachable: usize, voters: usize },
     #[error("it names none of the nodes that have joined")]
-    NoMember,
+    NoJoinedNode,
 }
 
 impl TargetRefusal {
@@ -83,18 +85,18 @@ impl TargetRefusal {
         match self {
             Self::Held { .. }
             | Self::OutsideWindow { .. }
-            | Self::StopsTooMany(_)
-            | Self::StopsTakenOver(_)
+            | Self::StopsTooManyResources(_)
+            | Self::StopsPreexistingServices(_)
             | Self::LeavesNoPrimary(_)
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
-            | Self::FilesNeedNewerNodes
-            | Self::RenamesAmongOlderNodes(_)
+            | Self::FileSetsNeedUpgradedNodes
+            | Self::RenameNeedsUpgradedNodes(_)
             | Self::ForgetsDivergedReplica { .. }
             | Self::RefusedByState(_)
             | Self::NoVoter
             | Self::NoQuorum { .. }
-            | Self::NoMember => false,
+            | Self::NoJoinedNode => false,
         }
     }
 }
@@ -102,31 +104,31 @@ impl TargetRefusal {
 /// Checks whether a spec may become the target now.
 pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), TargetRefusal> {
     let TargetProposal { spec, waived, proposer, now_ms } = proposal;
-    if let Some(reason) = state.suspension_reason() {
+    if let Some(reason) = state.deploy_suspension_reason() {
         return Err(TargetRefusal::Suspended(reason));
     }
     if !waived.held_revision
-        && let Some(hold) = state.rollout.matching_held_revision(spec)
+        && let Some(hold) = state.rollout.matching_rolled_back_revision(spec)
     {
         return Err(TargetRefusal::Held { revision: hold.revision.clone(), why: hold.reason.clone() });
     }
-    if !spec.files.is_empty() && state.feature_level < SECTIONS_LEVEL {
-        return Err(TargetRefusal::FilesNeedNewerNodes);
+    if !spec.files.is_empty() && state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        return Err(TargetRefusal::FileSetsNeedUpgradedNodes);
     }
     state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
     if let Some(current_spec) = state.spec() {
-        check_replicas(current_spec, spec, state, waived)?;
+        check_replicated_data_safety(current_spec, spec, state, waived)?;
         if !waived.outside_window {
-            check_window(current_spec, spec, state, now_ms)?;
+            check_change_window(current_spec, spec, state, now_ms)?;
         }
         if !waived.removals {
-            check_stops(current_spec, spec, state)?;
+            check_unintended_stops(current_spec, spec, state)?;
         }
         if !waived.abandon {
-            check_unmanaged(spec, state)?;
+            check_unmanaged_not_removed(spec, state)?;
         }
     }
-    check_voters(spec, state, proposer)
+    check_voters_have_quorum(spec, state, proposer)
 }
 
 /// A copy of `state`, changed as if `next_spec` had become the target. Only the changes that affect planning are made.
@@ -138,7 +140,7 @@ fn state_after_target_change(next_spec: &Spec, state: &State) -> State {
 
 /// Refuses a spec that would leave a replicated resource without a node that can be primary, or would drop the record
 /// of which replicas have diverged.
-fn check_replicas(
+fn check_replicated_data_safety(
     current_spec: &Spec,
     next_spec: &Spec,
     state: &State,
@@ -158,8 +160,8 @@ fn check_replicas(
     for resource in replicated_resources {
         let name = renames.get(resource).unwrap_or(resource);
         if !next_spec.resources.contains_key(name) {
-            if state.feature_level < STRICT_LEVEL && adds_replicated_resource {
-                return Err(TargetRefusal::RenamesAmongOlderNodes(resource.clone()));
+            if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL && adds_replicated_resource {
+                return Err(TargetRefusal::RenameNeedsUpgradedNodes(resource.clone()));
             }
             continue;
         }
@@ -173,7 +175,7 @@ fn check_replicas(
             return Err(TargetRefusal::ForgetsDivergedReplica { resource: resource.clone(), node: node.clone() });
         };
         if !waived.removals
-            && state.serving_primary(resource).is_some()
+            && state.healthy_primary(resource).is_some()
             && !file_set.eligible_nodes.keys().any(|node| primary.is_current(node))
         {
             return Err(TargetRefusal::LeavesNoPrimary(name.clone()));
@@ -184,16 +186,16 @@ fn check_replicas(
 
 /// Refuses a spec that would interrupt services while no change window is open. The windows of the current target
 /// apply, so that a commit cannot open a window for itself.
-fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
+fn check_change_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
     let now = i64::try_from(now_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
-    let Err(WindowsClosed { until: next_opening }) =
+    let Err(NoChangeWindowOpen { until: next_opening }) =
         ChangeWindow::check_any_open(&current_spec.cluster.change_windows, now)
     else {
         return Ok(());
     };
     // Interruptions that would happen anyway do not count, such as the recovery from a failure.
-    let already_disturbed = disturbed_names(current_spec, state);
-    let mut disturbed = disturbed_names(next_spec, &state_after_target_change(next_spec, state));
+    let already_disturbed = interrupted_instances_and_nodes(current_spec, state);
+    let mut disturbed = interrupted_instances_and_nodes(next_spec, &state_after_target_change(next_spec, state));
     disturbed.retain(|name| !already_disturbed.contains(name));
     if disturbed.is_empty() {
         return Ok(());
@@ -202,7 +204,7 @@ fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u6
 }
 
 /// The instances that the plan interrupts, and the nodes that it fences, in the order of the plan.
-fn disturbed_names(spec: &Spec, state: &State) -> Vec<String> {
+fn interrupted_instances_and_nodes(spec: &Spec, state: &State) -> Vec<String> {
     use PredictedKind::{Demote, Fence, Migrate, Move, Promote, Reload, Restart, Start, Stop};
     let mut names = Vec::new();
     let mut seen_names = BTreeSet::new();
@@ -221,34 +223,34 @@ fn disturbed_names(spec: &Spec, state: &State) -> Vec<String> {
 
 /// Refuses a spec that stops more than `maxRemovals` resources, stops all resources, or stops a resource that was
 /// already running before hafen managed it.
-fn check_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    let mut stopped_resources = running_but_unplaced(
-        &without_explicit_stops(current_spec, next_spec),
+fn check_unintended_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
+    let mut stopped_resources = running_resources_losing_node(
+        &spec_without_explicit_stops(current_spec, next_spec),
         state_after_target_change(next_spec, state),
     );
     if stopped_resources.is_empty() {
         return Ok(());
     }
-    let already_unplaced = running_but_unplaced(current_spec, state.clone());
+    let already_unplaced = running_resources_losing_node(current_spec, state.clone());
     stopped_resources.retain(|name| !already_unplaced.contains(name));
     // An unmanaged resource that is removed from git keeps running.
     stopped_resources.retain(|name| current_spec.resources.get(name).is_none_or(|resource| resource.managed));
     if stopped_resources.len() > current_spec.cluster.max_removals as usize
         || (next_spec.resources.is_empty() && !stopped_resources.is_empty())
     {
-        return Err(TargetRefusal::StopsTooMany(stopped_resources.into_iter().collect()));
+        return Err(TargetRefusal::StopsTooManyResources(stopped_resources.into_iter().collect()));
     }
     stopped_resources
         .retain(|name| state.rollout.taken_over.contains(name) && state.renamed_to(next_spec, name).is_none());
     if !stopped_resources.is_empty() {
-        return Err(TargetRefusal::StopsTakenOver(stopped_resources.into_iter().collect()));
+        return Err(TargetRefusal::StopsPreexistingServices(stopped_resources.into_iter().collect()));
     }
     Ok(())
 }
 
 /// A copy of `next_spec` in which resources with `targetRole: Stopped` keep their current target role. Such a stop is
 /// deliberate, so the check for accidental stops ignores it.
-fn without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
+fn spec_without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
     let mut spec = next_spec.clone();
     for (name, resource) in &mut spec.resources {
         if resource.target_role == TargetRole::Stopped
@@ -262,7 +264,7 @@ fn without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
 
 /// The resources that run now but would get no node under `spec`. Maintenance is ignored, because it only delays their
 /// stop.
-fn running_but_unplaced(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
+fn running_resources_losing_node(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
     state.overrides.retain(|_, override_entry| override_entry.kind != OverrideKind::Maintenance);
     state.awaited_monitors.clear();
     let running = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
@@ -276,7 +278,7 @@ fn running_but_unplaced(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
 }
 
 /// Refuses a spec that removes an unmanaged resource that runs.
-fn check_unmanaged(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
+fn check_unmanaged_not_removed(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
     for (key, claim) in &state.claims {
         let is_managed = state.definitions.get(&claim.definition).is_none_or(|definition| definition.resource.managed);
         if !is_managed && !next_spec.resources.contains_key(&key.instance.resource) {
@@ -288,7 +290,7 @@ fn check_unmanaged(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal>
 
 /// Refuses a spec whose voters would have no quorum. Only voters that are already cluster members count, because a new
 /// node gets its vote when it becomes a member.
-fn check_voters(next_spec: &Spec, state: &State, proposer: Option<&NodeId>) -> Result<(), TargetRefusal> {
+fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&NodeId>) -> Result<(), TargetRefusal> {
     let voters: Vec<&NodeId> =
         next_spec.nodes.iter().filter(|(_, node)| node.role.votes()).map(|(name, _)| name).collect();
     if voters.is_empty() {
@@ -299,7 +301,7 @@ fn check_voters(next_spec: &Spec, state: &State, proposer: Option<&NodeId>) -> R
         let stays_voter = proposer
             .and_then(|proposer| next_spec.nodes.get(proposer))
             .is_some_and(|node| node.role != NodeRole::Agent);
-        return if stays_voter { Ok(()) } else { Err(TargetRefusal::NoMember) };
+        return if stays_voter { Ok(()) } else { Err(TargetRefusal::NoJoinedNode) };
     }
     let reachable = member_voters.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
     if reachable <= member_voters.len() / 2 {
@@ -316,7 +318,7 @@ fn abbreviated_list(names: &[impl ToString]) -> String {
     }
 }
 
-fn describe_next_window(opens: Option<&Zoned>) -> String {
+fn describe_next_change_window(opens: Option<&Zoned>) -> String {
     match opens {
         Some(opens) => format!("the next opens at {}", opens.strftime("%F %R %Z")),
         None => "none ever opens".to_owned(),

@@ -6,7 +6,7 @@ use hafen_model::Role;
 pub use hafen_state::testing::{TestCluster, claim_key, incarnation, instance_id};
 
 /// The planner's methods of a [`TestCluster`].
-pub trait Planning {
+pub trait TestClusterPlanning {
     fn assign(&self) -> ProposedAssignment;
 
     /// Commits the assignment that the leader would propose.
@@ -25,7 +25,7 @@ pub trait Planning {
     fn run_plan(&mut self) -> String;
 }
 
-impl Planning for TestCluster {
+impl TestClusterPlanning for TestCluster {
     fn assign(&self) -> ProposedAssignment {
         assign(&self.spec, &self.state)
     }

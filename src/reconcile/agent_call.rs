@@ -8,7 +8,7 @@ use hafen_model::{
     ActionKind, AgentRequest, DeepMonitor, Epoch, InstanceDefinition, MonitorDepths, NodeId, NotifyData, OpName,
     OperationSettings, Role,
 };
-use hafen_state::{Claim, ClaimKey, NoticeStage, State};
+use hafen_state::{Claim, ClaimKey, CloneNotificationStage, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) struct AgentCall<'a> {
     pub role: Role,
     /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
     /// operation.
-    pub notice_round: Option<NoticeRound>,
+    pub notify_round: Option<CloneNotifyRound>,
     /// Only for a monitor: whether this is the deep monitor, which checks more thoroughly and runs less often.
     pub is_deep_monitor: bool,
 }
@@ -33,9 +33,9 @@ pub(crate) struct AgentCall<'a> {
 /// One round of `notify` calls, before or after an announced operation on a clone. Each replica is notified once per
 /// round.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct NoticeRound {
+pub(crate) struct CloneNotifyRound {
     pub notice: Epoch,
-    pub stage: NoticeStage,
+    pub stage: CloneNotificationStage,
 }
 
 /// How often an action is repeated, how long it may take, and how deeply a monitor checks.
@@ -54,7 +54,7 @@ impl<'a> AgentCall<'a> {
             definition,
             epoch: None,
             role: Role::Started,
-            notice_round: None,
+            notify_round: None,
             is_deep_monitor: false,
         }
     }
@@ -137,12 +137,12 @@ impl<'a> AgentCall<'a> {
     /// announcement of the operation that it reports. For other actions, they come from the announcement of the action
     /// itself.
     fn notify_data(&self, state: &State) -> Option<Arc<NotifyData>> {
-        let notice_id = match self.notice_round {
+        let notice_id = match self.notify_round {
             Some(round) => round.notice,
-            None => state.notice_of(self.kind, self.key)?.0,
+            None => state.clone_notification_for(self.kind, self.key)?.0,
         };
         let notice = state.notices.get(&notice_id)?;
-        let notify_phase = self.notice_round.and_then(|round| round.stage.moment());
+        let notify_phase = self.notify_round.and_then(|round| round.stage.moment());
         let announced_action = notify_phase.map(|notify_phase| (notify_phase, notice.operation));
         Some(Arc::new(NotifyData { announced_action, instances: notice.copies.clone() }))
     }

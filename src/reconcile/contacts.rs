@@ -33,11 +33,11 @@ pub struct PeerContact {
 
 /// A peer may report up to this many missing heartbeats of another node without anything being wrong. The report can be
 /// one heartbeat interval old when it is sent and another interval older when it is read, and a datagram may be lost.
-const MAX_NORMAL_SILENT_BEATS: u32 = 4;
+const MAX_NORMAL_MISSED_HEARTBEATS: u32 = 4;
 
 /// Adding this to the last sequence number in a snapshot gives a heartbeat that is certainly not sent yet. Snapshots
 /// are taken four times a second, and a node sends ten heartbeats a second.
-const FUTURE_SEQ_OFFSET: u64 = 10;
+const UNSENT_HEARTBEAT_SEQ_OFFSET: u64 = 10;
 
 impl ContactSnapshot {
     /// Builds a snapshot from the daemon's table of received heartbeats, as of the time when that table was read.
@@ -53,15 +53,15 @@ impl ContactSnapshot {
 
     /// Whether no node is about to become suspect. Each node was either heard recently, or has been silent for so long
     /// that the leader has already decided about it. The daemon may then take snapshots less often.
-    pub fn is_settled(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
+    pub fn has_no_pending_suspicion(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
             // Even one missing heartbeat matters here, because after three missing heartbeats the leader asks the
             // node's fencing devices for its power state.
-            if is_growing_silence(contact.age, heartbeat * 3 / 2, suspect_after) {
+            if may_lead_to_suspicion(contact.age, heartbeat * 3 / 2, suspect_after) {
                 return false;
             }
             for (_, reported_age) in contact.reports.values() {
-                if is_growing_silence(*reported_age, heartbeat * MAX_NORMAL_SILENT_BEATS, suspect_after) {
+                if may_lead_to_suspicion(*reported_age, heartbeat * MAX_NORMAL_MISSED_HEARTBEATS, suspect_after) {
                     return false;
                 }
             }
@@ -83,17 +83,20 @@ impl ContactSnapshot {
     /// Whether this boot of a peer was heard recently, by this node or by another one that reports it.
     pub fn is_boot_heard(&self, peer: &NodeId, boot: &BootId, max_silence: Duration) -> bool {
         self.hears_boot(peer, boot, max_silence)
-            || self.peers.keys().any(|other| self.reports_hearing(other, peer, boot, max_silence) == Some(true))
+            || self
+                .peers
+                .keys()
+                .any(|other| self.voter_reports_hearing_boot(other, peer, boot, max_silence) == Some(true))
     }
 
     /// The sequence number of a heartbeat that this node has not sent yet. A peer that echoes it was alive after this
     /// moment.
-    pub fn future_seq(&self) -> u64 {
-        self.last_sent_seq + FUTURE_SEQ_OFFSET
+    pub fn unsent_heartbeat_seq(&self) -> u64 {
+        self.last_sent_seq + UNSENT_HEARTBEAT_SEQ_OFFSET
     }
 
     /// Whether a boot of a peer has echoed this node's heartbeat with the sequence number `seq`, or a later one.
-    pub fn has_echoed(&self, peer: &NodeId, boot: &BootId, seq: u64) -> bool {
+    pub fn has_echoed_heartbeat(&self, peer: &NodeId, boot: &BootId, seq: u64) -> bool {
         let contact = self.peers.get(peer).filter(|contact| &contact.boot == boot);
         contact.and_then(|contact| contact.echoed_seq).is_some_and(|echoed| echoed >= seq)
     }
@@ -106,7 +109,7 @@ impl ContactSnapshot {
     /// Counts the `voters` that a peer has not heard for longer than `max_silence`, according to its last report. If
     /// that is half of all voters, the peer has lost the quorum, even if this node still hears it. The time since the
     /// report is not counted as silence.
-    pub fn count_missed_voters(
+    pub fn count_voters_unheard_by(
         &self,
         peer: &NodeId,
         boot: &BootId,
@@ -128,7 +131,13 @@ impl ContactSnapshot {
 
     /// Whether `voter` reports that it has heard this boot of `peer` within `max_silence`. Returns `None` if the voter
     /// has no recent report about the peer, or currently hears another boot of the peer.
-    pub fn reports_hearing(&self, voter: &NodeId, peer: &NodeId, boot: &BootId, max_silence: Duration) -> Option<bool> {
+    pub fn voter_reports_hearing_boot(
+        &self,
+        voter: &NodeId,
+        peer: &NodeId,
+        boot: &BootId,
+        max_silence: Duration,
+    ) -> Option<bool> {
         let contact = self.peers.get(voter).filter(|contact| contact.age <= max_silence)?;
         let (heard_boot, age) = contact.reports.get(peer)?;
         match heard_boot {
@@ -167,7 +176,7 @@ impl PeerContact {
 
 /// Whether a node has been silent for longer than `normal_silence`, but not so long that the leader must already have
 /// decided about it.
-fn is_growing_silence(silence: Duration, normal_silence: Duration, suspect_after: Duration) -> bool {
+fn may_lead_to_suspicion(silence: Duration, normal_silence: Duration, suspect_after: Duration) -> bool {
     silence > normal_silence && silence <= suspect_after * 2
 }
 
@@ -191,7 +200,7 @@ mod tests {
                 reports,
             };
             let contacts = ContactSnapshot { last_sent_seq: 1, peers: [(peer.into(), contact)].into() };
-            contacts.count_missed_voters(&peer.into(), &"b".into(), &voters, millis(1500))
+            contacts.count_voters_unheard_by(&peer.into(), &"b".into(), &voters, millis(1500))
         };
         assert_eq!(missed_voters("n2", 100, 1601, 1601), 2);
         assert_eq!(missed_voters("n2", 100, 100, 9000), 1);
@@ -199,7 +208,10 @@ mod tests {
         assert_eq!(missed_voters("w", 0, 1501, 1501), 2);
         assert_eq!(missed_voters("w", 0, 1501, 0), 1, "it said nothing of n2");
         assert_eq!(missed_voters("n1", 0, 1501, 1501), 1, "not itself");
-        assert_eq!(ContactSnapshot::default().count_missed_voters(&"n2".into(), &"b".into(), &voters, millis(1500)), 0);
+        assert_eq!(
+            ContactSnapshot::default().count_voters_unheard_by(&"n2".into(), &"b".into(), &voters, millis(1500)),
+            0
+        );
     }
 
     #[test]
@@ -215,7 +227,7 @@ mod tests {
                 reports,
             };
             let contacts = ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() };
-            contacts.reports_hearing(&"n2".into(), &"n3".into(), &"b".into(), millis(1500))
+            contacts.voter_reports_hearing_boot(&"n2".into(), &"n3".into(), &"b".into(), millis(1500))
         };
         assert_eq!(voter_report(Some("b"), 1500), Some(true));
         assert_eq!(voter_report(Some("b"), 1501), Some(false));
@@ -227,19 +239,20 @@ mod tests {
     #[test]
     fn contacts_are_unsettled_while_a_silence_nears_the_limit() {
         let (beat, limit) = (Duration::from_millis(100), Duration::from_millis(1500));
-        let is_settled = |own_age: u64, reported_age: u64| {
+        let has_no_pending_suspicion = |own_age: u64, reported_age: u64| {
             let reports = [("n3".into(), (Some("b".into()), Duration::from_millis(reported_age)))].into();
             let (boot, age) = ("b".into(), Duration::from_millis(own_age));
             let contact = PeerContact { boot, age, echoed_seq: None, other_boots: BTreeMap::new(), reports };
-            ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() }.is_settled(beat, limit)
+            ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() }
+                .has_no_pending_suspicion(beat, limit)
         };
-        assert!(ContactSnapshot::default().is_settled(beat, limit));
+        assert!(ContactSnapshot::default().has_no_pending_suspicion(beat, limit));
         for (own_age, reported_age) in [(0, 0), (110, 250), (150, 400), (90_000, 90_000), (3001, 100)] {
-            assert!(is_settled(own_age, reported_age), "{own_age} {reported_age}");
+            assert!(has_no_pending_suspicion(own_age, reported_age), "{own_age} {reported_age}");
         }
-        assert!(!is_settled(151, 100));
+        assert!(!has_no_pending_suspicion(151, 100));
         for age in [401, 1000, 1499, 1501, 3000] {
-            assert!(!is_settled(age, 100) && !is_settled(100, age), "{age}");
+            assert!(!has_no_pending_suspicion(age, 100) && !has_no_pending_suspicion(100, age), "{age}");
         }
     }
 }

@@ -1,18 +1,18 @@
 //! What a node knows during one step. Every component of the node reads it, and only [`crate::Node`] writes it.
 
 use crate::joins::JoinTracker;
-use crate::{ContactSnapshot, MAX_POLL_INTERVAL, ReconcilerConfig};
+use crate::{ContactSnapshot, MAX_HEARTBEAT_POLL_INTERVAL, ReconcilerConfig};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
 use hafen_plan::Graph;
 use hafen_state::port::Leadership;
-use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, Phase, SEEN_INDEX_LEVEL, State};
+use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, Phase, STALE_COMMAND_CHECK_FEATURE_LEVEL, State};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// If the daemon's loop stalled for longer than this, it has missed heartbeats. Then it listens for a while before it
-/// suspects other nodes. The time is [`MAX_POLL_INTERVAL`] plus the delay that is normal on a busy machine.
-const STALL_THRESHOLD: Duration = Duration::from_millis(MAX_POLL_INTERVAL.as_millis() as u64 + 400);
+/// suspects other nodes. The time is [`MAX_HEARTBEAT_POLL_INTERVAL`] plus the delay that is normal on a busy machine.
+const DAEMON_STALL_THRESHOLD: Duration = Duration::from_millis(MAX_HEARTBEAT_POLL_INTERVAL.as_millis() as u64 + 400);
 /// How long a new leader waits for the first heartbeat of a node before it suspects the node, if no `Cluster` document
 /// sets `joinGrace`.
 const DEFAULT_JOIN_GRACE: Duration = Duration::from_secs(120);
@@ -34,15 +34,15 @@ pub(crate) struct Context {
     /// When this daemon started.
     pub started_at: Duration,
     /// Until this time the node suspects nobody, because its daemon stalled and missed heartbeats.
-    pub stall_grace_until: Duration,
+    pub suspicions_paused_until: Duration,
     /// The sequence number of a heartbeat that this daemon sends after its last stall. A node that echoes this number
     /// was alive after the stall. None: the daemon has never stalled.
-    pub seq_after_stall: Option<u64>,
+    pub heartbeat_seq_after_stall: Option<u64>,
     /// When the list of voters last changed.
     pub voters_changed_at: Duration,
     /// Since when this node has had no quorum: it hears no majority of the voters, or its watchdog lease is about to
     /// expire. None: it has a quorum.
-    pub isolated_since: Option<Duration>,
+    pub quorum_lost_at: Option<Duration>,
     /// When this node was asked to leave the cluster.
     pub leaving_since: Option<Duration>,
     /// The cluster's generation number after `hafen recover` was run on this node. Each recovery raises that number. 0:
@@ -62,10 +62,10 @@ impl Context {
             now,
             wall_ms: 0,
             started_at: now,
-            stall_grace_until: now,
-            seq_after_stall: None,
+            suspicions_paused_until: now,
+            heartbeat_seq_after_stall: None,
             voters_changed_at: now,
-            isolated_since: None,
+            quorum_lost_at: None,
             leaving_since: None,
             recovery_generation: 0,
         }
@@ -73,9 +73,9 @@ impl Context {
 
     /// Sets the time of a new step, and detects whether the daemon stalled since the last one.
     pub fn advance_time(&mut self, now: Duration, wall_ms: u64) {
-        if now.saturating_sub(self.now) > STALL_THRESHOLD {
-            self.stall_grace_until = now + self.suspect_after();
-            self.seq_after_stall = Some(self.contacts.future_seq());
+        if now.saturating_sub(self.now) > DAEMON_STALL_THRESHOLD {
+            self.suspicions_paused_until = now + self.suspect_after();
+            self.heartbeat_seq_after_stall = Some(self.contacts.unsent_heartbeat_seq());
         }
         self.now = self.now.max(now);
         self.wall_ms = wall_ms;
@@ -144,7 +144,7 @@ impl Context {
 
     /// Whether this node is without a quorum.
     pub fn is_isolated(&self) -> bool {
-        self.isolated_since.is_some()
+        self.quorum_lost_at.is_some()
     }
 
     pub fn is_leaving(&self) -> bool {
@@ -152,8 +152,8 @@ impl Context {
     }
 
     /// Whether this daemon has just stalled, so that the silence of other nodes proves nothing.
-    pub fn is_in_stall_grace(&self) -> bool {
-        self.now < self.stall_grace_until
+    pub fn has_recently_stalled(&self) -> bool {
+        self.now < self.suspicions_paused_until
     }
 
     /// Whether `hafen recover` was run on this node and the log entry that records this is not applied yet. Until then
@@ -221,7 +221,7 @@ impl Context {
     pub fn advance_phase_command(&self, key: &ClaimKey, epoch: Epoch, to: Phase) -> Command {
         let key = key.clone();
         let incarnation = self.incarnation().clone();
-        if self.state.feature_level >= SEEN_INDEX_LEVEL {
+        if self.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
             Command::AdvanceSeen { key, epoch, incarnation, seen_index: self.state.index, to }
         } else {
             Command::Advance { key, epoch, incarnation, to }

@@ -7,30 +7,30 @@
 
 use crate::context::Context;
 use crate::fencing::lease::Lease;
-use crate::local_stops::leads_to_stop;
-use crate::ops::{ClaimOps, UncommittedOp};
+use crate::local_stops::is_stop_or_demote;
+use crate::ops::{InstanceOperations, OpWithoutQuorum};
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, OnFail, OpName, QuorumLoss, Role};
 use hafen_plan as plan;
-use hafen_state::node_local::UncommittedPhase;
-use hafen_state::{Claim, ClaimKey, Membership, OverrideKind, Phase, SECTIONS_LEVEL, State};
+use hafen_state::node_local::UncommittedInstancePhase;
+use hafen_state::{Claim, ClaimKey, Membership, OverrideKind, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 /// Tracks the stops and restarts that this node has run without a quorum, which the log does not know about.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Isolation {
+pub(crate) struct QuorumLossHandler {
     /// The instances that this node has stopped without recording it in the log, each with the epoch of its claim.
-    stopped_claims: BTreeMap<ClaimKey, Epoch>,
+    locally_stopped_claims: BTreeMap<ClaimKey, Epoch>,
     /// The instances whose stop failed while there was no quorum. Each stop is tried only once: after that, the other
     /// nodes must fence this node.
     failed_stops: BTreeMap<ClaimKey, Epoch>,
     /// Instances that are being restarted in place.
     restarting_instances: BTreeMap<ClaimKey, Epoch>,
     /// The running starts and stops that the log does not know about, because they began without a quorum.
-    uncommitted_ops: BTreeMap<ClaimKey, (Epoch, UncommittedPhase)>,
+    uncommitted_ops: BTreeMap<ClaimKey, (Epoch, UncommittedInstancePhase)>,
     /// How often each instance was restarted since the quorum was lost.
     restart_counts: BTreeMap<ClaimKey, u32>,
     /// Whether this node is in maintenance, or the state has any maintenance override.
@@ -47,7 +47,7 @@ pub(crate) enum QuorumChange {
         voter_count: usize,
     },
     /// The watchdog lease is about to expire: the newest heartbeat that the leader acknowledged was sent `age` ago.
-    LeaseLow {
+    LeaseExpiring {
         age: Duration,
     },
     Regained,
@@ -59,7 +59,7 @@ impl fmt::Display for QuorumChange {
             Self::Lost { heard_voters, voter_count } => {
                 write!(f, "quorum lost: {heard_voters} of {voter_count} voters are heard")
             }
-            Self::LeaseLow { age } => {
+            Self::LeaseExpiring { age } => {
                 write!(f, "the lease runs low: nothing was acknowledged for {} ms", age.as_millis())
             }
             Self::Regained => f.write_str("quorum is back"),
@@ -72,7 +72,7 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
     let heard_voters = cx.heard_voter_count();
     let voter_count = cx.leadership.voters.len();
     let hears_majority = voter_count == 0 || cx.is_majority(heard_voters);
-    let low_lease_age = lease.age_if_low(cx);
+    let low_lease_age = lease.age_if_expiring(cx);
     if cx.is_isolated() {
         if hears_majority && low_lease_age.is_none() {
             return Some(QuorumChange::Regained);
@@ -82,37 +82,41 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
     // A lease that is about to expire gets no grace time. The leader counts the lease from the last heartbeat that it
     // acknowledged, and does not wait longer if this daemon was stalled.
     if let Some(age) = low_lease_age {
-        return Some(QuorumChange::LeaseLow { age });
+        return Some(QuorumChange::LeaseExpiring { age });
     }
     // Allow a grace time after the daemon has started or stalled, or the list of voters has changed. Heartbeats may not
     // have arrived yet.
     let listening_since = cx.started_at.max(cx.voters_changed_at);
-    if hears_majority || cx.is_in_stall_grace() || cx.now < listening_since + cx.suspect_after() {
+    if hears_majority || cx.has_recently_stalled() || cx.now < listening_since + cx.suspect_after() {
         return None;
     }
     Some(QuorumChange::Lost { heard_voters, voter_count })
 }
 
-impl Isolation {
+impl QuorumLossHandler {
     /// Whether this node has stopped the instance without recording that in the log.
-    pub fn has_stopped(&self, key: &ClaimKey) -> bool {
-        self.stopped_claims.contains_key(key)
+    pub fn has_uncommitted_stop(&self, key: &ClaimKey) -> bool {
+        self.locally_stopped_claims.contains_key(key)
     }
 
     /// Whether the instance under this claim is stopped, although the log does not know that yet.
-    pub fn is_stopped_locally(&self, key: &ClaimKey, claim: &Claim, ops: &ClaimOps) -> bool {
-        self.stopped_claims.get(key) == Some(&claim.epoch) || ops.is_releasing(key)
+    pub fn is_stopped_locally(&self, key: &ClaimKey, claim: &Claim, ops: &InstanceOperations) -> bool {
+        self.locally_stopped_claims.get(key) == Some(&claim.epoch) || ops.is_claim_release_pending(key)
     }
 
     /// Whether this node has stopped any instance that the log still lists as running.
     pub fn has_uncommitted_stops(&self) -> bool {
-        !self.stopped_claims.is_empty()
+        !self.locally_stopped_claims.is_empty()
     }
 
     /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
-    pub fn uncommitted_phases(&self, cx: &Context, ops: &ClaimOps) -> BTreeMap<ClaimKey, UncommittedPhase> {
+    pub fn uncommitted_phases(
+        &self,
+        cx: &Context,
+        ops: &InstanceOperations,
+    ) -> BTreeMap<ClaimKey, UncommittedInstancePhase> {
         let mut phases = BTreeMap::new();
-        if !cx.is_isolated() && self.stopped_claims.is_empty() && self.uncommitted_ops.is_empty() {
+        if !cx.is_isolated() && self.locally_stopped_claims.is_empty() && self.uncommitted_ops.is_empty() {
             return phases;
         }
         for (key, _) in cx.local_claims() {
@@ -123,18 +127,25 @@ impl Isolation {
         phases
     }
 
-    fn uncommitted_phase(&self, cx: &Context, key: &ClaimKey, ops: &ClaimOps) -> Option<UncommittedPhase> {
+    fn uncommitted_phase(
+        &self,
+        cx: &Context,
+        key: &ClaimKey,
+        ops: &InstanceOperations,
+    ) -> Option<UncommittedInstancePhase> {
         let epoch = cx.own_claim(key)?.epoch;
         if let Some((op_epoch, phase)) = self.uncommitted_ops.get(key)
             && *op_epoch == epoch
         {
             Some(*phase)
-        } else if self.stopped_claims.get(key) == Some(&epoch) || (cx.is_isolated() && ops.is_releasing(key)) {
-            Some(UncommittedPhase::Stopped)
+        } else if self.locally_stopped_claims.get(key) == Some(&epoch)
+            || (cx.is_isolated() && ops.is_claim_release_pending(key))
+        {
+            Some(UncommittedInstancePhase::Stopped)
         } else if self.failed_stops.get(key) == Some(&epoch) {
-            Some(UncommittedPhase::StopFailed)
+            Some(UncommittedInstancePhase::StopFailed)
         } else if cx.is_isolated() && ops.has_unreported_failure(key) {
-            Some(UncommittedPhase::Failed)
+            Some(UncommittedInstancePhase::Failed)
         } else {
             None
         }
@@ -149,7 +160,7 @@ impl Isolation {
         self.in_maintenance = in_maintenance;
     }
 
-    pub fn on_quorum_regained(&mut self, ops: &ClaimOps) {
+    pub fn on_quorum_regained(&mut self, ops: &InstanceOperations) {
         self.failed_stops.clear();
         self.restart_counts.clear();
         // With a quorum, the leader decides what starts. So a local restart that is still in its stop ends after that
@@ -160,21 +171,27 @@ impl Isolation {
 
     /// Once the quorum is back, proposes the phase `Stopping` for each instance that was stopped without it. The stop
     /// is then repeated, and only after that can the claim be released.
-    pub fn commit_stops(&mut self, cx: &Context, out: &mut Output) {
+    pub fn propose_uncommitted_stops(&mut self, cx: &Context, out: &mut Output) {
         if cx.is_isolated() {
             return;
         }
-        self.stopped_claims.retain(|key, epoch| {
+        self.locally_stopped_claims.retain(|key, epoch| {
             cx.own_claim_with_epoch(key, *epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
         });
-        for (key, epoch) in &self.stopped_claims {
+        for (key, epoch) in &self.locally_stopped_claims {
             out.propose_for_claim(key, cx.advance_phase_command(key, *epoch, Phase::Stopping));
         }
     }
 
     /// Restarts failed instances that may run without a quorum. Each keeps its claim. The log needs no change: it lists
     /// the instance as running, which is true again after the restart.
-    pub fn restart_failed_services(&mut self, cx: &Context, lease: &Lease, ops: &mut ClaimOps, out: &mut Output) {
+    pub fn restart_failed_services(
+        &mut self,
+        cx: &Context,
+        lease: &Lease,
+        ops: &mut InstanceOperations,
+        out: &mut Output,
+    ) {
         if !cx.is_isolated() || cx.is_leaving() {
             return;
         }
@@ -182,7 +199,7 @@ impl Isolation {
             if cx.own_claim(key).is_none()
                 || !ops.has_unreported_failure(key)
                 || !self.may_restart(cx, key, claim)
-                || must_stop(cx, lease, claim)
+                || must_stop_without_quorum(cx, lease, claim)
             {
                 continue;
             }
@@ -212,7 +229,7 @@ impl Isolation {
         }
         // An admin may have migrated the service to another node by hand, so a restart here could run it twice. Only
         // probes on all nodes can rule that out, and they need a quorum.
-        if cx.state.feature_level >= SECTIONS_LEVEL && cx.state.may_be_on_other_node(claim) {
+        if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && cx.state.is_manually_migratable(claim) {
             return false;
         }
         // Do not restart an instance that another local instance depends on. The dependent one would have to be stopped
@@ -221,23 +238,23 @@ impl Isolation {
     }
 
     /// Stops, in order, everything that may not run without a quorum.
-    pub fn stop_services(&mut self, cx: &Context, lease: &Lease, ops: &mut ClaimOps, out: &mut Output) {
+    pub fn stop_services(&mut self, cx: &Context, lease: &Lease, ops: &mut InstanceOperations, out: &mut Output) {
         if !cx.is_isolated() || !cx.has_joined() || self.has_maintenance_just_ended(cx, lease) {
             return;
         }
         let Some(spec) = cx.state.spec() else { return };
         let mut instances_to_stop = Vec::new();
         for (key, claim) in cx.local_claims() {
-            if self.may_be_running(key, claim, ops) && (cx.is_leaving() || must_stop(cx, lease, claim)) {
+            if self.may_be_running(key, claim, ops) && (cx.is_leaving() || must_stop_without_quorum(cx, lease, claim)) {
                 instances_to_stop.push(key);
             }
         }
         if !instances_to_stop.iter().any(|key| self.may_stop_now(key, ops)) {
             return;
         }
-        let graph = plan::order_without_notices(spec, &self.state_for_stop_plan(cx, &instances_to_stop, ops));
+        let graph = plan::order_without_notifications(spec, &self.state_for_stop_plan(cx, &instances_to_stop, ops));
         for step in graph.ready(cx.node()) {
-            if leads_to_stop(&step.kind)
+            if is_stop_or_demote(&step.kind)
                 && instances_to_stop.contains(&&step.key)
                 && self.may_stop_now(&step.key, ops)
                 && let Some(claim) = cx.own_claim(&step.key)
@@ -248,7 +265,7 @@ impl Isolation {
     }
 
     /// Returns a scratch copy of the state, changed so that the planner stops the instances in `instances_to_stop`.
-    fn state_for_stop_plan(&self, cx: &Context, instances_to_stop: &[&ClaimKey], ops: &ClaimOps) -> State {
+    fn state_for_stop_plan(&self, cx: &Context, instances_to_stop: &[&ClaimKey], ops: &InstanceOperations) -> State {
         let mut local_state = State::clone(&cx.state);
         // This node cannot wait for other nodes, so only the order among its own instances counts.
         local_state.claims.retain(|key, claim| key.node == *cx.node() && self.may_be_running(key, claim, ops));
@@ -281,24 +298,24 @@ impl Isolation {
         &mut self,
         cx: &Context,
         lease: &Lease,
-        stop: &UncommittedOp,
-        ops: &mut ClaimOps,
+        stop: &OpWithoutQuorum,
+        ops: &mut InstanceOperations,
         out: &mut Output,
     ) {
-        let UncommittedOp { key, claim, succeeded } = stop;
+        let OpWithoutQuorum { key, claim, succeeded } = stop;
         let was_restarting = self.restarting_instances.remove(key) == Some(claim.epoch);
         let may_run = cx.is_isolated()
             && !cx.is_leaving()
-            && !must_stop(cx, lease, claim)
+            && !must_stop_without_quorum(cx, lease, claim)
             && cx.state.definitions.contains_key(&claim.definition);
         if *succeeded && was_restarting && may_run {
-            self.uncommitted_ops.insert(key.clone(), (claim.epoch, UncommittedPhase::Starting));
-            ops.start_without_commit(cx, key, claim, ActionKind::Start, out);
+            self.uncommitted_ops.insert(key.clone(), (claim.epoch, UncommittedInstancePhase::Starting));
+            ops.run_action_without_commit(cx, key, claim, ActionKind::Start, out);
             return;
         }
         self.uncommitted_ops.remove(key);
         if *succeeded {
-            self.stopped_claims.insert(key.clone(), claim.epoch);
+            self.locally_stopped_claims.insert(key.clone(), claim.epoch);
         } else {
             self.failed_stops.insert(key.clone(), claim.epoch);
         }
@@ -306,7 +323,13 @@ impl Isolation {
 
     /// Handles the end of a start that began without a quorum. If the start failed, the instance is stopped, and stays
     /// stopped until the quorum is back.
-    pub fn on_start_finished(&mut self, cx: &Context, start: &UncommittedOp, ops: &mut ClaimOps, out: &mut Output) {
+    pub fn on_start_finished(
+        &mut self,
+        cx: &Context,
+        start: &OpWithoutQuorum,
+        ops: &mut InstanceOperations,
+        out: &mut Output,
+    ) {
         self.uncommitted_ops.remove(&start.key);
         if !start.succeeded && cx.is_isolated() {
             self.begin_stop(cx, &start.key, &start.claim, ops, out);
@@ -317,18 +340,25 @@ impl Isolation {
         }
     }
 
-    fn begin_stop(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, ops: &mut ClaimOps, out: &mut Output) {
-        self.uncommitted_ops.insert(key.clone(), (claim.epoch, UncommittedPhase::Stopping));
-        ops.start_without_commit(cx, key, claim, ActionKind::Stop, out);
+    fn begin_stop(
+        &mut self,
+        cx: &Context,
+        key: &ClaimKey,
+        claim: &Claim,
+        ops: &mut InstanceOperations,
+        out: &mut Output,
+    ) {
+        self.uncommitted_ops.insert(key.clone(), (claim.epoch, UncommittedInstancePhase::Stopping));
+        ops.run_action_without_commit(cx, key, claim, ActionKind::Stop, out);
     }
 
-    fn may_be_running(&self, key: &ClaimKey, claim: &Claim, ops: &ClaimOps) -> bool {
+    fn may_be_running(&self, key: &ClaimKey, claim: &Claim, ops: &InstanceOperations) -> bool {
         !self.is_stopped_locally(key, claim, ops) && !ops.was_never_started(key, claim)
     }
 
     /// Whether the stop of an instance may begin now, although there is no quorum.
-    fn may_stop_now(&self, key: &ClaimKey, ops: &ClaimOps) -> bool {
-        ops.may_stop_in_isolation(key) && !self.failed_stops.contains_key(key)
+    fn may_stop_now(&self, key: &ClaimKey, ops: &InstanceOperations) -> bool {
+        ops.may_stop_without_quorum(key) && !self.failed_stops.contains_key(key)
     }
 
     /// Whether this node has just learned that a maintenance is over. Only a leader with a quorum can have committed
@@ -344,7 +374,7 @@ fn has_maintenance_override(state: &State) -> bool {
 }
 
 /// Whether an instance may not run without a quorum.
-fn must_stop(cx: &Context, lease: &Lease, claim: &Claim) -> bool {
+fn must_stop_without_quorum(cx: &Context, lease: &Lease, claim: &Claim) -> bool {
     // With an armed watchdog, everything must stop: once this node's lease has expired, other nodes may start all its
     // services.
     if lease.is_armed() {

@@ -17,7 +17,7 @@ struct ObservedJoin {
     observed_at: Duration,
     /// The sequence number of a heartbeat that this node sent after it saw the `Join`. A boot that echoes this number
     /// was alive after the `Join`. None until the next snapshot of the heartbeats arrives.
-    nonce: Option<u64>,
+    heartbeat_nonce: Option<u64>,
 }
 
 impl JoinTracker {
@@ -28,7 +28,7 @@ impl JoinTracker {
         self.last_joins.retain(|name, _| state.nodes.contains_key(name));
         for (name, node) in &state.nodes {
             if self.last_joins.get(name).is_none_or(|join| join.log_index != node.joined_at) {
-                let join = ObservedJoin { log_index: node.joined_at, observed_at, nonce: None };
+                let join = ObservedJoin { log_index: node.joined_at, observed_at, heartbeat_nonce: None };
                 self.last_joins.insert(name.clone(), join);
             }
         }
@@ -36,9 +36,9 @@ impl JoinTracker {
 
     /// Assigns a nonce to each newly seen `Join`. The nonce is `next_seq`, the sequence number of this node's next
     /// heartbeat.
-    pub fn assign_nonces(&mut self, next_seq: u64) {
+    pub fn assign_heartbeat_nonces(&mut self, next_seq: u64) {
         for join in self.last_joins.values_mut() {
-            join.nonce.get_or_insert(next_seq);
+            join.heartbeat_nonce.get_or_insert(next_seq);
         }
     }
 
@@ -49,7 +49,7 @@ impl JoinTracker {
 
     /// The heartbeat sequence number that a boot must echo to prove that it was alive after the node's last `Join`.
     /// Returns `None` if no number is assigned yet.
-    pub fn nonce(&self, name: &NodeId) -> Option<u64> {
-        self.last_joins.get(name)?.nonce
+    pub fn heartbeat_nonce(&self, name: &NodeId) -> Option<u64> {
+        self.last_joins.get(name)?.heartbeat_nonce
     }
 }

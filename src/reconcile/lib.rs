@@ -48,27 +48,29 @@ mod retired;
 mod sync_checks;
 
 pub use contacts::{ContactSnapshot, PeerContact};
-pub use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading, UncommittedPhase};
+pub use hafen_state::node_local::{
+    DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading, UncommittedInstancePhase,
+};
 pub use leader::desired_voters;
-pub use log_progress::{Lag, ProgressSnapshot};
+pub use log_progress::{LogLag, ProgressSnapshot};
 pub use node::Node;
 pub use retired::RetirementReason;
 
 use hafen_files::{FileJobResult, Job};
 use hafen_model::{
     AgentOutcome, AgentRef, AgentRequest, AttemptId, BootId, CommandLine, CommitStatus, DeviceId, FencingDevice,
-    FileSetId, ForgeReportTarget, Incarnation, InstanceId, NodeId, ResourceId, StatusDelivery, WatchdogInfo,
+    FileSetId, ForgeStatusDestination, Incarnation, InstanceId, NodeId, ResourceId, StatusDelivery, WatchdogInfo,
 };
 use hafen_plan::Graph;
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{ClaimKey, Command, FenceOutcome, JoinInfo, State};
+use hafen_state::{ClaimKey, Command, FenceOutcome, NodeJoinInfo, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The daemon must pass a snapshot of the received heartbeats to the node at least this often. After a much longer gap,
 /// the node assumes that its own daemon was stalled.
-pub const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub const MAX_HEARTBEAT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The identity and properties of this node. They do not change while the daemon runs.
 #[derive(Debug, Clone)]
@@ -76,7 +78,7 @@ pub struct ReconcilerConfig {
     pub node: NodeId,
     pub incarnation: Incarnation,
     /// What this node reports about itself when it joins the cluster.
-    pub facts: JoinInfo,
+    pub facts: NodeJoinInfo,
     /// The number of processors of this machine. It decides how many probes run at once.
     pub cores: usize,
 }
@@ -100,7 +102,7 @@ pub enum NodeEvent {
     Committed(Arc<State>),
     /// Like `Committed`, but with the planned steps for that state already computed. This saves work if one process
     /// simulates several nodes.
-    CommittedWith { state: Arc<State>, graph: Arc<Graph> },
+    CommittedWithGraph { state: Arc<State>, graph: Arc<Graph> },
     /// The result of [`Effect::Propose`].
     ProposalAnswered { id: ProposalId, result: Result<Applied, ProposeError> },
     /// The result of [`Effect::RunAgent`].
@@ -229,7 +231,7 @@ pub enum Effect {
     SendCommitStatus {
         number: u64,
         status: CommitStatus,
-        destination: ForgeReportTarget,
+        destination: ForgeStatusDestination,
     },
     /// Write one line to the daemon's log.
     Log {

@@ -2,7 +2,7 @@
 
 use crate::Effect;
 use crate::context::Context;
-use crate::ops::ClaimOps;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
@@ -13,15 +13,15 @@ use std::time::Duration;
 
 /// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
 /// normal after a fast reboot, until the cluster knows that the previous boot has ended.
-const REFUSED_JOIN_GRACE: Duration = Duration::from_secs(10);
+const SHOW_REFUSED_JOIN_AFTER: Duration = Duration::from_secs(10);
 /// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
-const ISOLATED_LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+const LEAVE_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(30);
 /// A node that is leaving with a quorum exits anyway when it has run no operation for this long. Its remaining claims
 /// are stuck then, for example because a stop failed. A host that shuts down cannot wait for an operator.
 const STUCK_LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a leader that is shutting down may stay after it has released all its claims. It waits until its services
 /// run elsewhere, because an election would delay their start.
-const MAX_LEADER_LINGER: Duration = Duration::from_secs(5);
+const MAX_LEADER_EXIT_DELAY: Duration = Duration::from_secs(5);
 /// How long a daemon that restarts waits until the cluster knows about the restart.
 const RESTART_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a daemon that restarts waits until its operations have ended.
@@ -78,7 +78,7 @@ impl Lifecycle {
             incarnation: cx.incarnation().clone(),
             facts: cx.config.facts.clone(),
         };
-        out.propose_once(ProposalTag::Join, command);
+        out.propose_unless_pending(ProposalTag::Join, command);
     }
 
     pub fn on_join_answered(&mut self, answer: &Result<(), Refusal>, now: Duration) {
@@ -92,17 +92,17 @@ impl Lifecycle {
         }
     }
 
-    /// Returns a problem if the log has refused this daemon's `Join` for longer than [`REFUSED_JOIN_GRACE`].
+    /// Returns a problem if the log has refused this daemon's `Join` for longer than [`SHOW_REFUSED_JOIN_AFTER`].
     pub fn join_problem(&self, cx: &Context) -> Option<LocalProblem> {
         let refused_join = self.refused_join.as_ref()?;
-        if cx.elapsed(refused_join.since) < REFUSED_JOIN_GRACE {
+        if cx.elapsed(refused_join.since) < SHOW_REFUSED_JOIN_AFTER {
             return None;
         }
         Some(LocalProblem::JoinRefused { node: cx.node().clone(), other_boot: refused_join.other_boot.clone() })
     }
 
     /// Drains this node and proposes `Leave`, if it was asked to leave. Exits without `Leave` if that takes too long.
-    pub fn leave_if_requested(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+    pub fn leave_if_requested(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let scope = OverrideScope::Node(cx.node().clone());
         let shutdown_override =
             cx.state.overrides_of(&scope).find(|(_, entry)| matches!(entry.kind, OverrideKind::Shutdown));
@@ -110,7 +110,10 @@ impl Lifecycle {
             // This node is not leaving, so clear any `Shutdown` override. The previous daemon process may have proposed
             // one that was committed only after this daemon had joined.
             if let Some((id, _)) = shutdown_override {
-                out.propose_once(ProposalTag::Shutdown, Command::ClearOverride { id, by: cx.node().to_string() });
+                out.propose_unless_pending(
+                    ProposalTag::Shutdown,
+                    Command::ClearOverride { id, by: cx.node().to_string() },
+                );
             }
             return;
         };
@@ -122,7 +125,7 @@ impl Lifecycle {
                 reason: "the node goes down".into(),
                 expires_ms: None,
             };
-            out.propose_once(ProposalTag::Shutdown, command);
+            out.propose_unless_pending(ProposalTag::Shutdown, command);
         } else if cx.local_claims().next().is_none() && ops.is_idle() {
             self.propose_leave(cx, out);
         }
@@ -135,16 +138,16 @@ impl Lifecycle {
 
     fn propose_leave(&mut self, cx: &Context, out: &mut Output) {
         let drained_since = *self.drained_since.get_or_insert(cx.now);
-        if is_needed_as_leader(cx) && cx.elapsed(drained_since) <= MAX_LEADER_LINGER {
+        if is_needed_as_leader(cx) && cx.elapsed(drained_since) <= MAX_LEADER_EXIT_DELAY {
             return;
         }
         let command = Command::Leave { node: cx.node().clone(), incarnation: cx.incarnation().clone() };
-        out.propose_once(ProposalTag::Leave, command);
+        out.propose_unless_pending(ProposalTag::Leave, command);
     }
 
     fn has_leave_timed_out(&self, cx: &Context, leaving_since: Duration) -> bool {
-        if let Some(isolated_since) = cx.isolated_since
-            && cx.elapsed(isolated_since.max(leaving_since)) > ISOLATED_LEAVE_TIMEOUT
+        if let Some(quorum_lost_at) = cx.quorum_lost_at
+            && cx.elapsed(quorum_lost_at.max(leaving_since)) > LEAVE_TIMEOUT_WITHOUT_QUORUM
         {
             return true;
         }
@@ -162,12 +165,12 @@ impl Lifecycle {
     }
 
     /// Announces a requested restart, then exits when the running operations have ended.
-    pub fn exit_for_restart(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+    pub fn exit_for_restart(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let Some(restart) = self.restart else { return };
         let time_since_request = cx.elapsed(restart.requested_at);
         if !restart.is_announced && time_since_request <= RESTART_ANNOUNCE_TIMEOUT && cx.has_joined() {
             let command = Command::Restarting { node: cx.node().clone(), incarnation: cx.incarnation().clone() };
-            out.propose_once(ProposalTag::Restart, command);
+            out.propose_unless_pending(ProposalTag::Restart, command);
         } else if ops.is_idle() || time_since_request > RESTART_DRAIN_TIMEOUT {
             self.exit_unclean(out);
         }

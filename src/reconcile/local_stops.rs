@@ -18,11 +18,11 @@ pub(crate) fn plan_stops(spec: &Spec, local_state: &mut State, node: &NodeId) ->
         claim.failure = None;
         local_state.assignment.remove(&key.instance);
     }
-    plan::order_without_notices(spec, local_state)
+    plan::order_without_notifications(spec, local_state)
 }
 
 /// Whether a node that cannot use the log carries out this planned step as a stop. This includes demotions: their
 /// result could not be committed, so the plan would ask for them forever. Agents can stop a promoted instance directly.
-pub(crate) fn leads_to_stop(kind: &StepKind) -> bool {
+pub(crate) fn is_stop_or_demote(kind: &StepKind) -> bool {
     matches!(kind, StepKind::Stop | StepKind::Demote)
 }

@@ -13,11 +13,11 @@ use crate::fencing::lease::{Lease, LocalServices};
 use crate::fencing::rebooted;
 use crate::file_sets::FileSetScheduler;
 use crate::guests::GuestScheduler;
-use crate::isolation::{self, Isolation, QuorumChange};
+use crate::isolation::{self, QuorumChange, QuorumLossHandler};
 use crate::leader::LeaderDuties;
 use crate::lifecycle::Lifecycle;
 use crate::log_progress::LogProgressTracker;
-use crate::ops::{ClaimOps, FollowUp, StepGuards};
+use crate::ops::{InstanceOperations, OpResultToForward, StepBlockers};
 use crate::output::Output;
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
@@ -26,8 +26,8 @@ use crate::proposals::ProposalTag;
 use crate::retired::Retirement;
 use crate::sync_checks::SyncChecks;
 use crate::{
-    ContactSnapshot, DeviceAnswers, DeviceCheckResult, Effect, Lag, NodeEvent, OpId, ProposalId, ReconcilerConfig,
-    UncommittedPhase,
+    ContactSnapshot, DeviceCheckResult, Effect, LogLag, NodeEvent, OpId, PowerQueryResults, ProposalId,
+    ReconcilerConfig, UncommittedInstancePhase,
 };
 use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_model::planted::{Planted, planted};
@@ -52,7 +52,7 @@ pub struct Node {
     leader: LeaderDuties,
 
     // The services on this node.
-    ops: ClaimOps,
+    ops: InstanceOperations,
     probes: ProbeTracker,
     reprobes: Reprobes,
     file_sets: FileSetScheduler,
@@ -66,7 +66,7 @@ pub struct Node {
 
     // How this node stops its services when it loses the quorum, is fenced, or is retired.
     lease: Lease,
-    isolation: Isolation,
+    isolation: QuorumLossHandler,
     fenced_boot: FencedBoot,
     retirement: Retirement,
 }
@@ -79,7 +79,7 @@ impl Node {
             lifecycle: Lifecycle::default(),
             log_progress: LogProgressTracker::default(),
             leader: LeaderDuties::default(),
-            ops: ClaimOps::default(),
+            ops: InstanceOperations::default(),
             probes: ProbeTracker::default(),
             reprobes: Reprobes::default(),
             file_sets: FileSetScheduler::default(),
@@ -89,7 +89,7 @@ impl Node {
             device_checks: DeviceChecks::default(),
             silent_nodes: SilentNodes::default(),
             lease: Lease::default(),
-            isolation: Isolation::default(),
+            isolation: QuorumLossHandler::default(),
             fenced_boot: FencedBoot::default(),
             retirement: Retirement::default(),
         }
@@ -127,7 +127,7 @@ impl Node {
         let mut due_times =
             vec![self.out.proposals.next_due(), self.lease.next_due(cx), self.leader.next_lease_expiry(cx)];
         if cx.leadership.is_self && !self.lifecycle.is_restarting() {
-            due_times.push(self.leader.next_status_due(cx));
+            due_times.push(self.leader.next_commit_status_due(cx));
         }
         // `decide` runs these components only on a node that has joined and is not restarting, fenced or retired. On
         // any other node their timers would stay overdue and wake the daemon again and again.
@@ -189,7 +189,7 @@ impl Node {
     /// too far behind must act as if it had no quorum.
     fn track_log_progress(&mut self) {
         self.log_progress.update(&self.cx, &mut self.out);
-        if self.log_progress.is_lost() {
+        if self.log_progress.is_too_far_behind() {
             // This node is so far behind the log that the others treat it as lost. Dropping their heartbeats makes it
             // act as a node without a quorum.
             self.cx.contacts.peers.clear();
@@ -201,19 +201,21 @@ impl Node {
         if let Some(change) = isolation::detect_quorum_change(&self.cx, &self.lease) {
             self.out.log(change.to_string());
             match change {
-                QuorumChange::Lost { .. } | QuorumChange::LeaseLow { .. } => self.cx.isolated_since = Some(self.cx.now),
+                QuorumChange::Lost { .. } | QuorumChange::LeaseExpiring { .. } => {
+                    self.cx.quorum_lost_at = Some(self.cx.now)
+                }
                 QuorumChange::Regained => {
-                    self.cx.isolated_since = None;
+                    self.cx.quorum_lost_at = None;
                     self.isolation.on_quorum_regained(&self.ops);
                 }
             }
         }
-        self.isolation.commit_stops(&self.cx, &mut self.out);
+        self.isolation.propose_uncommitted_stops(&self.cx, &mut self.out);
     }
 
     fn run_fencing(&mut self) {
         self.fence_executor.run(&self.cx, &mut self.out);
-        self.silent_nodes.run_early_checks(&self.cx, &mut self.device_checks, &mut self.out);
+        self.silent_nodes.check_power_of_silent_nodes(&self.cx, &mut self.device_checks, &mut self.out);
         self.device_checks.run(&self.cx, &mut self.out);
     }
 
@@ -222,7 +224,7 @@ impl Node {
         self.probes.run(&self.cx, &self.ops, &self.file_sets, &mut self.out);
         self.run_ready_steps();
         self.file_sets.run(&self.cx, &self.ops, &mut self.out);
-        self.ops.run_awaited_monitors(&self.cx, &mut self.out);
+        self.ops.run_post_maintenance_monitors(&self.cx, &mut self.out);
         self.sync_checks.run(&self.cx, &mut self.ops, &mut self.out);
         self.guests.run(&self.cx, &mut self.out);
         self.ops.run_monitors(&self.cx, &self.isolation, &mut self.out);
@@ -233,7 +235,7 @@ impl Node {
 
     fn run_ready_steps(&mut self) {
         let guards =
-            StepGuards { isolation: &self.isolation, file_sets: &self.file_sets, log_progress: &self.log_progress };
+            StepBlockers { isolation: &self.isolation, file_sets: &self.file_sets, log_progress: &self.log_progress };
         self.ops.run_ready_steps(&self.cx, &guards, &mut self.out);
     }
 
@@ -247,13 +249,13 @@ impl Node {
                 };
                 self.on_committed(state, Arc::new(graph));
             }
-            NodeEvent::CommittedWith { state, graph } => self.on_committed(state, graph),
+            NodeEvent::CommittedWithGraph { state, graph } => self.on_committed(state, graph),
             NodeEvent::ProposalAnswered { id, result } => self.on_proposal_answered(id, result),
             NodeEvent::OpFinished { op, outcome } => self.on_op_finished(op, outcome),
             NodeEvent::FenceFinished { attempt, outcome } => self.fence_executor.on_fence_finished(attempt, outcome),
             NodeEvent::SwitchedOn { attempt, error } => self.fence_executor.on_switched_on(attempt, error),
             NodeEvent::DeviceChecked { device, reading } => {
-                if let Some(node) = self.device_checks.early_check_target(&device) {
+                if let Some(node) = self.device_checks.silent_node_being_checked(&device) {
                     self.silent_nodes.on_check_finished(node, &device, &reading);
                 }
                 self.device_checks.on_check_finished(&self.cx, &device, reading);
@@ -276,10 +278,10 @@ impl Node {
                 self.cx.set_leadership(leadership);
             }
             NodeEvent::CommitStatusSent { number, status, delivery, retry_after } => {
-                self.leader.status_sender().on_send_finished(number, status, delivery, retry_after, now);
+                self.leader.commit_status_sender().on_send_finished(number, status, delivery, retry_after, now);
             }
             NodeEvent::Retired(reason) => self.retirement.begin(reason),
-            NodeEvent::DiskReverted { node, boot, reason } => self.leader.on_disk_reverted(node, boot, reason),
+            NodeEvent::DiskReverted { node, boot, reason } => self.leader.on_peer_disk_restored(node, boot, reason),
             NodeEvent::FileSetsFound(file_set_ids) => self.file_sets.add_file_sets(&file_set_ids),
             NodeEvent::FileJobFinished(result) => self.file_sets.on_job_finished(result, now),
             NodeEvent::SyncChecked { resource, in_sync } => self.sync_checks.on_check_finished(&resource, in_sync, now),
@@ -304,7 +306,7 @@ impl Node {
         self.cx.graph = graph;
         self.cx.joins.record_joins(&self.cx.state, self.cx.now);
         self.ops.on_committed(&self.cx, &mut self.out);
-        for (id, applied) in self.out.proposals.take_applied_answers(self.cx.state.index) {
+        for (id, applied) in self.out.proposals.take_applied_results(self.cx.state.index) {
             self.on_proposal_applied(id, applied);
         }
     }
@@ -314,8 +316,8 @@ impl Node {
     /// that state, but the difference is far shorter than a reboot.
     fn on_contacts(&mut self, contacts: ContactSnapshot) {
         let next_seq = contacts.last_sent_seq + 1;
-        self.leader.assign_nonces(&self.cx.state, next_seq);
-        self.cx.joins.assign_nonces(next_seq);
+        self.leader.assign_heartbeat_nonces(&self.cx.state, next_seq);
+        self.cx.joins.assign_heartbeat_nonces(next_seq);
         self.cx.contacts = contacts;
     }
 
@@ -331,13 +333,13 @@ impl Node {
         }
         match self.ops.on_op_finished(&self.cx, &self.file_sets, op, outcome, &mut self.out) {
             None => {}
-            Some(FollowUp::BlockedClaimProbed { key, outcome }) => {
-                self.reprobes.on_claimed_probe_finished(&key, &outcome, now);
+            Some(OpResultToForward::BlockedInstanceProbed { key, outcome }) => {
+                self.reprobes.on_blocked_instance_probed(&key, &outcome, now);
             }
-            Some(FollowUp::UncommittedStop(stop)) => {
+            Some(OpResultToForward::StopWithoutQuorum(stop)) => {
                 self.isolation.on_stop_finished(&self.cx, &self.lease, &stop, &mut self.ops, &mut self.out);
             }
-            Some(FollowUp::UncommittedStart(start)) => {
+            Some(OpResultToForward::StartWithoutQuorum(start)) => {
                 self.isolation.on_start_finished(&self.cx, &start, &mut self.ops, &mut self.out);
             }
         }
@@ -348,7 +350,9 @@ impl Node {
         match result {
             // The proposal is committed, but this node has not applied its entry yet, so it still counts as pending.
             // Otherwise the outdated state would make this node repeat the operation that it has just reported.
-            Ok(applied) if applied.index > self.cx.state.index => self.out.proposals.defer_answer(id, applied),
+            Ok(applied) if applied.index > self.cx.state.index => {
+                self.out.proposals.defer_result_until_applied(id, applied)
+            }
             Ok(applied) => self.on_proposal_applied(id, applied),
             Err(error) => self.on_proposal_failed(id, &error),
         }
@@ -440,7 +444,7 @@ impl Node {
     }
 
     /// Whether the watchdog of this node is armed, so that it resets the machine if the lease ends.
-    pub fn is_leased(&self) -> bool {
+    pub fn is_watchdog_armed(&self) -> bool {
         self.lease.is_armed()
     }
 
@@ -450,7 +454,7 @@ impl Node {
     }
 
     /// Since when the state of this node may be stale, because it has no quorum or no leader.
-    pub fn log_silent_since(&self) -> Option<Duration> {
+    pub fn state_stale_since(&self) -> Option<Duration> {
         self.log_progress.stale_since(&self.cx)
     }
 
@@ -461,7 +465,7 @@ impl Node {
     }
 
     /// The nodes whose heartbeats arrive but that do not keep up with the log.
-    pub fn laggards(&self) -> Vec<Lag> {
+    pub fn nodes_lagging_behind_log(&self) -> Vec<LogLag> {
         self.log_progress.lagging_nodes(&self.cx)
     }
 
@@ -471,7 +475,7 @@ impl Node {
     }
 
     /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
-    pub fn uncommitted(&self) -> BTreeMap<ClaimKey, UncommittedPhase> {
+    pub fn uncommitted(&self) -> BTreeMap<ClaimKey, UncommittedInstancePhase> {
         self.isolation.uncommitted_phases(&self.cx, &self.ops)
     }
 
@@ -481,13 +485,13 @@ impl Node {
     }
 
     /// The latest answer of each fencing device about each node that it can switch.
-    pub fn device_answers(&self) -> DeviceAnswers {
+    pub fn device_answers(&self) -> PowerQueryResults {
         self.device_checks.last_answers()
     }
 
     /// The number of finished checks of fencing devices. [`Node::device_check_results`] changes only when this number
     /// does.
-    pub fn finished_device_checks(&self) -> u64 {
+    pub fn finished_device_check_count(&self) -> u64 {
         self.device_checks.finished_count()
     }
 
@@ -505,7 +509,7 @@ impl Node {
         problems.extend(self.ops.problems(cx));
         for step in cx.graph.ready(cx.node()) {
             if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {
-                problems.push(LocalProblem::StepRefused { key: step.key.clone(), refusal: refusal.clone() });
+                problems.push(LocalProblem::StepCommandRefused { key: step.key.clone(), refusal: refusal.clone() });
             }
         }
         problems.extend(self.lifecycle.join_problem(cx));

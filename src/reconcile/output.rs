@@ -38,13 +38,13 @@ impl Output {
 
     /// Proposes a command, unless a command with the same tag is pending or the tag is in backoff. Returns whether it
     /// was proposed.
-    pub fn propose_once(&mut self, tag: ProposalTag, command: Command) -> bool {
-        self.proposals.propose_once(tag, command)
+    pub fn propose_unless_pending(&mut self, tag: ProposalTag, command: Command) -> bool {
+        self.proposals.propose_unless_pending(tag, command)
     }
 
-    /// As [`Self::propose_once`], for a command about a claim.
+    /// As [`Self::propose_unless_pending`], for a command about a claim.
     pub fn propose_for_claim(&mut self, key: &ClaimKey, command: Command) -> bool {
-        self.propose_once(ProposalTag::Op(key.clone()), command)
+        self.propose_unless_pending(ProposalTag::Op(key.clone()), command)
     }
 
     /// Turns the queued commands into [`Effect::Propose`]. Commands that only the leader may propose are valid only in

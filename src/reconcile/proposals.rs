@@ -78,7 +78,7 @@ pub(crate) struct Proposals {
     proposal_count: u64,
     /// The results of committed proposals whose log entries this node has not applied yet. Each result is handled once
     /// its entry is applied.
-    deferred_answers: BTreeMap<ProposalId, Applied>,
+    unapplied_proposal_results: BTreeMap<ProposalId, Applied>,
     /// When commands may be proposed again after a proposal has failed.
     retry_at: Option<Duration>,
     /// Like `retry_at`, for commands that only the leader proposes.
@@ -112,7 +112,7 @@ impl Proposals {
 
     /// Queues a command, unless a command with the same tag is pending or the tag is in backoff. Returns whether it was
     /// queued.
-    pub fn propose_once(&mut self, tag: ProposalTag, command: Command) -> bool {
+    pub fn propose_unless_pending(&mut self, tag: ProposalTag, command: Command) -> bool {
         if self.is_backing_off(&tag) || self.is_pending(&tag) {
             return false;
         }
@@ -131,12 +131,12 @@ impl Proposals {
     }
 
     /// Whether a command about this claim is queued or under way.
-    pub fn is_claim_pending(&self, key: &ClaimKey) -> bool {
+    pub fn has_pending_claim_command(&self, key: &ClaimKey) -> bool {
         self.is_pending(&ProposalTag::Op(key.clone()))
     }
 
     /// Whether a command about this claim must wait because an earlier one failed or was refused.
-    pub fn is_claim_backing_off(&self, key: &ClaimKey) -> bool {
+    pub fn is_claim_command_in_backoff(&self, key: &ClaimKey) -> bool {
         self.is_backing_off(&ProposalTag::Op(key.clone()))
     }
 
@@ -175,17 +175,17 @@ impl Proposals {
     }
 
     /// Stores the result of a committed proposal until this node has applied the proposal's log entry.
-    pub fn defer_answer(&mut self, id: ProposalId, applied: Applied) {
+    pub fn defer_result_until_applied(&mut self, id: ProposalId, applied: Applied) {
         if self.in_flight.contains_key(&id) {
-            self.deferred_answers.insert(id, applied);
+            self.unapplied_proposal_results.insert(id, applied);
         }
     }
 
     /// Removes and returns the stored results of proposals whose log entries are applied now.
-    pub fn take_applied_answers(&mut self, applied_index: LogIndex) -> BTreeMap<ProposalId, Applied> {
-        let answers = std::mem::take(&mut self.deferred_answers);
+    pub fn take_applied_results(&mut self, applied_index: LogIndex) -> BTreeMap<ProposalId, Applied> {
+        let answers = std::mem::take(&mut self.unapplied_proposal_results);
         let (applied, deferred) = answers.into_iter().partition(|(_, answer)| answer.index <= applied_index);
-        self.deferred_answers = deferred;
+        self.unapplied_proposal_results = deferred;
         applied
     }
 

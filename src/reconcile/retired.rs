@@ -11,8 +11,8 @@
 
 use crate::agent_call::AgentCall;
 use crate::context::Context;
-use crate::local_stops::{leads_to_stop, plan_stops};
-use crate::ops::ClaimOps;
+use crate::local_stops::{is_stop_or_demote, plan_stops};
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::{Effect, OpId};
 use hafen_model::planted::{Planted, planted};
@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetirementReason {
     /// The node's disk was restored from a backup or snapshot, so its state is outdated.
-    OldDisk,
+    DiskRestored,
     /// `hafen recover` continued the cluster without this node. The node's state is complete up to that recovery.
     LeftBehind,
 }
@@ -59,7 +59,7 @@ impl Retirement {
     pub fn is_retired(&self) -> bool {
         match self.reason {
             Some(RetirementReason::LeftBehind) => !planted(Planted::OldGenerationGoesOn),
-            Some(RetirementReason::OldDisk) => true,
+            Some(RetirementReason::DiskRestored) => true,
             None => false,
         }
     }
@@ -85,7 +85,7 @@ impl Retirement {
     }
 
     /// Probes every resource, stops what runs, and exits when nothing is left.
-    pub fn stop_services(&mut self, cx: &Context, ops: &mut ClaimOps, out: &mut Output) {
+    pub fn stop_services(&mut self, cx: &Context, ops: &mut InstanceOperations, out: &mut Output) {
         // The log accepts no reports from this node, so drop them.
         ops.forget_all_claims(out);
         self.retry_at.retain(|_, at| *at > cx.now);
@@ -95,13 +95,13 @@ impl Retirement {
         }
         let graph = self.plan_stops(cx);
         let ready_stops: BTreeSet<&ClaimKey> =
-            graph.ready(cx.node()).filter(|step| leads_to_stop(&step.kind)).map(|step| &step.key).collect();
+            graph.ready(cx.node()).filter(|step| is_stop_or_demote(&step.kind)).map(|step| &step.key).collect();
         for key in ready_stops {
             if self.probed_running.contains(key) {
                 self.start_op(cx, key, ActionKind::Stop, ops, out);
             }
         }
-        let has_stops_left = graph.steps().any(|step| step.key.node == *cx.node() && leads_to_stop(&step.kind));
+        let has_stops_left = graph.steps().any(|step| step.key.node == *cx.node() && is_stop_or_demote(&step.kind));
         let is_idle = self.running_ops.is_empty() && ops.is_idle();
         if is_idle && unprobed_instances.is_empty() && !has_stops_left && !self.has_finished {
             self.has_finished = true;
@@ -141,7 +141,7 @@ impl Retirement {
     }
 
     /// Starts a probe or a stop, unless the instance is busy, its retry is not due yet, or too many operations run.
-    fn start_op(&mut self, cx: &Context, key: &ClaimKey, kind: ActionKind, ops: &ClaimOps, out: &mut Output) {
+    fn start_op(&mut self, cx: &Context, key: &ClaimKey, kind: ActionKind, ops: &InstanceOperations, out: &mut Output) {
         let is_busy = self.running_ops.values().any(|(running, _)| running == key) || !ops.is_instance_idle(key);
         if is_busy || self.running_ops.len() >= MAX_CONCURRENT_OPS || self.retry_at.contains_key(key) {
             return;

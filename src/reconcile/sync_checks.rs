@@ -6,11 +6,11 @@
 
 use crate::Effect;
 use crate::context::Context;
-use crate::ops::ClaimOps;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::{CommandLine, LogIndex, ResourceId, Role};
-use hafen_state::{Claim, ClaimKey, Command, Phase, PrimaryRecord, STRICT_LEVEL, SyncCheckTiming};
+use hafen_state::{Claim, ClaimKey, Command, Phase, PrimaryRecord, PromoteIfTiming, STRICT_CHECKS_FEATURE_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,14 +34,14 @@ struct ReplicaSyncState {
 struct SyncCheckRun {
     started_at: Duration,
     /// The index of the last log entry that this node had applied when the run began.
-    began_index: LogIndex,
+    log_index_at_start: LogIndex,
     is_running: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct SyncCheckResult {
     is_in_sync: bool,
-    began_index: LogIndex,
+    log_index_at_start: LogIndex,
     finished_at: Duration,
     /// When the result last changed. All checks since then have had the same result.
     unchanged_since: Duration,
@@ -57,7 +57,7 @@ impl SyncChecks {
     }
 
     /// Starts the checks that are due, and proposes the results that differ from what the log says.
-    pub fn run(&mut self, cx: &Context, ops: &mut ClaimOps, out: &mut Output) {
+    pub fn run(&mut self, cx: &Context, ops: &mut InstanceOperations, out: &mut Output) {
         let state = &cx.state;
         if state.primaries.is_empty() || cx.is_isolated() {
             return;
@@ -67,7 +67,7 @@ impl SyncChecks {
         for (resource, primary) in &state.primaries {
             let Some(file_set) = spec.files.of_resource(resource) else { continue };
             let Some(command) = &file_set.promote_if else { continue };
-            let Some((primary_key, primary_claim)) = state.serving_primary(resource) else { continue };
+            let Some((primary_key, primary_claim)) = state.healthy_primary(resource) else { continue };
             let Some((key, claim)) = state.claims_of(resource).find(|(key, _)| key.node == *cx.node()) else {
                 continue;
             };
@@ -75,17 +75,17 @@ impl SyncChecks {
                 continue;
             }
             if claim.role == Role::Promoted {
-                if state.oldest_sync_doubt(key).is_some() {
-                    ops.start_extra_monitor(cx, key, claim, out);
+                if state.oldest_unconfirmed_sync_failure(key).is_some() {
+                    ops.start_unscheduled_monitor(cx, key, claim, out);
                 }
                 report_stopped_replica(cx, resource, primary, out);
                 continue;
             }
-            let Some(timing) = check_timing(cx, claim) else { continue };
+            let Some(timing) = sync_check_timing(cx, claim) else { continue };
             let replica = self.replicas.entry(resource.clone()).or_default();
             let min_valid_index = claim.changed_at.max(primary_claim.changed_at);
             let doubted_at = primary.doubted_at.get(cx.node()).copied().unwrap_or_default();
-            replica.expire(min_valid_index, doubted_at, timing, cx.now);
+            replica.expire_run_and_result(min_valid_index, doubted_at, timing, cx.now);
             replica.start_if_due(cx, resource, command, timing, out);
             if let Some(result) = replica.last_result {
                 report_result(cx, result, primary_key, primary, out);
@@ -105,22 +105,32 @@ impl ReplicaSyncState {
             Some(last) if last.is_in_sync == is_in_sync => last.unchanged_since,
             Some(_) | None => now,
         };
-        self.last_result =
-            Some(SyncCheckResult { is_in_sync, began_index: run.began_index, finished_at: now, unchanged_since });
+        self.last_result = Some(SyncCheckResult {
+            is_in_sync,
+            log_index_at_start: run.log_index_at_start,
+            finished_at: now,
+            unchanged_since,
+        });
     }
 
     /// Counts an overdue run as "out of sync". Also drops a result that the log would refuse: one from a run that began
     /// before `min_valid_index`, or a positive one from a run that began before `doubted_at`.
-    fn expire(&mut self, min_valid_index: LogIndex, doubted_at: LogIndex, timing: SyncCheckTiming, now: Duration) {
+    fn expire_run_and_result(
+        &mut self,
+        min_valid_index: LogIndex,
+        doubted_at: LogIndex,
+        timing: PromoteIfTiming,
+        now: Duration,
+    ) {
         if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + timing.overdue) {
             self.record_result(false, now);
         }
         self.last_result.take_if(|result| {
-            result.began_index < min_valid_index || (result.is_in_sync && result.began_index < doubted_at)
+            result.log_index_at_start < min_valid_index || (result.is_in_sync && result.log_index_at_start < doubted_at)
         });
     }
 
-    fn is_due(&self, timing: SyncCheckTiming, now: Duration) -> bool {
+    fn is_due(&self, timing: PromoteIfTiming, now: Duration) -> bool {
         if self.is_running() {
             return false;
         }
@@ -135,11 +145,12 @@ impl ReplicaSyncState {
         cx: &Context,
         resource: &ResourceId,
         command: &CommandLine,
-        timing: SyncCheckTiming,
+        timing: PromoteIfTiming,
         out: &mut Output,
     ) {
         if self.is_due(timing, cx.now) {
-            self.last_run = Some(SyncCheckRun { started_at: cx.now, began_index: cx.state.index, is_running: true });
+            self.last_run =
+                Some(SyncCheckRun { started_at: cx.now, log_index_at_start: cx.state.index, is_running: true });
             out.emit(Effect::CheckSync {
                 resource: resource.clone(),
                 command: command.clone(),
@@ -149,15 +160,16 @@ impl ReplicaSyncState {
     }
 }
 
-fn check_timing(cx: &Context, claim: &Claim) -> Option<SyncCheckTiming> {
+fn sync_check_timing(cx: &Context, claim: &Claim) -> Option<PromoteIfTiming> {
     let definition = cx.state.definitions.get(&claim.definition)?;
-    Some(SyncCheckTiming::for_resource(&definition.resource))
+    Some(PromoteIfTiming::for_resource(&definition.resource))
 }
 
 /// Runs on the primary's node, and reports a stopped or failed replica as out of sync. This is needed only below
-/// `STRICT_LEVEL`. From that feature level on, the state machine itself notices that such a replica misses writes.
+/// `STRICT_CHECKS_FEATURE_LEVEL`. From that feature level on, the state machine itself notices that such a replica
+/// misses writes.
 fn report_stopped_replica(cx: &Context, resource: &ResourceId, primary: &PrimaryRecord, out: &mut Output) {
-    if cx.state.feature_level >= STRICT_LEVEL {
+    if cx.state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
         return;
     }
     for node in &primary.in_sync {
@@ -168,7 +180,7 @@ fn report_stopped_replica(cx: &Context, resource: &ResourceId, primary: &Primary
                 began: cx.state.index,
                 in_sync: false,
             };
-            out.propose_once(ProposalTag::InSync(resource.clone()), command);
+            out.propose_unless_pending(ProposalTag::InSync(resource.clone()), command);
             return;
         }
     }
@@ -189,7 +201,7 @@ fn report_result(
     // Below this feature level, the log accepts every negative result at once. But `promoteIf` also fails when the
     // primary has died, so wait until that cause can be ruled out.
     if !result.is_in_sync
-        && cx.state.feature_level < STRICT_LEVEL
+        && cx.state.feature_level < STRICT_CHECKS_FEATURE_LEVEL
         && !is_primary_death_ruled_out(cx, result, primary_key)
     {
         return;
@@ -198,10 +210,10 @@ fn report_result(
     let command = Command::InSync {
         resource: resource.clone(),
         node: cx.node().clone(),
-        began: result.began_index,
+        began: result.log_index_at_start,
         in_sync: result.is_in_sync,
     };
-    out.propose_once(ProposalTag::InSync(resource.clone()), command);
+    out.propose_unless_pending(ProposalTag::InSync(resource.clone()), command);
 }
 
 /// Whether the primary's node is still heard although the result has been the same for twice `suspectAfter`. Then the

@@ -34,7 +34,7 @@ pub struct SimArgs {
     what: SimCommand,
     /// Run with this fault planted in hafen's code
     #[cfg(feature = "mutants")]
-    #[arg(long, global = true, value_name = "FAULT", value_parser = planted_fault_parser())]
+    #[arg(long, global = true, value_name = "FAULT", value_parser = injected_bug_parser())]
     plant: Option<Planted>,
 }
 
@@ -69,7 +69,7 @@ enum SimCommand {
         #[arg(long, default_value_t = crate::mutants::MAX_SEEDS)]
         seeds: u64,
         /// Only these faults, such as `WishFences,OldDiskVotes`
-        #[arg(long, value_delimiter = ',', value_parser = planted_fault_parser())]
+        #[arg(long, value_delimiter = ',', value_parser = injected_bug_parser())]
         only: Vec<Planted>,
     },
     /// Play scripts, and print them with what happens
@@ -246,15 +246,15 @@ fn run_scripts(files: &[PathBuf]) -> Result<SimOutcome, CommandError> {
 }
 
 #[cfg(feature = "mutants")]
-fn planted_fault_parser() -> impl clap::builder::TypedValueParser<Value = Planted> {
+fn injected_bug_parser() -> impl clap::builder::TypedValueParser<Value = Planted> {
     use clap::builder::{PossibleValuesParser, TypedValueParser};
-    let names = PossibleValuesParser::new(planted_faults().map(Planted::name));
-    names.try_map(|name| planted_faults().find(|fault| fault.name() == name).ok_or("there is no such fault"))
+    let names = PossibleValuesParser::new(injectable_bugs().map(Planted::name));
+    names.try_map(|name| injectable_bugs().find(|fault| fault.name() == name).ok_or("there is no such fault"))
 }
 
 #[cfg(feature = "mutants")]
-fn planted_faults() -> impl Iterator<Item = Planted> {
-    crate::mutants::EXPECTED_VIOLATIONS.iter().map(|(fault, _)| *fault)
+fn injectable_bugs() -> impl Iterator<Item = Planted> {
+    crate::mutants::EXPECTED_VIOLATIONS_BY_MUTANT.iter().map(|(fault, _)| *fault)
 }
 
 /// Runs mutation tests on the simulator's checkers. First, all seeds must pass with the unmodified code. Then each
@@ -268,7 +268,8 @@ fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome
     let next_index = AtomicU64::new(0);
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let results: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs).map(|_| scope.spawn(|| search_mutants(&next_index, seeds, only))).collect();
+        let threads: Vec<_> =
+            (0..jobs).map(|_| scope.spawn(|| detect_remaining_mutants(&next_index, seeds, only))).collect();
         threads.into_iter().map(|thread| thread.join().expect("a search does not panic")).collect()
     });
     for result in results {
@@ -282,9 +283,9 @@ fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome
 /// The loop of one worker thread: takes the next bug to inject and runs seeds until a checker detects it. Ends when no
 /// bug is left.
 #[cfg(feature = "mutants")]
-fn search_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
+fn detect_remaining_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
     let mut outcome = SimOutcome::Passed;
-    let faults = crate::mutants::EXPECTED_VIOLATIONS;
+    let faults = crate::mutants::EXPECTED_VIOLATIONS_BY_MUTANT;
     while let Some((fault, expected)) = faults.get(next_index.fetch_add(1, Ordering::Relaxed) as usize) {
         if !only.is_empty() && !only.contains(fault) {
             continue;

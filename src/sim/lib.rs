@@ -44,7 +44,7 @@ use std::collections::BTreeMap;
 use world::Sim;
 
 /// The simulated time in ms by which a new cluster runs all its services. The first fault comes after it.
-const STARTUP_MS: u64 = schedule::FIRST_FAULT_MS - 200;
+const CLUSTER_STARTUP_MS: u64 = schedule::FIRST_FAULT_MS - 200;
 
 /// The result of a run.
 pub type RunResult = Result<RunStats, Violation>;
@@ -52,23 +52,23 @@ pub type RunResult = Result<RunStats, Violation>;
 thread_local! {
     /// Simulations that have completed their startup phase, by cluster id. Cloning one of them halves the time of a
     /// run.
-    static STARTED_CLUSTERS: RefCell<BTreeMap<u64, Sim>> = const { RefCell::new(BTreeMap::new()) };
+    static STARTED_CLUSTER_CACHE: RefCell<BTreeMap<u64, Sim>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Runs a schedule until its end.
 pub fn run(schedule: &Schedule) -> RunResult {
-    if schedule.has_early_faults {
+    if schedule.has_faults_during_startup {
         let mut sim = Sim::new(schedule);
         sim.schedule_faults(schedule);
         return sim.run();
     }
-    let cached = STARTED_CLUSTERS.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
+    let cached = STARTED_CLUSTER_CACHE.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
     let mut sim = match cached {
         Some(sim) => sim,
         None => {
             let mut sim = Sim::new(schedule);
-            sim.run_until(STARTUP_MS)?;
-            STARTED_CLUSTERS.with_borrow_mut(|clusters| _ = clusters.insert(schedule.cluster_id, sim.clone()));
+            sim.run_until(CLUSTER_STARTUP_MS)?;
+            STARTED_CLUSTER_CACHE.with_borrow_mut(|clusters| _ = clusters.insert(schedule.cluster_id, sim.clone()));
             sim
         }
     };
@@ -79,15 +79,15 @@ pub fn run(schedule: &Schedule) -> RunResult {
 /// Clears the cache of started clusters. Call this when a bug is injected or removed, because the startup may then
 /// differ.
 #[cfg(feature = "mutants")]
-fn clear_cache() {
-    STARTED_CLUSTERS.with_borrow_mut(BTreeMap::clear);
+fn clear_started_cluster_cache() {
+    STARTED_CLUSTER_CACHE.with_borrow_mut(BTreeMap::clear);
 }
 
 /// Like [`run`], and also returns the trace.
 pub fn run_with_trace(schedule: &Schedule) -> (Vec<TraceLine>, RunResult) {
     let mut sim = Sim::new(schedule);
     sim.enable_trace();
-    let startup = if schedule.has_early_faults { Ok(()) } else { sim.run_until(STARTUP_MS) };
+    let startup = if schedule.has_faults_during_startup { Ok(()) } else { sim.run_until(CLUSTER_STARTUP_MS) };
     let run_result = startup.and_then(|()| {
         sim.schedule_faults(schedule);
         sim.run()

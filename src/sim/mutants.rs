@@ -13,7 +13,7 @@ pub const MAX_SEEDS: u64 = 10_000;
 
 /// For each bug that can be injected, the invariants that it may violate. A violation of any one of them counts as
 /// detection.
-pub const EXPECTED_VIOLATIONS: &[(Planted, &[Invariant])] = &[
+pub const EXPECTED_VIOLATIONS_BY_MUTANT: &[(Planted, &[Invariant])] = &[
     (Planted::GrantedPastLimit, &[I::Limits, I::Claims]),
     (Planted::PromotedPastLimit, &[I::Limits]),
     // With this bug, the log also accepts a report about an earlier claim. It then wrongly believes that the service
@@ -93,7 +93,7 @@ pub struct MutantDetection {
 
 /// Injects a bug, and runs up to `seeds` seeds until a checker reports a violation. Returns `None` if none does.
 pub fn detect_mutant(fault: Planted, expected: &[Invariant], seeds: u64) -> Option<MutantDetection> {
-    super::clear_cache();
+    super::clear_started_cluster_cache();
     plant(Some(fault));
     let detection = (1..=seeds).find_map(|seed| {
         let violation = run(&Schedule::from_seed(seed)).err()?;
@@ -101,6 +101,6 @@ pub fn detect_mutant(fault: Planted, expected: &[Invariant], seeds: u64) -> Opti
         Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected })
     });
     plant(None);
-    super::clear_cache();
+    super::clear_started_cluster_cache();
     detection
 }

@@ -6,31 +6,31 @@
 use super::build::SimSpecBuilder;
 use super::faults::Fault;
 use super::rng::Rng;
-use crate::world::agents::Behavior;
+use crate::world::agents::SimulatedBehavior;
 use hafen_model::*;
 use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The usual earliest time of the first fault, in ms. By then all services have just started. In one of
-/// [`EARLY_FAULTS_ONE_IN`] seeds, the faults begin earlier.
+/// [`STARTUP_FAULTS_ONE_IN`] seeds, the faults begin earlier.
 pub const FIRST_FAULT_MS: u64 = 3_500;
-const EARLY_FAULTS_ONE_IN: u64 = 8;
+const STARTUP_FAULTS_ONE_IN: u64 = 8;
 /// The number of different clusters that seeds choose from. The startup of each is simulated only once, and all
 /// schedules for that cluster continue from a copy of it.
-pub const CLUSTER_COUNT: u64 = 128;
+pub const DISTINCT_CLUSTER_COUNT: u64 = 128;
 /// In one of this many seeds, the cluster has services with rendered configuration files.
-const FILES_ONE_IN: u64 = 8;
+const CONFIG_FILE_SCHEDULE_ONE_IN: u64 = 8;
 /// In one of this many seeds, the cluster runs a guest.
-const GUEST_ONE_IN: u64 = 12;
+const GUEST_SCHEDULE_ONE_IN: u64 = 12;
 /// In one of this many seeds, the cluster has a replicated database, and commits keep changing its manifests.
-const COMMITS_ONE_IN: u64 = 6;
+const MANIFEST_CHANGE_SCHEDULE_ONE_IN: u64 = 6;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const MIN_FAULTS: u64 = 1;
 const MAX_FAULTS: u64 = 9;
 /// In one of this many seeds, the schedule begins with a predefined combination of faults that random choice would
 /// rarely produce.
-const SCENARIO_ONE_IN: u64 = 6;
+const PREDEFINED_SCENARIO_ONE_IN: u64 = 6;
 /// In one seed of this many, the TCP port of a node is closed, and no other fault happens.
 const CLOSED_PORT_ONE_IN: u64 = 100;
 /// The longest time between two faults, ms.
@@ -59,7 +59,7 @@ pub struct Schedule {
     /// Identifies the cluster. Schedules with the same id have the same spec and the same startup phase.
     pub cluster_id: u64,
     /// Whether faults already happen while the cluster is starting.
-    pub has_early_faults: bool,
+    pub has_faults_during_startup: bool,
     pub spec: Spec,
     /// The feature level of each node that runs an older version than this build.
     pub feature_levels: BTreeMap<NodeId, u32>,
@@ -69,35 +69,46 @@ pub struct Schedule {
 impl Schedule {
     /// A cluster without faults, for scripts and tests.
     pub fn without_faults(cluster_id: u64, spec: Spec) -> Self {
-        Self { seed: 1, cluster_id, has_early_faults: false, spec, feature_levels: BTreeMap::new(), faults: Vec::new() }
+        Self {
+            seed: 1,
+            cluster_id,
+            has_faults_during_startup: false,
+            spec,
+            feature_levels: BTreeMap::new(),
+            faults: Vec::new(),
+        }
     }
 
     pub fn from_seed(seed: u64) -> Self {
-        if seed % GUEST_ONE_IN == 7 {
+        if seed % GUEST_SCHEDULE_ONE_IN == 7 {
             return super::guests::guest_schedule(seed);
         }
-        if seed % COMMITS_ONE_IN == 3 {
-            return super::commits::commit_schedule(seed);
+        if seed % MANIFEST_CHANGE_SCHEDULE_ONE_IN == 3 {
+            return super::commits::schedule_with_manifest_changes(seed);
         }
         let mut rng = Rng::new(seed);
-        let cluster_id = rng.range(0, CLUSTER_COUNT);
+        let cluster_id = rng.range(0, DISTINCT_CLUSTER_COUNT);
         let schedule = Self::generate(seed, cluster_id, rng);
-        if seed.is_multiple_of(FILES_ONE_IN) && schedule.feature_levels.is_empty() {
-            schedule.with_files()
+        if seed.is_multiple_of(CONFIG_FILE_SCHEDULE_ONE_IN) && schedule.feature_levels.is_empty() {
+            schedule.with_config_file_services()
         } else {
             schedule
         }
     }
 
     /// Adds services that have files, and faults that concern those files.
-    fn with_files(mut self) -> Self {
+    fn with_config_file_services(mut self) -> Self {
         let last_fault_at = self.faults.iter().map(|planned| planned.at_ms).max().unwrap_or(0).max(FIRST_FAULT_MS);
         self.faults.extend(super::files::random_file_faults(
             self.spec.nodes.len(),
             (FIRST_FAULT_MS, last_fault_at + MAX_FAULT_GAP_MS),
             &mut Rng::new(!self.seed),
         ));
-        Self { spec: super::files::add_file_services(self.spec), cluster_id: self.cluster_id + CLUSTER_COUNT, ..self }
+        Self {
+            spec: super::files::add_services_with_config_files(self.spec),
+            cluster_id: self.cluster_id + DISTINCT_CLUSTER_COUNT,
+            ..self
+        }
     }
 
     fn generate(seed: u64, cluster_id: u64, mut rng: Rng) -> Self {
@@ -105,17 +116,17 @@ impl Schedule {
         let names = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
         let host_count = *cluster_rng.pick(&[2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7, 9]);
         let spec = random_cluster(&names[..host_count], &mut cluster_rng);
-        let has_early_faults = rng.one_in(EARLY_FAULTS_ONE_IN);
+        let has_faults_during_startup = rng.one_in(STARTUP_FAULTS_ONE_IN);
         let mut feature_levels = BTreeMap::new();
         // Start all nodes with the same old version. A first member with a newer version would raise the cluster's
         // feature level, and the older nodes could then not join.
-        if cluster_rng.one_in(10) && !has_early_faults {
+        if cluster_rng.one_in(10) && !has_faults_during_startup {
             let feature_level = if cluster_id.is_multiple_of(2) { 1 } else { 3 };
             feature_levels = names[..host_count].iter().map(|name| ((*name).into(), feature_level)).collect();
         }
-        let mut at_ms = if has_early_faults { rng.range(0, FIRST_FAULT_MS) } else { FIRST_FAULT_MS };
+        let mut at_ms = if has_faults_during_startup { rng.range(0, FIRST_FAULT_MS) } else { FIRST_FAULT_MS };
         let mut faults = Vec::new();
-        if rng.one_in(SCENARIO_ONE_IN) {
+        if rng.one_in(PREDEFINED_SCENARIO_ONE_IN) {
             faults = random_scenario(&spec, host_count, at_ms, &mut rng);
             at_ms += MAX_FAULT_GAP_MS;
         }
@@ -126,7 +137,7 @@ impl Schedule {
             return Self {
                 seed,
                 cluster_id,
-                has_early_faults,
+                has_faults_during_startup,
                 spec,
                 feature_levels,
                 faults: vec![PlannedFault { at_ms, fault }],
@@ -136,7 +147,7 @@ impl Schedule {
             at_ms += rng.range(50, MAX_FAULT_GAP_MS);
             faults.push(PlannedFault::new(at_ms, random_fault(&spec, &feature_levels, host_count, &mut rng)));
         }
-        Self { seed, cluster_id, has_early_faults, spec, feature_levels, faults }
+        Self { seed, cluster_id, has_faults_during_startup, spec, feature_levels, faults }
     }
 
     /// The same schedule with only these faults.
@@ -259,7 +270,7 @@ pub fn shorten_timeouts(resource: &mut Resource) {
 }
 
 /// A service migrates, and meanwhile an agent, a node or a network link fails.
-fn fault_during_migration(
+fn migration_failure_scenario(
     spec: &Spec,
     resource: &ResourceId,
     host_count: usize,
@@ -269,11 +280,16 @@ fn fault_during_migration(
     // In this variant the migration fails, and the destination host can neither probe nor stop the service.
     let is_target_stuck = rng.one_in(4);
     let mut kind = *rng.pick(&[ActionKind::MigrateTo, ActionKind::MigrateTo, ActionKind::MigrateFrom]);
-    let mut behavior =
-        *rng.pick(&[Behavior::Hangs, Behavior::Hangs, Behavior::Fails, Behavior::ReportsFalsely, Behavior::Slow]);
+    let mut behavior = *rng.pick(&[
+        SimulatedBehavior::Hangs,
+        SimulatedBehavior::Hangs,
+        SimulatedBehavior::Fails,
+        SimulatedBehavior::ReportsFalsely,
+        SimulatedBehavior::Slow,
+    ]);
     if is_target_stuck {
         kind = ActionKind::MigrateTo;
-        behavior = Behavior::Fails;
+        behavior = SimulatedBehavior::Fails;
     }
     let mut faults = Vec::new();
     for host in 0..host_count {
@@ -283,7 +299,7 @@ fn fault_during_migration(
     faults.push(PlannedFault::new(at_ms + 100, move_fault(resource, target)));
     if is_target_stuck {
         for kind in [ActionKind::Probe, ActionKind::Stop] {
-            faults.push(PlannedFault::new(at_ms + 60, agent_fault(target, resource, kind, Behavior::Fails)));
+            faults.push(PlannedFault::new(at_ms + 60, agent_fault(target, resource, kind, SimulatedBehavior::Fails)));
         }
         return faults;
     }
@@ -303,7 +319,12 @@ fn fault_during_migration(
 
 /// Moves a service back and forth while the outcomes of proposals get lost. A node's report about an old claim may then
 /// be committed late, when the node already has a new claim.
-fn late_report_scenario(resource: &ResourceId, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+fn delayed_claim_report_scenario(
+    resource: &ResourceId,
+    host_count: usize,
+    at_ms: u64,
+    rng: &mut Rng,
+) -> Vec<PlannedFault> {
     let first_host = rng.index_below(host_count);
     let second_host = rng.index_below(host_count);
     let return_at = at_ms + rng.range(900, 2_500);
@@ -324,8 +345,13 @@ fn random_lost_replies(rng: &mut Rng) -> Fault {
 }
 
 /// A service dies just before its stop, and the stop takes long. Meanwhile a monitor reports that the service is gone.
-fn death_before_slow_stop(resource: &ResourceId, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let behavior = *rng.pick(&[Behavior::Hangs, Behavior::Slow, Behavior::Slow]);
+fn crash_before_slow_stop_scenario(
+    resource: &ResourceId,
+    host_count: usize,
+    at_ms: u64,
+    rng: &mut Rng,
+) -> Vec<PlannedFault> {
+    let behavior = *rng.pick(&[SimulatedBehavior::Hangs, SimulatedBehavior::Slow, SimulatedBehavior::Slow]);
     let mut faults = Vec::new();
     for host in 0..host_count {
         faults.push(PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, behavior)));
@@ -337,7 +363,7 @@ fn death_before_slow_stop(resource: &ResourceId, host_count: usize, at_ms: u64, 
 
 /// Isolates a running node while one device of its fencing level does not work. Fencing must fail, because a fencing
 /// level needs all its devices.
-fn partly_working_fencing_level(spec: &Spec, at_ms: u64, rng: &mut Rng) -> Option<Vec<PlannedFault>> {
+fn partial_fencing_failure_scenario(spec: &Spec, at_ms: u64, rng: &mut Rng) -> Option<Vec<PlannedFault>> {
     let mut hosts = Vec::new();
     for (host, node) in spec.nodes.values().enumerate() {
         if node.fencing.iter().any(|level| level.len() > 1) {
@@ -350,7 +376,7 @@ fn partly_working_fencing_level(spec: &Spec, at_ms: u64, rng: &mut Rng) -> Optio
     let host = *rng.pick(&hosts);
     let duration_ms = rng.range(8_000, 20_000);
     let faults = [
-        Fault::DeviceMisbehaves { host, behavior: Behavior::PartlyWorks, duration_ms },
+        Fault::DeviceMisbehaves { host, behavior: SimulatedBehavior::PartlyWorks, duration_ms },
         Fault::Isolated { host, duration_ms },
     ];
     Some(faults.into_iter().map(|fault| PlannedFault { at_ms: at_ms + 50, fault }).collect())
@@ -387,8 +413,8 @@ fn snapshot_restore_scenario(spec: &Spec, host: usize, at_ms: u64, rng: &mut Rng
 }
 
 /// A device reports "off" for a running node, long enough for the cluster to notice. Then the node must be fenced.
-fn false_off_scenario(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let false_off = Fault::DeviceMisbehaves { host, behavior: Behavior::ReportsFalsely, duration_ms: 30_000 };
+fn false_power_off_report_scenario(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let false_off = Fault::DeviceMisbehaves { host, behavior: SimulatedBehavior::ReportsFalsely, duration_ms: 30_000 };
     let isolation = Fault::Isolated { host, duration_ms: rng.range(8_000, 16_000) };
     vec![
         PlannedFault { at_ms: at_ms + 50, fault: false_off },
@@ -409,7 +435,7 @@ fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) ->
     // risk for watchdog leases.
     let scenario_index = if has_watchdogs && rng.one_in(2) { 0 } else { rng.range(0, 13) };
     if scenario_index == 8
-        && let Some(faults) = partly_working_fencing_level(spec, at_ms, rng)
+        && let Some(faults) = partial_fencing_failure_scenario(spec, at_ms, rng)
     {
         return faults;
     }
@@ -426,7 +452,7 @@ fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) ->
         ];
     }
     match scenario_index {
-        12 => false_off_scenario(host, at_ms, rng),
+        12 => false_power_off_report_scenario(host, at_ms, rng),
         11 => vec![PlannedFault::new(
             at_ms + rng.range(50, 3_000),
             Fault::Recover { host, duration_ms: rng.range(4_000, 12_000) },
@@ -436,14 +462,14 @@ fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) ->
             let resource = *rng.pick(&migratable_resources);
             manual_move_scenario(resource, host_count, at_ms, rng)
         }
-        7 => late_report_scenario(&resource, host_count, at_ms, rng),
-        6 => death_before_slow_stop(&resource, host_count, at_ms, rng),
+        7 => delayed_claim_report_scenario(&resource, host_count, at_ms, rng),
+        6 => crash_before_slow_stop_scenario(&resource, host_count, at_ms, rng),
         5 if !migratable_resources.is_empty() => {
             let resource = *rng.pick(&migratable_resources);
-            fault_during_migration(spec, resource, host_count, at_ms, rng)
+            migration_failure_scenario(spec, resource, host_count, at_ms, rng)
         }
         0 => slow_links_then_isolation(host, at_ms, rng),
-        1 => hanging_stop_without_lease(&resource, host, host_count, at_ms, rng),
+        1 => hanging_stop_while_cut_off(&resource, host, host_count, at_ms, rng),
         2 => daemon_killed_during_start(&resource, host, at_ms, rng),
         _ => manual_start_without_daemon(&resource, host, other, at_ms, rng),
     }
@@ -461,7 +487,7 @@ fn slow_links_then_isolation(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<Plan
 }
 
 /// Blocks all outgoing messages of a node, while the stop of one of its services hangs.
-fn hanging_stop_without_lease(
+fn hanging_stop_while_cut_off(
     resource: &ResourceId,
     host: usize,
     host_count: usize,
@@ -473,7 +499,7 @@ fn hanging_stop_without_lease(
     // arrive late.
     let slow_links = Fault::SlowLinks { host, extra_delay_ms: rng.range(2_500, 5_000), duration_ms: 9_000 };
     let mut faults = vec![
-        PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, Behavior::Hangs)),
+        PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, SimulatedBehavior::Hangs)),
         PlannedFault::new(at_ms + 300, slow_links),
     ];
     for other in (0..host_count).filter(|other| *other != host) {
@@ -486,7 +512,7 @@ fn hanging_stop_without_lease(
 /// A daemon is killed while the start of a service hangs.
 fn daemon_killed_during_start(resource: &ResourceId, host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     vec![
-        PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Start, Behavior::Hangs)),
+        PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Start, SimulatedBehavior::Hangs)),
         PlannedFault::new(at_ms + 100, move_fault(resource, host)),
         PlannedFault::new(
             at_ms + rng.range(600, 2_000),
@@ -506,12 +532,12 @@ fn manual_start_without_daemon(
     vec![
         PlannedFault::new(at_ms + 50, Fault::DaemonKilled { host, duration_ms: rng.range(1_200, 3_000) }),
         PlannedFault::new(at_ms + 100, Fault::StartedByHand { host, resource: resource.clone() }),
-        PlannedFault::new(at_ms + 150, agent_fault(host, resource, ActionKind::Probe, Behavior::Hangs)),
+        PlannedFault::new(at_ms + 150, agent_fault(host, resource, ActionKind::Probe, SimulatedBehavior::Hangs)),
         PlannedFault::new(at_ms + rng.range(200, 1_500), Fault::PowerCut { host: other, duration_ms: 9_000 }),
     ]
 }
 
-fn agent_fault(host: usize, resource: &ResourceId, kind: ActionKind, behavior: Behavior) -> Fault {
+fn agent_fault(host: usize, resource: &ResourceId, kind: ActionKind, behavior: SimulatedBehavior) -> Fault {
     Fault::AgentMisbehaves { host, resource: resource.clone(), kind, behavior }
 }
 
@@ -568,7 +594,7 @@ pub(super) fn random_fault(
         10 | 11 => Fault::Isolated { host, duration_ms: random_duration(rng) },
         12 => Fault::LinkCut { host, other, both_directions: true, duration_ms: random_duration(rng) },
         13 => Fault::LinkCut { host, other, both_directions: false, duration_ms: random_duration(rng) },
-        14 => Fault::Partition { side_mask: rng.next_u64(), duration_ms: random_duration(rng) },
+        14 => Fault::Partition { first_side_host_mask: rng.next_u64(), duration_ms: random_duration(rng) },
         15 => Fault::InboundBlocked { host, duration_ms: random_duration(rng) },
         16 => Fault::PacketLoss { percent: rng.range(5, 60), duration_ms: random_duration(rng) },
         17 => Fault::SlowLinks { host, extra_delay_ms: rng.range(20, 600), duration_ms: random_duration(rng) },
@@ -590,19 +616,24 @@ pub(super) fn random_fault(
             ];
             let kind = if rng.one_in(3) { *rng.pick(&rare_kinds) } else { *rng.pick(&kinds) };
             let behavior = match kind {
-                ActionKind::Probe if rng.one_in(6) => Behavior::NotInstalled,
-                ActionKind::Start if rng.one_in(3) => Behavior::TakesEffectLate,
-                _ => *rng.pick(&[Behavior::Fails, Behavior::Hangs, Behavior::ReportsFalsely, Behavior::Slow]),
+                ActionKind::Probe if rng.one_in(6) => SimulatedBehavior::NotInstalled,
+                ActionKind::Start if rng.one_in(3) => SimulatedBehavior::TakesEffectLate,
+                _ => *rng.pick(&[
+                    SimulatedBehavior::Fails,
+                    SimulatedBehavior::Hangs,
+                    SimulatedBehavior::ReportsFalsely,
+                    SimulatedBehavior::Slow,
+                ]),
             };
             Fault::AgentMisbehaves { host, resource, kind, behavior }
         }
         28 | 29 => {
             let device_behaviors = [
-                Behavior::Fails,
-                Behavior::Hangs,
-                Behavior::TakesEffectLate,
-                Behavior::PartlyWorks,
-                Behavior::ReportsFalsely,
+                SimulatedBehavior::Fails,
+                SimulatedBehavior::Hangs,
+                SimulatedBehavior::TakesEffectLate,
+                SimulatedBehavior::PartlyWorks,
+                SimulatedBehavior::ReportsFalsely,
             ];
             let behavior = if rng.one_in(3) { *rng.pick(&device_behaviors) } else { *rng.pick(&device_behaviors[..4]) };
             Fault::DeviceMisbehaves { host, behavior, duration_ms: rng.range(2_000, 12_000) }

@@ -13,7 +13,7 @@ const MAX_DURATION: Duration = Duration::from_secs(30);
 #[test]
 fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
     let (next_seed, failing_seed, started_at) = (AtomicU64::new(1), AtomicU64::new(u64::MAX), Instant::now());
-    let (notified_ops, reloads) = (AtomicU64::new(0), AtomicU64::new(0));
+    let (notified_clone_op_count, reloads) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
@@ -25,7 +25,7 @@ fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
                     }
                     match run(&Schedule::from_seed(seed)) {
                         Ok(stats) => {
-                            notified_ops.fetch_add(stats.notified_ops, Ordering::Relaxed);
+                            notified_clone_op_count.fetch_add(stats.notified_clone_op_count, Ordering::Relaxed);
                             reloads.fetch_add(stats.reloads, Ordering::Relaxed);
                         }
                         Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
@@ -40,9 +40,9 @@ fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
         let violation = run(&Schedule::from_seed(failing_seed)).expect_err("the same seed tells the same story");
         panic!("seed {failing_seed}: {violation}\nagain: hafen sim replay {failing_seed}");
     }
-    let (notified_ops, reloads) = (notified_ops.into_inner(), reloads.into_inner());
+    let (notified_clone_op_count, reloads) = (notified_clone_op_count.into_inner(), reloads.into_inner());
     assert!(
-        seeds_run < 500 || (notified_ops > seeds_run / 4 && reloads > 0),
+        seeds_run < 500 || (notified_clone_op_count > seeds_run / 4 && reloads > 0),
         "the simulation hardly announces or reloads anything"
     );
 }

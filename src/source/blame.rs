@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The most lines of one file that one `git blame` looks up. Explaining one resource needs about a dozen.
-const MAX_LINES: usize = 100;
+const MAX_BLAMED_LINES: usize = 100;
 /// The shortest prefix of a revision that is looked up; the same as git's default.
-const MIN_PREFIX_DIGITS: usize = 7;
+const MIN_COMMIT_PREFIX_DIGITS: usize = 7;
 
 /// Environment variables that make git ignore the settings of the machine and the user. With a `blame.ignoreRevsFile`
 /// setting, for example, git would blame other commits.
@@ -41,7 +41,7 @@ impl Repo {
             .iter()
             // If one line does not exist, git refuses the whole call.
             .filter(|line| (1..=line_count).contains(*line))
-            .take(MAX_LINES)
+            .take(MAX_BLAMED_LINES)
             .map(|line| format!("-L{line},{line}"))
             .collect();
         if ranges.is_empty() {
@@ -77,8 +77,8 @@ impl Repo {
 
     /// The commit whose id begins with these digits (at least seven). None if there is no such commit, or more than
     /// one.
-    pub fn find_by_prefix(&self, id_prefix: &str) -> Result<Option<CommitInfo>, SourceError> {
-        if id_prefix.len() < MIN_PREFIX_DIGITS
+    pub fn find_commit_by_id_prefix(&self, id_prefix: &str) -> Result<Option<CommitInfo>, SourceError> {
+        if id_prefix.len() < MIN_COMMIT_PREFIX_DIGITS
             || id_prefix.len() > 40
             || !id_prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
         {

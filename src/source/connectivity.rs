@@ -7,15 +7,15 @@ use hafen_model::Revision;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// Walks everything that is reachable from `revision` but not from the commits in `known_tips`, and fails at the
-/// first missing object.
+/// Walks everything that is reachable from `revision` but not from the commits in `ref_target_commits`, and fails at
+/// the first missing object.
 ///
-/// `known_tips` are commits that were checked before. Objects are only looked up and not read again, because their
-/// content was checked when they were indexed.
-pub(super) fn check_complete(
+/// `ref_target_commits` are commits that were checked before. Objects are only looked up and not read again, because
+/// their content was checked when they were indexed.
+pub(super) fn check_all_objects_present(
     git: &Repository,
     revision: &Revision,
-    known_tips: &[Oid],
+    ref_target_commits: &[Oid],
     path: &Path,
 ) -> Result<(), SourceError> {
     let to_error = |id: Oid, error: git2::Error| match error.code() {
@@ -24,7 +24,7 @@ pub(super) fn check_complete(
     };
     let start = parse_oid(revision)?;
     let odb = git.odb().map_err(|error| to_error(start, error))?;
-    let mut visited_ids: BTreeSet<Oid> = known_tips.iter().copied().collect();
+    let mut visited_ids: BTreeSet<Oid> = ref_target_commits.iter().copied().collect();
     let mut commits = vec![start];
     let mut trees = Vec::new();
     while let Some(id) = commits.pop() {

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 /// The ref that points to the commit of the most recent edit. The next gc removes the commits of older edits, unless
 /// another ref protects them.
-const SCRATCH_REF: &str = "refs/hafen/edit";
+const LAST_EDIT_REF: &str = "refs/hafen/edit";
 /// The timeout for making the commit, for which git writes a few small objects.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
-static EDIT_LOCK: Mutex<()> = Mutex::new(());
+static EDIT_COMMIT_LOCK: Mutex<()> = Mutex::new(());
 
 /// Describes a commit to be made, which creates or changes one file.
 pub struct FileEdit {
@@ -36,7 +36,7 @@ impl FileEdit {
     fn file_mode(&self, parent: &git2::Commit<'_>) -> Result<i32, git2::Error> {
         let tree = parent.tree()?;
         if self.is_new {
-            check_path_is_free(&tree, &self.path)?;
+            check_new_manifest_path(&tree, &self.path)?;
             return Ok(git2::FileMode::Blob.into());
         }
         Ok(tree.get_path(self.path.as_ref())?.filemode())
@@ -47,11 +47,11 @@ impl FileEdit {
         let Self { parent, path, text, author, committer, time, message, is_new: _ } = self;
         let quoted_path: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
         [
-            format!("commit {SCRATCH_REF}\nmark :1\n"),
+            format!("commit {LAST_EDIT_REF}\nmark :1\n"),
             format!("author {author} {time} +0000\ncommitter {committer} {time} +0000\n"),
-            data_command(&format!("{}\n", message.trim())),
+            fast_import_data_command(&format!("{}\n", message.trim())),
             format!("from {parent}\nM {mode:o} inline \"{quoted_path}\"\n"),
-            data_command(text),
+            fast_import_data_command(text),
             "\nget-mark :1\ndone\n".to_owned(),
         ]
         .concat()
@@ -59,13 +59,13 @@ impl FileEdit {
 }
 
 /// The `data` command of git-fast-import(1) for this text.
-fn data_command(text: &str) -> String {
+fn fast_import_data_command(text: &str) -> String {
     format!("data {}\n{text}\n", text.len())
 }
 
 /// Checks that a new manifest can be created at `path`. Fails if hafen would not read a file of that name, or if the
 /// path is taken.
-fn check_path_is_free(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2::Error> {
+fn check_new_manifest_path(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2::Error> {
     let has_valid_names =
         path.split('/').all(|name| !name.is_empty() && !name.starts_with('.') && !name.contains(char::is_control));
     if !has_valid_names || !hafen_model::git::files::is_manifest(path.as_bytes()) {
@@ -91,9 +91,9 @@ impl Repo {
         let (reader, mut writer) = std::io::pipe().map_err(|error| SourceError::io(operation, self.path(), error))?;
         // A write error needs no handling: git fails if the script ends without `done`.
         std::thread::spawn(move || writer.write_all(script.as_bytes()));
-        let _guard = EDIT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = EDIT_COMMIT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         // Remove the ref's lock file, which a killed git may have left.
-        let _ = std::fs::remove_file(self.path().join(format!("{SCRATCH_REF}.lock")));
+        let _ = std::fs::remove_file(self.path().join(format!("{LAST_EDIT_REF}.lock")));
         let args = &["fast-import", "--quiet", "--force", "--done"];
         let call =
             GitCall { name: "fast-import", operation, git_dir: self.path(), args, env: &[], timeout: COMMIT_TIMEOUT };

@@ -60,9 +60,9 @@ pub enum SourceError {
     #[error("the repository at `{repository}` cannot be read: {}", why.description())]
     Unreadable { repository: String, why: UnreadableRepoCause },
     #[error("`{name}` names no commit of this repository")]
-    NoSuchName { name: String },
+    UnknownCommitName { name: String },
     #[error("the file of signers `{file}` cannot be used: {why}")]
-    BadSigners { file: String, why: String },
+    InvalidSignersFile { file: String, why: String },
     #[error("`{branch}` is not a valid name of a branch")]
     BadBranch { branch: String },
     #[error(
@@ -85,11 +85,11 @@ impl SourceError {
             | Self::TooLarge { .. }
             | Self::NoSuchDirectory { .. }
             | Self::NoRepository { .. }
-            | Self::NoSuchName { .. }
+            | Self::UnknownCommitName { .. }
             | Self::TooMany { .. }
             | Self::Unusable { .. }
             | Self::BadBranch { .. }
-            | Self::BadSigners { .. }
+            | Self::InvalidSignersFile { .. }
             | Self::PasswordInUrl => true,
             // A retry can help with these errors. For example, another peer may send an intact copy of a missing or
             // damaged object.

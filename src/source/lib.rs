@@ -7,7 +7,7 @@
 //! from a url, or by a push, whose hooks use [`receive`]. Failures are returned as a [`SourceError`].
 //!
 //! Invariants:
-//! - Only the daemon moves `refs/heads/main`, through [`Repo::set_main`]; the ref is a cache of the log.
+//! - Only the daemon moves `refs/heads/main`, through [`Repo::set_main_branch`]; the ref is a cache of the log.
 //! - After [`Repo::protect_from_gc`] or [`Repo::install_pack`], a revision is complete, durable, and survives `git gc`.
 //! - A failed installation leaves nothing behind. No manifest, url or pack can make this module panic.
 //!
@@ -38,12 +38,12 @@ mod working_tree;
 pub use edit::FileEdit;
 pub use error::{FileProblem, FileProblemKind, SourceError};
 pub use pack::MAX_PACK_BYTES;
-pub use pack_parts::{PART_BYTES, PackProgress};
-pub use read::{CommitInfo, ReadLimits};
+pub use pack_parts::{MAX_PACK_PART_BYTES, PackDownloadProgress};
+pub use read::{CommitInfo, ManifestReadLimits};
 pub use repo::Repo;
 pub use signatures::{RevisionSignatureRules, SignaturePolicy, SignatureStatus, Signer};
 pub use watch::{LocalRepoWatcher, watch_local_repo};
-pub use working_tree::{RepoLocation, is_ignored};
+pub use working_tree::{PathInWorkingTree, is_ignored};
 
 #[cfg(test)]
 mod tests;

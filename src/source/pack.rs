@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The size limit of a git pack that is sent in one piece, with the objects of one push. A node that catches up after
-/// an absence gets its pack in parts ([`Repo::pack_part`](super::Repo::pack_part)).
+/// an absence gets its pack in parts ([`Repo::build_pack_part_response`](super::Repo::pack_part)).
 pub const MAX_PACK_BYTES: u64 = 256 * 1024 * 1024;
 /// The timeout of `git index-pack`, per [`MAX_PACK_BYTES`] of pack size. A slow machine indexes that much in about ten
 /// seconds.
-const INDEX_TIMEOUT: Duration = Duration::from_secs(120);
+const INDEX_PACK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The smallest valid pack: `PACK`, version, number of objects, and the SHA-1 at the end.
 pub(super) const MIN_PACK_BYTES: usize = 12 + 20;
 
@@ -32,7 +32,7 @@ impl Repo {
         let git = self.open_libgit2()?;
         let mut walk = git.revwalk().map_err(to_error)?;
         walk.push(self.find_commit(&git, want)?.id()).map_err(to_error)?;
-        for id in known_commits(&git, have) {
+        for id in commits_present_in_repo(&git, have) {
             walk.hide(id).map_err(to_error)?;
         }
         let mut builder = git.packbuilder().map_err(to_error)?;
@@ -72,16 +72,16 @@ impl Repo {
         let incoming_pack_dir = IncomingPackDir::new(self)?;
         let pack_path = incoming_pack_dir.directory.join("arrived");
         fs::write(&pack_path, bytes).map_err(|error| SourceError::io("writing a pack", &pack_path, error))?;
-        self.install_from(&incoming_pack_dir, &pack_path, expected_tip)
+        self.verify_and_install_pack(&incoming_pack_dir, &pack_path, expected_tip)
     }
 
     /// Like [`Repo::install_pack`], for a pack in a file on the same file system. The file is moved away.
-    pub(super) fn install_file(&self, pack: &Path, expected_tip: &Revision) -> Result<(), SourceError> {
+    pub(super) fn install_pack_file(&self, pack: &Path, expected_tip: &Revision) -> Result<(), SourceError> {
         parse_oid(expected_tip)?;
-        self.install_from(&IncomingPackDir::new(self)?, pack, expected_tip)
+        self.verify_and_install_pack(&IncomingPackDir::new(self)?, pack, expected_tip)
     }
 
-    fn install_from(
+    fn verify_and_install_pack(
         &self,
         incoming_pack_dir: &IncomingPackDir,
         pack: &Path,
@@ -90,7 +90,12 @@ impl Repo {
         let name = incoming_pack_dir.index_pack(self, pack)?;
         let repo_with_incoming = self.with_quarantine(&incoming_pack_dir.objects);
         let git = repo_with_incoming.open_libgit2()?;
-        connectivity::check_complete(&git, expected_tip, &repo_with_incoming.known_tips(&git)?, self.path())?;
+        connectivity::check_all_objects_present(
+            &git,
+            expected_tip,
+            &repo_with_incoming.ref_target_commits(&git)?,
+            self.path(),
+        )?;
         drop(git);
         incoming_pack_dir.move_into_repo(self, &name)?;
         self.protect_from_gc(expected_tip)
@@ -98,12 +103,12 @@ impl Repo {
 }
 
 /// The ids of those revisions that are commits of this repository.
-pub(super) fn known_commits(git: &git2::Repository, revisions: &[Revision]) -> Vec<git2::Oid> {
+pub(super) fn commits_present_in_repo(git: &git2::Repository, revisions: &[Revision]) -> Vec<git2::Oid> {
     revisions.iter().filter_map(|revision| parse_oid(revision).ok()).filter(|id| git.find_commit(*id).is_ok()).collect()
 }
 
 /// The checksum at the end of a pack, which is its name. Git checks it when it indexes the pack.
-pub(super) fn checksum_of(pack: &mut fs::File, path: &Path) -> Result<git2::Oid, SourceError> {
+pub(super) fn read_pack_checksum(pack: &mut fs::File, path: &Path) -> Result<git2::Oid, SourceError> {
     let to_error = |error| SourceError::io("reading a pack", path, error);
     let length = pack.metadata().map_err(to_error)?.len();
     if length < MIN_PACK_BYTES as u64 {
@@ -126,7 +131,7 @@ impl IncomingPackDir {
     fn new(repo: &Repo) -> Result<Self, SourceError> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
-        let directory = repo.incoming_dir().join(name);
+        let directory = repo.incoming_packs_dir().join(name);
         let objects = directory.join("objects");
         let incoming_pack_dir = Self { packs: objects.join("pack"), objects, directory };
         fs::create_dir_all(&incoming_pack_dir.packs)
@@ -138,7 +143,7 @@ impl IncomingPackDir {
     fn index_pack(&self, repo: &Repo, pack_path: &Path) -> Result<String, SourceError> {
         let to_error = |error| SourceError::io("writing a pack", pack_path, error);
         let mut file = fs::File::open(pack_path).map_err(to_error)?;
-        let name = format!("pack-{}", checksum_of(&mut file, pack_path)?);
+        let name = format!("pack-{}", read_pack_checksum(&mut file, pack_path)?);
         let pack = self.packs.join(format!("{name}.pack"));
         let index = self.packs.join(format!("{name}.idx"));
         file.sync_all().and_then(|()| fs::rename(pack_path, &pack)).map_err(to_error)?;
@@ -155,7 +160,7 @@ impl IncomingPackDir {
             git_dir: repo.path(),
             args: &args,
             env: &[],
-            timeout: INDEX_TIMEOUT.saturating_mul(u32::try_from(timeout_factor).unwrap_or(u32::MAX)),
+            timeout: INDEX_PACK_TIMEOUT.saturating_mul(u32::try_from(timeout_factor).unwrap_or(u32::MAX)),
         };
         match process::run(&call) {
             Ok(_) => {}

@@ -1,8 +1,8 @@
 //! Transfers packs of any size between nodes in parts, so that no node holds a large pack in memory.
 //!
-//! The receiver names a revision and says how much of the pack it has ([`PackProgress`]). The sender answers with the
-//! next part. The receiver appends each part to the earlier ones, and installs the pack after the last part. After a
-//! broken connection the transfer resumes where it stopped.
+//! The receiver names a revision and says how much of the pack it has ([`PackDownloadProgress`]). The sender answers
+//! with the next part. The receiver appends each part to the earlier ones, and installs the pack after the last part.
+//! After a broken connection the transfer resumes where it stopped.
 //!
 //! A pack that fits into one answer is sent whole, without a header. Nodes of release 0.1 always send it whole, so the
 //! receiver accepts both forms. It tells them apart by the first four bytes.
@@ -10,7 +10,7 @@
 //! Invariant: nothing of a pack is used before it is complete and checked.
 
 use crate::error::SourceError;
-use crate::pack::{MIN_PACK_BYTES, checksum_of, known_commits};
+use crate::pack::{MIN_PACK_BYTES, commits_present_in_repo, read_pack_checksum};
 use crate::process::{self, GitCall};
 use crate::repo::{PACK_WRITE_LOCK, Repo};
 use hafen_model::{Digest, Revision};
@@ -23,7 +23,7 @@ use std::time::{Duration, SystemTime};
 
 /// The most bytes of a pack that one response carries, not counting the header. A slow link transfers this much within
 /// the time-out of one request.
-pub const PART_BYTES: u64 = 8 << 20;
+pub const MAX_PACK_PART_BYTES: u64 = 8 << 20;
 /// The timeout of `git pack-objects`. Git copies packed objects at the speed of the disk, so this is enough for many
 /// gigabytes.
 const PACKING_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -31,14 +31,14 @@ const PACKING_TIMEOUT: Duration = Duration::from_secs(1800);
 /// within seconds.
 const UNUSED_PACK_TTL: Duration = Duration::from_secs(600);
 /// The magic bytes that begin a response with one part of a pack. A response with a whole pack begins with `PACK`.
-const PART_MAGIC: &[u8] = b"PART";
+const PACK_PART_MAGIC: &[u8] = b"PART";
 
 /// Held while a request for a pack is answered. So if several nodes ask for the same pack, it is built only once.
 static PACK_REQUEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// Which pack a node is downloading in parts, and how many bytes of it have arrived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PackProgress {
+pub struct PackDownloadProgress {
     /// The checksum of the pack in hex. Empty if no part has arrived yet.
     pub pack: String,
     pub bytes: u64,
@@ -58,7 +58,7 @@ struct PackPart<'a> {
 impl<'a> PackPart<'a> {
     /// Parses a response that holds one part of a pack. Returns None if the response is a whole pack, or empty.
     fn parse(response: &'a [u8]) -> Result<Option<Self>, SourceError> {
-        if !response.starts_with(PART_MAGIC) {
+        if !response.starts_with(PACK_PART_MAGIC) {
             return Ok(None);
         }
         match Self::parse_with_header(response) {
@@ -69,7 +69,7 @@ impl<'a> PackPart<'a> {
 
     /// Parses the header of a part, and takes the remaining bytes as its data. Returns None if the header is invalid.
     fn parse_with_header(response: &'a [u8]) -> Option<Self> {
-        let (pack, rest) = response.strip_prefix(PART_MAGIC)?.split_first_chunk::<20>()?;
+        let (pack, rest) = response.strip_prefix(PACK_PART_MAGIC)?.split_first_chunk::<20>()?;
         let (total_bytes, rest) = rest.split_first_chunk::<8>()?;
         let (offset, data) = rest.split_first_chunk::<8>()?;
         let total_bytes = u64::from_be_bytes(*total_bytes);
@@ -83,7 +83,7 @@ impl<'a> PackPart<'a> {
     }
 
     fn header(&self) -> Vec<u8> {
-        [PART_MAGIC, self.pack.as_bytes(), &self.total_bytes.to_be_bytes(), &self.offset.to_be_bytes()].concat()
+        [PACK_PART_MAGIC, self.pack.as_bytes(), &self.total_bytes.to_be_bytes(), &self.offset.to_be_bytes()].concat()
     }
 }
 
@@ -91,11 +91,11 @@ impl Repo {
     /// Builds the response for a node that needs the revision `want` and already has the revisions `have`. The response
     /// is the whole pack if that has at most `limit` bytes, otherwise the part that follows `progress`. It is empty if
     /// there is nothing to send. Fails if `want` is not in this repository.
-    pub fn pack_part(
+    pub fn build_pack_part_response(
         &self,
         want: &Revision,
         have: &[Revision],
-        progress: &PackProgress,
+        progress: &PackDownloadProgress,
         limit: u64,
     ) -> Result<Vec<u8>, SourceError> {
         let _guard = PACK_REQUEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
@@ -106,7 +106,7 @@ impl Repo {
         let mut response = Vec::new();
         let mut offset = 0;
         if total_bytes > limit {
-            let pack = checksum_of(&mut file, &path)?;
+            let pack = read_pack_checksum(&mut file, &path)?;
             if progress.pack == pack.to_string() {
                 offset = progress.bytes.min(total_bytes);
             }
@@ -124,34 +124,37 @@ impl Repo {
     }
 
     /// How much this node has received of the pack that it is downloading in parts.
-    pub fn pack_progress(&self) -> PackProgress {
-        if let Ok(mut entries) = fs::read_dir(self.parts_dir())
+    pub fn pack_download_progress(&self) -> PackDownloadProgress {
+        if let Ok(mut entries) = fs::read_dir(self.partial_pack_dir())
             && let Some(Ok(entry)) = entries.next()
             && let Ok(metadata) = entry.metadata()
         {
-            return PackProgress { pack: entry.file_name().to_string_lossy().into_owned(), bytes: metadata.len() };
+            return PackDownloadProgress {
+                pack: entry.file_name().to_string_lossy().into_owned(),
+                bytes: metadata.len(),
+            };
         }
-        PackProgress::default()
+        PackDownloadProgress::default()
     }
 
-    /// Stores a response of [`Repo::pack_part`]. Returns true if the pack is complete and `expected_tip` is installed,
-    /// as by [`Repo::install_pack`]. Returns false if the next part is needed.
-    pub fn receive_part(&self, response: &[u8], expected_tip: &Revision) -> Result<bool, SourceError> {
-        let directory = self.parts_dir();
+    /// Stores a response of [`Repo::build_pack_part_response`]. Returns true if the pack is complete and `expected_tip`
+    /// is installed, as by [`Repo::install_pack`]. Returns false if the next part is needed.
+    pub fn store_received_pack_part(&self, response: &[u8], expected_tip: &Revision) -> Result<bool, SourceError> {
+        let directory = self.partial_pack_dir();
         let Some(part) = PackPart::parse(response)? else {
-            self.discard_parts();
+            self.discard_received_pack_parts();
             return self.install_pack(response, expected_tip).map(|()| true);
         };
         let path = directory.join(part.pack.to_string());
         let to_error = |error| SourceError::io("storing a part of a pack", &path, error);
         if part.offset == 0 {
             // Another pack begins, so the parts of an earlier one are of no use.
-            self.discard_parts();
+            self.discard_received_pack_parts();
             fs::create_dir_all(&directory).map_err(to_error)?;
         }
         let stored_bytes = fs::metadata(&path).map_or(0, |meta| meta.len());
         if stored_bytes != part.offset {
-            self.discard_parts();
+            self.discard_received_pack_parts();
             let reason = format!("a part begins at byte {}, and {stored_bytes} bytes are here", part.offset);
             return Err(SourceError::Corrupt { reason });
         }
@@ -161,24 +164,24 @@ impl Repo {
             return Ok(false);
         }
         drop(file);
-        let install_result = self.install_file(&path, expected_tip);
-        self.discard_parts();
+        let install_result = self.install_pack_file(&path, expected_tip);
+        self.discard_received_pack_parts();
         install_result.map(|()| true)
     }
 
-    fn discard_parts(&self) {
+    fn discard_received_pack_parts(&self) {
         // The directory does not exist if no part has arrived.
-        let _ = fs::remove_dir_all(self.parts_dir());
+        let _ = fs::remove_dir_all(self.partial_pack_dir());
     }
 
     /// A file with the pack of everything that is reachable from `want` but not from `have`. None if there is nothing.
     fn build_pack_file(&self, want: &Revision, have: &[Revision]) -> Result<Option<PathBuf>, SourceError> {
         let git = self.open_libgit2()?;
         let mut revisions = format!("{}\n", self.find_commit(&git, want)?.id());
-        for id in known_commits(&git, have) {
+        for id in commits_present_in_repo(&git, have) {
             revisions += &format!("^{id}\n");
         }
-        let directory = self.outgoing_dir();
+        let directory = self.outgoing_packs_dir();
         let path = directory.join(format!("{}.pack", Digest::of(revisions.as_bytes())));
         if path.exists() {
             return Ok(Some(path));
@@ -231,14 +234,14 @@ impl Repo {
     }
 
     /// The directory that holds the pack files that this node is sending to other nodes.
-    pub(super) fn outgoing_dir(&self) -> PathBuf {
+    pub(super) fn outgoing_packs_dir(&self) -> PathBuf {
         self.path().join("hafen-outgoing")
     }
 
     /// The directory that holds the partly downloaded pack. It has at most one file, which is named after the pack's
     /// checksum.
-    fn parts_dir(&self) -> PathBuf {
-        self.incoming_dir().join("parts")
+    fn partial_pack_dir(&self) -> PathBuf {
+        self.incoming_packs_dir().join("parts")
     }
 }
 

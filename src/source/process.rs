@@ -29,7 +29,7 @@ const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// The environment variables that git must not inherit, because they would point it to another repository. They are
 /// those that `git rev-parse --local-env-vars` lists, and a few more, such as `GIT_QUARANTINE_PATH`.
-const REMOVED_ENV_VARS: [&str; 18] = [
+const REPO_SELECTING_ENV_VARS: [&str; 18] = [
     "GIT_ALTERNATE_OBJECT_DIRECTORIES",
     "GIT_CONFIG",
     "GIT_CONFIG_PARAMETERS",
@@ -75,7 +75,7 @@ pub(super) fn run(call: &GitCall<'_>) -> Result<GitStdout, SourceError> {
 pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdout, SourceError> {
     let mut command = Command::new("git");
     command.arg("--git-dir").arg(call.git_dir).args(call.args).current_dir(call.git_dir);
-    for name in REMOVED_ENV_VARS {
+    for name in REPO_SELECTING_ENV_VARS {
         command.env_remove(name);
     }
     // A service manager may not set `HOME`, and git would find neither settings nor credentials.
@@ -118,7 +118,7 @@ pub(super) struct ProgramOutput {
 /// Runs a program other than git in its own process group, and waits for its exit. The program inherits no environment
 /// variable except `PATH`. `directory` is its working directory and its `HOME`. Returns None if the program took longer
 /// than `timeout` and was killed.
-pub(super) fn run_isolated(
+pub(super) fn run_with_clean_environment(
     program: &'static str,
     args: &[&str],
     directory: &Path,

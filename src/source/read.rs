@@ -9,8 +9,8 @@ use super::repo::Repo;
 use git2::{ObjectType, Repository, Tree};
 use hafen_model::Revision;
 use hafen_model::git::files::{
-    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_ENTRIES, MAX_FILE_BYTES, MAX_FILES, MAX_SNIFFED_FILES,
-    MAX_TOTAL_BYTES, SNIFF_BYTES, SkippedFile,
+    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES,
+    MAX_TREE_ENTRIES, SNIFF_BYTES, SkippedFile,
 };
 use std::collections::BTreeSet;
 
@@ -19,18 +19,18 @@ const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/";
 /// `st_mode` of a symbolic link in a tree.
 const SYMLINK_MODE: i32 = 0o120_000;
 /// How many problems of one revision are reported.
-const MAX_PROBLEMS: usize = 20;
+const MAX_REPORTED_FILE_PROBLEMS: usize = 20;
 /// The maximum number of commits that [`Repo::log`] returns.
 const MAX_LOG_COMMITS: usize = 1000;
 /// The maximum length of a commit's subject in characters; the rest is cut off.
 const MAX_SUBJECT_CHARS: usize = 200;
 
 /// The path and the content of each manifest, and the files that look like manifests but are not read.
-type ManifestsAndSkipped = (Vec<(String, Vec<u8>)>, Vec<SkippedFile>);
+type ManifestsAndSkippedFiles = (Vec<(String, Vec<u8>)>, Vec<SkippedFile>);
 
 /// Limits for reading a tree into memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReadLimits {
+pub struct ManifestReadLimits {
     /// The maximum number of manifest files.
     pub files: usize,
     /// The maximum number of entries in all visited directories, whether they are manifests or not.
@@ -39,10 +39,10 @@ pub struct ReadLimits {
     pub total_bytes: u64,
 }
 
-impl Default for ReadLimits {
+impl Default for ManifestReadLimits {
     /// The same limits as those of `hafen validate`.
     fn default() -> Self {
-        Self { files: MAX_FILES, entries: MAX_ENTRIES, file_bytes: MAX_FILE_BYTES, total_bytes: MAX_TOTAL_BYTES }
+        Self { files: MAX_FILES, entries: MAX_TREE_ENTRIES, file_bytes: MAX_FILE_BYTES, total_bytes: MAX_TOTAL_BYTES }
     }
 }
 
@@ -69,7 +69,7 @@ impl Repo {
         &self,
         revision: &Revision,
         subdir: &str,
-        limits: ReadLimits,
+        limits: ManifestReadLimits,
     ) -> Result<Vec<(String, Vec<u8>)>, SourceError> {
         self.read_manifests(revision, subdir, limits).map(|(files, _)| files)
     }
@@ -80,8 +80,8 @@ impl Repo {
         &self,
         revision: &Revision,
         subdir: &str,
-        limits: ReadLimits,
-    ) -> Result<ManifestsAndSkipped, SourceError> {
+        limits: ManifestReadLimits,
+    ) -> Result<ManifestsAndSkippedFiles, SourceError> {
         let to_error = |error| self.git_error("reading a revision's files", error);
         let git = self.open_libgit2()?;
         let root = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
@@ -93,7 +93,7 @@ impl Repo {
             limits,
             files: Vec::new(),
             skipped: Vec::new(),
-            sniffed_count: 0,
+            sniffed_file_count: 0,
             problems: Vec::new(),
             entry_count: 0,
             total_bytes: 0,
@@ -189,14 +189,18 @@ fn commit_info_of(commit: &git2::Commit<'_>) -> CommitInfo {
     let subject = commit.message_bytes().split(|byte| *byte == b'\n').find(|line| !line.is_empty());
     CommitInfo {
         revision: Revision::new(commit.id().to_string()),
-        author: format!("{} <{}>", sanitize(author.name_bytes()), sanitize(author.email_bytes())),
-        subject: sanitize(subject.unwrap_or_default()),
+        author: format!(
+            "{} <{}>",
+            sanitize_commit_field(author.name_bytes()),
+            sanitize_commit_field(author.email_bytes())
+        ),
+        subject: sanitize_commit_field(subject.unwrap_or_default()),
         time: commit.time().seconds(),
     }
 }
 
 /// Makes a field of a commit safe to show: without control characters, and cut to [`MAX_SUBJECT_CHARS`].
-fn sanitize(bytes: &[u8]) -> String {
+fn sanitize_commit_field(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(MAX_SUBJECT_CHARS).collect()
 }
 
@@ -210,10 +214,10 @@ struct ManifestTreeReader<'a> {
     git: &'a Repository,
     revision: &'a Revision,
     root: &'a Tree<'a>,
-    limits: ReadLimits,
+    limits: ManifestReadLimits,
     files: Vec<(String, Vec<u8>)>,
     skipped: Vec<SkippedFile>,
-    sniffed_count: usize,
+    sniffed_file_count: usize,
     problems: Vec<FileProblem>,
     entry_count: usize,
     total_bytes: u64,
@@ -222,12 +226,12 @@ struct ManifestTreeReader<'a> {
 impl ManifestTreeReader<'_> {
     fn read_directory(&mut self, tree: &Tree<'_>, prefix: &str, depth: usize) -> Result<(), SourceError> {
         if depth > MAX_DEPTH {
-            return Err(self.too_many_error("levels of directories", MAX_DEPTH));
+            return Err(self.limit_exceeded_error("levels of directories", MAX_DEPTH));
         }
         for entry in tree {
             self.entry_count += 1;
             if self.entry_count > self.limits.entries {
-                return Err(self.too_many_error("files and directories", self.limits.entries));
+                return Err(self.limit_exceeded_error("files and directories", self.limits.entries));
             }
             let name = entry.name_bytes();
             if name.starts_with(b".") {
@@ -242,7 +246,7 @@ impl ManifestTreeReader<'_> {
                 }
                 Some(ObjectType::Commit) => self.add_problem(path, FileProblemKind::Submodule),
                 Some(ObjectType::Blob) if entry.filemode() == SYMLINK_MODE => {
-                    if is_manifest || self.leads_to_directory(entry.id(), prefix)? {
+                    if is_manifest || self.symlink_points_to_directory(entry.id(), prefix)? {
                         self.add_problem(path, FileProblemKind::Symlink);
                     }
                 }
@@ -267,7 +271,7 @@ impl ManifestTreeReader<'_> {
 
     fn read_file(&mut self, id: git2::Oid, path: String) -> Result<(), SourceError> {
         if self.files.len() >= self.limits.files {
-            return Err(self.too_many_error("manifest files", self.limits.files));
+            return Err(self.limit_exceeded_error("manifest files", self.limits.files));
         }
         // Read only the header first, because a blob can be larger than the memory.
         let odb = self.git.odb().map_err(|error| self.read_error(error))?;
@@ -293,8 +297,8 @@ impl ManifestTreeReader<'_> {
     /// The beginning of a file whose name is not that of a manifest. Empty if the file has more than `max_bytes` bytes,
     /// or if [`MAX_SNIFFED_FILES`] files were inspected already.
     fn first_bytes(&mut self, id: git2::Oid, max_bytes: u64) -> Result<Vec<u8>, SourceError> {
-        self.sniffed_count += 1;
-        if self.sniffed_count > MAX_SNIFFED_FILES {
+        self.sniffed_file_count += 1;
+        if self.sniffed_file_count > MAX_SNIFFED_FILES {
             return Ok(Vec::new());
         }
         let odb = self.git.odb().map_err(|error| self.read_error(error))?;
@@ -308,7 +312,7 @@ impl ManifestTreeReader<'_> {
 
     /// Whether a symbolic link points to a directory. Such a link is an error, because the manifests behind it would be
     /// skipped silently. A link that leaves the tree counts too, because its target is unknown.
-    fn leads_to_directory(&self, id: git2::Oid, prefix: &str) -> Result<bool, SourceError> {
+    fn symlink_points_to_directory(&self, id: git2::Oid, prefix: &str) -> Result<bool, SourceError> {
         let blob = self.git.find_blob(id).map_err(|error| self.read_error(error))?;
         let Ok(target) = std::str::from_utf8(blob.content()) else { return Ok(true) };
         if target.starts_with('/') {
@@ -330,7 +334,7 @@ impl ManifestTreeReader<'_> {
         Ok(target_entry.is_ok_and(|entry| entry.kind() == Some(ObjectType::Tree)))
     }
 
-    fn finish(mut self) -> Result<ManifestsAndSkipped, SourceError> {
+    fn finish(mut self) -> Result<ManifestsAndSkippedFiles, SourceError> {
         if !self.problems.is_empty() {
             return Err(SourceError::Unusable { revision: self.revision.clone(), problems: self.problems });
         }
@@ -339,13 +343,13 @@ impl ManifestTreeReader<'_> {
     }
 
     fn add_problem(&mut self, path: String, kind: FileProblemKind) {
-        if self.problems.len() < MAX_PROBLEMS {
+        if self.problems.len() < MAX_REPORTED_FILE_PROBLEMS {
             let path = path.replace(char::is_control, "\u{FFFD}");
             self.problems.push(FileProblem { path, kind });
         }
     }
 
-    fn too_many_error(&self, subject: &'static str, limit: usize) -> SourceError {
+    fn limit_exceeded_error(&self, subject: &'static str, limit: usize) -> SourceError {
         SourceError::TooMany { revision: self.revision.clone(), what: subject, limit }
     }
 

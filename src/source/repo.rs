@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub(super) const MAIN_REF: &str = "refs/heads/main";
-const PROTECTED_REF_PREFIX: &str = "refs/hafen/kept/";
+const GC_PROTECTION_REF_PREFIX: &str = "refs/hafen/kept/";
 
 /// The largest push. Manifests are text, so a larger push contains something that was committed by mistake.
 const MAX_PUSH_BYTES: u64 = 64 * 1024 * 1024;
@@ -28,7 +28,7 @@ const MAX_PUSH_BYTES: u64 = 64 * 1024 * 1024;
 /// The oldest supported git: `proc-receive` exists since 2.29, `core.fsync` since 2.36.
 const MIN_GIT_VERSION: &str = "2.36";
 /// Timeout of `git version`, which answers in milliseconds on a healthy machine.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+const GIT_VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The age at which a git lock file counts as stale. Git holds such locks for milliseconds, so the process that made an
 /// older one has died.
@@ -47,7 +47,7 @@ pub(super) static PACK_WRITE_LOCK: Mutex<()> = Mutex::new(());
 static REF_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// How many times hafen tries to write a locked ref. `git gc` and `git receive-pack` lock refs for some milliseconds.
-const MAX_REF_ATTEMPTS: u32 = 50;
+const MAX_REF_WRITE_TRIES: u32 = 50;
 const REF_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// A bare repository. Cheap to clone; usable from any thread.
@@ -70,12 +70,12 @@ impl Repo {
             options.bare(true).external_template(false).initial_head("main").mkpath(true);
             Repository::init_opts(path, &options).map_err(|error| repo.git_error("making the repository", error))?;
         }
-        ensure_content(&path.join(LIBGIT2_CONFIG), "[core]\n\tfsyncObjectFiles = true\n")?;
+        ensure_file_content(&path.join(LIBGIT2_CONFIG), "[core]\n\tfsyncObjectFiles = true\n")?;
         repo.check_git_version()?;
-        repo.remove_leftovers();
+        repo.remove_stale_temp_files();
         repo.configure()?;
         hooks::install_hooks(path, hafen_binary, socket)?;
-        repo.sync_base_layout()?;
+        repo.fsync_repo_structure()?;
         Ok(repo)
     }
 
@@ -127,7 +127,7 @@ impl Repo {
 
     /// Moves `main` durably. Only the daemon calls this, after the log has committed the revision. The revision must be
     /// in this repository.
-    pub fn set_main(&self, revision: &Revision) -> Result<(), SourceError> {
+    pub fn set_main_branch(&self, revision: &Revision) -> Result<(), SourceError> {
         match self.open_libgit2()?.refname_to_id(MAIN_REF) {
             Ok(current) if current == parse_oid(revision)? => return Ok(()),
             Ok(_) => {}
@@ -167,15 +167,15 @@ impl Repo {
     /// entries of new packs.
     pub fn protect_from_gc(&self, revision: &Revision) -> Result<(), SourceError> {
         let git = self.open_libgit2()?;
-        let name = format!("{PROTECTED_REF_PREFIX}{revision}");
+        let name = format!("{GC_PROTECTION_REF_PREFIX}{revision}");
         if self.resolve_ref(&name)?.is_none() {
-            connectivity::check_complete(&git, revision, &self.known_tips(&git)?, &self.path)?;
+            connectivity::check_all_objects_present(&git, revision, &self.ref_target_commits(&git)?, &self.path)?;
         }
         // Sync the objects before the ref that refers to them. Then sync the directories of the ref: gc removes them
         // when they are empty, so they may be new.
-        self.sync_paths(&["objects/pack", "objects"])?;
+        self.fsync_paths(&["objects/pack", "objects"])?;
         self.set_ref(&name, revision)?;
-        self.sync_paths(&["refs/hafen", "refs"])
+        self.fsync_paths(&["refs/hafen", "refs"])
     }
 
     /// The revisions that are protected from gc, sorted by id.
@@ -183,7 +183,7 @@ impl Repo {
         let git = self.open_libgit2()?;
         let mut revisions = Vec::new();
         for reference in git
-            .references_glob(&format!("{PROTECTED_REF_PREFIX}*"))
+            .references_glob(&format!("{GC_PROTECTION_REF_PREFIX}*"))
             .map_err(|error| self.git_error("listing refs", error))?
         {
             let reference = reference.map_err(|error| self.git_error("listing refs", error))?;
@@ -195,10 +195,10 @@ impl Repo {
 
     /// Stops protecting a revision. The next [`Repo::collect_garbage`] may remove its objects if nothing else needs
     /// them.
-    pub fn unprotect(&self, revision: &Revision) -> Result<(), SourceError> {
+    pub fn remove_gc_protection(&self, revision: &Revision) -> Result<(), SourceError> {
         let git = self.open_libgit2()?;
         parse_oid(revision)?;
-        match git.find_reference(&format!("{PROTECTED_REF_PREFIX}{revision}")) {
+        match git.find_reference(&format!("{GC_PROTECTION_REF_PREFIX}{revision}")) {
             Ok(mut reference) => reference.delete().map_err(|error| self.git_error("removing a ref", error)),
             Err(error) if error.code() == ErrorCode::NotFound => Ok(()),
             Err(error) => Err(self.git_error("removing a ref", error)),
@@ -275,7 +275,7 @@ impl Repo {
         loop {
             match git.reference(name, id, true, "hafen") {
                 Ok(_) => return Ok(()),
-                Err(error) if error.code() == ErrorCode::Locked && attempt_count < MAX_REF_ATTEMPTS => {
+                Err(error) if error.code() == ErrorCode::Locked && attempt_count < MAX_REF_WRITE_TRIES => {
                     attempt_count += 1;
                     std::thread::sleep(REF_RETRY_PAUSE);
                 }
@@ -285,7 +285,7 @@ impl Repo {
     }
 
     /// The commits that the refs point to. All objects that are reachable from them are known to be in the repository.
-    pub(super) fn known_tips(&self, git: &Repository) -> Result<Vec<Oid>, SourceError> {
+    pub(super) fn ref_target_commits(&self, git: &Repository) -> Result<Vec<Oid>, SourceError> {
         let to_error = |error| self.git_error("listing refs", error);
         let mut tips = Vec::new();
         for reference in git.references().map_err(to_error)? {
@@ -311,21 +311,21 @@ impl Repo {
     }
 
     /// The directory for packs that have arrived and are not checked yet.
-    pub(super) fn incoming_dir(&self) -> PathBuf {
+    pub(super) fn incoming_packs_dir(&self) -> PathBuf {
         self.path.join("hafen-incoming")
     }
 
     /// The directory for the temporary files that verifying signatures needs.
-    pub(super) fn signatures_dir(&self) -> PathBuf {
+    pub(super) fn signature_temp_dir(&self) -> PathBuf {
         self.path.join("hafen-signatures")
     }
 
     /// Removes what an earlier run of the daemon or a power loss left behind.
-    fn remove_leftovers(&self) {
+    fn remove_stale_temp_files(&self) {
         self.remove_temp_packs();
-        let _ = fs::remove_dir_all(self.incoming_dir());
-        let _ = fs::remove_dir_all(self.outgoing_dir());
-        let _ = fs::remove_dir_all(self.signatures_dir());
+        let _ = fs::remove_dir_all(self.incoming_packs_dir());
+        let _ = fs::remove_dir_all(self.outgoing_packs_dir());
+        let _ = fs::remove_dir_all(self.signature_temp_dir());
         for name in ["config.lock", "HEAD.lock", "packed-refs.lock"] {
             remove_stale_lock(&self.path.join(name));
         }
@@ -353,11 +353,11 @@ impl Repo {
             git_dir: &self.path,
             args: &["version"],
             env: &[],
-            timeout: VERSION_TIMEOUT,
+            timeout: GIT_VERSION_TIMEOUT,
         };
         let stdout = process::run(&call)?;
         let version = String::from_utf8_lossy(&stdout).trim().replace("git version ", "");
-        if is_new_enough(&version) {
+        if is_git_version_supported(&version) {
             Ok(())
         } else {
             Err(SourceError::GitTooOld { found: version, needed: MIN_GIT_VERSION })
@@ -368,7 +368,7 @@ impl Repo {
     fn configure(&self) -> Result<(), SourceError> {
         let to_error = |error| self.git_error("writing the settings of the repository", error);
         // Write HEAD here, because libgit2 refuses to replace a HEAD that a power loss left empty.
-        ensure_content(&self.path.join("HEAD"), &format!("ref: {MAIN_REF}\n"))?;
+        ensure_file_content(&self.path.join("HEAD"), &format!("ref: {MAIN_REF}\n"))?;
         let git = self.open_libgit2()?;
         let mut config =
             git.config().and_then(|all_levels| all_levels.open_level(git2::ConfigLevel::Local)).map_err(to_error)?;
@@ -382,11 +382,11 @@ impl Repo {
 
     /// Makes the repository survive a power loss. Runs at every start, because an earlier creation may have been
     /// interrupted.
-    fn sync_base_layout(&self) -> Result<(), SourceError> {
-        self.sync_paths(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
+    fn fsync_repo_structure(&self) -> Result<(), SourceError> {
+        self.fsync_paths(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
     }
 
-    fn sync_paths(&self, names: &[&str]) -> Result<(), SourceError> {
+    fn fsync_paths(&self, names: &[&str]) -> Result<(), SourceError> {
         for name in names {
             let path = self.path.join(name);
             sync_directory(&path).map_err(|error| SourceError::io("making the repository durable", &path, error))?;
@@ -423,7 +423,7 @@ fn git_settings() -> Vec<(&'static str, String)> {
     .collect()
 }
 
-fn is_new_enough(version: &str) -> bool {
+fn is_git_version_supported(version: &str) -> bool {
     major_and_minor(version) >= major_and_minor(MIN_GIT_VERSION)
 }
 
@@ -434,7 +434,7 @@ fn major_and_minor(version: &str) -> (u32, u32) {
 }
 
 /// Writes a small file durably, unless it has this content already.
-fn ensure_content(path: &Path, content: &str) -> Result<(), SourceError> {
+fn ensure_file_content(path: &Path, content: &str) -> Result<(), SourceError> {
     if fs::read(path).is_ok_and(|existing_content| existing_content == content.as_bytes()) {
         return Ok(());
     }
@@ -482,7 +482,7 @@ mod tests {
             ("", false),
             ("nonsense", false),
         ] {
-            assert_eq!(is_new_enough(version), expected, "{version}");
+            assert_eq!(is_git_version_supported(version), expected, "{version}");
         }
     }
 }

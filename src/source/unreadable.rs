@@ -4,9 +4,9 @@ use crate::SourceError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnreadableRepoCause {
-    Sha256,
+    Sha256ObjectFormat,
     Reftable,
-    OtherOwner,
+    OwnedByOtherUser,
     PartialClone,
 }
 
@@ -14,12 +14,12 @@ impl UnreadableRepoCause {
     /// Recognises the error messages of git and libgit2.
     pub(super) fn from_git_message(message: &str) -> Option<Self> {
         const PHRASES: [(&str, UnreadableRepoCause); 9] = [
-            ("mismatched algorithms", UnreadableRepoCause::Sha256),
-            ("object format", UnreadableRepoCause::Sha256),
-            ("objectformat", UnreadableRepoCause::Sha256),
+            ("mismatched algorithms", UnreadableRepoCause::Sha256ObjectFormat),
+            ("object format", UnreadableRepoCause::Sha256ObjectFormat),
+            ("objectformat", UnreadableRepoCause::Sha256ObjectFormat),
             ("refstorage", UnreadableRepoCause::Reftable),
-            ("dubious ownership", UnreadableRepoCause::OtherOwner),
-            ("not owned by current user", UnreadableRepoCause::OtherOwner),
+            ("dubious ownership", UnreadableRepoCause::OwnedByOtherUser),
+            ("not owned by current user", UnreadableRepoCause::OwnedByOtherUser),
             ("partialclone", UnreadableRepoCause::PartialClone),
             ("promisor remote", UnreadableRepoCause::PartialClone),
             ("lazy fetching disabled", UnreadableRepoCause::PartialClone),
@@ -34,14 +34,14 @@ impl UnreadableRepoCause {
     /// What is wrong with the repository, and how to fix it.
     pub(super) fn description(self) -> &'static str {
         match self {
-            Self::Sha256 => {
+            Self::Sha256ObjectFormat => {
                 "it names objects by SHA-256, and hafen knows only SHA-1; copy the files into a repository made with \
                  `git init --object-format=sha1`"
             }
             Self::Reftable => {
                 "it keeps its refs in a reftable; `git refs migrate --ref-format=files` in it changes that"
             }
-            Self::OtherOwner => {
+            Self::OwnedByOtherUser => {
                 "it belongs to another user; if you trust them, add it to `safe.directory` in your ~/.gitconfig"
             }
             Self::PartialClone => {

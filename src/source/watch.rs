@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// one fetch.
 const DEBOUNCE_TIME: Duration = Duration::from_millis(20);
 /// The longest time for which the report of a change is delayed if the files keep changing.
-const MAX_HINT_DELAY: Duration = Duration::from_millis(500);
+const MAX_DEBOUNCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Watches a local git repository for changed refs, until this value is dropped.
 pub struct LocalRepoWatcher {
@@ -57,7 +57,7 @@ pub fn watch_local_repo(
 /// Combines a burst of changes into one hint. Ends when the watch or the receiver of the hints is dropped.
 fn debounce_changes(changes: &mpsc::Receiver<()>, hints: &tokio::sync::mpsc::Sender<()>) {
     while changes.recv().is_ok() {
-        let deadline = Instant::now() + MAX_HINT_DELAY;
+        let deadline = Instant::now() + MAX_DEBOUNCE_DELAY;
         while Instant::now() < deadline && changes.recv_timeout(DEBOUNCE_TIME).is_ok() {}
         if let Err(tokio::sync::mpsc::error::TrySendError::Closed(())) = hints.try_send(()) {
             return;

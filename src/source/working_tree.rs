@@ -10,13 +10,13 @@ use std::path::Path;
 
 /// A directory or a file inside a working tree.
 #[derive(Debug, Clone)]
-pub struct RepoLocation {
+pub struct PathInWorkingTree {
     pub repo: Repo,
     /// The path from the root of the working tree, with `/` between its parts; empty for the root itself.
     pub path: String,
 }
 
-impl RepoLocation {
+impl PathInWorkingTree {
     /// Searches for the repository in `path` and then upwards, like git.
     pub fn discover(path: &Path) -> Result<Self, SourceError> {
         let to_error = |error: git2::Error| match error.code() {
@@ -58,13 +58,13 @@ impl Repo {
         let commit = git
             .revparse_single(name)
             .and_then(|object| object.peel_to_commit())
-            .map_err(|_| SourceError::NoSuchName { name: name.to_owned() })?;
+            .map_err(|_| SourceError::UnknownCommitName { name: name.to_owned() })?;
         Ok(Revision::new(commit.id().to_string()))
     }
 
     /// If this repository is a partial clone, replaces an error about a missing object with one that names this cause.
     /// Returns other errors unchanged.
-    pub fn explain_missing_object(&self, error: SourceError) -> SourceError {
+    pub fn explain_partial_clone_error(&self, error: SourceError) -> SourceError {
         let is_missing_object = matches!(error, SourceError::Git { .. } | SourceError::Incomplete { .. });
         if is_missing_object && self.is_partial_clone() {
             UnreadableRepoCause::PartialClone.into_error(self.path().display())

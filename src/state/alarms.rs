@@ -4,7 +4,7 @@
 //! in the state and in the events.
 
 use super::apply::ApplyContext;
-use super::{EventKind, Refusal, SECTIONS_LEVEL, State};
+use super::{EventKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use crate::deploy::rollout::Trial;
 use hafen_model::{BootId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
@@ -77,7 +77,7 @@ impl State {
     pub(super) fn raise_alarm_with_cause(&mut self, ctx: &mut ApplyContext<'_>, cause: AlarmCause, text: String) {
         self.raise_alarm(ctx, text);
         // Older hafen versions cannot store the cause of an alarm.
-        if self.feature_level >= SECTIONS_LEVEL
+        if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
             && let Some(last_alarm) = self.alarms.last_mut()
         {
             last_alarm.cause = Some(cause);
@@ -109,14 +109,14 @@ impl State {
 
     /// Records that an operator has seen these alarms. Each alarm is identified by the index of the log entry that
     /// raised it, so the command cannot acknowledge a later alarm by accident.
-    pub(super) fn apply_acknowledge(
+    pub(super) fn apply_acknowledge_alarms(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         alarm_indexes: &[LogIndex],
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        if self.feature_level < SECTIONS_LEVEL {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return Err(Refusal::NotAllowed { reason: "not every node can acknowledge alarms yet".into() });
         }
         let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };

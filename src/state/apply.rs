@@ -3,7 +3,10 @@
 //! Applying is deterministic and never panics. Every command is either accepted or refused, and a refused command
 //! leaves the state unchanged.
 
-use super::{ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, SECTIONS_LEVEL, State};
+use super::{
+    ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL,
+    State,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
@@ -37,7 +40,7 @@ impl ApplyContext<'_> {
     }
 
     /// Adds a reason to the last event.
-    pub fn attach_reason(&mut self, reason: &Reason) {
+    pub fn attach_reason_to_last_event(&mut self, reason: &Reason) {
         if let Some(last_event) = self.events.last_mut() {
             last_event.reason = Some(reason.clone());
         }
@@ -59,7 +62,7 @@ impl State {
                 self.last_override.0 += 1;
             }
             if result.is_ok() {
-                self.update_derived_records(&mut ctx, command);
+                self.update_records_after_command(&mut ctx, command);
             }
             command_results.push(result);
         }
@@ -67,29 +70,33 @@ impl State {
     }
 
     /// Updates the records that follow from claims and nodes. Called after every accepted command.
-    fn update_derived_records(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
+    fn update_records_after_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
         self.prune_reloads();
-        self.update_notices();
+        self.update_clone_notifications();
         // After these commands, the node's disk may have been replaced or restored from a backup.
         if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
-            self.forget_node_data(node);
+            self.forget_files_and_replicas_on(node);
             self.mark_disk_replicas_for_recreation(ctx, node);
         }
-        self.expire_in_sync(ctx);
-        self.expire_awaited_monitors();
+        self.expire_replica_sync_status(ctx);
+        self.expire_post_maintenance_monitors();
     }
 
     /// The timestamp that events of a log entry show. It is the proposer's wall clock, unless that is obviously wrong.
     /// In that case it is the cluster's shared clock.
     fn entry_time_ms(&self, wall_ms: u64) -> u64 {
         let is_plausible = wall_ms.abs_diff(self.now_ms) <= MAX_CLOCK_SKEW_MS;
-        if self.feature_level < SECTIONS_LEVEL || self.now_ms == 0 || is_plausible { wall_ms } else { self.now_ms }
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || self.now_ms == 0 || is_plausible {
+            wall_ms
+        } else {
+            self.now_ms
+        }
     }
 
     /// Estimates the cluster time at which the entry was proposed. `now_ms` alone is not enough, because the last
     /// `Tick` may be half a minute old.
     pub(super) fn proposal_time_ms(&self, ctx: &ApplyContext<'_>) -> u64 {
-        if self.feature_level < SECTIONS_LEVEL { self.now_ms } else { self.now_ms.max(ctx.at_ms) }
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL { self.now_ms } else { self.now_ms.max(ctx.at_ms) }
     }
 
     fn apply_command(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
@@ -102,42 +109,46 @@ impl State {
             }
             Command::Assign { leader, changes } => self.apply_assign(ctx, leader, changes),
             Command::AssignSeen { leader, seen_index, changes } => {
-                self.check_no_join_since(*seen_index)?;
+                self.check_no_node_joined_since(*seen_index)?;
                 self.apply_assign(ctx, leader, changes)
             }
             Command::LeaderStart { node, incarnation, term } => self.apply_leader_start(ctx, node, incarnation, *term),
             Command::Join { node, incarnation, facts } => self.apply_join(ctx, node, incarnation, facts),
             Command::Leave { node, incarnation } => self.apply_leave(ctx, node, incarnation),
-            Command::Restarting { node, incarnation } => self.apply_restarting(ctx, node, incarnation),
-            Command::Contradiction { leader, node, boot } => self.apply_contradiction(ctx, leader, node, boot),
-            Command::Drop { node } => self.apply_drop(ctx, node),
+            Command::Restarting { node, incarnation } => self.apply_daemon_restarting(ctx, node, incarnation),
+            Command::Contradiction { leader, node, boot } => self.apply_fenced_boot_alive(ctx, leader, node, boot),
+            Command::Drop { node } => self.apply_remove_node(ctx, node),
             Command::Suspect { leader, node, boot, reason } => self.apply_suspect(ctx, leader, node, boot, reason),
-            Command::Clear { leader, node, boot, number } => self.apply_clear(ctx, leader, node, boot, *number),
+            Command::Clear { leader, node, boot, number } => {
+                self.apply_clear_suspicion(ctx, leader, node, boot, *number)
+            }
             Command::Claim { key, incarnation, assignment } => self.apply_claim(ctx, key, incarnation, *assignment),
             Command::Migrate { key, epoch, incarnation, to, assignment } => {
                 self.apply_migrate(ctx, key, *epoch, incarnation, to, *assignment)
             }
-            Command::Advance { key, epoch, incarnation, to } => self.apply_advance(ctx, key, *epoch, incarnation, *to),
+            Command::Advance { key, epoch, incarnation, to } => {
+                self.apply_claim_phase_change(ctx, key, *epoch, incarnation, *to)
+            }
             Command::AdvanceSeen { key, epoch, incarnation, seen_index, to } => {
-                self.check_stop_is_current(key, *to, *seen_index)?;
-                self.apply_advance(ctx, key, *epoch, incarnation, *to)
+                self.check_stop_not_outdated(key, *to, *seen_index)?;
+                self.apply_claim_phase_change(ctx, key, *epoch, incarnation, *to)
             }
             Command::Release { key, epoch, incarnation } => {
                 self.apply_release(ctx, key, *epoch, incarnation)?;
-                self.detect_primary(&key.instance.resource);
+                self.detect_unrecorded_promotion(&key.instance.resource);
                 Ok(())
             }
             Command::Report(report) => {
                 self.apply_report(ctx, report)?;
-                self.limit_fencing_for_stop(&report.key);
-                self.confirm_sync_doubts(ctx, report);
-                self.detect_primary(&report.key.instance.resource);
-                self.record_awaited_monitor(report);
+                self.limit_fencing_for_failed_stop(&report.key);
+                self.confirm_replica_sync_failures(ctx, report);
+                self.detect_unrecorded_promotion(&report.key.instance.resource);
+                self.record_post_maintenance_monitor(report);
                 Ok(())
             }
             Command::Probe(report) => {
                 self.apply_probe(ctx, report)?;
-                self.detect_primary(&report.resource);
+                self.detect_unrecorded_promotion(&report.resource);
                 Ok(())
             }
             Command::FenceStart { .. } => self.apply_fence_start(ctx, command),
@@ -154,11 +165,11 @@ impl State {
                 self.apply_recover(ctx, node, *generation, nodes_off, by, reason)
             }
             Command::Watchdog { node, incarnation, report } => {
-                self.apply_watchdog(ctx, node, incarnation, report.as_ref())
+                self.apply_watchdog_report(ctx, node, incarnation, report.as_ref())
             }
             Command::ConfirmOff { node, boot, by, reason } => self.apply_confirm_off(ctx, node, boot, by, reason),
             Command::Trust { node, level, digest, by, reason } => {
-                self.apply_trust(ctx, node, *level, *digest, by, reason)
+                self.apply_vouch_for_fencing_level(ctx, node, *level, *digest, by, reason)
             }
             Command::SetOverride { scope, kind, by, reason, expires_ms } => {
                 self.apply_set_override(ctx, scope, kind, by, reason, *expires_ms)
@@ -173,46 +184,52 @@ impl State {
             Command::SetClusterAttribute { node, boot, name, value } => {
                 self.apply_set_cluster_attribute(node, boot, name, value.as_deref())
             }
-            Command::PutToken { id, token } => self.apply_put_token(*id, token),
+            Command::PutToken { id, token } => self.apply_store_token(*id, token),
             Command::RevokeToken { id } => {
                 self.tokens.remove(id).ok_or(Refusal::NothingToDo)?;
                 Ok(())
             }
-            Command::Admit { token, node, addresses, port } => self.apply_admit(ctx, *token, node, addresses, *port),
+            Command::Admit { token, node, addresses, port } => {
+                self.apply_admit_node(ctx, *token, node, addresses, *port)
+            }
             Command::RaiseLevel { level } => self.apply_raise_feature_level(*level),
             Command::Rebooted { leader, node, boot } => self.apply_rebooted(ctx, leader, node, boot),
             Command::DeviceChecked { node, incarnation, device, error } => {
                 self.apply_device_checked(ctx, node, incarnation, device, error.as_deref())
             }
             Command::Tick { leader, elapsed_ms, wall_ms } => self.apply_tick(ctx, leader, *elapsed_ms, *wall_ms),
-            Command::Announce(announcement) => self.apply_announce(ctx, announcement),
-            Command::Notified(notice_answer) => self.apply_notified(ctx, notice_answer),
-            Command::Withdraw { notice, key, incarnation } => self.apply_withdraw(*notice, key, incarnation),
-            Command::Confirm { leader, revision, by } => self.apply_confirm(ctx, leader.as_ref(), revision, by),
-            Command::Overdue { leader, revision, reason } => self.apply_overdue(ctx, leader, revision, reason),
+            Command::Announce(announcement) => self.apply_notification_request(ctx, announcement),
+            Command::Notified(notification_result) => self.apply_notification_result(ctx, notification_result),
+            Command::Withdraw { notice, key, incarnation } => {
+                self.apply_withdraw_notification(*notice, key, incarnation)
+            }
+            Command::Confirm { leader, revision, by } => self.apply_confirm_target(ctx, leader.as_ref(), revision, by),
+            Command::Overdue { leader, revision, reason } => self.apply_trial_overdue(ctx, leader, revision, reason),
             Command::Rollback { from, by, reason } => self.apply_rollback(ctx, from, by, reason),
-            Command::ReleaseHold { revision, by } => self.apply_release_hold(ctx, revision, by),
+            Command::ReleaseHold { revision, by } => self.apply_allow_rolled_back_commit(ctx, revision, by),
             Command::NoteStatus { leader, revision, state, text } => {
-                self.apply_note_status(ctx, leader, revision, *state, text)
+                self.apply_queue_commit_status(ctx, leader, revision, *state, text)
             }
             Command::StatusSent { leader, revision, number, delivery } => {
-                self.apply_status_sent(ctx, leader, revision, *number, delivery)
+                self.apply_commit_status_sent(ctx, leader, revision, *number, delivery)
             }
-            Command::Vacate { node } => self.apply_vacate(ctx, node),
-            Command::Condemn { leader, node, boot, reason } => self.apply_condemn(ctx, leader, node, boot, reason),
+            Command::Vacate { node } => self.apply_free_node_name(ctx, node),
+            Command::Condemn { leader, node, boot, reason } => {
+                self.apply_node_disk_rollback(ctx, leader, node, boot, reason)
+            }
             Command::FenceBoot { node, boot, test_level, by, reason, expires_ms } => {
                 if !planted(Planted::FenceHitsNextBoot) {
-                    self.check_boot(node, boot)?;
+                    self.check_boot_is_live(node, boot)?;
                 }
                 let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
                 self.apply_set_override(ctx, &OverrideScope::Node(node.clone()), &kind, by, reason, *expires_ms)
             }
             Command::JudgeDevice { node, incarnation, device, verdict } => {
-                self.apply_judge_device(ctx, node, incarnation, device, verdict)
+                self.apply_device_check_verdict(ctx, node, incarnation, device, verdict)
             }
             Command::Fits(report) => self.apply_file_report(ctx, report),
             Command::Session(change) => self.sessions.apply(change, self.now_ms),
-            Command::Disk(command) => self.apply_disk(ctx, command),
+            Command::Disk(command) => self.apply_disk_command(ctx, command),
             Command::ConsoleOpened { guest, is_screen, by } => {
                 let console = if *is_screen { "screen" } else { "serial console" };
                 let text = format!("{by} opened the {console} of {guest}");
@@ -220,14 +237,14 @@ impl State {
                 Ok(())
             }
             Command::InSync { resource, node, began, in_sync } => {
-                self.apply_in_sync(ctx, resource, node, *began, *in_sync)
+                self.apply_replica_sync_result(ctx, resource, node, *began, *in_sync)
             }
-            Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge(ctx, alarms, by, reason),
+            Command::Acknowledge { alarms, by, reason } => self.apply_acknowledge_alarms(ctx, alarms, by, reason),
             Command::AcceptLoss { resource, node, by, reason } => {
-                self.apply_accept_loss(ctx, resource, node, by, reason)
+                self.apply_accept_data_loss(ctx, resource, node, by, reason)
             }
             Command::AllowRejoin { resource, node, by } => self.apply_allow_rejoin(ctx, resource, node, by),
-            Command::TargetRan { leader, revision } => self.apply_target_ran(leader, revision),
+            Command::TargetRan { leader, revision } => self.apply_target_took_effect(leader, revision),
             Command::RollbackRefused { leader, revision, reason, refusal } => {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }

@@ -1,13 +1,13 @@
 //! The agreed time, which is the cluster's shared clock: how the `Tick` command advances it, and what expires with it.
 
 use crate::apply::ApplyContext;
-use crate::{ClaimKey, FenceOutcome, Membership, OpRecord, PAUSE_BETWEEN_CYCLES_MS, Refusal, State};
+use crate::{ClaimKey, FENCING_RETRY_PAUSE_MS, FenceOutcome, Membership, OperationHistory, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, NodeId};
 
 /// The most that one `Tick` advances the cluster's clock. The leader ticks every few seconds while anything can expire.
 /// A longer gap means that the leader's machine was paused, and nothing may expire because of such a pause.
-const MAX_TICK_MS: u64 = 60_000;
+const MAX_CLOCK_ADVANCE_MS: u64 = 60_000;
 
 impl State {
     pub(super) fn apply_tick(
@@ -25,8 +25,8 @@ impl State {
             self.now_ms = self.now_ms.max(wall_ms);
         } else if planted(Planted::WallClockBelieved) {
             self.now_ms = wall_ms;
-        } else if elapsed_ms > MAX_TICK_MS {
-            self.now_ms = self.now_ms.saturating_add(MAX_TICK_MS);
+        } else if elapsed_ms > MAX_CLOCK_ADVANCE_MS {
+            self.now_ms = self.now_ms.saturating_add(MAX_CLOCK_ADVANCE_MS);
             let text = format!("the leader's time stood still for {} s: nothing expired", elapsed_ms / 1_000);
             self.raise_alarm(ctx, text);
             return Ok(());
@@ -35,7 +35,7 @@ impl State {
             // Record that the replicas that are in sync have all writes up to now. A new leader's first tick skips this
             // step. After `hafen recover`, that tick may jump over a period whose log entries were lost, and in which a
             // replica may have fallen behind.
-            self.record_current_replicas();
+            self.refresh_replica_sync_times();
         }
         self.set_trial_deadline();
         self.expire_timed_records(ctx);
@@ -57,14 +57,14 @@ impl State {
             let text = format!("{} for {} expired", override_.kind.display_name(), override_.scope);
             self.finish_override(ctx, override_, text);
         }
-        self.end_overdue_attempts(ctx);
+        self.end_overdue_fence_attempts(ctx);
         let mut history = std::mem::take(&mut self.history);
         history.retain(|key, record| self.failure_expiry_ms(key, record).is_none_or(|expiry_ms| expiry_ms > now_ms));
         self.history = history;
     }
 
     /// When the failures of a record expire. None: it has no failures, or they last until a cleanup.
-    fn failure_expiry_ms(&self, key: &ClaimKey, record: &OpRecord) -> Option<u64> {
+    fn failure_expiry_ms(&self, key: &ClaimKey, record: &OperationHistory) -> Option<u64> {
         if record.fail_count == 0 {
             return None;
         }
@@ -108,7 +108,7 @@ impl State {
     fn fencing_pause_end_ms(&self, node: &NodeId) -> Option<u64> {
         let last_attempt = self.attempts.values().rfind(|attempt| attempt.node == *node)?;
         let has_failed = matches!(last_attempt.outcome, Some(FenceOutcome::Failed(_) | FenceOutcome::Unknown(_)));
-        let end_ms = last_attempt.ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS);
+        let end_ms = last_attempt.ended_ms.saturating_add(FENCING_RETRY_PAUSE_MS);
         if has_failed && end_ms > self.now_ms { Some(end_ms) } else { None }
     }
 }

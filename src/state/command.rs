@@ -1,8 +1,8 @@
 //! The commands of the log.
 
 use super::{
-    Announcement, ClaimKey, NodeFileReport, NoticeAnswer, OverrideKind, OverrideScope, Phase, StoredToken,
-    WatchdogReport,
+    ClaimKey, CloneNotificationRequest, CloneNotificationResult, NodeFileReport, OverrideKind, OverrideScope, Phase,
+    StoredToken, WatchdogReport,
 };
 use hafen_model::{
     ActionKind, AttemptId, BootId, CommitState, DeviceId, Digest, Epoch, ExecStatus, FencingAction, Incarnation,
@@ -40,7 +40,7 @@ pub enum Command {
     /// Changes to the assignment: which instances run where, and in which role.
     Assign {
         leader: Incarnation,
-        changes: Vec<AssignChange>,
+        changes: Vec<AssignmentChange>,
     },
     /// The first command of a newly elected leader. It records the leader and its Raft term.
     LeaderStart {
@@ -52,7 +52,7 @@ pub enum Command {
     Join {
         node: NodeId,
         incarnation: Incarnation,
-        facts: JoinInfo,
+        facts: NodeJoinInfo,
     },
     /// A node leaves the cluster. It runs nothing.
     Leave {
@@ -112,7 +112,7 @@ pub enum Command {
         incarnation: Incarnation,
     },
     /// The result of an operation under a claim.
-    Report(OpReport),
+    Report(OperationReport),
     /// The result of probing a resource on a node that has no claim on it.
     Probe(ProbeReport),
     FenceStart {
@@ -249,9 +249,9 @@ pub enum Command {
     },
     /// A node is about to perform an operation on a replica of a clone with `notify`. This variant and all variants
     /// below it need at least storage format 2 and feature level 2.
-    Announce(Announcement),
+    Announce(CloneNotificationRequest),
     /// The agent of one replica has run its `notify` action for a pending clone notification.
-    Notified(NoticeAnswer),
+    Notified(CloneNotificationResult),
     /// Cancels the clone notification about an operation that will not take place.
     Withdraw {
         notice: Epoch,
@@ -312,7 +312,7 @@ pub enum Command {
         leader: Incarnation,
         #[serde(rename = "seen")]
         seen_index: LogIndex,
-        changes: Vec<AssignChange>,
+        changes: Vec<AssignmentChange>,
     },
     /// Like [`Command::Advance`], but `seen_index` names the last log entry that the node had applied when it decided.
     /// A stop or demotion is refused if a dependent instance got a claim or was promoted since then. Otherwise a late
@@ -350,7 +350,7 @@ pub enum Command {
         node: NodeId,
         incarnation: Incarnation,
         device: DeviceId,
-        verdict: DeviceVerdict,
+        verdict: FenceDeviceCheckVerdict,
     },
     /// An operator has seen these alarms. Each alarm is identified by the index of the log entry that raised it.
     Acknowledge {
@@ -424,7 +424,7 @@ pub enum Command {
 
 /// The verdict of a scheduled check of a fencing device.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeviceVerdict {
+pub enum FenceDeviceCheckVerdict {
     /// The device answers, and reads "on" for a node that is online.
     Usable,
     Unusable(String),
@@ -433,7 +433,7 @@ pub enum DeviceVerdict {
 }
 
 /// From this feature level on, nodes may propose [`Command::AssignSeen`] and [`Command::AdvanceSeen`].
-pub const SEEN_INDEX_LEVEL: u32 = 2;
+pub const STALE_COMMAND_CHECK_FEATURE_LEVEL: u32 = 2;
 
 impl Command {
     /// The lowest storage format version that can encode this command.
@@ -519,7 +519,7 @@ impl Command {
 
 /// What a node reports about itself when it joins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinInfo {
+pub struct NodeJoinInfo {
     pub addresses: Vec<IpAddr>,
     pub port: u16,
     pub version: String,
@@ -530,7 +530,7 @@ pub struct JoinInfo {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AssignChange {
+pub struct AssignmentChange {
     pub instance: InstanceId,
     /// The new node and role of the instance. None if the instance is to run nowhere.
     pub to: Option<AssignedPlacement>,
@@ -554,11 +554,11 @@ pub struct Precondition {
     /// The node on which the condition must hold. With None, `Running` and `Promoted` must hold on some node, and
     /// `Gone` and `NotPromoted` on all nodes.
     pub node: Option<NodeId>,
-    pub phase: PreconditionPhase,
+    pub phase: RequiredInstanceState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PreconditionPhase {
+pub enum RequiredInstanceState {
     /// The instance runs, in any role, and its claim has no failure.
     Running,
     Promoted,
@@ -570,7 +570,7 @@ pub enum PreconditionPhase {
 
 /// The result of an operation under a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpReport {
+pub struct OperationReport {
     pub key: ClaimKey,
     pub epoch: Epoch,
     pub incarnation: Incarnation,

@@ -1,29 +1,29 @@
 //! How long actions took. Outages are estimated from these times.
 //!
-//! Keeps the last [`MAX_SAMPLES`] successful starts, stops, role changes, migrations and reloads of every resource, on
-//! any node. No decision of the cluster depends on them. Failed actions are left out: their time says nothing about how
-//! long a success takes.
+//! Keeps the last [`MAX_DURATION_SAMPLES`] successful starts, stops, role changes, migrations and reloads of every
+//! resource, on any node. No decision of the cluster depends on them. Failed actions are left out: their time says
+//! nothing about how long a success takes.
 
-use super::{Claim, OpReport, State};
-use crate::claims::reload::RELOAD_LEVEL;
+use super::{Claim, OperationReport, State};
+use crate::claims::reload::RELOAD_FEATURE_LEVEL;
 use hafen_model::{ActionKind, NodeId, OpName, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How many durations are stored for each action of a resource: enough to include a slow run, and few enough to keep
 /// the snapshots of the Raft log small.
-const MAX_SAMPLES: usize = 5;
+const MAX_DURATION_SAMPLES: usize = 5;
 
 /// How much longer than the agent's timeout a stop may plausibly take. A stop also includes the probe that confirms it
 /// and the commit of the release.
-const STOP_SLACK: Duration = Duration::from_secs(30);
+const STOP_DURATION_MARGIN: Duration = Duration::from_secs(30);
 
 /// The most recent durations of each action of each resource, in ms, newest last.
 pub type Durations = BTreeMap<ResourceId, BTreeMap<ActionKind, Vec<u32>>>;
 
 impl State {
     /// Records the duration of a successful action.
-    pub(super) fn record_action_duration(&mut self, report: &OpReport) {
+    pub(super) fn record_action_duration(&mut self, report: &OperationReport) {
         match report.action {
             ActionKind::Start
             | ActionKind::Promote
@@ -43,7 +43,8 @@ impl State {
     pub(super) fn record_stop_duration(&mut self, resource: &ResourceId, claim: &Claim, now_ms: u64) {
         let definition = self.definitions.get(&claim.definition);
         let stop_settings = definition.and_then(|definition| definition.resource.operations.get(&OpName::Stop));
-        let max_duration = stop_settings.map_or(Duration::ZERO, |stop_settings| stop_settings.timeout) + STOP_SLACK;
+        let max_duration =
+            stop_settings.map_or(Duration::ZERO, |stop_settings| stop_settings.timeout) + STOP_DURATION_MARGIN;
         let elapsed = Duration::from_millis(now_ms.saturating_sub(claim.since_ms));
         if elapsed <= max_duration {
             self.record_duration(resource, ActionKind::Stop, elapsed.as_millis() as u64);
@@ -52,12 +53,12 @@ impl State {
 
     fn record_duration(&mut self, resource: &ResourceId, action: ActionKind, duration_ms: u64) {
         // Older hafen versions do not record durations, and all nodes must compute the same state.
-        if self.feature_level < RELOAD_LEVEL {
+        if self.feature_level < RELOAD_FEATURE_LEVEL {
             return;
         }
         let samples = self.durations.entry(resource.clone()).or_default().entry(action).or_default();
         samples.push(u32::try_from(duration_ms).unwrap_or(u32::MAX));
-        let surplus_count = samples.len().saturating_sub(MAX_SAMPLES);
+        let surplus_count = samples.len().saturating_sub(MAX_DURATION_SAMPLES);
         samples.drain(..surplus_count);
     }
 

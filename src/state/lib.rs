@@ -49,44 +49,50 @@ pub mod testing;
 mod tests;
 
 pub use alarms::{Alarm, AlarmCause, AlarmEndReason};
-pub use claims::history::OpRecord;
-pub use claims::limits::LimitUsage;
-pub use claims::notices::{Announcement, Notice, NoticeAnswer, NoticeProgress, NoticeStage};
-pub use claims::reload::RELOAD_LEVEL;
+pub use claims::history::OperationHistory;
+pub use claims::limits::ClaimLimitUsage;
+pub use claims::notices::{
+    CloneNotification, CloneNotificationRequest, CloneNotificationResult, CloneNotificationStage,
+    NotifiedOperationProgress,
+};
+pub use claims::reload::RELOAD_FEATURE_LEVEL;
 pub use claims::types::{Assignment, Claim, ClaimFailure, ClaimKey, Phase, Probe, ProbeKey};
 pub use command::{
-    AssignChange, AssignedPlacement, Command, DeviceVerdict, Entry, FailureKind, FenceOutcome, JoinInfo, OpReport,
-    Precondition, PreconditionPhase, ProbeReport, SEEN_INDEX_LEVEL,
+    AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
+    NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState, STALE_COMMAND_CHECK_FEATURE_LEVEL,
 };
 pub use data::disks::{
-    DiskCommand, DiskDecision, DiskRecord, DiskReplicaBehind, DiskReplicaRecord, DiskReplicaState, DiskReport,
-    DiskUnusableReason,
+    DiskCommand, DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskReport, DiskUnusableReason, OperatorDiskDecision,
+    OutdatedDiskReplica,
 };
 pub use data::file_reports::{
-    FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, UnsettledFiles,
+    FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, OutOfDateFileSet,
     resource_placements_of,
 };
-pub use data::guests::BusyDisk;
-pub use data::primaries::{BehindReason, PrimaryRecord, SyncCheckTiming};
-pub use deploy::outbox::{CommitStatusEntry, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL, Outbox, OutboxFailure};
-pub use deploy::renames::{RenameError, ServiceRecordKind};
+pub use data::guests::DiskBusyReason;
+pub use data::primaries::{PrimaryRecord, PromoteIfTiming, ReplicaBehindReason};
+pub use deploy::outbox::{
+    COMMIT_STATUS_FEATURE_LEVEL, CommitStatusEntry, CommitStatusOutbox, MAX_COMMIT_STATUS_CHARS, StatusDeliveryFailure,
+    StatusDeliveryState,
+};
+pub use deploy::renames::{RenameCriticalState, RenameError};
 pub use deploy::rollout::Rollout;
 pub use deploy::upload::SpecUpload;
 pub use durations::Durations;
 pub use event::{Event, EventKind};
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
-pub use nodes::fencing::PAUSE_BETWEEN_CYCLES_MS;
+pub use nodes::fencing::FENCING_RETRY_PAUSE_MS;
 pub use nodes::types::{
-    CondemnedBoot, FenceAttempt, FencingLevelTrust, FencingLevelTrustKey, Leader, Membership, NodeDocument, NodeState,
-    Suspicion, SwitchOnState, UnusableDevice, WatchdogReport,
+    BootWithDiskRollback, FenceAttempt, FencingLevelVerification, FencingLevelVerificationKey, Leader, Membership,
+    NodeState, PowerOnAfterFenceState, StoredNodeManifest, Suspicion, UnusableDevice, WatchdogReport,
 };
-pub use nodes::watchdog::LeaseEvidenceError;
+pub use nodes::watchdog::WatchdogEvidenceError;
 pub use overrides::{Override, OverrideKind, OverrideScope};
 pub use refusal::Refusal;
 pub use sessions::{Session, SessionChange, Sessions};
-pub use storage::document::{DocumentError, StateDocument};
-pub use storage::export::TargetEntry;
-pub use storage::sections::{SECTIONS_LEVEL, clear_unsupported_fields};
+pub use storage::document::{StateDocument, StateDocumentError};
+pub use storage::export::ExportedTarget;
+pub use storage::sections::{STORAGE_FORMAT_3_FEATURE_LEVEL, clear_unsupported_fields};
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{
@@ -103,13 +109,13 @@ use std::sync::Arc;
 /// - 3 adds storage format 3, reports of operations that were not run, fencing of nodes whose disk lost data, tracking
 ///   of devices that wrongly reported "off", fence requests that name a boot, alarms that can be acknowledged, and file
 ///   sets.
-/// - 4 adds format 4 and the rules of [`STRICT_LEVEL`].
+/// - 4 adds format 4 and the rules of [`STRICT_CHECKS_FEATURE_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 
 /// From this feature level on, the state machine applies stricter rules. They concern replicated data (modules
 /// `primaries`, `accept_loss`, `disks`), new commits (`renames`, `rollout`) and fencing after failed stops
 /// (`failure_fencing`).
-pub const STRICT_LEVEL: u32 = 4;
+pub const STRICT_CHECKS_FEATURE_LEVEL: u32 = 4;
 
 /// Everything that the cluster has agreed on. All nodes that applied the same log entries have equal states.
 ///
@@ -155,14 +161,14 @@ pub struct State {
     pub assignment: BTreeMap<InstanceId, Assignment>,
     pub claims: BTreeMap<ClaimKey, Claim>,
     /// The last operation and the failures of each instance on each node.
-    pub history: BTreeMap<ClaimKey, OpRecord>,
+    pub history: BTreeMap<ClaimKey, OperationHistory>,
     pub probes: BTreeMap<ProbeKey, Probe>,
     /// The open and the most recent fencing attempts.
     pub attempts: BTreeMap<AttemptId, FenceAttempt>,
     /// The id of the newest fencing attempt.
     pub last_attempt: AttemptId,
     /// Fencing levels that were proved to work, or for which an operator vouches.
-    pub trust: BTreeMap<FencingLevelTrustKey, FencingLevelTrust>,
+    pub trust: BTreeMap<FencingLevelVerificationKey, FencingLevelVerification>,
     pub overrides: BTreeMap<OverrideId, Override>,
     /// The id of the newest override.
     pub last_override: OverrideId,
@@ -173,7 +179,7 @@ pub struct State {
     pub alarms: Vec<Alarm>,
     /// Pending notifications about operations on replicas of clones with `notify`. Stored since format 2.
     #[serde(skip)]
-    pub notices: BTreeMap<Epoch, Notice>,
+    pub notices: BTreeMap<Epoch, CloneNotification>,
     /// For each claim that is being reloaded, the digest of the new resource definition. Stored since format 2.
     #[serde(skip)]
     pub reloads: BTreeMap<ClaimKey, Digest>,
@@ -193,11 +199,11 @@ pub struct State {
     pub rollout: Rollout,
     /// The commit statuses to be sent to the git hosting service. Stored since format 2.
     #[serde(skip)]
-    pub outbox: Outbox,
+    pub outbox: CommitStatusOutbox,
     /// Nodes whose disk lost data or was restored from a backup, each with the affected boot. The cluster ignores the
     /// reports of such a boot and fences the node. Stored since format 3.
     #[serde(skip)]
-    pub condemned: BTreeMap<NodeId, CondemnedBoot>,
+    pub condemned: BTreeMap<NodeId, BootWithDiskRollback>,
     /// Resources that somebody may have moved by hand, so that all nodes must probe them again. The value is a log
     /// index: a probe that began before it does not count. Stored since format 3.
     #[serde(skip)]

@@ -5,7 +5,8 @@
 //! until each of its replicas was monitored again.
 
 use super::{
-    Claim, ClaimKey, OpReport, Override, OverrideKind, OverrideScope, Phase, SECTIONS_LEVEL, STRICT_LEVEL, State,
+    Claim, ClaimKey, OperationReport, Override, OverrideKind, OverrideScope, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL,
+    STRICT_CHECKS_FEATURE_LEVEL, State,
 };
 use hafen_model::{ActionKind, LogIndex, NodeId, ResourceId, Role, Spec};
 use std::collections::BTreeSet;
@@ -13,17 +14,19 @@ use std::collections::BTreeSet;
 impl State {
     /// Whether hafen must not start, stop or recover a resource on this node.
     pub fn is_unmanaged_on(&self, resource: &ResourceId, node: &NodeId) -> bool {
-        self.spec().is_none_or(|spec| self.is_unmanaged_under(spec, resource, node))
+        self.spec().is_none_or(|spec| self.is_unmanaged_in_spec(spec, resource, node))
     }
 
     /// Like [`State::is_unmanaged_on`], under a spec that need not be the target. A service that still has a claim
     /// under its previous name is unmanaged as long as its new name is.
-    pub fn is_unmanaged_under(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        self.is_name_unmanaged(spec, resource, node)
-            || self.renamed_to(spec, resource).is_some_and(|new_name| self.is_name_unmanaged(spec, new_name, node))
+    pub fn is_unmanaged_in_spec(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+        self.is_resource_name_unmanaged(spec, resource, node)
+            || self
+                .renamed_to(spec, resource)
+                .is_some_and(|new_name| self.is_resource_name_unmanaged(spec, new_name, node))
     }
 
-    fn is_name_unmanaged(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
+    fn is_resource_name_unmanaged(&self, spec: &Spec, name: &ResourceId, node: &NodeId) -> bool {
         is_unmanaged(spec, name)
             || self.awaited_monitors.contains_key(name)
             || self.maintenance_overrides().any(|override_| scope_covers(spec, &override_.scope, name, node))
@@ -44,8 +47,10 @@ impl State {
             }
         }
         self.probes.retain(|key, _| !newly_managed.contains(&key.resource));
-        self.await_monitors(|key| newly_managed.contains(&key.instance.resource));
-        self.refuse_earlier_probes(newly_managed.into_iter().filter(|name| current_spec.resources.contains_key(*name)));
+        self.require_monitors_after_maintenance(|key| newly_managed.contains(&key.instance.resource));
+        self.invalidate_running_probes(
+            newly_managed.into_iter().filter(|name| current_spec.resources.contains_key(*name)),
+        );
     }
 
     /// Makes all nodes probe the resources of an override that has ended, if it was a maintenance.
@@ -58,14 +63,14 @@ impl State {
         // Discard the probe results of all nodes, even if only one node was in maintenance. People may have moved a
         // service from that node to any other.
         self.probes.retain(|key, _| !scope_covers_resource(&spec, scope, &key.resource));
-        self.refuse_earlier_probes(spec.resources.keys().filter(|name| scope_covers_resource(&spec, scope, name)));
+        self.invalidate_running_probes(spec.resources.keys().filter(|name| scope_covers_resource(&spec, scope, name)));
         self.clear_maintenance_failures(&spec, maintenance);
-        self.await_monitors(|key| scope_covers(&spec, scope, &key.instance.resource, &key.node));
+        self.require_monitors_after_maintenance(|key| scope_covers(&spec, scope, &key.instance.resource, &key.node));
     }
 
     /// Keeps the promotable resources of these claims unmanaged until each claim was monitored again.
-    fn await_monitors(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
-        if self.feature_level < STRICT_LEVEL {
+    fn require_monitors_after_maintenance(&mut self, is_affected: impl Fn(&ClaimKey) -> bool) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         for (key, claim) in &self.claims {
@@ -78,13 +83,13 @@ impl State {
 
     /// Tells whether this claim must be monitored once after a maintenance. Returns the index of the log entry after
     /// which that monitor must begin.
-    pub fn awaited_monitor(&self, key: &ClaimKey) -> Option<LogIndex> {
+    pub fn pending_post_maintenance_monitor(&self, key: &ClaimKey) -> Option<LogIndex> {
         self.awaited_monitors.get(&key.instance.resource)?.get(&key.node).copied()
     }
 
     /// Stops waiting for the monitor of a claim if this report began after the maintenance ended.
-    pub(super) fn record_awaited_monitor(&mut self, report: &OpReport) {
-        let is_fresh = self.awaited_monitor(&report.key).is_some_and(|since| since <= report.began);
+    pub(super) fn record_post_maintenance_monitor(&mut self, report: &OperationReport) {
+        let is_fresh = self.pending_post_maintenance_monitor(&report.key).is_some_and(|since| since <= report.began);
         if is_fresh && let Some(nodes) = self.awaited_monitors.get_mut(&report.key.instance.resource) {
             nodes.remove(&report.key.node);
         }
@@ -92,7 +97,7 @@ impl State {
 
     /// Stops waiting for the post-maintenance monitors of replicas that are offline, failed or not in the phase
     /// `Running`. Called after every accepted command.
-    pub(super) fn expire_awaited_monitors(&mut self) {
+    pub(super) fn expire_post_maintenance_monitors(&mut self) {
         let mut awaited_monitors = std::mem::take(&mut self.awaited_monitors);
         for (resource, nodes) in &mut awaited_monitors {
             nodes.retain(|node, _| {
@@ -105,8 +110,8 @@ impl State {
 
     /// Makes the state refuse probes of these resources that began before the current log entry. A probe that began
     /// during a maintenance may be reported after its end.
-    fn refuse_earlier_probes<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceId>) {
-        if self.feature_level >= STRICT_LEVEL {
+    fn invalidate_running_probes<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceId>) {
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
             self.reprobe_since.extend(resources.map(|name| (name.clone(), self.index)));
         }
     }
@@ -114,7 +119,7 @@ impl State {
     /// Clears the failures that monitors found during a maintenance, when people stopped and started services by hand.
     /// The next monitor shows their current state.
     fn clear_maintenance_failures(&mut self, spec: &Spec, maintenance: &Override) {
-        if self.feature_level < SECTIONS_LEVEL {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         for (key, claim) in &mut self.claims {

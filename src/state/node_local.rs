@@ -1,7 +1,7 @@
 //! Types for what only one node knows, because it is not in the log. The crate `reconcile` produces these values, and
 //! `api` shows them.
 
-use crate::DeviceVerdict;
+use crate::FenceDeviceCheckVerdict;
 use hafen_model::{DeviceId, NodeId};
 use std::collections::BTreeMap;
 
@@ -27,18 +27,18 @@ pub struct DeviceCheckResult {
 
 /// The result of the last query of a fencing device about the power state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeviceAnswer {
+pub struct PowerQueryResult {
     /// When the check began, by the wall clock of this node, in ms since 1970.
     pub began_ms: u64,
-    pub verdict: DeviceVerdict,
+    pub verdict: FenceDeviceCheckVerdict,
 }
 
 /// The last answer of each device about each node that it can switch.
-pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
+pub type PowerQueryResults = BTreeMap<(DeviceId, NodeId), PowerQueryResult>;
 
 /// The state of a local instance that this node could not commit to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UncommittedPhase {
+pub enum UncommittedInstancePhase {
     Stopping,
     /// A probe has found the instance stopped.
     Stopped,

@@ -124,7 +124,7 @@ impl State {
             expires_ms,
         };
         let description = format!("{} for {scope}{}", kind.display_name(), reason_suffix(reason));
-        ctx.emit_override_event(scope, compat::override_event(actor, &description));
+        ctx.emit_override_event(scope, compat::override_event_text(actor, &description));
         self.overrides.insert(self.last_override, new_override);
         if matches!(kind, OverrideKind::Maintenance) {
             self.clear_watchdog_reports();
@@ -139,7 +139,7 @@ impl State {
         actor: &str,
     ) -> Result<(), Refusal> {
         let Some(cleared_override) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
-        let text = compat::override_event(
+        let text = compat::override_event_text(
             actor,
             &format!("{} for {} ended", cleared_override.kind.display_name(), cleared_override.scope),
         );
@@ -152,7 +152,7 @@ impl State {
     pub(crate) fn finish_override(&mut self, ctx: &mut ApplyContext<'_>, removed_override: &Override, text: String) {
         ctx.emit_override_event(&removed_override.scope, text);
         self.probe_after_maintenance(removed_override);
-        self.extend_trial_after(removed_override);
+        self.extend_trial_after_override(removed_override);
     }
 
     /// Whether the target has a resource, group or clone with this name.

@@ -3,8 +3,8 @@
 pub use crate::claims::limits::ClaimLimits;
 
 use super::{
-    Claim, ClaimKey, FenceAttempt, Membership, NodeDocument, NodeState, Override, OverrideKind, OverrideScope,
-    ProbeKey, State,
+    Claim, ClaimKey, FenceAttempt, Membership, NodeState, Override, OverrideKind, OverrideScope, ProbeKey, State,
+    StoredNodeManifest,
 };
 use hafen_model::{
     AttemptId, CloneMeta, Digest, InstanceDefinition, InstanceId, LogIndex, NodeId, NodeRole, OverrideId, ResourceId,
@@ -90,7 +90,7 @@ impl State {
     }
 
     /// The last known `Node` manifest of a node. It stays available after it was removed from git.
-    pub(crate) fn node_document(&self, node: &NodeId) -> Option<&NodeDocument> {
+    pub(crate) fn node_document(&self, node: &NodeId) -> Option<&StoredNodeManifest> {
         self.nodes.get(node)?.document.as_deref()
     }
 
@@ -101,7 +101,7 @@ impl State {
     }
 
     /// [`hafen_model::Resource::identity_digest`] of the definition that a start or a probe would use.
-    pub fn current_identity(&self, resource: &ResourceId) -> Option<Digest> {
+    pub fn current_identity_digest(&self, resource: &ResourceId) -> Option<Digest> {
         self.current_definition(resource).map(|(_, definition)| definition.resource.identity_digest())
     }
 
@@ -134,7 +134,7 @@ impl State {
         let Some(node_state) = self.nodes.get(node) else { return false };
         probe.incarnation.boot == node_state.incarnation.boot
             && probe.reading.proves_stopped()
-            && self.current_identity(resource) == Some(probe.identity)
+            && self.current_identity_digest(resource) == Some(probe.identity)
     }
 
     /// The first node that has not yet reported whether a resource runs there. The resource may not be started anywhere
@@ -167,7 +167,7 @@ impl State {
     }
 
     /// The attempt against this node that has no result yet.
-    pub fn open_attempt(&self, node: &NodeId) -> Option<(AttemptId, &FenceAttempt)> {
+    pub fn open_fence_attempt(&self, node: &NodeId) -> Option<(AttemptId, &FenceAttempt)> {
         let (id, attempt) = self.attempts.iter().rfind(|(_, attempt)| attempt.is_open_against(node))?;
         Some((*id, attempt))
     }

@@ -3,8 +3,9 @@
 //! This module is public because the tests of other crates use it. It is not a stable interface.
 
 use super::{
-    Assignment, Claim, ClaimFailure, ClaimKey, FailureKind, FenceAttempt, Membership, NodeDocument, NodeState,
-    OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion, SwitchOnState,
+    Assignment, Claim, ClaimFailure, ClaimKey, FailureKind, FenceAttempt, Membership, NodeState, OperationHistory,
+    Override, OverrideKind, OverrideScope, Phase, PowerOnAfterFenceState, Probe, ProbeKey, State, StoredNodeManifest,
+    Suspicion,
 };
 use hafen_model::*;
 use std::collections::BTreeMap;
@@ -67,7 +68,7 @@ pub fn incarnation(node: &str) -> Incarnation {
 }
 
 /// Parses `name` or `name.Action`.
-fn order_end(text: &str) -> OrderEnd {
+fn parse_order_end(text: &str) -> OrderEnd {
     let (resource, action) = text.split_once('.').unwrap_or((text, "Start"));
     let action = match action {
         "Start" => OrderAction::Start,
@@ -110,21 +111,21 @@ impl TestCluster {
             ..NodeState::new(&incarnation(name))
         };
         self.state.nodes.insert(name.into(), node_state);
-        self.sync_document(name);
+        self.sync_node_manifest(name);
         self
     }
 
     /// Copies the node's `Node` manifest from the spec into the state, as happens when a commit becomes the target.
-    pub fn sync_document(&mut self, name: &str) {
+    pub fn sync_node_manifest(&mut self, name: &str) {
         let node = self.spec.nodes[name].clone();
         let devices = self.spec.devices.clone();
-        self.state.nodes.get_mut(name).unwrap().document = Some(Arc::new(NodeDocument { node, devices }));
+        self.state.nodes.get_mut(name).unwrap().document = Some(Arc::new(StoredNodeManifest { node, devices }));
     }
 
     pub fn set_fencing_levels(&mut self, node: &str, levels: usize) -> &mut Self {
         let device = DeviceId::new(format!("pdu-{node}"));
         self.spec.nodes.get_mut(node).unwrap().fencing = vec![vec![device]; levels];
-        self.sync_document(node);
+        self.sync_node_manifest(node);
         self
     }
 
@@ -194,7 +195,7 @@ impl TestCluster {
     /// as `db.Promote`.
     pub fn add_order(&mut self, first: &str, then: &str) -> &mut Order {
         let name = format!("{first}-{then}");
-        self.spec.orders.insert(name.clone(), Order::new(order_end(first), order_end(then)));
+        self.spec.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
         self.spec.orders.get_mut(&name).unwrap()
     }
 
@@ -291,14 +292,14 @@ impl TestCluster {
         self.state.claims.get_mut(&claim_key(key_text)).unwrap().failure.insert(failure)
     }
 
-    pub fn add_history(&mut self, key_text: &str, fail_count: u32) -> &mut OpRecord {
-        let record = OpRecord {
+    pub fn add_history(&mut self, key_text: &str, fail_count: u32) -> &mut OperationHistory {
+        let record = OperationHistory {
             at_ms: self.state.now_ms,
             duration_ms: 1,
             fail_count,
             last_failure_ms: self.state.now_ms,
             last_failure: "failed".into(),
-            ..OpRecord::new(ActionKind::Monitor, ExecStatus::Exited(1))
+            ..OperationHistory::new(ActionKind::Monitor, ExecStatus::Exited(1))
         };
         self.state.history.insert(claim_key(key_text), record);
         self.state.history.get_mut(&claim_key(key_text)).unwrap()
@@ -327,7 +328,7 @@ impl TestCluster {
             reason: String::new(),
             outcome: None,
             ended_ms: 0,
-            switch_on: SwitchOnState::NotWanted,
+            switch_on: PowerOnAfterFenceState::NotWanted,
         };
         self.state.attempts.insert(attempt_id, attempt);
         self.state.attempts.get_mut(&attempt_id).unwrap()

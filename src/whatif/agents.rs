@@ -13,20 +13,20 @@ use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The promotion score of a replica that has the data.
-const IN_SYNC_SCORE: &str = "100";
+const IN_SYNC_PROMOTION_SCORE: &str = "100";
 /// The promotion score of a replica that has no data yet. Nodes without a replica get it too.
-pub(super) const EMPTY_REPLICA_SCORE: &str = "1";
+pub(super) const EMPTY_REPLICA_PROMOTION_SCORE: &str = "1";
 
 /// Identifies a replica of a promotable clone by its node and the name of its promotion score attribute.
-type ReplicaScoreKey = (NodeId, String);
+type PromotionScoreKey = (NodeId, String);
 
 /// Which replicas have the data during one step of a simulation.
 #[derive(Debug, Clone)]
 pub(super) struct SimulatedReplicas {
     /// The replicas that ran when the step began. They keep their scores, which real agents may have set.
-    previously_running: BTreeSet<ReplicaScoreKey>,
+    previously_running: BTreeSet<PromotionScoreKey>,
     /// The replicas that started during the current simulation step, and so have no data yet.
-    newly_started: BTreeSet<ReplicaScoreKey>,
+    newly_started: BTreeSet<PromotionScoreKey>,
 }
 
 impl SimulatedReplicas {
@@ -42,10 +42,10 @@ impl SimulatedReplicas {
             .union(&self.newly_started)
             .filter(|replica| !current.previously_running.contains(*replica))
         {
-            set_promotion_score(state, stopped_replica, EMPTY_REPLICA_SCORE);
+            set_promotion_score(state, stopped_replica, EMPTY_REPLICA_PROMOTION_SCORE);
         }
         for replica in self.newly_started.intersection(&current.previously_running) {
-            set_promotion_score(state, replica, IN_SYNC_SCORE);
+            set_promotion_score(state, replica, IN_SYNC_PROMOTION_SCORE);
         }
         *self = current;
     }
@@ -55,7 +55,7 @@ impl SimulatedReplicas {
         let previous_count = self.newly_started.len();
         for replica in running_replicas(spec, state).difference(&self.previously_running) {
             if self.newly_started.insert(replica.clone()) {
-                set_promotion_score(state, replica, EMPTY_REPLICA_SCORE);
+                set_promotion_score(state, replica, EMPTY_REPLICA_PROMOTION_SCORE);
             }
         }
         self.newly_started.len() > previous_count
@@ -63,9 +63,9 @@ impl SimulatedReplicas {
 }
 
 /// Marks every running replica as having the data.
-pub(super) fn mark_all_in_sync(spec: &Spec, state: &mut State) {
+pub(super) fn score_running_replicas_in_sync(spec: &Spec, state: &mut State) {
     for replica in running_replicas(spec, state) {
-        set_promotion_score(state, &replica, IN_SYNC_SCORE);
+        set_promotion_score(state, &replica, IN_SYNC_PROMOTION_SCORE);
     }
     mark_replicas_in_sync(state);
 }
@@ -73,14 +73,14 @@ pub(super) fn mark_all_in_sync(spec: &Spec, state: &mut State) {
 /// Records that `promoteIf` has succeeded for all running replicas.
 pub fn mark_replicas_in_sync(state: &mut State) {
     let resources_with_primary: Vec<_> =
-        state.primaries.keys().filter(|resource| state.serving_primary(resource).is_some()).cloned().collect();
+        state.primaries.keys().filter(|resource| state.healthy_primary(resource).is_some()).cloned().collect();
     for resource in resources_with_primary {
         let running_nodes = state.claims_of(&resource).map(|(key, _)| key.node.clone()).collect();
         state.primaries.entry(resource).or_default().in_sync = running_nodes;
     }
 }
 
-fn running_replicas(spec: &Spec, state: &State) -> BTreeSet<ReplicaScoreKey> {
+fn running_replicas(spec: &Spec, state: &State) -> BTreeSet<PromotionScoreKey> {
     let mut replicas = BTreeSet::new();
     for (name, clone) in spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some()) {
         for member in spec.primitives_of(name) {
@@ -93,7 +93,7 @@ fn running_replicas(spec: &Spec, state: &State) -> BTreeSet<ReplicaScoreKey> {
     replicas
 }
 
-fn set_promotion_score(state: &mut State, (node, attribute): &ReplicaScoreKey, value: &str) {
+fn set_promotion_score(state: &mut State, (node, attribute): &PromotionScoreKey, value: &str) {
     if let Some(node) = state.nodes.get_mut(node) {
         node.attributes.insert(attribute.clone(), value.to_owned());
     }
@@ -102,20 +102,23 @@ fn set_promotion_score(state: &mut State, (node, attribute): &ReplicaScoreKey, v
 /// Simulates the node attributes that agents such as `ocf:pacemaker:ping` set on the nodes where they run.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimulatedAttributes {
-    reported_keys: BTreeSet<(NodeId, String)>,
+    agent_reported_attributes: BTreeSet<(NodeId, String)>,
     /// Attribute values that a simulated fault has set, by node and attribute name. They outlast a restart of the
     /// agent.
-    forced_values: BTreeMap<(NodeId, String), String>,
+    fault_injected_attributes: BTreeMap<(NodeId, String), String>,
 }
 
 impl SimulatedAttributes {
     pub fn from_state(spec: &Spec, state: &State) -> Self {
-        Self { reported_keys: reported_attributes(spec, state).into_keys().collect(), forced_values: BTreeMap::new() }
+        Self {
+            agent_reported_attributes: reported_attributes(spec, state).into_keys().collect(),
+            fault_injected_attributes: BTreeMap::new(),
+        }
     }
 
     /// Sets a node attribute to `value` for the rest of the simulation, even if an agent would report another value.
-    pub fn force_value(&mut self, state: &mut State, node: &NodeId, name: &str, value: &str) {
-        self.forced_values.insert((node.clone(), name.to_owned()), value.to_owned());
+    pub fn force_attribute_value(&mut self, state: &mut State, node: &NodeId, name: &str, value: &str) {
+        self.fault_injected_attributes.insert((node.clone(), name.to_owned()), value.to_owned());
         if let Some(node) = state.nodes.get_mut(node) {
             node.attributes.insert(name.to_owned(), value.to_owned());
         }
@@ -126,8 +129,9 @@ impl SimulatedAttributes {
     pub fn update(&mut self, spec: &Spec, state: &mut State) -> bool {
         let current = reported_attributes(spec, state);
         let removed_keys: Vec<&(NodeId, String)> =
-            self.reported_keys.iter().filter(|key| !current.contains_key(*key)).collect();
-        let added_attributes: Vec<_> = current.iter().filter(|(key, _)| !self.reported_keys.contains(*key)).collect();
+            self.agent_reported_attributes.iter().filter(|key| !current.contains_key(*key)).collect();
+        let added_attributes: Vec<_> =
+            current.iter().filter(|(key, _)| !self.agent_reported_attributes.contains(*key)).collect();
         let has_changed = !removed_keys.is_empty() || !added_attributes.is_empty();
         for (node, attribute) in removed_keys {
             if let Some(node) = state.nodes.get_mut(node) {
@@ -135,13 +139,13 @@ impl SimulatedAttributes {
             }
         }
         for (key, value) in added_attributes {
-            let value = self.forced_values.get(key).unwrap_or(value);
+            let value = self.fault_injected_attributes.get(key).unwrap_or(value);
             let (node, attribute) = key;
             if let Some(node) = state.nodes.get_mut(node) {
                 node.attributes.insert(attribute.clone(), value.clone());
             }
         }
-        self.reported_keys = current.into_keys().collect();
+        self.agent_reported_attributes = current.into_keys().collect();
         has_changed
     }
 }
@@ -150,7 +154,7 @@ impl SimulatedAttributes {
 fn reported_attributes(spec: &Spec, state: &State) -> BTreeMap<(NodeId, String), String> {
     let mut attributes = BTreeMap::new();
     for (name, resource) in &spec.resources {
-        let Some((attribute, value)) = attribute_set_by(resource) else { continue };
+        let Some((attribute, value)) = node_attribute_set_by(resource) else { continue };
         let running_claims = state.claims_of(name).filter(|(_, claim)| claim.phase == Phase::Running);
         attributes.extend(running_claims.map(|(key, _)| ((key.node.clone(), attribute.clone()), value.clone())));
     }
@@ -161,8 +165,8 @@ fn reported_attributes(spec: &Spec, state: &State) -> BTreeMap<(NodeId, String),
 /// first Location that reads it.
 pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, String> {
     let mut location_by_unset_attribute = BTreeMap::new();
-    let reported_keys: BTreeSet<String> =
-        spec.resources.values().filter_map(attribute_set_by).map(|(name, _)| name).collect();
+    let agent_reported_attributes: BTreeSet<String> =
+        spec.resources.values().filter_map(node_attribute_set_by).map(|(name, _)| name).collect();
 
     for (location, document) in &spec.locations {
         let NodeSelector::Rule(rule) = &document.nodes else { continue };
@@ -173,7 +177,7 @@ pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, S
                 // Names that start with `#`, such as `#uname`, are built into the planner, so nothing has to set them.
                 Rule::Label(comparison)
                     if !comparison.key.starts_with('#')
-                        && !reported_keys.contains(&comparison.key)
+                        && !agent_reported_attributes.contains(&comparison.key)
                         && !is_set_on_any_node(spec, state, &comparison.key) =>
                 {
                     location_by_unset_attribute.entry(comparison.key.clone()).or_insert_with(|| location.clone());
@@ -195,7 +199,7 @@ fn is_set_on_any_node(spec: &Spec, state: &State, name: &str) -> bool {
 }
 
 /// The attribute that an agent sets if all is well, and its value. None: the agent sets none.
-fn attribute_set_by(resource: &Resource) -> Option<(String, String)> {
+fn node_attribute_set_by(resource: &Resource) -> Option<(String, String)> {
     let AgentRef::Ocf { provider, name } = &resource.agent else { return None };
     let param = |name: &str| resource.params.get(name).map(String::as_str).filter(|value| !value.is_empty());
     let multiplier = param("multiplier").and_then(|value| value.parse::<i64>().ok()).unwrap_or(1);
@@ -222,7 +226,7 @@ fn attribute_set_by(resource: &Resource) -> Option<(String, String)> {
 
 #[cfg(test)]
 mod tests {
-    use super::attribute_set_by;
+    use super::node_attribute_set_by;
     use crate::{FaultSimulation, healthy_state};
     use hafen_model::scenario::{FailedOperation, ScenarioFault};
     use hafen_model::{
@@ -289,7 +293,7 @@ mod tests {
         simulation.step(&[]);
         let never_placed = simulation.result().never_placed;
         assert_eq!(never_placed.len(), 1, "{never_placed:?}");
-        assert_eq!(never_placed[0].shortfall, crate::Shortfall::NotPromoted);
+        assert_eq!(never_placed[0].shortfall, crate::AvailabilityShortfall::NotPromoted);
         assert!(
             never_placed[0].blockers.iter().all(|blocker| blocker.reason.contains("is not promoted on")),
             "{never_placed:?}"
@@ -304,7 +308,7 @@ mod tests {
     #[test]
     fn known_agents_set_their_healthy_attribute_values() {
         let attribute_text = |name: &str, params: &[(&str, &str)]| {
-            attribute_set_by(&agent(name, params))
+            node_attribute_set_by(&agent(name, params))
                 .map_or_else(String::new, |(attribute, value)| format!("{attribute}={value}"))
         };
         let host_list = ("host_list", "192.0.2.1  192.0.2.2");

@@ -4,7 +4,7 @@
 //! for all resources is done only once.
 
 use crate::connectivity::Connectivity;
-use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
+use crate::unplaced::{AvailabilityShortfall, PlacementBlocker, UnplacedResource};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, InstanceVerdict, ObstacleCause, ObstacleFinder, ObstacleHint};
 use hafen_state::State;
@@ -12,7 +12,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Explains unplaced resources in one state.
-pub(super) struct BlockerFinder<'a> {
+pub(super) struct PlacementBlockerFinder<'a> {
     spec: &'a Spec,
     state: &'a State,
     connectivity: &'a Connectivity,
@@ -21,30 +21,30 @@ pub(super) struct BlockerFinder<'a> {
     wait_reasons: OnceCell<BTreeMap<ResourceId, Reason>>,
 }
 
-impl<'a> BlockerFinder<'a> {
+impl<'a> PlacementBlockerFinder<'a> {
     pub fn new(spec: &'a Spec, state: &'a State, connectivity: &'a Connectivity) -> Self {
         Self { spec, state, connectivity, obstacles: ObstacleFinder::new(spec, state), wait_reasons: OnceCell::new() }
     }
 
     /// Collects the reasons why `resource` does not run, or is not promoted, in the finder's state.
-    pub fn explain_unplaced(&self, resource: &ResourceId, shortfall: Shortfall) -> UnplacedResource {
+    pub fn explain_unplaced(&self, resource: &ResourceId, shortfall: AvailabilityShortfall) -> UnplacedResource {
         UnplacedResource { resource: resource.clone(), shortfall, blockers: self.blockers_of(resource, shortfall) }
     }
 
-    fn blockers_of(&self, resource: &ResourceId, shortfall: Shortfall) -> Vec<PlacementBlocker> {
+    fn blockers_of(&self, resource: &ResourceId, shortfall: AvailabilityShortfall) -> Vec<PlacementBlocker> {
         let Self { spec, state, connectivity, .. } = self;
         let mut blockers: BTreeSet<PlacementBlocker> = BTreeSet::new();
-        add_unfenceable_blockers(spec, state, connectivity, resource, &mut blockers);
+        add_unfenceable_node_blockers(spec, state, connectivity, resource, &mut blockers);
         if !blockers.is_empty() {
             return blockers.into_iter().collect();
         }
-        if shortfall == Shortfall::NotPromoted {
+        if shortfall == AvailabilityShortfall::NotPromoted {
             add_promotion_blockers(spec, state, resource, &mut blockers);
         } else {
             let lost_nodes: BTreeSet<&NodeId> = connectivity.lost_nodes().collect();
             for (node, obstacles) in self.obstacles.by_node(resource) {
                 if !lost_nodes.contains(&node) {
-                    blockers.extend(obstacles.into_iter().map(|obstacle| obstacle_blocker(spec, &node, obstacle)));
+                    blockers.extend(obstacles.into_iter().map(|obstacle| blocker_from_obstacle(spec, &node, obstacle)));
                 }
             }
         }
@@ -60,7 +60,7 @@ impl<'a> BlockerFinder<'a> {
 /// What each resource waits for, according to the planner. This is reported if no constraint bans the surviving nodes.
 fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reason> {
     let assignment = plan::assign(spec, state);
-    let graph = plan::order_without_notices(spec, state);
+    let graph = plan::order_without_notifications(spec, state);
     let mut reasons = BTreeMap::new();
     for (id, verdict) in assignment.verdicts.iter().chain(graph.verdicts()) {
         if let InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) = verdict {
@@ -71,7 +71,7 @@ fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reas
 }
 
 /// Adds a reason for each lost node that cannot be proven off, because the resource may still run there.
-fn add_unfenceable_blockers(
+fn add_unfenceable_node_blockers(
     spec: &Spec,
     state: &State,
     connectivity: &Connectivity,
@@ -94,12 +94,12 @@ fn add_unfenceable_blockers(
     }
 }
 
-fn obstacle_blocker(spec: &Spec, node: &NodeId, obstacle: plan::PlacementObstacle) -> PlacementBlocker {
+fn blocker_from_obstacle(spec: &Spec, node: &NodeId, obstacle: plan::PlacementObstacle) -> PlacementBlocker {
     let plan::PlacementObstacle { reason, origin, hint, cause } = obstacle;
     // Commands for a running cluster make no sense in a simulation.
     let hint = match (cause, &hint) {
-        (ObstacleCause::Itself, ObstacleHint::ChangeManifests(_)) => Some(hint.to_string()),
-        (ObstacleCause::Itself, ObstacleHint::Other(_)) | (ObstacleCause::Colocated, _) => None,
+        (ObstacleCause::ResourceItself, ObstacleHint::ChangeManifests(_)) => Some(hint.to_string()),
+        (ObstacleCause::ResourceItself, ObstacleHint::Other(_)) | (ObstacleCause::Colocated, _) => None,
     };
     // An obstacle without a manifest line of its own points to the beginning of the Node document.
     let origin = origin.or_else(|| spec.origin(Kind::Node, node.as_str()).cloned());
@@ -136,15 +136,18 @@ fn blocker_from_reason(spec: &Spec, resource: &ResourceId, reason: &Reason) -> P
 }
 
 /// The fallback blocker, for when no constraint bans the surviving nodes but there are too few of them.
-fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Shortfall) -> PlacementBlocker {
+fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: AvailabilityShortfall) -> PlacementBlocker {
     let (reason, origin) = match (shortfall, spec.clone_of(resource)) {
-        (Shortfall::TooFewInstances(running, needed), Some((clone, _))) => (
+        (AvailabilityShortfall::TooFewInstances(running, needed), Some((clone, _))) => (
             format!("only {running} of the {needed} needed copies have a node of their own"),
             spec.origin(Kind::Clone, clone.as_str()),
         ),
-        (Shortfall::NotRunning | Shortfall::NotPromoted | Shortfall::TooFewInstances(_, _), _) => {
-            ("no node is left for it".to_owned(), None)
-        }
+        (
+            AvailabilityShortfall::NotRunning
+            | AvailabilityShortfall::NotPromoted
+            | AvailabilityShortfall::TooFewInstances(_, _),
+            _,
+        ) => ("no node is left for it".to_owned(), None),
     };
     let origin = origin.or_else(|| spec.origin(Kind::Resource, resource.as_str())).cloned();
     PlacementBlocker { node: None, reason, origin, hint: None }
@@ -154,8 +157,8 @@ fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Shortfal
 fn origin_of_order<'a>(spec: &'a Spec, first: &InstanceId, then: &ResourceId) -> Option<&'a Origin> {
     for (name, order) in &spec.orders {
         let mut first_ends = std::iter::once(&order.first).chain(&order.alternatives);
-        if is_or_contains(spec, &order.then.resource, then)
-            && first_ends.any(|end| is_or_contains(spec, &end.resource, &first.resource))
+        if is_or_contains_resource(spec, &order.then.resource, then)
+            && first_ends.any(|end| is_or_contains_resource(spec, &end.resource, &first.resource))
         {
             // One Order document can become several orders, named NAME, NAME.2, NAME.3 and so on.
             let document = name.rsplit_once('.').map_or(name.as_str(), |(document, _)| document);
@@ -170,6 +173,6 @@ fn origin_of_order<'a>(spec: &'a Spec, first: &InstanceId, then: &ResourceId) ->
 }
 
 /// Whether `name` is this resource, or a group or clone that contains it.
-fn is_or_contains(spec: &Spec, name: &ResourceId, resource: &ResourceId) -> bool {
+fn is_or_contains_resource(spec: &Spec, name: &ResourceId, resource: &ResourceId) -> bool {
     name == resource || spec.primitives_of(name).contains(&resource)
 }

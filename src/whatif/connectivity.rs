@@ -23,7 +23,7 @@ pub struct FailedComponents {
 
 /// How a lost node can be proven off.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum FenceProof {
+pub enum FenceEvidenceSource {
     /// By a fencing device.
     Device,
     /// By waiting until the node's watchdog has reset it.
@@ -102,7 +102,7 @@ pub fn connectivity_after(spec: &Spec, failed: &FailedComponents) -> Connectivit
         } else {
             continue;
         }
-        if let FenceProof::Impossible(reason) = fence_proof(spec, name, &failed.devices) {
+        if let FenceEvidenceSource::Impossible(reason) = fence_evidence_source(spec, name, &failed.devices) {
             connectivity.unfenceable.insert(name.clone(), reason);
         }
     }
@@ -173,28 +173,32 @@ fn is_unsupported_device(spec: &Spec, device: &DeviceId) -> bool {
 }
 
 /// How a node can be proven off while these devices do not answer.
-pub(super) fn fence_proof(spec: &Spec, node: &NodeId, failed_devices: &BTreeSet<DeviceId>) -> FenceProof {
+pub(super) fn fence_evidence_source(
+    spec: &Spec,
+    node: &NodeId,
+    failed_devices: &BTreeSet<DeviceId>,
+) -> FenceEvidenceSource {
     let policy = &spec.cluster.fencing;
     if !policy.enabled {
         // A running cluster assumes that the node is off once `assumeOff` has passed. That is no proof, so the
         // simulation ignores it.
-        return FenceProof::Impossible(UnfenceableReason::FencingDisabled);
+        return FenceEvidenceSource::Impossible(UnfenceableReason::FencingDisabled);
     }
     let levels = working_fence_levels(spec, node, failed_devices);
 
     if !levels.is_empty() {
         let is_watchdog_only =
             levels.iter().flatten().all(|device| spec.devices.get(device).is_some_and(FencingDevice::is_watchdog));
-        return if is_watchdog_only { FenceProof::Watchdog } else { FenceProof::Device };
+        return if is_watchdog_only { FenceEvidenceSource::Watchdog } else { FenceEvidenceSource::Device };
     }
     let all_levels = spec.nodes.get(node).map(|node| node.fencing.as_slice()).unwrap_or_default();
     let devices_down: BTreeSet<DeviceId> =
         all_levels.iter().flatten().filter(|device| failed_devices.contains(*device)).cloned().collect();
     if !devices_down.is_empty() {
-        return FenceProof::Impossible(UnfenceableReason::DevicesDown(devices_down));
+        return FenceEvidenceSource::Impossible(UnfenceableReason::DevicesDown(devices_down));
     }
     match all_levels.iter().flatten().find(|device| is_unsupported_device(spec, device)) {
-        Some(device) => FenceProof::Impossible(UnfenceableReason::UnsupportedDevice(device.clone())),
-        None => FenceProof::Impossible(UnfenceableReason::NoDevices),
+        Some(device) => FenceEvidenceSource::Impossible(UnfenceableReason::UnsupportedDevice(device.clone())),
+        None => FenceEvidenceSource::Impossible(UnfenceableReason::NoDevices),
     }
 }

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LossEffect {
     /// The number of lost nodes in each class of equivalent nodes. All lost nodes can be proven off.
-    CountsByClass(BTreeMap<usize, usize>),
+    LostCountsByNodeClass(BTreeMap<usize, usize>),
     /// The lost nodes, and those of them that cannot be proven off.
     NamedNodes(BTreeSet<NodeId>, BTreeSet<NodeId>),
 }
@@ -34,7 +34,7 @@ impl EquivalentNodes {
         let mut classes = BTreeMap::new();
         let mut previous: Option<&NodeId> = None;
         let mut class = 0;
-        let is_comparable = are_nodes_comparable(spec, state);
+        let is_comparable = can_detect_equivalent_nodes(spec, state);
         for name in spec.nodes.keys() {
             if !(is_comparable && previous.is_some_and(|previous| are_nodes_equivalent(spec, state, previous, name))) {
                 class += 1;
@@ -56,13 +56,13 @@ impl EquivalentNodes {
         for class in connectivity.lost_nodes().filter_map(|node| self.0.get(node)) {
             *counts.entry(*class).or_insert(0) += 1;
         }
-        LossEffect::CountsByClass(counts)
+        LossEffect::LostCountsByNodeClass(counts)
     }
 }
 
 /// Whether [`are_nodes_equivalent`] is reliable for this cluster. It does not compare Location rules, remote nodes,
 /// overrides or fencing attempts, so the cluster must have none of them.
-fn are_nodes_comparable(spec: &Spec, state: &State) -> bool {
+fn can_detect_equivalent_nodes(spec: &Spec, state: &State) -> bool {
     let has_rules = spec.locations.values().any(|location| matches!(location.nodes, NodeSelector::Rule(_)));
     let has_remote_nodes = spec.nodes.values().any(|node| node.role == NodeRole::Remote);
     !has_rules && !has_remote_nodes && state.overrides.is_empty() && state.attempts.is_empty()

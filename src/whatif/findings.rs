@@ -8,7 +8,7 @@ use crate::outage::{OutageBound, worst_case_outages};
 use crate::survey::{ClusterComponent, JobRunner, SurveyOptions, survey};
 use crate::unplaced::UnplacedResource;
 use hafen_manifest::codes::Code;
-use hafen_manifest::{Loaded, Waived};
+use hafen_manifest::{LoadedManifests, Waived};
 use hafen_model::{Diagnostic, Kind, Origin, ResourceId, Severity, Spec, duration};
 use std::collections::BTreeMap;
 
@@ -18,11 +18,11 @@ const MAX_LOSSES_LISTED: usize = 10;
 
 /// Checks `survive` and `maxOutage`, and adds a finding to `loaded` for each violation. If there is an error,
 /// `loaded.spec` becomes None.
-pub fn check_promises(loaded: &mut Loaded, runner: JobRunner<'_>) {
+pub fn check_availability_requirements(loaded: &mut LoadedManifests, runner: JobRunner<'_>) {
     let Some(spec) = &loaded.spec else { return };
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
-        diagnostics.extend(check_survival(spec, &loaded.survive_waivers, &mut loaded.waived, runner));
+        diagnostics.extend(check_survive_setting(spec, &loaded.survive_check_waivers, &mut loaded.waived, runner));
     }
     if diagnostics.iter().any(|finding| finding.severity == Severity::Error) {
         loaded.spec = None;
@@ -32,16 +32,16 @@ pub fn check_promises(loaded: &mut Loaded, runner: JobRunner<'_>) {
 
 /// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. A spec that sets
 /// neither field is checked at no cost.
-pub fn find_broken_promises(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
+pub fn find_availability_violations(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
-        diagnostics.extend(check_survival(spec, &BTreeMap::new(), &mut Vec::new(), runner));
+        diagnostics.extend(check_survive_setting(spec, &BTreeMap::new(), &mut Vec::new(), runner));
     }
     diagnostics
 }
 
 /// Checks `survive`. Findings about the resources in `waivers` go to `waived`, one for each resource.
-fn check_survival(
+fn check_survive_setting(
     spec: &Spec,
     waivers: &BTreeMap<ResourceId, String>,
     waived: &mut Vec<Waived>,
@@ -50,7 +50,7 @@ fn check_survival(
     let options = SurveyOptions::all_kinds(usize::from(spec.cluster.survive));
     let mut report = match survey(spec, &healthy_state(spec), &options, runner) {
         Ok(report) => report,
-        Err(error) => return vec![cluster_finding(spec, error.to_string())],
+        Err(error) => return vec![cluster_survive_finding(spec, error.to_string())],
     };
     let mut diagnostics = Vec::new();
     if !report.quorum_losses.is_empty() {
@@ -89,16 +89,16 @@ fn quorum_finding(spec: &Spec, losses: &[Vec<ClusterComponent>]) -> Diagnostic {
     let more_suffix = if hidden_count > 0 { format!(", and {hidden_count} more") } else { String::new() };
     let max_losses = spec.cluster.survive;
     let listed_losses = listed_losses.join(", or ");
-    cluster_finding(
+    cluster_survive_finding(
         spec,
         format!("`survive: {max_losses}` does not hold: there is no quorum without {listed_losses}{more_suffix}"),
     )
 }
 
 /// A finding about `survive` that points to the Cluster document.
-fn cluster_finding(spec: &Spec, message: String) -> Diagnostic {
+fn cluster_survive_finding(spec: &Spec, message: String) -> Diagnostic {
     let name = &spec.cluster.name;
-    new_diagnostic(Code::DoesNotSurvive, spec.origin(Kind::Cluster, name), name, message, survive_help(spec))
+    new_diagnostic(Code::LossNotSurvived, spec.origin(Kind::Cluster, name), name, message, survive_finding_help(spec))
 }
 
 /// A finding that a resource violates `survive`. `loss_suffix` is the part of the message that names the loss, such as
@@ -109,10 +109,10 @@ fn unplaced_finding(spec: &Spec, unplaced: &UnplacedResource, loss_suffix: &str)
     let message =
         format!("`survive: {max_losses}` does not hold: {name} has no home{loss_suffix}{}", unplaced.blockers_text());
     let origin = spec.origin(Kind::Resource, name).or_else(|| spec.origin(Kind::Cluster, &spec.cluster.name));
-    new_diagnostic(Code::DoesNotSurvive, origin, name, message, survive_help(spec))
+    new_diagnostic(Code::LossNotSurvived, origin, name, message, survive_finding_help(spec))
 }
 
-fn survive_help(spec: &Spec) -> String {
+fn survive_finding_help(spec: &Spec) -> String {
     format!("`hafen simulate --survive {}` shows every loss; or promise less: `survive`", spec.cluster.survive)
 }
 
@@ -140,7 +140,13 @@ fn check_max_outages(spec: &Spec) -> Vec<Diagnostic> {
             let message =
                 format!("{name} may be down for longer than its `maxOutage` of {max_outage}: {}", outage.longest());
             let help = "shorten what is longest in the sum, or allow more".to_owned();
-            diagnostics.push(new_diagnostic(Code::LongOutage, spec.origin(Kind::Resource, name), name, message, help));
+            diagnostics.push(new_diagnostic(
+                Code::MaxOutageExceeded,
+                spec.origin(Kind::Resource, name),
+                name,
+                message,
+                help,
+            ));
         }
     }
     diagnostics
@@ -174,7 +180,7 @@ mod tests {
     }
 
     /// Checks these services in a cluster of three nodes that promises to survive one loss.
-    fn load_and_check(fence_agent: &str, services: &[String]) -> Loaded {
+    fn load_and_check(fence_agent: &str, services: &[String]) -> LoadedManifests {
         let mut text = document("Cluster", "c", "survive: 1");
         text += &document("FencingDevice", "pdu", &format!("agent: \"{fence_agent}\""));
         for n in 1..=3 {
@@ -184,7 +190,7 @@ mod tests {
         let file = SourceFile { path: "all.yaml".into(), bytes: (text + &services.concat()).into() };
         let mut loaded = load(&[file], &AgentCatalogue::default());
         assert!(loaded.spec.is_some(), "{:?}", loaded.diagnostics);
-        check_promises(&mut loaded, &crate::run_sequentially);
+        check_availability_requirements(&mut loaded, &crate::run_sequentially);
         loaded.diagnostics.retain(|finding| finding.severity == Severity::Error);
         loaded
     }

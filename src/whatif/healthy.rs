@@ -5,23 +5,23 @@
 //!
 //! Invariant: a plan for this state has nothing to do.
 
-use crate::agents::{EMPTY_REPLICA_SCORE, SimulatedAttributes, mark_all_in_sync};
+use crate::agents::{EMPTY_REPLICA_PROMOTION_SCORE, SimulatedAttributes, score_running_replicas_in_sync};
 use crate::connectivity::cluster_nodes;
 use hafen_model::{BootId, Incarnation, LogIndex, NodeId, Spec};
 use hafen_plan::DryRun;
-use hafen_state::{Membership, NodeDocument, NodeState, State};
+use hafen_state::{Membership, NodeState, State, StoredNodeManifest};
 use std::sync::Arc;
 
 /// The maximum number of rounds in which simulated agents update their node attributes. It ends an endless loop, in
 /// which a Location rule stops the very agent whose attribute the rule reads.
-const MAX_ATTRIBUTE_ROUNDS: usize = 10;
+const MAX_ATTRIBUTE_UPDATE_ROUNDS: usize = 10;
 
 /// The state of a healthy cluster, with everything placed and started.
 pub fn healthy_state(spec: &Spec) -> State {
     let mut state = State { index: LogIndex(1), ..State::default() };
     let scores = promotion_scores(spec);
     for (name, node) in cluster_nodes(spec) {
-        let document = NodeDocument { node: node.clone(), devices: spec.devices.clone() };
+        let document = StoredNodeManifest { node: node.clone(), devices: spec.devices.clone() };
         let node_state = NodeState {
             document: Some(Arc::new(document)),
             attributes: scores.iter().cloned().collect(),
@@ -33,13 +33,13 @@ pub fn healthy_state(spec: &Spec) -> State {
     hafen_plan::mark_unsupported_resources(spec, &mut state);
     let mut state = run_to_completion(spec, state);
     let mut attributes = SimulatedAttributes::default();
-    for _ in 0..MAX_ATTRIBUTE_ROUNDS {
+    for _ in 0..MAX_ATTRIBUTE_UPDATE_ROUNDS {
         if !attributes.update(spec, &mut state) {
             break;
         }
         state = run_to_completion(spec, state);
     }
-    mark_all_in_sync(spec, &mut state);
+    score_running_replicas_in_sync(spec, &mut state);
     state
 }
 
@@ -67,7 +67,7 @@ fn promotion_scores(spec: &Spec) -> Vec<(String, String)> {
             names.push(hafen_plan::promotion_attribute_name(member, None));
         }
     }
-    names.into_iter().map(|name| (name, EMPTY_REPLICA_SCORE.to_owned())).collect()
+    names.into_iter().map(|name| (name, EMPTY_REPLICA_PROMOTION_SCORE.to_owned())).collect()
 }
 
 /// The state of an online node in its first boot. All other fields have their defaults.

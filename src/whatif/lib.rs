@@ -3,7 +3,7 @@
 //! - [`FaultSimulation`]: what happens after given faults, in order, and how it ends.
 //! - [`survey()`]: which losses a cluster does not survive.
 //! - [`worst_case_outages`]: how long each service can be down at most.
-//! - [`check_promises`]: the results of the last two, as findings about manifests.
+//! - [`check_availability_requirements`]: the results of the last two, as findings about manifests.
 //!
 //! The functions read a [`Spec`](hafen_model::Spec) and a state, which may be the healthy one ([`healthy_state()`]),
 //! and change neither. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this
@@ -30,16 +30,16 @@ mod unplaced;
 
 pub use agents::mark_replicas_in_sync;
 pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connectivity_after};
-pub use findings::{check_promises, find_broken_promises};
+pub use findings::{check_availability_requirements, find_availability_violations};
 pub use healthy::healthy_state;
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
 pub use scenario::{ScenarioResult, run_scenario};
-pub use simulation::{FaultSimulation, IgnoreReason, SimulationEvent, SimulationEventKind, SimulationResult};
+pub use simulation::{FaultIgnoredReason, FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
 pub use survey::{
-    ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport, TooManyLosses,
-    run_sequentially, single_component_losses, survey,
+    ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport,
+    TooManyLossCombinations, run_sequentially, single_component_losses, survey,
 };
-pub use unplaced::{PlacementBlocker, RunningResources, Shortfall, UnplacedResource};
+pub use unplaced::{AvailabilityShortfall, PlacementBlocker, RunningResources, UnplacedResource};
 
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,9 @@
 //! that are not promotable have no sum, because the service is not down while another replica runs. A promotable clone
 //! has the sum for its promotion.
 
-use crate::connectivity::{FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels};
+use crate::connectivity::{
+    FailedComponents, FenceEvidenceSource, connectivity_after, fence_evidence_source, working_fence_levels,
+};
 use crate::healthy::healthy_state;
 use crate::unplaced::{UnplacedResource, unplaced_resources};
 use hafen_model::{CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
@@ -88,7 +90,7 @@ impl fmt::Display for OutageBound {
 /// run, because their other replicas keep the service up.
 pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
     let chains = DependencyChains::new(spec);
-    let fencing = fencing_bound(spec);
+    let fencing = longest_fencing_duration(spec);
     let unplaced =
         unplaced_resources(spec, &healthy_state(spec), &connectivity_after(spec, &FailedComponents::default()));
     let unplaced: BTreeMap<&ResourceId, &UnplacedResource> =
@@ -106,8 +108,8 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
         } else if chains.clones.get(resource).is_none_or(|clone| clone.promotable.is_some()) {
             outages.push(WorstCaseOutage {
                 resource: resource.clone(),
-                after_node_loss: node_loss_bound(spec, &chains, &fencing, resource),
-                after_failure: failure_bound(&chains, &fencing, resource),
+                after_node_loss: outage_bound_after_node_loss(spec, &chains, &fencing, resource),
+                after_failure: outage_bound_after_failure(&chains, &fencing, resource),
                 is_unplaced: false,
             });
         }
@@ -115,7 +117,7 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
     outages
 }
 
-fn node_loss_bound(
+fn outage_bound_after_node_loss(
     spec: &Spec,
     chains: &DependencyChains<'_>,
     fencing: &OutageBound,
@@ -131,12 +133,16 @@ fn node_loss_bound(
     OutageBound::Bounded(sum)
 }
 
-fn failure_bound(chains: &DependencyChains<'_>, fencing: &OutageBound, resource: &ResourceId) -> OutageBound {
+fn outage_bound_after_failure(
+    chains: &DependencyChains<'_>,
+    fencing: &OutageBound,
+    resource: &ResourceId,
+) -> OutageBound {
     let failed_resource = match chains.slowest_failures.get(resource) {
-        Some(SlowestFailure::Unmonitored(failed_resource)) => {
+        Some(SlowestFailureToHandle::Unmonitored(failed_resource)) => {
             return OutageBound::Unbounded(format!("no monitor watches {failed_resource}"));
         }
-        Some(SlowestFailure::Monitored { failed_resource, .. }) => *failed_resource,
+        Some(SlowestFailureToHandle::Monitored { failed_resource, .. }) => *failed_resource,
         None => return OutageBound::Bounded(DurationSum::default()),
     };
     let Some(SlowestMonitor { interval, timeout, depth }) = chains.slowest_monitor(failed_resource) else {
@@ -160,16 +166,18 @@ fn failure_bound(chains: &DependencyChains<'_>, fencing: &OutageBound, resource:
 }
 
 /// The time until the slowest node is proven off.
-fn fencing_bound(spec: &Spec) -> OutageBound {
+fn longest_fencing_duration(spec: &Spec) -> OutageBound {
     let no_failed_devices = BTreeSet::new();
     let mut slowest_fencing = DurationSum::default();
     for node in spec.resource_nodes() {
-        let sum = match fence_proof(spec, node, &no_failed_devices) {
-            FenceProof::Impossible(reason) => {
+        let sum = match fence_evidence_source(spec, node, &no_failed_devices) {
+            FenceEvidenceSource::Impossible(reason) => {
                 return OutageBound::Unbounded(format!("nothing proves {node} off: {reason}"));
             }
-            FenceProof::Watchdog => DurationSum(vec![(spec.cluster.watchdog.lease_ttl, format!("leaseTtl of {node}"))]),
-            FenceProof::Device => fence_attempt_durations(spec, node),
+            FenceEvidenceSource::Watchdog => {
+                DurationSum(vec![(spec.cluster.watchdog.lease_ttl, format!("leaseTtl of {node}"))])
+            }
+            FenceEvidenceSource::Device => fence_attempt_durations(spec, node),
         };
         if sum.total() > slowest_fencing.total() {
             slowest_fencing = sum;
@@ -210,18 +218,18 @@ struct DependencyChains<'a> {
     /// All resources, each after those that it needs. Resources in a cycle are missing.
     topological_order: Vec<&'a ResourceId>,
     clones: BTreeMap<&'a ResourceId, &'a CloneSpec>,
-    starts_after_node_loss: ChainsByResource<'a>,
-    starts_after_failure: ChainsByResource<'a>,
-    stop_chains: ChainsByResource<'a>,
-    slowest_failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>>,
+    start_chains_after_node_loss: OperationChainsByResource<'a>,
+    start_chains_after_failure: OperationChainsByResource<'a>,
+    stop_chains: OperationChainsByResource<'a>,
+    slowest_failures: BTreeMap<&'a ResourceId, SlowestFailureToHandle<'a>>,
 }
 
 /// For each resource, the longest chain of operations that ends with it.
-type ChainsByResource<'a> = BTreeMap<&'a ResourceId, ChainEnd<'a>>;
+type OperationChainsByResource<'a> = BTreeMap<&'a ResourceId, OperationChainEnd<'a>>;
 
 /// The last element of a longest chain of operations, with the chain's total duration and the previous resource in it.
 #[derive(Clone, Copy, Default)]
-struct ChainEnd<'a> {
+struct OperationChainEnd<'a> {
     total: Duration,
     predecessor: Option<&'a ResourceId>,
     /// A failed stop in this chain fences the node.
@@ -231,12 +239,12 @@ struct ChainEnd<'a> {
 /// The failure that takes longest to detect and stop, among the failures of a resource and of the resources that it
 /// requires.
 #[derive(Clone, Copy)]
-enum SlowestFailure<'a> {
+enum SlowestFailureToHandle<'a> {
     Unmonitored(&'a ResourceId),
     Monitored { may_fence: bool, total: Duration, failed_resource: &'a ResourceId },
 }
 
-impl<'a> SlowestFailure<'a> {
+impl<'a> SlowestFailureToHandle<'a> {
     fn worse_of(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unmonitored(a), Self::Unmonitored(b)) => Self::Unmonitored(a.min(b)),
@@ -280,7 +288,7 @@ impl fmt::Display for MonitorDepth {
 
 /// How many resources at the end of a chain are listed by name. The durations of earlier resources are shown as one
 /// sum.
-const MAX_NAMED_RESOURCES: usize = 12;
+const MAX_CHAIN_RESOURCES_SHOWN: usize = 12;
 
 impl<'a> DependencyChains<'a> {
     fn new(spec: &'a Spec) -> Self {
@@ -290,8 +298,8 @@ impl<'a> DependencyChains<'a> {
             dependants_by_resource: BTreeMap::new(),
             topological_order: Vec::new(),
             clones: spec.clones_by_resource(),
-            starts_after_node_loss: ChainsByResource::new(),
-            starts_after_failure: ChainsByResource::new(),
+            start_chains_after_node_loss: OperationChainsByResource::new(),
+            start_chains_after_failure: OperationChainsByResource::new(),
             stop_chains: BTreeMap::new(),
             slowest_failures: BTreeMap::new(),
         };
@@ -313,8 +321,8 @@ impl<'a> DependencyChains<'a> {
             }
         }
         chains.sort_topologically();
-        chains.starts_after_node_loss = chains.find_start_chains(OutageCause::NodeLost);
-        chains.starts_after_failure = chains.find_start_chains(OutageCause::ResourceFails);
+        chains.start_chains_after_node_loss = chains.find_start_chains(OutageCause::NodeLost);
+        chains.start_chains_after_failure = chains.find_start_chains(OutageCause::ResourceFails);
         chains.stop_chains = chains.find_stop_chains();
         chains.slowest_failures = chains.find_slowest_failures();
         chains
@@ -347,8 +355,8 @@ impl<'a> DependencyChains<'a> {
         }
     }
 
-    fn find_start_chains(&self, cause: OutageCause) -> ChainsByResource<'a> {
-        let mut chains = ChainsByResource::new();
+    fn find_start_chains(&self, cause: OutageCause) -> OperationChainsByResource<'a> {
+        let mut chains = OperationChainsByResource::new();
         for &name in &self.topological_order {
             let mut chain = extend_longest_chain(&chains, self.requirements_by_resource.get(name));
             chain.total += self.own_start_durations(name, cause).iter().map(|(time, _)| *time).sum::<Duration>();
@@ -357,8 +365,8 @@ impl<'a> DependencyChains<'a> {
         chains
     }
 
-    fn find_stop_chains(&self) -> ChainsByResource<'a> {
-        let mut chains = ChainsByResource::new();
+    fn find_stop_chains(&self) -> OperationChainsByResource<'a> {
+        let mut chains = OperationChainsByResource::new();
         for &name in self.topological_order.iter().rev() {
             let stop = self.spec.resources.get(name).and_then(|document| document.operations.get(&OpName::Stop));
             let mut chain = extend_longest_chain(&chains, self.dependants_by_resource.get(name));
@@ -369,13 +377,13 @@ impl<'a> DependencyChains<'a> {
         chains
     }
 
-    fn find_slowest_failures(&self) -> BTreeMap<&'a ResourceId, SlowestFailure<'a>> {
-        let mut failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>> = BTreeMap::new();
+    fn find_slowest_failures(&self) -> BTreeMap<&'a ResourceId, SlowestFailureToHandle<'a>> {
+        let mut failures: BTreeMap<&'a ResourceId, SlowestFailureToHandle<'a>> = BTreeMap::new();
         for name in &self.topological_order {
             let stop_chain = self.stop_chains.get(name).copied().unwrap_or_default();
             let own_failure = match self.slowest_monitor(name) {
-                None => SlowestFailure::Unmonitored(name),
-                Some(SlowestMonitor { interval, timeout, .. }) => SlowestFailure::Monitored {
+                None => SlowestFailureToHandle::Unmonitored(name),
+                Some(SlowestMonitor { interval, timeout, .. }) => SlowestFailureToHandle::Monitored {
                     may_fence: stop_chain.may_fence,
                     total: interval + timeout + stop_chain.total,
                     failed_resource: name,
@@ -387,7 +395,7 @@ impl<'a> DependencyChains<'a> {
                 .into_iter()
                 .flatten()
                 .filter_map(|name| failures.get(name).copied());
-            let worst_failure = required_failures.fold(own_failure, SlowestFailure::worse_of);
+            let worst_failure = required_failures.fold(own_failure, SlowestFailureToHandle::worse_of);
             failures.insert(name, worst_failure);
         }
         failures
@@ -412,8 +420,8 @@ impl<'a> DependencyChains<'a> {
     /// The longest chain of starts that ends with this resource.
     fn start_chain_durations(&self, resource: &'a ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
         let chains = match cause {
-            OutageCause::NodeLost => &self.starts_after_node_loss,
-            OutageCause::ResourceFails => &self.starts_after_failure,
+            OutageCause::NodeLost => &self.start_chains_after_node_loss,
+            OutageCause::ResourceFails => &self.start_chains_after_failure,
         };
         self.chain_durations(chains, resource, "starts", |name| self.own_start_durations(name, cause))
     }
@@ -426,17 +434,17 @@ impl<'a> DependencyChains<'a> {
     }
 
     /// The durations in the chain that ends with `last`, each with its description. In a long chain, only the last
-    /// [`MAX_NAMED_RESOURCES`] resources are listed, and the earlier ones are summed up.
+    /// [`MAX_CHAIN_RESOURCES_SHOWN`] resources are listed, and the earlier ones are summed up.
     fn chain_durations(
         &self,
-        chain_ends: &ChainsByResource<'a>,
+        chain_ends: &OperationChainsByResource<'a>,
         last: &'a ResourceId,
         label: &str,
         durations_of: impl Fn(&ResourceId) -> Vec<(Duration, String)>,
     ) -> Vec<(Duration, String)> {
         let mut names = vec![last];
         while let Some(predecessor) = names.last().and_then(|name| chain_ends.get(*name)?.predecessor) {
-            if names.len() == MAX_NAMED_RESOURCES {
+            if names.len() == MAX_CHAIN_RESOURCES_SHOWN {
                 let earlier_total = chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total);
                 let named_durations = names.iter().rev().flat_map(|name| durations_of(name));
                 return std::iter::once((earlier_total, format!("the {label} before")))
@@ -464,11 +472,14 @@ impl<'a> DependencyChains<'a> {
 
 /// Extends the longest of the chains that end with one of `predecessors`. The caller must still add the duration of the
 /// new element.
-fn extend_longest_chain<'a>(chains: &ChainsByResource<'a>, predecessors: Option<&Vec<&'a ResourceId>>) -> ChainEnd<'a> {
+fn extend_longest_chain<'a>(
+    chains: &OperationChainsByResource<'a>,
+    predecessors: Option<&Vec<&'a ResourceId>>,
+) -> OperationChainEnd<'a> {
     let candidates = predecessors.into_iter().flatten().filter_map(|name| Some((*name, *chains.get(name)?)));
     match candidates.max_by_key(|(_, chain)| chain.total) {
-        Some((name, chain)) => ChainEnd { predecessor: Some(name), ..chain },
-        None => ChainEnd::default(),
+        Some((name, chain)) => OperationChainEnd { predecessor: Some(name), ..chain },
+        None => OperationChainEnd::default(),
     }
 }
 

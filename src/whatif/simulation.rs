@@ -11,24 +11,25 @@
 //! Deliberately absent: how long anything takes (`outage`).
 
 use crate::agents::{SimulatedAttributes, SimulatedReplicas, unset_attributes};
-use crate::blockers::BlockerFinder;
+use crate::blockers::PlacementBlockerFinder;
 use crate::connectivity::{
-    Connectivity, FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels,
+    Connectivity, FailedComponents, FenceEvidenceSource, connectivity_after, fence_evidence_source,
+    working_fence_levels,
 };
-use crate::unplaced::{RunningResources, Shortfall, UnplacedResource, unplaced_resources};
+use crate::unplaced::{AvailabilityShortfall, RunningResources, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::{FailedOperation, ScenarioFault};
 use hafen_model::{
     ActionKind, BootId, DeviceId, ExecStatus, Incarnation, LogIndex, MonitorResult, NodeId, OpName, Reason, ResourceId,
     Role, Spec,
 };
 use hafen_plan::{DryRun, DryRunRound, FenceDecision, Step, StepKind};
-use hafen_state::{ClaimKey, Command, Entry, Membership, OpReport, Phase, State, Suspicion};
+use hafen_state::{ClaimKey, Command, Entry, Membership, OperationReport, Phase, State, Suspicion};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The maximum number of plans in one simulation step, far more than are normally needed. It ends a failure that
 /// repeats forever.
-const MAX_PLANS: usize = 2_000;
+const MAX_PLANS_PER_STEP: usize = 2_000;
 /// How often an operation fails before it succeeds again. This is more than the usual failure thresholds, so that their
 /// effect is visible.
 const MAX_INJECTED_FAILURES: u32 = 10;
@@ -48,7 +49,7 @@ pub enum SimulationEventKind {
     /// A fault or repair that the scenario injects.
     Fault(ScenarioFault),
     /// A fault that had no effect, and the reason.
-    FaultIgnored(ScenarioFault, IgnoreReason),
+    FaultIgnored(ScenarioFault, FaultIgnoredReason),
     CutOff {
         node: NodeId,
     },
@@ -86,17 +87,17 @@ pub enum SimulationEventKind {
 
 /// Why a fault had no effect. `Display` gives the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum IgnoreReason {
+pub enum FaultIgnoredReason {
     /// The operation that was to fail was never planned.
-    NeverPlanned(FailedOperation),
+    OperationNeverPlanned(FailedOperation),
     NotRunning(ResourceId),
     NodeLost(NodeId),
 }
 
-impl fmt::Display for IgnoreReason {
+impl fmt::Display for FaultIgnoredReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NeverPlanned(failure) => {
+            Self::OperationNeverPlanned(failure) => {
                 write!(f, "nothing asked for a {} of {} there", failure.operation, failure.resource)
             }
             Self::NotRunning(resource) => write!(f, "{resource} does not run there"),
@@ -106,7 +107,7 @@ impl fmt::Display for IgnoreReason {
 }
 
 /// An operation that is to fail during the current step.
-struct PendingFailure {
+struct PendingInjectedFailure {
     failure: FailedOperation,
     /// How often it has failed so far.
     fail_count: u32,
@@ -186,9 +187,9 @@ impl FaultSimulation {
 
     /// Applies `faults` to the simulated cluster. Returns the resulting events, and the operations that must fail once
     /// they are planned.
-    fn inject_faults(&mut self, faults: &[ScenarioFault]) -> (Vec<SimulationEvent>, Vec<PendingFailure>) {
+    fn inject_faults(&mut self, faults: &[ScenarioFault]) -> (Vec<SimulationEvent>, Vec<PendingInjectedFailure>) {
         let mut events = Vec::new();
-        let mut pending_failures: Vec<PendingFailure> = Vec::new();
+        let mut pending_failures: Vec<PendingInjectedFailure> = Vec::new();
         for fault in faults {
             events.push(SimulationEvent { round: 0, kind: SimulationEventKind::Fault(fault.clone()) });
             self.apply_fault(fault, &mut pending_failures);
@@ -206,9 +207,9 @@ impl FaultSimulation {
     pub fn step(&mut self, faults: &[ScenarioFault]) -> Vec<SimulationEvent> {
         let (mut events, mut pending_failures) = self.inject_faults(faults);
         self.run_until_settled(&mut pending_failures, &mut events);
-        for PendingFailure { failure, fail_count } in pending_failures {
+        for PendingInjectedFailure { failure, fail_count } in pending_failures {
             if fail_count == 0 {
-                let reason = IgnoreReason::NeverPlanned(failure.clone());
+                let reason = FaultIgnoredReason::OperationNeverPlanned(failure.clone());
                 events.push(SimulationEvent {
                     round: 0,
                     kind: SimulationEventKind::FaultIgnored(ScenarioFault::Fail(failure), reason),
@@ -223,7 +224,7 @@ impl FaultSimulation {
         let shortfalls = running.shortfalls_since(&self.original_spec, &self.initially_running);
         let mut newly_unplaced = Vec::new();
         if self.connectivity.has_quorum {
-            let finder = BlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
+            let finder = PlacementBlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
             for (resource, shortfall) in shortfalls {
                 newly_unplaced.push(finder.explain_unplaced(&resource, shortfall));
             }
@@ -245,7 +246,7 @@ impl FaultSimulation {
         }
     }
 
-    fn apply_fault(&mut self, fault: &ScenarioFault, pending_failures: &mut Vec<PendingFailure>) {
+    fn apply_fault(&mut self, fault: &ScenarioFault, pending_failures: &mut Vec<PendingInjectedFailure>) {
         match fault {
             ScenarioFault::NodeDown(node) => {
                 self.failed_components.nodes.insert(node.clone());
@@ -267,11 +268,11 @@ impl FaultSimulation {
                 self.failed_components.links.remove(link);
             }
             ScenarioFault::Attribute { node, name, value } => {
-                self.attributes.force_value(&mut self.state, node, name, value)
+                self.attributes.force_attribute_value(&mut self.state, node, name, value)
             }
             ScenarioFault::Fail(failure) if failure.operation == OpName::Monitor => {}
             ScenarioFault::Fail(failure) => {
-                pending_failures.push(PendingFailure { failure: failure.clone(), fail_count: 0 })
+                pending_failures.push(PendingInjectedFailure { failure: failure.clone(), fail_count: 0 })
             }
         }
     }
@@ -364,9 +365,9 @@ impl FaultSimulation {
         let is_online = self.state.is_online(&failure.node);
         if keys.is_empty() || !is_online {
             let reason = if is_online {
-                IgnoreReason::NotRunning(failure.resource.clone())
+                FaultIgnoredReason::NotRunning(failure.resource.clone())
             } else {
-                IgnoreReason::NodeLost(failure.node.clone())
+                FaultIgnoredReason::NodeLost(failure.node.clone())
             };
             events.push(SimulationEvent { round: 0, kind: SimulationEventKind::FaultIgnored(fault.clone(), reason) });
             return;
@@ -376,12 +377,16 @@ impl FaultSimulation {
         }
     }
 
-    /// Repeats planning and simulating until nothing is left to do, or until [`MAX_PLANS`] plans were made.
-    fn run_until_settled(&mut self, pending_failures: &mut [PendingFailure], events: &mut Vec<SimulationEvent>) {
+    /// Repeats planning and simulating until nothing is left to do, or until [`MAX_PLANS_PER_STEP`] plans were made.
+    fn run_until_settled(
+        &mut self,
+        pending_failures: &mut [PendingInjectedFailure],
+        events: &mut Vec<SimulationEvent>,
+    ) {
         let spec = self.effective_spec.clone();
         let mut dry_run = DryRun::new(&spec, &self.state);
         let mut round = 0;
-        for _ in 0..MAX_PLANS {
+        for _ in 0..MAX_PLANS_PER_STEP {
             let mut next_round = dry_run.decide();
             // A resource keeps the node attribute that its agent sets while it restarts. So update the attributes only
             // when no step is left, not between a stop and a start.
@@ -390,10 +395,10 @@ impl FaultSimulation {
             }
             round += 1;
             if is_idle(&next_round) {
-                let expired_node = next_round.awaited_nodes.iter().find(|node| {
+                let expired_node = next_round.nodes_to_prove_off.iter().find(|node| {
                     self.connectivity.has_quorum
-                        && fence_proof(&self.effective_spec, node, &self.failed_components.devices)
-                            == FenceProof::Watchdog
+                        && fence_evidence_source(&self.effective_spec, node, &self.failed_components.devices)
+                            == FenceEvidenceSource::Watchdog
                 });
                 let Some(node) = expired_node else {
                     self.state = dry_run.state;
@@ -406,8 +411,13 @@ impl FaultSimulation {
                 continue;
             }
             let mut waves = next_round.waves.iter();
-            let mut needs_replan =
-                self.run_wave(&mut dry_run, waves.next().map_or(&[], Vec::as_slice), round, pending_failures, events);
+            let mut needs_replan = self.run_concurrent_steps(
+                &mut dry_run,
+                waves.next().map_or(&[], Vec::as_slice),
+                round,
+                pending_failures,
+                events,
+            );
             for decision in &next_round.fence_decisions {
                 dry_run.pretend(&Step::fence(&decision.node));
                 self.fenced.insert(decision.node.clone());
@@ -421,7 +431,7 @@ impl FaultSimulation {
             // Run the later waves of this plan only until something happens that needs a new plan.
             while !needs_replan && let Some(wave) = waves.next() {
                 round += 1;
-                needs_replan = self.run_wave(&mut dry_run, wave, round, pending_failures, events);
+                needs_replan = self.run_concurrent_steps(&mut dry_run, wave, round, pending_failures, events);
             }
         }
         events.push(SimulationEvent { round: round + 1, kind: SimulationEventKind::NeverSettles });
@@ -429,12 +439,12 @@ impl FaultSimulation {
     }
 
     /// Carries out steps that happen at the same time. Returns whether something happened that needs a new plan.
-    fn run_wave(
+    fn run_concurrent_steps(
         &mut self,
         dry_run: &mut DryRun<'_>,
         steps: &[Step],
         round: u32,
-        pending_failures: &mut [PendingFailure],
+        pending_failures: &mut [PendingInjectedFailure],
         events: &mut Vec<SimulationEvent>,
     ) -> bool {
         let mut has_failed = false;
@@ -443,7 +453,7 @@ impl FaultSimulation {
                 .iter_mut()
                 .find(|pending| failure_matches(&pending.failure, step) && pending.fail_count < MAX_INJECTED_FAILURES)
             {
-                Some(PendingFailure { failure, fail_count }) => {
+                Some(PendingInjectedFailure { failure, fail_count }) => {
                     *fail_count += 1;
                     fail_step(dry_run, step);
                     has_failed = true;
@@ -470,8 +480,8 @@ fn is_still_unplaced(unplaced: &UnplacedResource, running: &RunningResources) ->
     let runs_nowhere = running.nodes_of(&unplaced.resource).is_empty();
     match unplaced.shortfall {
         // If no replica runs any more, the resource is reported as newly unplaced instead.
-        Shortfall::NotPromoted => !runs_nowhere && !running.is_promoted(&unplaced.resource),
-        Shortfall::NotRunning | Shortfall::TooFewInstances(..) => runs_nowhere,
+        AvailabilityShortfall::NotPromoted => !runs_nowhere && !running.is_promoted(&unplaced.resource),
+        AvailabilityShortfall::NotRunning | AvailabilityShortfall::TooFewInstances(..) => runs_nowhere,
     }
 }
 
@@ -523,7 +533,7 @@ fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
         Role::Started | Role::Unpromoted => MonitorResult::Failed,
     };
     let index = LogIndex(state.index.0 + 1);
-    let report = OpReport {
+    let report = OperationReport {
         key: key.clone(),
         epoch: claim.epoch,
         incarnation: claim.incarnation.clone(),

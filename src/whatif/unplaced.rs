@@ -7,7 +7,7 @@
 //! its `enough` says. If a replica was promoted before, one must also be promoted now. Other missing replicas do not
 //! count, because the service still works.
 
-use crate::blockers::BlockerFinder;
+use crate::blockers::PlacementBlockerFinder;
 use crate::connectivity::Connectivity;
 use hafen_model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict, ProposedAssignment};
@@ -25,7 +25,7 @@ pub struct RunningResources(pub BTreeMap<ResourceId, Vec<(NodeId, Role)>>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnplacedResource {
     pub resource: ResourceId,
-    pub shortfall: Shortfall,
+    pub shortfall: AvailabilityShortfall,
     /// The reasons why it cannot run on the remaining nodes, and other reasons why it does not run.
     pub blockers: Vec<PlacementBlocker>,
 }
@@ -47,7 +47,7 @@ impl UnplacedResource {
 
 /// In which way a resource fails to provide its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Shortfall {
+pub enum AvailabilityShortfall {
     /// The resource runs on no node.
     NotRunning,
     /// Too few replicas run. Holds the number of running replicas, then the number that is needed.
@@ -126,7 +126,7 @@ impl RunningResources {
     }
 
     /// The resources that were placed before and are unplaced now, in order of name.
-    pub fn shortfalls_since(&self, spec: &Spec, previous: &Self) -> BTreeMap<ResourceId, Shortfall> {
+    pub fn shortfalls_since(&self, spec: &Spec, previous: &Self) -> BTreeMap<ResourceId, AvailabilityShortfall> {
         let clones = spec.clones_by_resource();
         let mut shortfalls = BTreeMap::new();
         for (resource, previous_nodes) in previous.0.iter().filter(|(_, nodes)| !nodes.is_empty()) {
@@ -134,11 +134,11 @@ impl RunningResources {
             let min_running = clones.get(resource).and_then(|clone| clone.min_running).unwrap_or(1);
             let needed_count = previous_nodes.len().min(min_running as usize);
             let shortfall = if count == 0 {
-                Shortfall::NotRunning
+                AvailabilityShortfall::NotRunning
             } else if count < needed_count {
-                Shortfall::TooFewInstances(count, needed_count)
+                AvailabilityShortfall::TooFewInstances(count, needed_count)
             } else if previous.is_promoted(resource) && !self.is_promoted(resource) {
-                Shortfall::NotPromoted
+                AvailabilityShortfall::NotPromoted
             } else {
                 continue;
             };
@@ -157,8 +157,8 @@ pub(super) fn unplaced_resources(spec: &Spec, state: &State, connectivity: &Conn
     let names: BTreeSet<&ResourceId> =
         unplaced_ids.map(|id| &id.resource).filter(|resource| running.nodes_of(resource).is_empty()).collect();
     let unpromoted = plan::unpromoted_resources(spec, state, &assignment);
-    let unpromoted = unpromoted.iter().map(|entry| (&entry.resource, Shortfall::NotPromoted));
-    let shortfalls = names.into_iter().map(|resource| (resource, Shortfall::NotRunning)).chain(unpromoted);
-    let finder = BlockerFinder::new(spec, state, connectivity);
+    let unpromoted = unpromoted.iter().map(|entry| (&entry.resource, AvailabilityShortfall::NotPromoted));
+    let shortfalls = names.into_iter().map(|resource| (resource, AvailabilityShortfall::NotRunning)).chain(unpromoted);
+    let finder = PlacementBlockerFinder::new(spec, state, connectivity);
     shortfalls.map(|(resource, shortfall)| finder.explain_unplaced(resource, shortfall)).collect()
 }

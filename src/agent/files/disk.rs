@@ -20,10 +20,10 @@ use std::path::Path;
 
 /// The largest existing file that hafen replaces. The limit is needed because hafen stores the original content in the
 /// file set's persistent record, to restore it later.
-const MAX_FILE_BYTES: u64 = 16 << 20;
+const MAX_REPLACED_FILE_BYTES: u64 = 16 << 20;
 /// The most symbolic links that are followed in one path. Linux has the same limit.
 const MAX_SYMLINKS: u32 = 40;
-const NOFOLLOW_FLAGS: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_CLOEXEC);
+const NOFOLLOW_CLOEXEC_FLAGS: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_CLOEXEC);
 
 /// A file, addressed by its name and an open descriptor of its directory, as for `openat`.
 pub struct FileInDir {
@@ -33,32 +33,32 @@ pub struct FileInDir {
 
 /// What happens if a directory on a path does not exist.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum MissingDirs {
+pub enum MissingDirPolicy {
     Create,
     Fail,
 }
 
 /// Opens a directory. A symbolic link in the path is followed only if it lies in a directory that only root or the
 /// daemon's user can write to.
-pub fn open_dir(path: &Path, missing_dirs: MissingDirs) -> io::Result<File> {
+pub fn open_dir(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<File> {
     let mut current_dir = File::open("/")?;
     let mut remaining_components = reversed_components(path);
     let mut symlinks_followed = 0;
     while let Some(name) = remaining_components.pop() {
         match open_child_dir(&current_dir, &name) {
             Ok(child_dir) => current_dir = child_dir,
-            Err(Errno::ENOENT) if missing_dirs == MissingDirs::Create => {
+            Err(Errno::ENOENT) if missing_dirs == MissingDirPolicy::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
                 current_dir = open_child_dir(&current_dir, &name)?;
                 // Set mode 0755 on the new directory. It was created with mode 0700, so a service that runs as another
                 // user could not enter it.
-                if is_trusted_dir(&current_dir)? {
+                if only_root_or_daemon_can_write(&current_dir)? {
                     current_dir.set_permissions(Permissions::from_mode(0o755))?;
                 }
             }
             Err(error @ (Errno::ELOOP | Errno::ENOTDIR)) if symlinks_followed < MAX_SYMLINKS => {
                 let target = readlinkat(&current_dir, name.as_os_str()).map_err(|_| error)?;
-                if !is_trusted_dir(&current_dir)? {
+                if !only_root_or_daemon_can_write(&current_dir)? {
                     return Err(io::Error::other(format!(
                         "`{}` is a link in a folder that others may write to",
                         name.display()
@@ -78,11 +78,11 @@ fn reversed_components(path: &Path) -> Vec<OsString> {
 }
 
 fn open_child_dir(parent: &File, name: &OsStr) -> nix::Result<File> {
-    openat(parent, name, NOFOLLOW_FLAGS | OFlag::O_DIRECTORY, Mode::empty()).map(File::from)
+    openat(parent, name, NOFOLLOW_CLOEXEC_FLAGS | OFlag::O_DIRECTORY, Mode::empty()).map(File::from)
 }
 
 /// Whether only root or the daemon's user can write to a directory.
-fn is_trusted_dir(dir: &File) -> io::Result<bool> {
+fn only_root_or_daemon_can_write(dir: &File) -> io::Result<bool> {
     let metadata = dir.metadata()?;
     Ok((metadata.uid() == 0 || metadata.uid() == Uid::effective().as_raw()) && metadata.mode() & 0o022 == 0)
 }
@@ -96,14 +96,14 @@ pub fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 impl FileInDir {
-    pub fn open(path: &Path, missing_dirs: MissingDirs) -> io::Result<Self> {
+    pub fn open(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<Self> {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         Ok(Self { dir: open_dir(parent, missing_dirs)?, name: name.to_owned() })
     }
 
     /// The name of the temporary file that is later renamed to this file. The name does not match `*.conf`, and cron
     /// and logrotate ignore it.
-    fn staged_name(&self) -> OsString {
+    fn temp_file_name(&self) -> OsString {
         [OsStr::new("."), &self.name, OsStr::new(".hafen~")].into_iter().collect()
     }
 
@@ -114,16 +114,19 @@ impl FileInDir {
             let bytes = readlinkat(&self.dir, name)?.into_vec();
             return Ok(FileEntry { bytes, is_link: true, owner: stat.st_uid, group: stat.st_gid, mode: 0 });
         }
-        if stat.st_mode & libc::S_IFMT != libc::S_IFREG || stat.st_size as u64 > MAX_FILE_BYTES {
-            return Err(io::Error::other(format!("it is no plain file of at most {} MiB", MAX_FILE_BYTES >> 20)));
+        if stat.st_mode & libc::S_IFMT != libc::S_IFREG || stat.st_size as u64 > MAX_REPLACED_FILE_BYTES {
+            return Err(io::Error::other(format!(
+                "it is no plain file of at most {} MiB",
+                MAX_REPLACED_FILE_BYTES >> 20
+            )));
         }
-        let file = File::from(openat(&self.dir, name, NOFOLLOW_FLAGS | OFlag::O_NONBLOCK, Mode::empty())?);
+        let file = File::from(openat(&self.dir, name, NOFOLLOW_CLOEXEC_FLAGS | OFlag::O_NONBLOCK, Mode::empty())?);
         if mount_id(&file)? != mount_id(&self.dir)? {
             return Err(io::Error::other("it is a mount itself, as in a container, and cannot be replaced"));
         }
         let metadata = file.metadata()?;
         let mut bytes = Vec::new();
-        file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+        file.take(MAX_REPLACED_FILE_BYTES).read_to_end(&mut bytes)?;
         Ok(FileEntry {
             bytes,
             is_link: false,
@@ -134,16 +137,16 @@ impl FileInDir {
     }
 
     pub fn stage(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
-        none_if_missing(self.discard_staged())?;
-        let staged_name = self.staged_name();
-        let name = staged_name.as_os_str();
+        none_if_missing(self.discard_temp_file())?;
+        let temp_file_name = self.temp_file_name();
+        let name = temp_file_name.as_os_str();
         if entry.is_link {
             symlinkat(OsStr::from_bytes(&entry.bytes), &self.dir, name)?;
             let owner = Some(entry.owner.into());
             let group = Some(entry.group.into());
             return Ok(fchownat(&self.dir, name, owner, group, AtFlags::AT_SYMLINK_NOFOLLOW)?);
         }
-        let flags = NOFOLLOW_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
+        let flags = NOFOLLOW_CLOEXEC_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
         let mut file = File::from(openat(&self.dir, name, flags, Mode::S_IRUSR)?);
         file.write_all(&entry.bytes)?;
         fchown(&file, Some(entry.owner), Some(entry.group))?;
@@ -151,22 +154,22 @@ impl FileInDir {
         sync(&file, durability)
     }
 
-    pub fn rename_staged(&self, durability: Durability) -> io::Result<()> {
-        renameat(&self.dir, self.staged_name().as_os_str(), &self.dir, self.name.as_os_str())?;
+    pub fn rename_temp_file_into_place(&self, durability: Durability) -> io::Result<()> {
+        renameat(&self.dir, self.temp_file_name().as_os_str(), &self.dir, self.name.as_os_str())?;
         sync(&self.dir, durability)
     }
 
     /// Replaces the file atomically.
     pub fn write(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
         self.stage(entry, durability)?;
-        self.rename_staged(durability)
+        self.rename_temp_file_into_place(durability)
     }
 
-    pub fn discard_staged(&self) -> io::Result<()> {
+    pub fn discard_temp_file(&self) -> io::Result<()> {
         // Check first that the file exists: on a read-only file system, `unlinkat` fails with EROFS even for a missing
         // file.
-        fstatat(&self.dir, self.staged_name().as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)?;
-        Ok(unlinkat(&self.dir, self.staged_name().as_os_str(), UnlinkatFlags::NoRemoveDir)?)
+        fstatat(&self.dir, self.temp_file_name().as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+        Ok(unlinkat(&self.dir, self.temp_file_name().as_os_str(), UnlinkatFlags::NoRemoveDir)?)
     }
 
     pub fn remove(&self) -> io::Result<()> {
@@ -199,7 +202,7 @@ fn mount_id(file: &File) -> io::Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::store::private_file;
+    use crate::files::store::owner_only_file_entry;
     use std::fs;
     use std::os::unix::fs::symlink;
 
@@ -210,7 +213,7 @@ mod tests {
         fs::create_dir(&victim).unwrap();
         fs::write(victim.join("a"), "precious").unwrap();
         let path = shared.join("conf/a");
-        let file = FileInDir::open(&path, MissingDirs::Create).unwrap();
+        let file = FileInDir::open(&path, MissingDirPolicy::Create).unwrap();
         fs::set_permissions(&shared, Permissions::from_mode(0o777)).unwrap();
 
         symlink(victim.join("a"), &path).unwrap();
@@ -218,14 +221,16 @@ mod tests {
         assert!(file.read().unwrap().is_link);
         fs::rename(shared.join("conf"), shared.join("moved")).unwrap();
         symlink(&victim, shared.join("conf")).unwrap();
-        file.write(&private_file(b"new".to_vec()), Durability::Synced).unwrap();
+        file.write(&owner_only_file_entry(b"new".to_vec()), Durability::Synced).unwrap();
         assert_eq!(fs::read_to_string(shared.join("moved/a")).unwrap(), "new");
         assert_eq!(fs::read_to_string(victim.join("a")).unwrap(), "precious");
 
-        assert!(FileInDir::open(&path, MissingDirs::Create).err().unwrap().to_string().contains("others may write"));
+        assert!(
+            FileInDir::open(&path, MissingDirPolicy::Create).err().unwrap().to_string().contains("others may write")
+        );
         fs::set_permissions(&shared, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(
-            FileInDir::open(&path, MissingDirs::Fail).unwrap().read().unwrap().bytes,
+            FileInDir::open(&path, MissingDirPolicy::Fail).unwrap().read().unwrap().bytes,
             b"precious",
             "a link such as /var/run"
         );

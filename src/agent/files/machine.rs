@@ -1,10 +1,10 @@
 //! Implements [`FileHost`] with the real file system and programs of this node. Every method blocks, so callers use a
 //! blocking thread.
 
-use super::disk::{self, FileInDir, MissingDirs, none_if_missing};
+use super::disk::{self, FileInDir, MissingDirPolicy, none_if_missing};
 use super::{FileSetStore, namespace};
 use crate::command::{self, CommandFailure, block_on};
-use crate::journal::{JournalWriteError, JournalledOp, OperationJournal};
+use crate::journal::{JournalWriteError, JournalledOperation, OperationJournal};
 use crate::process::Program;
 use crate::secrets;
 use crate::systemd::Systemd;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The time-out of a check command. It is short, because a push waits for the checks.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time-out of the `onChange` command of a Files document. It equals the default time-out of a resource's
 /// operations.
 const ON_CHANGE_TIMEOUT: Duration = hafen_model::OperationSettings::DEFAULT_TIMEOUT;
@@ -41,19 +41,19 @@ enum FileHostError {
     #[error("{path}: {cause}")]
     Io { path: String, cause: io::Error },
     #[error("{path}: somebody removed the new file")]
-    StagedFileRemoved { path: String },
+    TempFileRemoved { path: String },
     #[error("failed to write to hafen's data folder: {0}")]
-    SaveLedger(io::Error),
+    SaveFileSetRecord(io::Error),
     #[error("failed to note their progress: {0}")]
-    SaveProgress(io::Error),
+    SaveInstallProgress(io::Error),
     #[error("failed to keep the edit of {path}: {cause}")]
-    BackUp { path: String, cause: io::Error },
+    BackUpEditedFile { path: String, cause: io::Error },
     #[error("failed to look up the {kind} `{name}`: {cause}")]
     LookUpAccount { kind: AccountKind, name: String, cause: nix::Error },
     #[error("there is no {kind} `{name}`")]
     UnknownAccount { kind: AccountKind, name: String },
     #[error("it needs a mount namespace of its own: {0}")]
-    CreateNamespace(io::Error),
+    CreateMountNamespace(io::Error),
 }
 
 impl From<FileHostError> for FileError {
@@ -79,8 +79,8 @@ impl std::fmt::Display for AccountKind {
 
 impl LocalFileHost {
     /// Creates a mount namespace in which these changes are visible.
-    fn create_namespace(&self, changes: &PathChanges) -> io::Result<File> {
-        namespace::create_namespace(changes, &self.store.scratch_dir()?)
+    fn create_mount_namespace(&self, changes: &PathChanges) -> io::Result<File> {
+        namespace::create_mount_namespace(changes, &self.store.scratch_dir()?)
     }
 }
 
@@ -89,20 +89,20 @@ impl FileHost for LocalFileHost {
         self.store.records(file_set).map_err(FileError::host)
     }
 
-    fn other_ledgers(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
-        self.store.other_ledgers(file_set)
+    fn records_of_other_file_sets(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
+        self.store.records_of_other_file_sets(file_set)
     }
 
     fn save_ledger(&mut self, file_set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult {
-        Ok(self.store.save_ledger(file_set, ledger).map_err(FileHostError::SaveLedger)?)
+        Ok(self.store.save_ledger(file_set, ledger).map_err(FileHostError::SaveFileSetRecord)?)
     }
 
     fn save_progress(&mut self, file_set: &FileSetId, progress: &InstallProgress) -> FileResult {
-        Ok(self.store.save_progress(file_set, progress).map_err(FileHostError::SaveProgress)?)
+        Ok(self.store.save_progress(file_set, progress).map_err(FileHostError::SaveInstallProgress)?)
     }
 
     fn read_entry(&self, path: &str) -> FileResult<Option<FileEntry>> {
-        with_file(path, FileInDir::read)
+        with_file_if_exists(path, FileInDir::read)
     }
 
     fn real_path(&self, path: &str) -> String {
@@ -114,55 +114,55 @@ impl FileHost for LocalFileHost {
     }
 
     fn has_dir(&self, path: &str) -> FileResult<bool> {
-        let dir = with_path_context(path, none_if_missing(disk::open_dir(Path::new(path), MissingDirs::Fail)))?;
+        let dir = with_path_context(path, none_if_missing(disk::open_dir(Path::new(path), MissingDirPolicy::Fail)))?;
         Ok(dir.is_some())
     }
 
     fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
-        let file = with_path_context(path, FileInDir::open(Path::new(path), MissingDirs::Create))?;
+        let file = with_path_context(path, FileInDir::open(Path::new(path), MissingDirPolicy::Create))?;
         with_path_context(path, file.stage(entry, durability))
     }
 
-    fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult {
-        if with_file(path, |file| file.rename_staged(durability))?.is_none() {
-            return Err(FileHostError::StagedFileRemoved { path: path.to_owned() }.into());
+    fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult {
+        if with_file_if_exists(path, |file| file.rename_temp_file_into_place(durability))?.is_none() {
+            return Err(FileHostError::TempFileRemoved { path: path.to_owned() }.into());
         }
         // A new file inherits the SELinux label of its directory, but the policy may require another one.
         if Path::new("/sys/fs/selinux/enforce").exists()
-            && let Err(error) = run_blocking(command::program(&["restorecon", path], CHECK_TIMEOUT))
+            && let Err(error) = run_blocking(command::program(&["restorecon", path], CHECK_COMMAND_TIMEOUT))
         {
             tracing::warn!(path, why = error.to_string(), "the file keeps the SELinux label of its folder");
         }
         Ok(())
     }
 
-    fn discard_staged(&mut self, path: &str) -> FileResult {
-        with_file(path, FileInDir::discard_staged).map(drop)
+    fn discard_temp_file(&mut self, path: &str) -> FileResult {
+        with_file_if_exists(path, FileInDir::discard_temp_file).map(drop)
     }
 
     fn remove(&mut self, path: &str) -> FileResult {
-        with_file(path, FileInDir::remove).map(drop)
+        with_file_if_exists(path, FileInDir::remove).map(drop)
     }
 
     fn remove_empty_dir(&mut self, path: &str) -> FileResult {
-        with_file(path, FileInDir::remove_dir_if_empty).map(drop)
+        with_file_if_exists(path, FileInDir::remove_dir_if_empty).map(drop)
     }
 
     fn back_up(&mut self, path: &str, entry: &FileEntry) -> FileResult<String> {
         let backup_path = self
             .store
-            .back_up_edit(path, entry)
-            .map_err(|cause| FileHostError::BackUp { path: path.to_owned(), cause })?;
+            .back_up_edited_file(path, entry)
+            .map_err(|cause| FileHostError::BackUpEditedFile { path: path.to_owned(), cause })?;
         Ok(backup_path.display().to_string())
     }
 
     fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<OwnerIds> {
         let user = match owner {
-            Some(name) => resolve_account(AccountKind::User, name)?,
+            Some(name) => resolve_user_or_group_id(AccountKind::User, name)?,
             None => Uid::effective().as_raw(),
         };
         let group = match group {
-            Some(name) => resolve_account(AccountKind::Group, name)?,
+            Some(name) => resolve_user_or_group_id(AccountKind::Group, name)?,
             None => Gid::effective().as_raw(),
         };
         Ok(OwnerIds { user, group })
@@ -174,15 +174,16 @@ impl FileHost for LocalFileHost {
     }
 
     fn run_check(&mut self, command: &[String], changes: &PathChanges) -> FileResult {
-        let mut program = command::program(command, CHECK_TIMEOUT);
+        let mut program = command::program(command, CHECK_COMMAND_TIMEOUT);
         if !changes.is_empty() {
-            program.mount_namespace = Some(self.create_namespace(changes).map_err(FileHostError::CreateNamespace)?);
+            program.mount_namespace =
+                Some(self.create_mount_namespace(changes).map_err(FileHostError::CreateMountNamespace)?);
         }
         run_blocking(program)
     }
 
     fn run_on_change(&mut self, file_set: &FileSetId, command: &[String]) -> FileResult {
-        let op = JournalledOp::Reaction { set: file_set.clone() };
+        let op = JournalledOperation::Reaction { set: file_set.clone() };
         let (entry, journal_file) =
             self.journal.begin(op).map_err(|cause| FileError::host(JournalWriteError(cause)))?;
         let result =
@@ -212,8 +213,8 @@ fn run_blocking(program: Program) -> FileResult {
 }
 
 /// Runs an operation on a file, and returns its result. Returns None if the file or its directory does not exist.
-fn with_file<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> FileResult<Option<T>> {
-    let result = FileInDir::open(Path::new(path), MissingDirs::Fail).and_then(|file| operation(&file));
+fn with_file_if_exists<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> FileResult<Option<T>> {
+    let result = FileInDir::open(Path::new(path), MissingDirPolicy::Fail).and_then(|file| operation(&file));
     with_path_context(path, none_if_missing(result))
 }
 
@@ -222,18 +223,18 @@ fn with_path_context<T>(path: &str, result: io::Result<T>) -> FileResult<T> {
 }
 
 /// The id of a user or group, which is given by its name or as a number.
-fn resolve_account(kind: AccountKind, name: &str) -> Result<u32, FileHostError> {
+fn resolve_user_or_group_id(kind: AccountKind, name: &str) -> Result<u32, FileHostError> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
-    match look_up_account(kind, name) {
+    match look_up_user_or_group(kind, name) {
         Ok(Some(id)) => Ok(id),
         Ok(None) => Err(FileHostError::UnknownAccount { kind, name: name.to_owned() }),
         Err(cause) => Err(FileHostError::LookUpAccount { kind, name: name.to_owned(), cause }),
     }
 }
 
-fn look_up_account(kind: AccountKind, name: &str) -> nix::Result<Option<u32>> {
+fn look_up_user_or_group(kind: AccountKind, name: &str) -> nix::Result<Option<u32>> {
     Ok(match kind {
         AccountKind::User => User::from_name(name)?.map(|user| user.uid.as_raw()),
         AccountKind::Group => Group::from_name(name)?.map(|group| group.gid.as_raw()),

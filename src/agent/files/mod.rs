@@ -8,5 +8,5 @@ mod store;
 
 pub(super) use disk::none_if_missing;
 pub(super) use machine::LocalFileHost;
+pub use store::FILE_SET_STORE_DIR;
 pub(super) use store::FileSetStore;
-pub use store::STORE_DIRECTORY;

@@ -3,7 +3,7 @@
 //! Each directory with a change is covered by a tmpfs. The tmpfs holds the new files, and a bind mount of each
 //! unchanged entry. So a check command finds every file under its real path, and no overlay file system is needed.
 
-use super::disk::{FileInDir, MissingDirs, none_if_missing};
+use super::disk::{FileInDir, MissingDirPolicy, none_if_missing};
 use hafen_files::{Durability, FileEntry, PathChanges};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
@@ -14,11 +14,11 @@ use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
 /// The new content of each changed file below one directory, by relative path. None means that the file is removed.
-type DirChanges<'a> = BTreeMap<&'a Path, Option<&'a FileEntry>>;
+type FileChangesInDir<'a> = BTreeMap<&'a Path, Option<&'a FileEntry>>;
 
 /// Creates the namespace. It lasts while the returned file is open or a process is in it. `scratch_dir` must be empty.
-pub fn create_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result<File> {
-    let mut changes_by_dir: BTreeMap<PathBuf, DirChanges<'_>> = BTreeMap::new();
+pub fn create_mount_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result<File> {
+    let mut changes_by_dir: BTreeMap<PathBuf, FileChangesInDir<'_>> = BTreeMap::new();
     for (path, entry) in changes {
         let path = Path::new(path);
         let dir = path.ancestors().skip(1).find(|ancestor| ancestor.is_dir()).ok_or(io::ErrorKind::NotFound)?;
@@ -34,24 +34,27 @@ pub fn create_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result
 }
 
 /// Moves the calling thread to a new namespace with these changes, and opens that namespace.
-fn enter_new_namespace(changes_by_dir: &BTreeMap<PathBuf, DirChanges<'_>>, scratch_dir: &Path) -> io::Result<File> {
+fn enter_new_namespace(
+    changes_by_dir: &BTreeMap<PathBuf, FileChangesInDir<'_>>,
+    scratch_dir: &Path,
+) -> io::Result<File> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount_with_flags(None, Path::new("/"), MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
     // Iterate over the sorted paths in reverse, so that each directory is covered before its parent.
     for (dir, changes) in changes_by_dir.iter().rev() {
-        overlay_dir(dir, changes, scratch_dir)?;
+        cover_dir_with_tmpfs(dir, changes, scratch_dir)?;
     }
     File::open("/proc/thread-self/ns/mnt")
 }
 
 /// Covers a directory with a tmpfs that has the changed files and all of its other entries.
-fn overlay_dir(dir: &Path, changes: &DirChanges<'_>, scratch_dir: &Path) -> io::Result<()> {
+fn cover_dir_with_tmpfs(dir: &Path, changes: &FileChangesInDir<'_>, scratch_dir: &Path) -> io::Result<()> {
     mount(Some("view"), scratch_dir, Some("tmpfs"), MsFlags::empty(), Some("mode=700"))?;
     // Write the new files before the bind mounts are made. Afterwards, a write could pass through a bind mount and
     // change the real file system.
     for (relative_path, entry) in changes {
         if let Some(entry) = entry {
-            FileInDir::open(&scratch_dir.join(relative_path), MissingDirs::Create)?
+            FileInDir::open(&scratch_dir.join(relative_path), MissingDirPolicy::Create)?
                 .write(entry, Durability::Unsynced)?;
         }
     }
@@ -61,7 +64,7 @@ fn overlay_dir(dir: &Path, changes: &DirChanges<'_>, scratch_dir: &Path) -> io::
         let file_type = dir_entry.file_type()?;
         if !changes.keys().any(|relative_path| relative_path.starts_with(&name)) {
             // Another process may remove the entry in the meantime.
-            none_if_missing(mirror_entry(&dir_entry.path(), file_type, &scratch_dir.join(&name)))?;
+            none_if_missing(bind_mount_or_copy_link(&dir_entry.path(), file_type, &scratch_dir.join(&name)))?;
         }
     }
     let metadata = fs::metadata(dir)?;
@@ -71,7 +74,7 @@ fn overlay_dir(dir: &Path, changes: &DirChanges<'_>, scratch_dir: &Path) -> io::
 }
 
 /// Makes `from` visible at `to`: a symbolic link as a copy, anything else as a bind mount.
-fn mirror_entry(from: &Path, file_type: fs::FileType, to: &Path) -> io::Result<()> {
+fn bind_mount_or_copy_link(from: &Path, file_type: fs::FileType, to: &Path) -> io::Result<()> {
     if file_type.is_symlink() {
         return symlink(fs::read_link(from)?, to);
     }

@@ -4,7 +4,7 @@
 //! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is next to it, or for a service in `RUN_DIR/files`, which
 //! a boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
 
-use super::disk::{FileInDir, MissingDirs, none_if_missing};
+use super::disk::{FileInDir, MissingDirPolicy, none_if_missing};
 use hafen_files::{Durability, FileEntry, FileLedger, FileSetRecords, InstallProgress};
 use hafen_model::{Digest, FileSetId};
 use nix::unistd::{Gid, Uid};
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The subdirectory of the data directory that holds the records of file sets.
-pub const STORE_DIRECTORY: &str = "files";
+pub const FILE_SET_STORE_DIR: &str = "files";
 
 pub struct FileSetStore {
     persistent_dir: PathBuf,
@@ -32,14 +32,14 @@ pub struct ReadRecordsError {
 }
 
 /// A file that only the daemon's user may read.
-pub(super) fn private_file(bytes: Vec<u8>) -> FileEntry {
+pub(super) fn owner_only_file_entry(bytes: Vec<u8>) -> FileEntry {
     FileEntry { bytes, is_link: false, owner: Uid::effective().as_raw(), group: Gid::effective().as_raw(), mode: 0o600 }
 }
 
 impl FileSetStore {
     pub fn new(data_dir: &Path, run_dir: &Path) -> Self {
         Self {
-            persistent_dir: data_dir.join(STORE_DIRECTORY),
+            persistent_dir: data_dir.join(FILE_SET_STORE_DIR),
             runtime_dir: run_dir.join("files"),
             cache: Mutex::default(),
         }
@@ -71,7 +71,7 @@ impl FileSetStore {
         Ok(self.lock_cache().entry(file_set.clone()).or_insert(records).clone())
     }
 
-    pub(super) fn other_ledgers(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
+    pub(super) fn records_of_other_file_sets(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
         self.lock_cache()
             .iter()
             .filter(|(other, _)| *other != file_set)
@@ -87,21 +87,21 @@ impl FileSetStore {
             self.lock_cache().remove(file_set);
             return Ok(());
         };
-        write_private(&ledger_path, serde_json::to_vec(ledger)?)?;
+        write_owner_only_file(&ledger_path, serde_json::to_vec(ledger)?)?;
         self.lock_cache().entry(file_set.clone()).or_default().ledger = Arc::new(ledger.clone());
         Ok(())
     }
 
     pub(super) fn save_progress(&self, file_set: &FileSetId, progress: &InstallProgress) -> io::Result<()> {
-        write_private(&self.progress_path(file_set), serde_json::to_vec(progress)?)?;
+        write_owner_only_file(&self.progress_path(file_set), serde_json::to_vec(progress)?)?;
         self.lock_cache().entry(file_set.clone()).or_default().progress = progress.clone();
         Ok(())
     }
 
-    pub(super) fn back_up_edit(&self, path: &str, entry: &FileEntry) -> io::Result<PathBuf> {
+    pub(super) fn back_up_edited_file(&self, path: &str, entry: &FileEntry) -> io::Result<PathBuf> {
         let name = format!("{}.{:.7}", path.rsplit('/').next().unwrap_or(path), Digest::of(&entry.bytes).short());
         let backup_path = self.persistent_dir.join("edits").join(name);
-        write_private(&backup_path, entry.bytes.clone())?;
+        write_owner_only_file(&backup_path, entry.bytes.clone())?;
         Ok(backup_path)
     }
 
@@ -150,8 +150,8 @@ fn create_private_dir(dir: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(dir)
 }
 
-fn write_private(path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+fn write_owner_only_file(path: &Path, bytes: Vec<u8>) -> io::Result<()> {
     let (dir, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-    FileInDir::open(&create_private_dir(dir)?.join(name), MissingDirs::Fail)?
-        .write(&private_file(bytes), Durability::Synced)
+    FileInDir::open(&create_private_dir(dir)?.join(name), MissingDirPolicy::Fail)?
+        .write(&owner_only_file_entry(bytes), Durability::Synced)
 }

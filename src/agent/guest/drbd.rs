@@ -2,10 +2,10 @@
 //! stops `drbdadm` for all resources of a host.
 
 use super::{
-    HostError, HostResult, LocalGuestHost, create_public_dir, query, read_if_exists, remove_if_exists, volumes,
-    with_path_context,
+    HostError, HostResult, LocalGuestHost, create_world_readable_dir, read_if_exists, remove_if_exists,
+    run_read_only_command, volumes, with_path_context,
 };
-use hafen_guest::{DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestVolume};
+use hafen_guest::{DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestVolume};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,38 +16,38 @@ pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
 
 /// The exit code with which `hafen shim hafen-fence-peer` passes a verdict to the handler script. The codes differ from
 /// those of hafen's own errors, after which the script asks again.
-pub fn fence_peer_exit_code(verdict: FencePeerVerdict) -> u8 {
+pub fn fence_peer_exit_code(verdict: DrbdFencePeerVerdict) -> u8 {
     match verdict {
-        FencePeerVerdict::ResumeWrites => 40,
-        FencePeerVerdict::Refuse => 41,
-        FencePeerVerdict::AskAgain => 42,
+        DrbdFencePeerVerdict::ResumeWrites => 40,
+        DrbdFencePeerVerdict::Refuse => 41,
+        DrbdFencePeerVerdict::AskAgain => 42,
     }
 }
 
 /// The text of the script that DRBD runs as its `fence-peer` handler. Exit code 4 tells DRBD that the peer's disk is
 /// outdated, so writes resume. DRBD does not know exit code 20, so writes stay blocked.
 pub fn fence_peer_script(binary: &str) -> String {
-    let resume_writes_code = fence_peer_exit_code(FencePeerVerdict::ResumeWrites);
-    let refuse_code = fence_peer_exit_code(FencePeerVerdict::Refuse);
+    let resume_writes_code = fence_peer_exit_code(DrbdFencePeerVerdict::ResumeWrites);
+    let refuse_code = fence_peer_exit_code(DrbdFencePeerVerdict::Refuse);
     format!(
         "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#hafen-}}\"\n  \
          case $? in {resume_writes_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
     )
 }
 
-fn resource_name(volume: &GuestVolume) -> String {
+fn drbd_resource_name(volume: &GuestVolume) -> String {
     format!("hafen-{}", volume.id)
 }
 
 /// Asks DRBD for the status of this host's disk replica. Returns None if the DRBD resource is not up.
-pub fn query_replica(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>> {
+pub fn query_drbd_status(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>> {
     if !Path::new("/proc/drbd").exists() {
         return Ok(None);
     }
-    let name = resource_name(volume);
-    let events = query(&["drbdsetup", "events2", "--now", "all"])?;
+    let name = drbd_resource_name(volume);
+    let events = run_read_only_command(&["drbdsetup", "events2", "--now", "all"])?;
     let Some(mut status) = (DrbdResourceEvents { text: &events, resource: &name }).status() else { return Ok(None) };
-    let config = query(&["drbdsetup", "show", &name])?;
+    let config = run_read_only_command(&["drbdsetup", "show", &name])?;
     status.allows_two_primaries =
         config.lines().any(|line| line.split_whitespace().eq(["allow-two-primaries", "yes;"]));
     Ok(Some(status))
@@ -100,13 +100,13 @@ fn parse_disk_state(name: Option<&str>) -> DrbdDiskState {
 }
 
 impl LocalGuestHost {
-    pub(super) fn run_drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> HostResult {
-        let name = resource_name(volume);
+    pub(super) fn run_drbd_request(&self, volume: &GuestVolume, request: DrbdRequest) -> HostResult {
+        let name = drbd_resource_name(volume);
         let minor = volume.record.port.to_string();
         match request {
             DrbdRequest::Format => self.drbdadm(volume, &["create-md", "--force"]),
             DrbdRequest::Up => {
-                link_device(volume)?;
+                symlink_drbd_device(volume)?;
                 // If the volume grew while the DRBD resource was down, `check-resize` finds the metadata at its old
                 // position. Otherwise the command fails, which is harmless.
                 self.drbdadm(volume, &["check-resize"]).ok();
@@ -115,62 +115,64 @@ impl LocalGuestHost {
             // `Down` and the following requests use `drbdsetup`, which needs no resource file. So these requests also
             // work on a node that was removed from the manifests.
             DrbdRequest::Down => {
-                self.run_journalled(&["drbdsetup", "down", &name])?;
+                self.run_with_journal_entry(&["drbdsetup", "down", &name])?;
                 remove_if_exists(volume.record.place.source_path(&volume.id))
             }
-            DrbdRequest::Demote if is_drbd_9()? => self.run_journalled(&["drbdsetup", "secondary", &name]),
-            DrbdRequest::Demote => self.run_journalled(&["drbdsetup", "secondary", &minor]),
-            DrbdRequest::ResumeWrites => self.run_journalled(&["drbdsetup", "resume-io", &minor]),
+            DrbdRequest::Demote if is_drbd_9()? => self.run_with_journal_entry(&["drbdsetup", "secondary", &name]),
+            DrbdRequest::Demote => self.run_with_journal_entry(&["drbdsetup", "secondary", &minor]),
+            DrbdRequest::ResumeWrites => self.run_with_journal_entry(&["drbdsetup", "resume-io", &minor]),
             DrbdRequest::Abandon => {
-                self.run_journalled(&["drbdsetup", "detach", &minor, "--force"])?;
-                self.run_drbd(volume, DrbdRequest::ResumeWrites)
+                self.run_with_journal_entry(&["drbdsetup", "detach", &minor, "--force"])?;
+                self.run_drbd_request(volume, DrbdRequest::ResumeWrites)
             }
             DrbdRequest::Connect { discard: true } => self.drbdadm(volume, &["connect", "--discard-my-data"]),
             DrbdRequest::Connect { discard: false } => self.drbdadm(volume, &["connect"]),
             DrbdRequest::Disconnect => self.drbdadm(volume, &["disconnect", "--force"]),
             DrbdRequest::Promote { force: true } => self.drbdadm(volume, &["primary", "--force"]),
             DrbdRequest::Promote { force: false } => self.drbdadm(volume, &["primary"]),
-            DrbdRequest::AllowTwo(true) => self.drbdadm(volume, &["net-options", "--allow-two-primaries=yes"]),
-            DrbdRequest::AllowTwo(false) => self.drbdadm(volume, &["net-options", "--allow-two-primaries=no"]),
-            DrbdRequest::Resize(size) => self.resize_device(volume, size),
+            DrbdRequest::AllowTwoPrimaries(true) => self.drbdadm(volume, &["net-options", "--allow-two-primaries=yes"]),
+            DrbdRequest::AllowTwoPrimaries(false) => self.drbdadm(volume, &["net-options", "--allow-two-primaries=no"]),
+            DrbdRequest::Resize(size) => self.resize_drbd_device(volume, size),
         }
     }
 
     /// Runs `drbdadm` on the resource of a disk, with a freshly written resource file.
     fn drbdadm(&self, volume: &GuestVolume, args: &[&str]) -> HostResult {
-        let file = self.write_resource_file(volume)?;
-        self.run_journalled(&[&["drbdadm", "-c", &file][..], args, &[&resource_name(volume)]].concat())
+        let file = self.write_drbd_resource_file(volume)?;
+        self.run_with_journal_entry(&[&["drbdadm", "-c", &file][..], args, &[&drbd_resource_name(volume)]].concat())
     }
 
-    fn resize_device(&self, volume: &GuestVolume, size: SizeMib) -> HostResult {
-        if !device_has_size(volume, size)? {
+    fn resize_drbd_device(&self, volume: &GuestVolume, size: SizeMib) -> HostResult {
+        if !drbd_device_reaches_size(volume, size)? {
             self.drbdadm(volume, &["resize"])?;
         }
-        if !device_has_size(volume, size)? {
-            return Err(HostError::PeerVolumeTooSmall(size));
+        if !drbd_device_reaches_size(volume, size)? {
+            return Err(HostError::DrbdPeerVolumeTooSmall(size));
         }
         Ok(())
     }
 
     /// Makes DRBD record the position of its metadata, before the volume grows beyond it. If the host crashes before
     /// DRBD has moved the metadata to the new end, `check-resize` finds it by this record.
-    pub(super) fn save_metadata_location(&self, volume: &GuestVolume) -> HostResult {
-        if !volume.record.place.is_drbd_pair() || query_replica(volume)?.is_none() {
+    pub(super) fn save_drbd_metadata_location(&self, volume: &GuestVolume) -> HostResult {
+        if !volume.record.place.is_drbd_pair() || query_drbd_status(volume)?.is_none() {
             return Ok(());
         }
-        self.run_journalled(&["drbdsetup", "check-resize", &volume.record.port.to_string()])?;
-        self.run_journalled(&["sync", "--file-system", "/var/lib/drbd"])
+        self.run_with_journal_entry(&["drbdsetup", "check-resize", &volume.record.port.to_string()])?;
+        self.run_with_journal_entry(&["sync", "--file-system", "/var/lib/drbd"])
     }
 
     /// Writes the resource file of a disk, and returns its path.
-    fn write_resource_file(&self, volume: &GuestVolume) -> HostResult<String> {
-        let DiskLocation::Volume { group, nodes } = &volume.record.place else { return Err(HostError::NotReplicated) };
+    fn write_drbd_resource_file(&self, volume: &GuestVolume) -> HostResult<String> {
+        let DiskLocation::Volume { group, nodes } = &volume.record.place else {
+            return Err(HostError::DiskNotReplicated);
+        };
         if !Path::new("/proc/drbd").exists() {
-            self.run_journalled(&["modprobe", "drbd"])?;
+            self.run_with_journal_entry(&["modprobe", "drbd"])?;
         }
-        let name = resource_name(volume);
+        let name = drbd_resource_name(volume);
         let port = volume.record.port;
-        let handler = &self.fence_peer_command;
+        let handler = &self.drbd_fence_peer_command;
         let disk = volumes::activate_volume(self, volume, group)?;
         let mut address_lines = String::new();
         for node in nodes {
@@ -198,17 +200,17 @@ impl LocalGuestHost {
 }
 
 /// Links the path under which the guest opens a disk to DRBD's device.
-fn link_device(volume: &GuestVolume) -> HostResult {
+fn symlink_drbd_device(volume: &GuestVolume) -> HostResult {
     let link = volume.record.place.source_path(&volume.id);
     if let Some(dir) = Path::new(&link).parent() {
-        create_public_dir(dir)?;
+        create_world_readable_dir(dir)?;
     }
     remove_if_exists(&link)?;
     with_path_context(&link, std::os::unix::fs::symlink(format!("/dev/drbd{}", volume.record.port), &link))
 }
 
 /// Whether DRBD's device has at least this size.
-fn device_has_size(volume: &GuestVolume, size: SizeMib) -> HostResult<bool> {
+fn drbd_device_reaches_size(volume: &GuestVolume, size: SizeMib) -> HostResult<bool> {
     let text = read_if_exists(format!("/sys/block/drbd{}/size", volume.record.port))?.unwrap_or_default();
     Ok(text.trim().parse::<u64>().is_ok_and(|sectors| sectors * 512 >= size.bytes()))
 }

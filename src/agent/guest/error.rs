@@ -39,7 +39,7 @@ pub enum HostError {
     #[error("its `domain` lacks `<uuid>{{{{ params.uuid }}}}</uuid>`")]
     DomainLacksUuid,
     #[error("its domain has no `<graphics type='vnc'><listen type='socket'/></graphics>`")]
-    DomainLacksScreen,
+    DomainLacksVncSocket,
     #[error("its domain has no `<serial type='pty'/>`")]
     DomainLacksSerialPort,
     #[error("the domain has no drive with {path}")]
@@ -51,45 +51,45 @@ pub enum HostError {
     #[error(transparent)]
     Migration(#[from] MigrationError),
     #[error("{node} has no address for `hosts.link: {link}`")]
-    NoAddress { node: NodeId, link: usize },
+    NoAddressOnLink { node: NodeId, link: usize },
     #[error("the target would delete the state of its TPM; `hafen vm reboot {guest}` first")]
-    TpmStateAtRisk { guest: String },
+    MigrationWouldDeleteTpmState { guest: String },
     #[error("virsh migrate: {output}")]
-    MigrateFailed { output: String },
+    VirshMigrateFailed { output: String },
     #[error("`virsh migrate` was killed")]
-    MigrateKilled,
+    VirshMigrateKilled,
 
     // Images.
     #[error("{origin} has the SHA-256 {digest}, not the one that the Cluster names")]
-    WrongDigest { origin: String, digest: String },
-    #[error("its image has the format `{format}`; convert it to one of {}", super::images::SUPPORTED_FORMATS.join(", "))]
+    WrongImageChecksum { origin: String, digest: String },
+    #[error("its image has the format `{format}`; convert it to one of {}", super::images::SUPPORTED_IMAGE_FORMATS.join(", "))]
     UnsupportedImageFormat { format: String },
     #[error("its image refers to the file {file}; make one file of it with `qemu-img convert`")]
-    ImageReadsOtherFile { file: serde_json::Value },
+    ImageReferencesOtherFile { file: serde_json::Value },
 
     // Volumes.
     #[error("{0} is used as it is")]
-    UnmanagedDevice(String),
+    DeviceNotManagedByHafen(String),
     #[error("it is not {0}")]
     VolumeMissing(DiskLocation),
     #[error("lvs lists no volumes")]
-    NoVolumeList,
+    LvsOutputLacksVolumes,
     #[error("rbd lists no images")]
-    NoImageList,
+    RbdOutputLacksImages,
     #[error("{path} is in use by {program} (process {pid})")]
     InUse { path: String, program: String, pid: String },
     #[error("{path} is locked by a process, probably on another host")]
     Locked { path: String },
     #[error("it is no pair")]
-    NotReplicated,
+    DiskNotReplicated,
     #[error("it grows to {0} when the other volume has")]
-    PeerVolumeTooSmall(SizeMib),
+    DrbdPeerVolumeTooSmall(SizeMib),
 }
 
 impl HostError {
     /// Whether this error is a failed program whose last lines of output contain `text`. Only the output distinguishes
     /// the errors of `virsh`, which always exits with 1.
-    pub(super) fn program_printed(&self, text: &str) -> bool {
+    pub(super) fn program_output_contains(&self, text: &str) -> bool {
         matches!(self, Self::ProgramFailed { failure: CommandFailure::Output(output), .. } if output.contains(text))
     }
 }

@@ -1,8 +1,8 @@
 //! Images and CD-ROMs: fetches and checks them, and writes them to disks.
 
 use super::{
-    HostError, HostResult, IMAGE_TIMEOUT, LocalGuestHost, create_public_dir, query_json, read_if_exists,
-    remove_if_exists, run_for_output, with_path_context,
+    HostError, HostResult, IMAGE_OPERATION_TIMEOUT, LocalGuestHost, create_world_readable_dir, read_if_exists,
+    remove_if_exists, run_for_json_output, run_for_output, with_path_context,
 };
 use crate::command::{self, block_on};
 use hafen_guest::GuestVolume;
@@ -17,9 +17,9 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The formats for which `qemu-img info` lists all other files that an image refers to.
-pub(super) const SUPPORTED_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
+pub(super) const SUPPORTED_IMAGE_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
 /// How often the progress of writing a disk image is reported. Each report is an entry in the Raft log.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(3);
 /// Where libvirt keeps the state of each TPM.
 const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
 
@@ -33,13 +33,13 @@ pub struct ImageInfo {
 /// Reads the format and size of an image. Refuses one that refers to another file, because `qemu-img` would copy that
 /// file of the host into the disk.
 pub fn inspect(path: &str) -> HostResult<ImageInfo> {
-    let info = query_json(&["qemu-img", "info", "--output", "json", path])?;
+    let info = run_for_json_output(&["qemu-img", "info", "--output", "json", path])?;
     let format = info["format"].as_str().unwrap_or_default().to_owned();
-    if !SUPPORTED_FORMATS.contains(&format.as_str()) {
+    if !SUPPORTED_IMAGE_FORMATS.contains(&format.as_str()) {
         return Err(HostError::UnsupportedImageFormat { format });
     }
     if let Some(file) = referenced_files(&info).find(|name| *name != path) {
-        return Err(HostError::ImageReadsOtherFile { file: file.clone() });
+        return Err(HostError::ImageReferencesOtherFile { file: file.clone() });
     }
     let bytes = info["virtual-size"].as_u64().ok_or(HostError::NoSizeInOutput { program: "qemu-img" })?;
     Ok(ImageInfo { format, size: SizeMib::from_bytes_ceil(bytes) })
@@ -52,18 +52,18 @@ fn referenced_files(info: &Value) -> impl Iterator<Item = &Value> {
     [&info["backing-filename"], &details["data-file"]].into_iter().chain(extents).filter(|name| !name.is_null())
 }
 
-fn check_digest(path: &str, image: &DiskImage) -> HostResult {
-    let stdout = block_on(run_for_output(command::program(&["sha256sum", path], IMAGE_TIMEOUT)))?;
+fn verify_image_checksum(path: &str, image: &DiskImage) -> HostResult {
+    let stdout = block_on(run_for_output(command::program(&["sha256sum", path], IMAGE_OPERATION_TIMEOUT)))?;
     // `sha256sum` starts the line with a backslash if it has escaped the file name.
     let digest = stdout.trim_start_matches('\\').split(' ').next().unwrap_or_default();
     if digest != image.sha256 {
-        return Err(HostError::WrongDigest { origin: image.from.clone(), digest: digest.to_owned() });
+        return Err(HostError::WrongImageChecksum { origin: image.from.clone(), digest: digest.to_owned() });
     }
     Ok(())
 }
 
 /// Whether an image is a file on the host, and not a URL.
-fn is_local(image: &DiskImage) -> bool {
+fn is_local_file(image: &DiskImage) -> bool {
     image.from.starts_with('/')
 }
 
@@ -74,22 +74,22 @@ fn parse_progress(stdout: &str) -> Option<u8> {
 
 impl LocalGuestHost {
     /// Fetches and checks an image, and returns its path. A file on the host is not copied.
-    pub(super) fn fetch_file(&self, image: &DiskImage) -> HostResult<String> {
-        if is_local(image) {
-            check_digest(&image.from, image)?;
+    pub(super) fn fetch_and_verify_image(&self, image: &DiskImage) -> HostResult<String> {
+        if is_local_file(image) {
+            verify_image_checksum(&image.from, image)?;
             return Ok(image.from.clone());
         }
-        self.ensure_cached(image)?;
+        self.ensure_image_cached(image)?;
         Ok(image.path())
     }
 
     /// Puts a checked copy of an image into the cache that all guests share.
-    fn ensure_cached(&self, image: &DiskImage) -> HostResult {
+    fn ensure_image_cached(&self, image: &DiskImage) -> HostResult {
         let path = image.path();
         if Path::new(&path).exists() {
             return Ok(());
         }
-        create_public_dir(GUEST_MEDIA_DIR)?;
+        create_world_readable_dir(GUEST_MEDIA_DIR)?;
         let lock_path = format!("{path}.lock");
         let lock_file = with_path_context(GUEST_MEDIA_DIR, File::create(&lock_path))?;
         let _lock = Flock::lock(lock_file, FlockArg::LockExclusive)
@@ -98,16 +98,16 @@ impl LocalGuestHost {
         if Path::new(&path).exists() {
             return Ok(());
         }
-        let partial_path = format!("{path}.part");
-        let result = self.download(image, &partial_path);
-        let cleanup_result = remove_if_exists(&partial_path);
+        let incomplete_file_path = format!("{path}.part");
+        let result = self.download(image, &incomplete_file_path);
+        let cleanup_result = remove_if_exists(&incomplete_file_path);
         result.and(cleanup_result)
     }
 
-    /// Downloads or copies an image to `partial_path`, checks it, and renames it to its path in the cache.
-    fn download(&self, image: &DiskImage, partial_path: &str) -> HostResult {
-        let args: &[&str] = if is_local(image) {
-            &["cp", "--reflink=auto", &image.from, partial_path]
+    /// Downloads or copies an image to `incomplete_file_path`, checks it, and renames it to its path in the cache.
+    fn download(&self, image: &DiskImage, incomplete_file_path: &str) -> HostResult {
+        let args: &[&str] = if is_local_file(image) {
+            &["cp", "--reflink=auto", &image.from, incomplete_file_path]
         } else {
             &[
                 "curl",
@@ -117,17 +117,20 @@ impl LocalGuestHost {
                 "--speed-time",
                 "60",
                 "--output",
-                partial_path,
+                incomplete_file_path,
                 "--url",
                 &image.from,
             ]
         };
-        block_on(self.spawn_journalled(args, IMAGE_TIMEOUT))?;
-        check_digest(partial_path, image)?;
-        with_path_context(partial_path, fs::set_permissions(partial_path, fs::Permissions::from_mode(0o644)))?;
+        block_on(self.spawn_with_journal_entry(args, IMAGE_OPERATION_TIMEOUT))?;
+        verify_image_checksum(incomplete_file_path, image)?;
+        with_path_context(
+            incomplete_file_path,
+            fs::set_permissions(incomplete_file_path, fs::Permissions::from_mode(0o644)),
+        )?;
         let path = image.path();
-        with_path_context(&path, File::open(partial_path).and_then(|file| file.sync_all()))?;
-        with_path_context(&path, fs::rename(partial_path, &path))
+        with_path_context(&path, File::open(incomplete_file_path).and_then(|file| file.sync_all()))?;
+        with_path_context(&path, fs::rename(incomplete_file_path, &path))
     }
 
     /// Writes a fetched image to a volume with `qemu-img convert`.
@@ -137,12 +140,12 @@ impl LocalGuestHost {
         image: &DiskImage,
         report_progress: &dyn Fn(u8),
     ) -> HostResult {
-        let source = if is_local(image) { image.from.clone() } else { image.path() };
+        let source = if is_local_file(image) { image.from.clone() } else { image.path() };
         let format = inspect(&source)?.format;
         let disk_location = &volume.record.place;
         let progress_file = self.state_file("progress").to_string_lossy().into_owned();
         let destination = match disk_location {
-            DiskLocation::Folder(_) => super::volumes::partial_path(volume),
+            DiskLocation::Folder(_) => super::volumes::incomplete_file_path(volume),
             DiskLocation::Rbd(_) => format!("rbd:{}", disk_location.source_path(&volume.id)),
             DiskLocation::Volume { .. } | DiskLocation::Device(_) => disk_location.source_path(&volume.id),
         };
@@ -154,10 +157,10 @@ impl LocalGuestHost {
         args.extend(["-t", "writeback", "-f", &format, "-O", "raw", &source, &destination]);
         self.write_state_file("progress", "")?;
         let runtime = tokio::runtime::Handle::current();
-        let mut write_task = runtime.spawn(self.spawn_journalled(&args, IMAGE_TIMEOUT));
+        let mut write_task = runtime.spawn(self.spawn_with_journal_entry(&args, IMAGE_OPERATION_TIMEOUT));
         loop {
             if let Ok(result) =
-                runtime.block_on(async { tokio::time::timeout(PROGRESS_INTERVAL, &mut write_task).await })
+                runtime.block_on(async { tokio::time::timeout(PROGRESS_REPORT_INTERVAL, &mut write_task).await })
             {
                 return result.map_err(HostError::Task)?;
             }
@@ -171,9 +174,9 @@ impl LocalGuestHost {
 
     /// Provides the files that a libvirt domain needs besides its disks: CD-ROMs, the cloud-init seed and the TPM's
     /// state.
-    pub(super) fn provide_media(&self, guest: &Guest) -> HostResult {
+    pub(super) fn prepare_cdroms_and_tpm(&self, guest: &Guest) -> HostResult {
         for image in &guest.cdroms {
-            self.ensure_cached(image)?;
+            self.ensure_image_cached(image)?;
         }
         if guest.cloud_init {
             self.create_cloud_init_seed(guest)?;
@@ -189,11 +192,11 @@ impl LocalGuestHost {
         let state_dir = format!("{dir}/{}.tpm", self.guest_name());
         let link = format!("{TPM_STATE_DIR}/{}", guest.uuid);
         with_path_context(&state_dir, fs::create_dir_all(&state_dir))?;
-        create_public_dir(TPM_STATE_DIR)?;
+        create_world_readable_dir(TPM_STATE_DIR)?;
         // If the guest existed before hafen managed it, its TPM state is in libvirt's own directory. Copy the state,
         // and keep the original directory under another name.
         if fs::symlink_metadata(&link).is_ok_and(|metadata| metadata.is_dir()) {
-            self.run_journalled(&["cp", "--archive", "--backup=numbered", &format!("{link}/."), &state_dir])?;
+            self.run_with_journal_entry(&["cp", "--archive", "--backup=numbered", &format!("{link}/."), &state_dir])?;
             with_path_context(&link, fs::rename(&link, format!("{link}.taken-over")))?;
         }
         remove_if_exists(&link)?;
@@ -204,7 +207,7 @@ impl LocalGuestHost {
     fn create_cloud_init_seed(&self, guest: &Guest) -> HostResult {
         let name = self.guest_name();
         self.write_state_file("meta-data", &format!("instance-id: {}\nlocal-hostname: \"{name}\"\n", guest.uuid))?;
-        create_public_dir(GUEST_MEDIA_DIR)?;
+        create_world_readable_dir(GUEST_MEDIA_DIR)?;
         let seed = cloud_init_seed_path(name);
         let meta_data_arg = format!("meta-data={}", self.state_file("meta-data").display());
         let user_data = user_data_path(name);
@@ -218,7 +221,7 @@ impl LocalGuestHost {
             args.push(&user_data_arg);
         }
         remove_if_exists(&seed)?;
-        self.run_journalled(&args)
+        self.run_with_journal_entry(&args)
     }
 }
 
@@ -242,7 +245,7 @@ mod tests {
         let data = format!("-f qcow2 -o data_file={}/data", dir.path().display());
         for options in ["-f qcow2 -F raw -b secret", &data, "-f vmdk -o subformat=monolithicFlat"] {
             assert!(
-                matches!(create_and_inspect("image", options), Err(HostError::ImageReadsOtherFile { .. })),
+                matches!(create_and_inspect("image", options), Err(HostError::ImageReferencesOtherFile { .. })),
                 "{options}"
             );
         }

@@ -1,13 +1,13 @@
 //! Controls libvirt through `virsh`.
 
 use super::{
-    CHANGE_TIMEOUT, HostError, HostResult, LocalGuestHost, QUERY_TIMEOUT, processes, query, read_if_exists,
-    remove_if_exists, run_for_output, tpm, with_path_context,
+    HostError, HostResult, LocalGuestHost, MUTATING_COMMAND_TIMEOUT, READ_ONLY_COMMAND_TIMEOUT, processes,
+    read_if_exists, remove_if_exists, run_for_output, run_read_only_command, tpm, with_path_context,
 };
 use crate::command::{self, block_on};
 use crate::files::none_if_missing;
 use crate::process::Program;
-use hafen_guest::{GuestVolume, LibvirtRequest, MigrationError, MigrationProgress, StartKind};
+use hafen_guest::{GuestStartKind, GuestVolume, LibvirtRequest, MigrationError, MigrationProgress};
 use hafen_model::spec::guest::{Connect, DiskLocation, GUEST_MEDIA_DIR, Guest, SizeMib, domain_path};
 use hafen_model::{LogIndex, NodeId};
 use nix::fcntl::{Flock, FlockArg};
@@ -21,24 +21,24 @@ const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
 const DEFINED_DOMAINS_DIR: &str = "/etc/libvirt/qemu";
 /// The state file with the domain XML after hafen has added `persistent_state` to its TPM. It is written only if the
 /// rendered XML lacks that attribute.
-const PROTECTED_DOMAIN_FILE: &str = "domain.xml";
+const PERSISTENT_TPM_XML_FILE: &str = "domain.xml";
 
 /// What `virsh create` prints while libvirt believes that the domain runs.
-const ALREADY_ACTIVE_MESSAGE: &str = "already active";
+const DOMAIN_ALREADY_ACTIVE_MESSAGE: &str = "already active";
 /// What `virsh undefine` before 8.9 prints about the option `--keep-tpm`, which it does not know.
-const UNKNOWN_KEEP_TPM_MESSAGE: &str = "keep-tpm";
+const KEEP_TPM_UNSUPPORTED_MESSAGE: &str = "keep-tpm";
 
 /// The state file with the id of the last migration. This file is locked for as long as `virsh migrate` runs.
-pub const MIGRATION_FILE: &str = "move";
-/// The state files to which [`DETACH_SCRIPT`] writes the output and the exit code of `virsh migrate`.
+pub const MIGRATION_ID_FILE: &str = "move";
+/// The state files to which [`RUN_IN_BACKGROUND_SCRIPT`] writes the output and the exit code of `virsh migrate`.
 const MIGRATION_OUTPUT_FILE: &str = "move.said";
 const MIGRATION_EXIT_CODE_FILE: &str = "move.ended";
 /// Locks the file `$0`, runs its arguments in the background, and records their output and exit code.
-const DETACH_SCRIPT: &str =
+const RUN_IN_BACKGROUND_SCRIPT: &str =
     r#"exec 9<"$0"; flock 9 || exit; ("$@" >"$0.said" 2>&1; echo $? >"$0.ended") >/dev/null 2>&1 &"#;
 
 pub fn virsh_on_guest(guest: &Guest, subcommand: &str) -> HostResult<String> {
-    query(&[&VIRSH[..], &[subcommand, &guest.uuid]].concat())
+    run_read_only_command(&[&VIRSH[..], &[subcommand, &guest.uuid]].concat())
 }
 
 /// A console of a running guest. Only root can open it.
@@ -53,10 +53,10 @@ impl GuestConsole {
     /// Finds the screen or the serial port of a running guest.
     pub async fn locate(guest: &Guest, wants_screen: bool) -> HostResult<Self> {
         let args = [&VIRSH[..], &["dumpxml", &guest.uuid]].concat();
-        let xml = run_for_output(command::program(&args, QUERY_TIMEOUT)).await?;
+        let xml = run_for_output(command::program(&args, READ_ONLY_COMMAND_TIMEOUT)).await?;
         let domain = Document::parse(&xml).map_err(HostError::InvalidDomainXml)?;
         if wants_screen {
-            device_path(&domain, "graphics", "vnc", "socket").map(Self::Screen).ok_or(HostError::DomainLacksScreen)
+            device_path(&domain, "graphics", "vnc", "socket").map(Self::Screen).ok_or(HostError::DomainLacksVncSocket)
         } else {
             device_path(&domain, "serial", "pty", "path").map(Self::Serial).ok_or(HostError::DomainLacksSerialPort)
         }
@@ -76,13 +76,14 @@ fn element_text(xml: &str, name: &str) -> Option<String> {
     Some(domain.root_element().children().find(|node| node.has_tag_name(name))?.text()?.trim().to_owned())
 }
 
-fn has_uuid(xml: &str, guest: &Guest) -> bool {
+fn domain_xml_has_guest_uuid(xml: &str, guest: &Guest) -> bool {
     element_text(xml, "uuid").is_some_and(|uuid| uuid.eq_ignore_ascii_case(&guest.uuid))
 }
 
 /// Checks that this host can run the guest.
-pub(super) fn check_prerequisites(guest: &Guest, start_kind: StartKind) -> HostResult {
-    query(&[&VIRSH[..], &["uri"]].concat()).map_err(|error| HostError::LibvirtUnavailable(Box::new(error)))?;
+pub(super) fn check_host_can_run_guest(guest: &Guest, start_kind: GuestStartKind) -> HostResult {
+    run_read_only_command(&[&VIRSH[..], &["uri"]].concat())
+        .map_err(|error| HostError::LibvirtUnavailable(Box::new(error)))?;
     for bridge in &guest.bridges {
         if nix::net::if_::if_nametoindex(bridge.as_str()).is_err() {
             return Err(HostError::NoBridge(bridge.clone()));
@@ -96,7 +97,7 @@ pub(super) fn check_prerequisites(guest: &Guest, start_kind: StartKind) -> HostR
     let meminfo = read_if_exists("/proc/meminfo")?.unwrap_or_default();
     // Only an incoming migration is refused for lack of free memory. A normal start is tried anyway, because refusing
     // it would leave the guest down.
-    if start_kind == StartKind::IncomingMigration
+    if start_kind == GuestStartKind::IncomingMigration
         && let Some(available_mib) = available_memory_mib(&meminfo)
         && available_mib < guest.memory.0
     {
@@ -113,10 +114,10 @@ fn available_memory_mib(meminfo: &str) -> Option<u64> {
 impl LocalGuestHost {
     /// Runs a subcommand of `virsh` that changes something.
     fn virsh(&self, args: &[&str]) -> HostResult {
-        self.run_journalled(&[&VIRSH[..], args].concat())
+        self.run_with_journal_entry(&[&VIRSH[..], args].concat())
     }
 
-    pub(super) fn run_libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> HostResult {
+    pub(super) fn run_libvirt_request(&self, guest: &Guest, request: LibvirtRequest<'_>) -> HostResult {
         match request {
             LibvirtRequest::Create => self.create(guest),
             LibvirtRequest::Resume => virsh_on_guest(guest, "resume").map(drop),
@@ -139,17 +140,17 @@ impl LocalGuestHost {
     fn create(&self, guest: &Guest) -> HostResult {
         let mut path = domain_path(self.guest_name());
         let xml = with_path_context(&path, fs::read_to_string(&path))?;
-        if !has_uuid(&xml, guest) {
+        if !domain_xml_has_guest_uuid(&xml, guest) {
             return Err(HostError::DomainLacksUuid);
         }
         if let Some(protected_xml) = tpm::with_persistent_state(&xml) {
-            self.write_state_file(PROTECTED_DOMAIN_FILE, &protected_xml)?;
-            path = self.state_file(PROTECTED_DOMAIN_FILE).display().to_string();
+            self.write_state_file(PERSISTENT_TPM_XML_FILE, &protected_xml)?;
+            path = self.state_file(PERSISTENT_TPM_XML_FILE).display().to_string();
         }
         match self.virsh(&["create", "--paused", &path]) {
             // libvirt has not noticed yet that the guest's previous QEMU process is gone. Destroy the domain, and try
             // again.
-            Err(error) if error.program_printed(ALREADY_ACTIVE_MESSAGE) => {
+            Err(error) if error.program_output_contains(DOMAIN_ALREADY_ACTIVE_MESSAGE) => {
                 virsh_on_guest(guest, "destroy").ok();
                 self.virsh(&["create", "--paused", &path])
             }
@@ -161,7 +162,7 @@ impl LocalGuestHost {
     /// domain probably uses the guest's disks.
     fn undefine(&self, guest: &Guest) -> HostResult {
         let name = self.guest_name();
-        for qemu in processes::list_qemu()? {
+        for qemu in processes::list_qemu_processes()? {
             if qemu.name == name && qemu.uuid != guest.uuid {
                 return Err(HostError::DomainNameTaken { guest: name.to_owned(), uuid: qemu.uuid });
             }
@@ -176,8 +177,8 @@ impl LocalGuestHost {
                 continue;
             }
             let Some(xml) = read_if_exists(&path)? else { continue };
-            if has_uuid(&xml, guest) {
-                self.undefine_stored(guest, &path, &xml)?;
+            if domain_xml_has_guest_uuid(&xml, guest) {
+                self.undefine_persistent_domain(guest, &path, &xml)?;
             } else if element_text(&xml, "name").as_deref() == Some(name) {
                 let uuid = element_text(&xml, "uuid").unwrap_or_default();
                 return Err(HostError::DomainNameTaken { guest: name.to_owned(), uuid });
@@ -188,18 +189,18 @@ impl LocalGuestHost {
 
     /// Backs up and undefines the guest's persistent domain, so that libvirt never starts the guest by itself. If
     /// undefining would delete the TPM state, this only disables the domain's autostart.
-    fn undefine_stored(&self, guest: &Guest, path: &Path, xml: &str) -> HostResult {
+    fn undefine_persistent_domain(&self, guest: &Guest, path: &Path, xml: &str) -> HostResult {
         let backup_path = format!("{GUEST_MEDIA_DIR}/{}.undefined.xml", self.guest_name());
         with_path_context(&backup_path, fs::create_dir_all(GUEST_MEDIA_DIR))?;
         with_path_context(&backup_path, fs::copy(path, &backup_path))?;
-        if tpm::is_unprotected(xml) && !processes::qemu_with_uuid(&guest.uuid)?.is_empty() {
+        if tpm::lacks_persistent_tpm_state(xml) && !processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty() {
             return self.disable_autostart(guest);
         }
         if let Err(error) = self.virsh(&["undefine", "--keep-nvram", "--keep-tpm", &guest.uuid]) {
-            if !error.program_printed(UNKNOWN_KEEP_TPM_MESSAGE) {
+            if !error.program_output_contains(KEEP_TPM_UNSUPPORTED_MESSAGE) {
                 return Err(error);
             }
-            if tpm::is_unprotected(xml) {
+            if tpm::lacks_persistent_tpm_state(xml) {
                 return self.disable_autostart(guest);
             }
             self.virsh(&["undefine", "--keep-nvram", &guest.uuid])?;
@@ -212,13 +213,13 @@ impl LocalGuestHost {
         self.virsh(&["autostart", "--disable", &guest.uuid])
     }
 
-    /// Starts `virsh migrate` in the background. [`Self::read_migration`] returns the result later.
+    /// Starts `virsh migrate` in the background. [`Self::read_last_migration`] returns the result later.
     pub(super) fn migrate(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> HostResult {
-        if matches!(self.read_migration()?, Some((_, MigrationProgress::Running))) {
-            return Err(MigrationError::PreviousStillRuns.into());
+        if matches!(self.read_last_migration()?, Some((_, MigrationProgress::Running))) {
+            return Err(MigrationError::PreviousMigrationStillRuns.into());
         }
-        if guest.has_custom_domain && tpm::is_unprotected(&virsh_on_guest(guest, "dumpxml")?) {
-            return Err(HostError::TpmStateAtRisk { guest: self.guest_name().to_owned() });
+        if guest.has_custom_domain && tpm::lacks_persistent_tpm_state(&virsh_on_guest(guest, "dumpxml")?) {
+            return Err(HostError::MigrationWouldDeleteTpmState { guest: self.guest_name().to_owned() });
         }
         let host = match self.address_of(to)? {
             IpAddr::V4(address) => address.to_string(),
@@ -232,29 +233,30 @@ impl LocalGuestHost {
         };
         let uri = format!("qemu+{scheme}://{host}/system");
         let data_uri = format!("tcp://{host}");
-        let lock_file = self.state_file(MIGRATION_FILE).to_string_lossy().into_owned();
+        let lock_file = self.state_file(MIGRATION_ID_FILE).to_string_lossy().into_owned();
 
-        let mut args = [&["sh", "-c", DETACH_SCRIPT, &lock_file][..], &VIRSH].concat();
+        let mut args = [&["sh", "-c", RUN_IN_BACKGROUND_SCRIPT, &lock_file][..], &VIRSH].concat();
         args.extend(["migrate", "--live", "--p2p", "--suspend", "--auto-converge", "--migrateuri", &data_uri]);
         if connect == Connect::Tls {
             args.push("--tls");
         }
         // libvirt recognizes only some kinds of shared storage, and refuses to migrate with others. Skipping its check
         // is safe here, because the destination host has checked all disks of the manifest.
-        if has_only_declared_disks(guest)? {
+        if has_only_manifest_disks(guest)? {
             args.push("--unsafe");
         }
         args.extend([guest.uuid.as_str(), &uri]);
 
         remove_if_exists(self.state_file(MIGRATION_EXIT_CODE_FILE))?;
-        self.write_state_file(MIGRATION_FILE, &migration_id.0.to_string())?;
-        let program = Program { cgroup: self.migration_cgroup.take(), ..command::program(&args, CHANGE_TIMEOUT) };
+        self.write_state_file(MIGRATION_ID_FILE, &migration_id.0.to_string())?;
+        let program =
+            Program { cgroup: self.migration_cgroup.take(), ..command::program(&args, MUTATING_COMMAND_TIMEOUT) };
         block_on(run_for_output(program)).map(drop)
     }
 
     /// The id and progress of the last migration from this host.
-    pub(super) fn read_migration(&self) -> HostResult<Option<(LogIndex, MigrationProgress)>> {
-        let path = self.state_file(MIGRATION_FILE);
+    pub(super) fn read_last_migration(&self) -> HostResult<Option<(LogIndex, MigrationProgress)>> {
+        let path = self.state_file(MIGRATION_ID_FILE);
         let Some(migration_id) = read_if_exists(&path)?.and_then(|text| text.parse().ok()).map(LogIndex) else {
             return Ok(None);
         };
@@ -267,16 +269,17 @@ impl LocalGuestHost {
             Some("0") => Ok(()),
             Some(_) => {
                 let output = read_if_exists(self.state_file(MIGRATION_OUTPUT_FILE))?.unwrap_or_default();
-                Err(HostError::MigrateFailed { output: output.split_whitespace().collect::<Vec<_>>().join(" ") }.into())
+                Err(HostError::VirshMigrateFailed { output: output.split_whitespace().collect::<Vec<_>>().join(" ") }
+                    .into())
             }
-            None => Err(HostError::MigrateKilled.into()),
+            None => Err(HostError::VirshMigrateKilled.into()),
         };
         Ok(Some((migration_id, MigrationProgress::Ended(result))))
     }
 }
 
 /// Whether all drives of a running guest are disks of its manifest. A custom domain can add others.
-fn has_only_declared_disks(guest: &Guest) -> HostResult<bool> {
+fn has_only_manifest_disks(guest: &Guest) -> HostResult<bool> {
     if !guest.has_custom_domain {
         return Ok(true);
     }

@@ -15,16 +15,16 @@ pub use drbd::{FENCE_PEER_HANDLER, fence_peer_exit_code, fence_peer_script};
 pub use error::HostError;
 pub use libvirt::GuestConsole;
 
-use super::cgroup::CgroupHandle;
+use super::cgroup::ActionCgroupHandle;
 use super::command::{self, CommandFailure, block_on};
 use super::files::none_if_missing;
-use super::journal::{JournalledOp, OperationJournal};
+use super::journal::{JournalledOperation, OperationJournal};
 use super::process::{OutputCapture, Program};
 use error::HostResult;
 use hafen_fs::FileMode;
 use hafen_guest::{
-    DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress,
-    StartKind, VolumeInfo, VolumeStage,
+    DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestStartKind, GuestVolume, LibvirtRequest,
+    MigrationProgress, VolumeCreationStage, VolumeInfo,
 };
 use hafen_model::spec::guest::{DiskImage, Guest, GuestNetwork, SizeMib};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId};
@@ -35,14 +35,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time-out of a program that only reads, such as `virsh domstate`.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_ONLY_COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time-out of a program that changes something, such as `lvcreate`.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+const MUTATING_COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time-out for downloading, checking or writing a disk image. It allows for 2 TB at 100 MB/s.
-pub const IMAGE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+pub const IMAGE_OPERATION_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// The name of a marker file. It exists while the guest's QEMU process, which starts paused, has not been resumed yet.
-const UNRESUMED_MARKER_FILE: &str = "marked";
+const NEVER_RESUMED_MARKER_FILE: &str = "marked";
 /// The name of the file that lists the guest's killed QEMU processes. Their threads may still complete disk writes.
 const KILLED_PROCESSES_FILE: &str = "killed";
 
@@ -53,11 +53,11 @@ pub struct LocalGuestHost {
     /// The directory of this guest's state files. A reboot empties it.
     pub run_dir: PathBuf,
     /// The command line that DRBD runs as its `fence-peer` handler.
-    pub fence_peer_command: String,
+    pub drbd_fence_peer_command: String,
     pub journal: Arc<OperationJournal>,
     /// The cgroup in which `virsh migrate` runs. It is outside the daemon's systemd unit, so a migration survives a
     /// restart of the daemon.
-    pub migration_cgroup: std::cell::Cell<Option<CgroupHandle>>,
+    pub migration_cgroup: std::cell::Cell<Option<ActionCgroupHandle>>,
     pub started_at: Instant,
 }
 
@@ -75,7 +75,7 @@ fn remove_if_exists(path: impl AsRef<Path>) -> HostResult {
 }
 
 /// Creates a directory that QEMU can enter, whatever its user and the daemon's umask are.
-fn create_public_dir(path: impl AsRef<Path>) -> HostResult {
+fn create_world_readable_dir(path: impl AsRef<Path>) -> HostResult {
     with_path_context(&path, std::fs::create_dir_all(&path))?;
     with_path_context(&path, std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)))
 }
@@ -95,19 +95,19 @@ async fn run_for_output(program: Program) -> HostResult<String> {
 }
 
 /// Runs a program that only reads, and returns its standard output and standard error.
-fn query(args: &[&str]) -> HostResult<String> {
-    block_on(run_for_output(command::program(args, QUERY_TIMEOUT)))
+fn run_read_only_command(args: &[&str]) -> HostResult<String> {
+    block_on(run_for_output(command::program(args, READ_ONLY_COMMAND_TIMEOUT)))
 }
 
 /// Runs a program that only reads, and parses its standard output as JSON.
-fn query_json(args: &[&str]) -> HostResult<serde_json::Value> {
-    let program = Program { capture: OutputCapture::StdoutOnly, ..command::program(args, QUERY_TIMEOUT) };
+fn run_for_json_output(args: &[&str]) -> HostResult<serde_json::Value> {
+    let program = Program { capture: OutputCapture::StdoutOnly, ..command::program(args, READ_ONLY_COMMAND_TIMEOUT) };
     match block_on(run_for_output(program)) {
         Ok(text) => {
             serde_json::from_str(&text).map_err(|cause| HostError::InvalidJson { program: args[0].to_owned(), cause })
         }
         // The program's standard error was discarded. Run the program again to get its error message.
-        Err(error) => Err(query(args).err().unwrap_or(error)),
+        Err(error) => Err(run_read_only_command(args).err().unwrap_or(error)),
     }
 }
 
@@ -128,12 +128,12 @@ impl LocalGuestHost {
 
     /// Runs a program and records it in the operation journal. If the daemon dies while the program runs, the restarted
     /// daemon finds the journal entry and kills the program.
-    fn spawn_journalled(
+    fn spawn_with_journal_entry(
         &self,
         args: &[&str],
         timeout: Duration,
     ) -> impl Future<Output = HostResult> + Send + 'static + use<> {
-        let op = JournalledOp::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
+        let op = JournalledOperation::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
         let mut program = command::program(args, timeout);
         let entry = match self.journal.begin(op) {
             Ok((entry, journal_file)) => {
@@ -156,8 +156,8 @@ impl LocalGuestHost {
         }
     }
 
-    fn run_journalled(&self, args: &[&str]) -> HostResult {
-        block_on(self.spawn_journalled(args, CHANGE_TIMEOUT))
+    fn run_with_journal_entry(&self, args: &[&str]) -> HostResult {
+        block_on(self.spawn_with_journal_entry(args, MUTATING_COMMAND_TIMEOUT))
     }
 
     fn network(&self) -> GuestNetwork {
@@ -169,7 +169,7 @@ impl LocalGuestHost {
         let state = self.cluster.state();
         let link = self.network().link;
         let address = state.spec().and_then(|spec| spec.nodes.get(node)?.addresses.get(link).copied());
-        address.ok_or_else(|| HostError::NoAddress { node: node.clone(), link })
+        address.ok_or_else(|| HostError::NoAddressOnLink { node: node.clone(), link })
     }
 }
 
@@ -185,11 +185,12 @@ impl GuestHost for LocalGuestHost {
 
     fn has_process(&self, guest: &Guest) -> GuestResult<bool> {
         let killed_processes = read_if_exists(self.state_file(KILLED_PROCESSES_FILE))?.unwrap_or_default();
-        Ok(!processes::qemu_with_uuid(&guest.uuid)?.is_empty() || killed_processes.lines().any(processes::has_threads))
+        Ok(!processes::qemu_processes_with_uuid(&guest.uuid)?.is_empty()
+            || killed_processes.lines().any(processes::process_has_live_threads))
     }
 
     fn kill(&self, guest: &Guest) -> GuestResult {
-        let qemu_processes = processes::qemu_with_uuid(&guest.uuid)?;
+        let qemu_processes = processes::qemu_processes_with_uuid(&guest.uuid)?;
         if qemu_processes.is_empty() {
             return Ok(());
         }
@@ -207,26 +208,26 @@ impl GuestHost for LocalGuestHost {
         Ok(())
     }
 
-    fn is_marked_unresumed(&self) -> GuestResult<bool> {
-        Ok(read_if_exists(self.state_file(UNRESUMED_MARKER_FILE))?.is_some())
+    fn has_never_resumed_marker(&self) -> GuestResult<bool> {
+        Ok(read_if_exists(self.state_file(NEVER_RESUMED_MARKER_FILE))?.is_some())
     }
 
-    fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
+    fn set_never_resumed_marker(&self, marked: bool) -> GuestResult {
         if marked {
-            self.write_state_file(UNRESUMED_MARKER_FILE, "")?;
+            self.write_state_file(NEVER_RESUMED_MARKER_FILE, "")?;
         } else {
-            remove_if_exists(self.state_file(UNRESUMED_MARKER_FILE))?;
+            remove_if_exists(self.state_file(NEVER_RESUMED_MARKER_FILE))?;
         }
         Ok(())
     }
 
-    fn prepare_host(&self, guest: &Guest, start_kind: StartKind) -> GuestResult {
-        libvirt::check_prerequisites(guest, start_kind)?;
-        Ok(self.provide_media(guest)?)
+    fn prepare_host(&self, guest: &Guest, start_kind: GuestStartKind) -> GuestResult {
+        libvirt::check_host_can_run_guest(guest, start_kind)?;
+        Ok(self.prepare_cdroms_and_tpm(guest)?)
     }
 
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult {
-        Ok(self.run_libvirt(guest, request)?)
+        Ok(self.run_libvirt_request(guest, request)?)
     }
 
     fn is_paused(&self, guest: &Guest) -> GuestResult<bool> {
@@ -238,11 +239,11 @@ impl GuestHost for LocalGuestHost {
     }
 
     fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>> {
-        Ok(self.read_migration()?)
+        Ok(self.read_last_migration()?)
     }
 
     fn forget_migration(&self) -> GuestResult {
-        Ok(remove_if_exists(self.state_file(libvirt::MIGRATION_FILE))?)
+        Ok(remove_if_exists(self.state_file(libvirt::MIGRATION_ID_FILE))?)
     }
 
     fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>> {
@@ -253,8 +254,8 @@ impl GuestHost for LocalGuestHost {
         Ok(self.storage(volume)?.create(size)?)
     }
 
-    fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult {
-        Ok(self.storage(volume)?.set_stage(stage)?)
+    fn set_volume_creation_stage(&self, volume: &GuestVolume, stage: VolumeCreationStage) -> GuestResult {
+        Ok(self.storage(volume)?.set_volume_creation_stage(stage)?)
     }
 
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
@@ -263,7 +264,7 @@ impl GuestHost for LocalGuestHost {
         if existing_volume.size >= size {
             return Ok(());
         }
-        self.save_metadata_location(volume)?;
+        self.save_drbd_metadata_location(volume)?;
         Ok(storage.extend(size)?)
     }
 
@@ -271,36 +272,42 @@ impl GuestHost for LocalGuestHost {
         Ok(self.storage(volume)?.remove()?)
     }
 
-    fn volume_user(&self, volume: &GuestVolume, used_paths: &[(hafen_model::ResourceId, String)]) -> Option<String> {
+    fn describe_volume_user(
+        &self,
+        volume: &GuestVolume,
+        used_paths: &[(hafen_model::ResourceId, String)],
+    ) -> Option<String> {
         let path = volume.record.place.source_path(&volume.id);
         if let Some((user, alias)) = used_paths.iter().find(|(_, used_path)| volumes::is_same_file(&path, used_path)) {
             return Some(format!("{user} uses it as {alias}"));
         }
         std::fs::metadata(&path).ok()?;
-        processes::require_unused(&path).err().map(|error| error.to_string())
+        processes::check_file_not_in_use(&path).err().map(|error| error.to_string())
     }
 
     fn fetch_image(&self, image: &DiskImage) -> GuestResult<SizeMib> {
-        Ok(images::inspect(&self.fetch_file(image)?)?.size)
+        Ok(images::inspect(&self.fetch_and_verify_image(image)?)?.size)
     }
 
     fn write_image(&self, volume: &GuestVolume, image: &DiskImage, report_progress: &dyn Fn(u8)) -> GuestResult {
         Ok(self.convert_image(volume, image, report_progress)?)
     }
 
-    fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult {
-        Ok(volumes::write_synced(&volumes::sidecar_path(volume, "token"), &token.0.to_string())?)
+    fn write_shared_dir_test_file(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult {
+        Ok(volumes::write_synced(&volumes::sidecar_file_path(volume, "token"), &token.0.to_string())?)
     }
 
-    fn read_share_token(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>> {
-        Ok(read_if_exists(volumes::sidecar_path(volume, "token"))?.and_then(|text| text.parse().ok()).map(LogIndex))
+    fn read_shared_dir_test_file(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>> {
+        Ok(read_if_exists(volumes::sidecar_file_path(volume, "token"))?
+            .and_then(|text| text.parse().ok())
+            .map(LogIndex))
     }
 
     fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>> {
-        Ok(drbd::query_replica(volume)?)
+        Ok(drbd::query_drbd_status(volume)?)
     }
 
     fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult {
-        Ok(self.run_drbd(volume, request)?)
+        Ok(self.run_drbd_request(volume, request)?)
     }
 }

@@ -15,7 +15,7 @@ pub struct QemuProcess {
 }
 
 impl QemuProcess {
-    /// Identifies the process for [`has_threads`], also after its command line is gone.
+    /// Identifies the process for [`process_has_live_threads`], also after its command line is gone.
     pub fn pid_and_start_time(&self) -> String {
         let start_time = ProcessStat::read(&self.pid.to_string()).map(|stat| stat.start_time).unwrap_or_default();
         format!("{} {start_time}", self.pid)
@@ -28,7 +28,7 @@ impl QemuProcess {
     }
 }
 
-pub fn list_qemu() -> HostResult<Vec<QemuProcess>> {
+pub fn list_qemu_processes() -> HostResult<Vec<QemuProcess>> {
     let mut processes = Vec::new();
     for entry in with_path_context("/proc", fs::read_dir("/proc"))? {
         let entry = with_path_context("/proc", entry)?;
@@ -50,8 +50,8 @@ fn read_process_file(process_dir: &Path, name: &str) -> HostResult<Vec<u8>> {
     }
 }
 
-pub fn qemu_with_uuid(uuid: &str) -> HostResult<Vec<QemuProcess>> {
-    Ok(list_qemu()?.into_iter().filter(|qemu| qemu.uuid == uuid).collect())
+pub fn qemu_processes_with_uuid(uuid: &str) -> HostResult<Vec<QemuProcess>> {
+    Ok(list_qemu_processes()?.into_iter().filter(|qemu| qemu.uuid == uuid).collect())
 }
 
 /// Reads the guest's name and UUID from the command line of a QEMU process. Returns None if there is no `-uuid`, which
@@ -82,7 +82,7 @@ impl ProcessStat {
 }
 
 /// Whether a killed process still has a thread. A thread that waits for its storage can still complete a write.
-pub fn has_threads(pid_and_start_time: &str) -> bool {
+pub fn process_has_live_threads(pid_and_start_time: &str) -> bool {
     let Some((pid, start_time)) = pid_and_start_time.split_once(' ') else { return false };
     let Some(stat) = ProcessStat::read(pid) else { return false };
     if stat.start_time != start_time {
@@ -95,7 +95,7 @@ pub fn has_threads(pid_and_start_time: &str) -> bool {
 
 /// Fails if a file is in use: a process of this host has it open under any name, or a process of any host has locked
 /// it. QEMU locks the disk files that it uses.
-pub fn require_unused(path: &str) -> HostResult {
+pub fn check_file_not_in_use(path: &str) -> HostResult {
     let target = with_path_context(path, fs::metadata(path))?;
     for process in with_path_context("/proc", fs::read_dir("/proc"))?.flatten() {
         if has_file_open(&process.path(), &target) {

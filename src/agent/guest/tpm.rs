@@ -3,13 +3,13 @@
 
 /// Finds an emulated TPM without `persistent_state` in a domain's XML. Returns the byte offset right after its
 /// `<backend`, where the attribute can be inserted.
-fn unprotected_backend_offset(xml: &str) -> Option<usize> {
+fn nonpersistent_tpm_backend_offset(xml: &str) -> Option<usize> {
     let document = roxmltree::Document::parse(xml).ok()?;
-    let backend = document.descendants().find(is_unprotected_backend)?;
+    let backend = document.descendants().find(is_nonpersistent_tpm_backend)?;
     Some(backend.range().start + "<backend".len())
 }
 
-fn is_unprotected_backend(node: &roxmltree::Node<'_, '_>) -> bool {
+fn is_nonpersistent_tpm_backend(node: &roxmltree::Node<'_, '_>) -> bool {
     node.has_tag_name("backend")
         && node.parent().is_some_and(|parent| parent.has_tag_name("tpm"))
         && node.attribute("type") == Some("emulator")
@@ -17,13 +17,13 @@ fn is_unprotected_backend(node: &roxmltree::Node<'_, '_>) -> bool {
 }
 
 /// Whether libvirt would delete the state of this domain's TPM if the domain ended while it is transient.
-pub(super) fn is_unprotected(xml: &str) -> bool {
-    unprotected_backend_offset(xml).is_some()
+pub(super) fn lacks_persistent_tpm_state(xml: &str) -> bool {
+    nonpersistent_tpm_backend_offset(xml).is_some()
 }
 
 /// Adds `persistent_state='yes'` to the emulated TPM in a domain's XML. Returns None if no TPM lacks the attribute.
 pub(super) fn with_persistent_state(xml: &str) -> Option<String> {
-    let (before, after) = xml.split_at(unprotected_backend_offset(xml)?);
+    let (before, after) = xml.split_at(nonpersistent_tpm_backend_offset(xml)?);
     Some(format!("{before} persistent_state='yes'{after}"))
 }
 
@@ -39,7 +39,7 @@ mod tests {
     fn an_emulated_tpm_gets_persistent_state() {
         let changed = with_persistent_state(&domain("<tpm><backend type='emulator' version='2.0'/></tpm>")).unwrap();
         assert_eq!(changed, domain("<tpm><backend persistent_state='yes' type='emulator' version='2.0'/></tpm>"));
-        assert!(!is_unprotected(&changed));
+        assert!(!lacks_persistent_tpm_state(&changed));
     }
 
     #[test]

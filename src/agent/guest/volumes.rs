@@ -2,24 +2,25 @@
 //! marker holds the cluster's id and says how far the volume's creation has got.
 
 use super::{
-    HostError, HostResult, LocalGuestHost, processes, query, query_json, read_if_exists, remove_if_exists,
-    with_path_context,
+    HostError, HostResult, LocalGuestHost, processes, read_if_exists, remove_if_exists, run_for_json_output,
+    run_read_only_command, with_path_context,
 };
 use crate::files::none_if_missing;
 use hafen_fs::FileMode;
-use hafen_guest::{GuestVolume, VolumeInfo, VolumeStage};
+use hafen_guest::{GuestVolume, VolumeCreationStage, VolumeInfo};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-const STAGES: [VolumeStage; 3] = [VolumeStage::Allocated, VolumeStage::Formatted, VolumeStage::Ready];
+const VOLUME_CREATION_STAGES: [VolumeCreationStage; 3] =
+    [VolumeCreationStage::Allocated, VolumeCreationStage::Formatted, VolumeCreationStage::Ready];
 
 /// The operations on one volume. The methods of [`GuestHost`](hafen_guest::GuestHost) describe them.
 pub(super) trait VolumeStorage {
     fn find(&self) -> HostResult<Option<VolumeInfo>>;
     fn create(&self, size: SizeMib) -> HostResult;
-    fn set_stage(&self, stage: VolumeStage) -> HostResult;
+    fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult;
     fn extend(&self, size: SizeMib) -> HostResult;
     fn remove(&self) -> HostResult;
 }
@@ -31,29 +32,29 @@ impl LocalGuestHost {
             DiskLocation::Folder(_) => Box::new(FileStorage { host: self, volume, path: source }),
             DiskLocation::Volume { group, .. } => Box::new(LvmStorage { host: self, volume, volume_group: group }),
             DiskLocation::Rbd(_) => Box::new(RbdStorage { host: self, image: source }),
-            DiskLocation::Device(path) => return Err(HostError::UnmanagedDevice(path.clone())),
+            DiskLocation::Device(path) => return Err(HostError::DeviceNotManagedByHafen(path.clone())),
         })
     }
 
     /// The marker that is stored with a volume. It says that this cluster owns the volume, and how far its creation has
     /// got.
-    fn stage_marker(&self, stage: VolumeStage) -> String {
+    fn creation_stage_marker(&self, stage: VolumeCreationStage) -> String {
         let stage_name = match stage {
-            VolumeStage::Allocated => "begun",
-            VolumeStage::Formatted => "formatted",
-            VolumeStage::Ready => "made",
+            VolumeCreationStage::Allocated => "begun",
+            VolumeCreationStage::Formatted => "formatted",
+            VolumeCreationStage::Ready => "made",
         };
         format!("hafen-{}-{stage_name}", self.cluster_id)
     }
 
     /// Finds this cluster's marker in the tags or metadata of a volume.
-    fn parse_stage(&self, markers: &str) -> Option<VolumeStage> {
-        STAGES.into_iter().find(|stage| markers.contains(&self.stage_marker(*stage)))
+    fn parse_creation_stage(&self, markers: &str) -> Option<VolumeCreationStage> {
+        VOLUME_CREATION_STAGES.into_iter().find(|stage| markers.contains(&self.creation_stage_marker(*stage)))
     }
 }
 
 /// The path of a small file next to a disk file.
-pub fn sidecar_path(volume: &GuestVolume, extension: &str) -> String {
+pub fn sidecar_file_path(volume: &GuestVolume, extension: &str) -> String {
     format!("{}.{extension}", volume.record.place.source_path(&volume.id))
 }
 
@@ -78,8 +79,8 @@ struct FileStorage<'a> {
 
 /// The path of a disk file while it is created. It is renamed only when it is complete, so a file with the disk's own
 /// name is never a leftover that hafen may delete.
-pub(super) fn partial_path(volume: &GuestVolume) -> String {
-    sidecar_path(volume, "hafen-part")
+pub(super) fn incomplete_file_path(volume: &GuestVolume) -> String {
+    sidecar_file_path(volume, "hafen-part")
 }
 
 fn set_len(path: &str, options: &mut OpenOptions, size: SizeMib) -> HostResult {
@@ -91,28 +92,30 @@ fn set_len(path: &str, options: &mut OpenOptions, size: SizeMib) -> HostResult {
 impl VolumeStorage for FileStorage<'_> {
     fn find(&self) -> HostResult<Option<VolumeInfo>> {
         if let Some(file) = with_path_context(&self.path, none_if_missing(fs::metadata(&self.path)))? {
-            let stage =
-                read_if_exists(sidecar_path(self.volume, "mark"))?.and_then(|marker| self.host.parse_stage(&marker));
+            let stage = read_if_exists(sidecar_file_path(self.volume, "mark"))?
+                .and_then(|marker| self.host.parse_creation_stage(&marker));
             return Ok(Some(VolumeInfo {
-                stage: stage.filter(|stage| *stage == VolumeStage::Ready),
+                stage: stage.filter(|stage| *stage == VolumeCreationStage::Ready),
                 size: SizeMib::from_bytes_ceil(file.len()),
             }));
         }
-        let partial_file = partial_path(self.volume);
+        let partial_file = incomplete_file_path(self.volume);
         let file = with_path_context(&partial_file, none_if_missing(fs::metadata(&partial_file)))?;
-        Ok(file
-            .map(|file| VolumeInfo { stage: Some(VolumeStage::Allocated), size: SizeMib::from_bytes_ceil(file.len()) }))
+        Ok(file.map(|file| VolumeInfo {
+            stage: Some(VolumeCreationStage::Allocated),
+            size: SizeMib::from_bytes_ceil(file.len()),
+        }))
     }
 
     fn create(&self, size: SizeMib) -> HostResult {
-        self.set_stage(VolumeStage::Allocated)?;
-        set_len(&partial_path(self.volume), OpenOptions::new().create_new(true), size)
+        self.set_volume_creation_stage(VolumeCreationStage::Allocated)?;
+        set_len(&incomplete_file_path(self.volume), OpenOptions::new().create_new(true), size)
     }
 
-    fn set_stage(&self, stage: VolumeStage) -> HostResult {
-        write_synced(&sidecar_path(self.volume, "mark"), &self.host.stage_marker(stage))?;
-        let partial_file = partial_path(self.volume);
-        if stage != VolumeStage::Ready || !Path::new(&partial_file).exists() {
+    fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
+        write_synced(&sidecar_file_path(self.volume, "mark"), &self.host.creation_stage_marker(stage))?;
+        let partial_file = incomplete_file_path(self.volume);
+        if stage != VolumeCreationStage::Ready || !Path::new(&partial_file).exists() {
             return Ok(());
         }
         if Path::new(&self.path).exists() {
@@ -129,12 +132,15 @@ impl VolumeStorage for FileStorage<'_> {
     fn remove(&self) -> HostResult {
         // Delete the disk file only if this cluster's marker says that hafen has finished creating it. Any other file
         // at this path may belong to somebody else.
-        if self.find()?.is_some_and(|existing_volume| existing_volume.stage == Some(VolumeStage::Ready)) {
-            processes::require_unused(&self.path)?;
+        if self.find()?.is_some_and(|existing_volume| existing_volume.stage == Some(VolumeCreationStage::Ready)) {
+            processes::check_file_not_in_use(&self.path)?;
             remove_if_exists(&self.path)?;
         }
-        let sidecar_files =
-            [partial_path(self.volume), sidecar_path(self.volume, "mark"), sidecar_path(self.volume, "token")];
+        let sidecar_files = [
+            incomplete_file_path(self.volume),
+            sidecar_file_path(self.volume, "mark"),
+            sidecar_file_path(self.volume, "token"),
+        ];
         sidecar_files.into_iter().try_for_each(remove_if_exists)
     }
 }
@@ -149,7 +155,7 @@ struct LvmStorage<'a> {
 pub fn activate_volume(host: &LocalGuestHost, volume: &GuestVolume, volume_group: &str) -> HostResult<String> {
     let name = LvmStorage { host, volume, volume_group }.full_name();
     if !Path::new("/dev").join(&name).exists() {
-        host.run_journalled(&["lvchange", "--activate", "y", &name])?;
+        host.run_with_journal_entry(&["lvchange", "--activate", "y", &name])?;
     }
     Ok(name)
 }
@@ -166,7 +172,7 @@ impl LvmStorage<'_> {
     }
 
     /// The size of a logical volume that has room for a disk and DRBD's metadata, as an argument for LVM.
-    fn gross_size_arg(&self, size: SizeMib) -> String {
+    fn size_arg_including_metadata(&self, size: SizeMib) -> String {
         let mut gross_mib = size.0 + self.drbd_metadata_mib(size);
         if self.volume.record.place.is_drbd_pair() {
             // Round up, so that the usable size that `find` computes is never below the requested size.
@@ -179,15 +185,15 @@ impl LvmStorage<'_> {
 impl VolumeStorage for LvmStorage<'_> {
     fn find(&self) -> HostResult<Option<VolumeInfo>> {
         let options = ["--units", "b", "--nosuffix", "--options", "lv_full_name,lv_size,lv_tags", self.volume_group];
-        let report = query_json(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
-        let volumes = report["report"][0]["lv"].as_array().ok_or(HostError::NoVolumeList)?;
+        let report = run_for_json_output(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
+        let volumes = report["report"][0]["lv"].as_array().ok_or(HostError::LvsOutputLacksVolumes)?;
         let Some(volume) = volumes.iter().find(|lv| lv["lv_full_name"] == self.full_name()) else { return Ok(None) };
         let bytes: u64 = volume["lv_size"]
             .as_str()
             .and_then(|size| size.parse().ok())
             .ok_or(HostError::NoSizeInOutput { program: "lvs" })?;
         let gross_size = SizeMib(bytes >> 20);
-        let stage = self.host.parse_stage(volume["lv_tags"].as_str().unwrap_or_default());
+        let stage = self.host.parse_creation_stage(volume["lv_tags"].as_str().unwrap_or_default());
         if stage.is_some() {
             activate_volume(self.host, self.volume, self.volume_group)?;
         }
@@ -196,35 +202,40 @@ impl VolumeStorage for LvmStorage<'_> {
 
     fn create(&self, size: SizeMib) -> HostResult {
         let name = format!("hafen-{}", self.volume.id);
-        let marker = self.host.stage_marker(VolumeStage::Allocated);
-        self.host.run_journalled(&[
+        let marker = self.host.creation_stage_marker(VolumeCreationStage::Allocated);
+        self.host.run_with_journal_entry(&[
             "lvcreate",
             "--yes",
             "--name",
             &name,
             "--size",
-            &self.gross_size_arg(size),
+            &self.size_arg_including_metadata(size),
             "--addtag",
             &marker,
             self.volume_group,
         ])
     }
 
-    fn set_stage(&self, stage: VolumeStage) -> HostResult {
-        let [allocated, formatted, ready] = STAGES.map(|tagged_stage| {
+    fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
+        let [allocated, formatted, ready] = VOLUME_CREATION_STAGES.map(|tagged_stage| {
             let option = if tagged_stage == stage { "addtag" } else { "deltag" };
-            format!("--{option}={}", self.host.stage_marker(tagged_stage))
+            format!("--{option}={}", self.host.creation_stage_marker(tagged_stage))
         });
-        self.host.run_journalled(&["lvchange", &allocated, &formatted, &ready, &self.full_name()])?;
+        self.host.run_with_journal_entry(&["lvchange", &allocated, &formatted, &ready, &self.full_name()])?;
         activate_volume(self.host, self.volume, self.volume_group).map(drop)
     }
 
     fn extend(&self, size: SizeMib) -> HostResult {
-        self.host.run_journalled(&["lvextend", "--size", &self.gross_size_arg(size), &self.full_name()])
+        self.host.run_with_journal_entry(&[
+            "lvextend",
+            "--size",
+            &self.size_arg_including_metadata(size),
+            &self.full_name(),
+        ])
     }
 
     fn remove(&self) -> HostResult {
-        self.host.run_journalled(&["lvremove", "--yes", &self.full_name()])
+        self.host.run_with_journal_entry(&["lvremove", "--yes", &self.full_name()])
     }
 }
 
@@ -237,12 +248,13 @@ struct RbdStorage<'a> {
 impl VolumeStorage for RbdStorage<'_> {
     fn find(&self) -> HostResult<Option<VolumeInfo>> {
         let (pool, name) = self.image.split_once('/').unwrap_or_default();
-        let images = query_json(&["rbd", "list", "--format", "json", pool])?;
-        if !images.as_array().ok_or(HostError::NoImageList)?.iter().any(|image_name| image_name == name) {
+        let images = run_for_json_output(&["rbd", "list", "--format", "json", pool])?;
+        if !images.as_array().ok_or(HostError::RbdOutputLacksImages)?.iter().any(|image_name| image_name == name) {
             return Ok(None);
         }
-        let bytes = query_json(&["rbd", "info", "--format", "json", &self.image])?["size"].as_u64();
-        let stage = self.host.parse_stage(&query(&["rbd", "image-meta", "list", &self.image])?);
+        let bytes = run_for_json_output(&["rbd", "info", "--format", "json", &self.image])?["size"].as_u64();
+        let stage =
+            self.host.parse_creation_stage(&run_read_only_command(&["rbd", "image-meta", "list", &self.image])?);
         Ok(Some(VolumeInfo {
             stage,
             size: SizeMib::from_bytes_ceil(bytes.ok_or(HostError::NoSizeInOutput { program: "rbd" })?),
@@ -250,20 +262,34 @@ impl VolumeStorage for RbdStorage<'_> {
     }
 
     fn create(&self, size: SizeMib) -> HostResult {
-        self.host.run_journalled(&["rbd", "create", "--size", &format!("{}M", size.0), &self.image])?;
-        self.set_stage(VolumeStage::Allocated)
+        self.host.run_with_journal_entry(&["rbd", "create", "--size", &format!("{}M", size.0), &self.image])?;
+        self.set_volume_creation_stage(VolumeCreationStage::Allocated)
     }
 
-    fn set_stage(&self, stage: VolumeStage) -> HostResult {
-        self.host.run_journalled(&["rbd", "image-meta", "set", &self.image, "hafen", &self.host.stage_marker(stage)])
+    fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
+        self.host.run_with_journal_entry(&[
+            "rbd",
+            "image-meta",
+            "set",
+            &self.image,
+            "hafen",
+            &self.host.creation_stage_marker(stage),
+        ])
     }
 
     fn extend(&self, size: SizeMib) -> HostResult {
-        self.host.run_journalled(&["rbd", "resize", "--no-progress", "--size", &format!("{}M", size.0), &self.image])
+        self.host.run_with_journal_entry(&[
+            "rbd",
+            "resize",
+            "--no-progress",
+            "--size",
+            &format!("{}M", size.0),
+            &self.image,
+        ])
     }
 
     fn remove(&self) -> HostResult {
         // If this times out, the next reconciliation continues the removal.
-        self.host.run_journalled(&["rbd", "remove", "--no-progress", &self.image])
+        self.host.run_with_journal_entry(&["rbd", "remove", "--no-progress", &self.image])
     }
 }

@@ -5,7 +5,7 @@ use reqwest::StatusCode;
 use std::fmt;
 
 /// The most system ids that an error message lists.
-const MAX_NAMED_SYSTEMS: usize = 8;
+const MAX_SYSTEMS_IN_MESSAGE: usize = 8;
 
 /// Why a Redfish request failed. The variant tells the caller whether a retry can help.
 #[derive(Debug, thiserror::Error)]
@@ -23,9 +23,9 @@ pub(super) enum RedfishError {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PermanentError {
     #[error("401: the BMC refuses the user name or the password of `{user}`{message}")]
-    Unauthorized { user: String, message: BmcMessage },
+    Unauthorized { user: String, message: BmcErrorMessage },
     #[error("403: `{user}` may not do this on the BMC{message}")]
-    Forbidden { user: String, message: BmcMessage },
+    Forbidden { user: String, message: BmcErrorMessage },
     #[error(transparent)]
     Status(StatusError),
     #[error(
@@ -35,7 +35,7 @@ pub(super) enum PermanentError {
     #[error(
         "{authority} offers only old ciphers or versions of TLS ({cause}); update its firmware, or use `agent: fence_redfish`"
     )]
-    OldTls { authority: String, cause: String },
+    OutdatedTlsOnBmc { authority: String, cause: String },
     #[error("the BMC names `{path}`, which is not on itself")]
     PathOnOtherHost { path: String },
     #[error("`{path}`: {cause}")]
@@ -48,14 +48,14 @@ pub(super) enum PermanentError {
     NotRedfish,
     #[error("the BMC lists no systems")]
     NoSystems,
-    #[error("the BMC has {} systems, so `system` must name one: {}", system_paths.len(), list_ids(system_paths))]
+    #[error("the BMC has {} systems, so `system` must name one: {}", system_paths.len(), format_system_ids(system_paths))]
     SeveralSystems { system_paths: Vec<String> },
     #[error("several systems are called `{name}`: name one by its id")]
-    AmbiguousName { name: String },
-    #[error("there is no system `{name}`; the BMC has {}", list_ids(system_paths))]
-    NoSystemNamed { name: String, system_paths: Vec<String> },
-    #[error("there is no system at `{path}`; the BMC has {}", list_ids(system_paths))]
-    NoSystemAt { path: String, system_paths: Vec<String> },
+    AmbiguousSystemName { name: String },
+    #[error("there is no system `{name}`; the BMC has {}", format_system_ids(system_paths))]
+    NoSystemWithName { name: String, system_paths: Vec<String> },
+    #[error("there is no system at `{path}`; the BMC has {}", format_system_ids(system_paths))]
+    NoSystemAtPath { path: String, system_paths: Vec<String> },
     #[error("system `{path}` offers no way to change its power")]
     NoResetAction { path: String },
     #[error("system `{path}` cannot do `{}`, only {}", power.reset_type(), allowed.join(", "))]
@@ -85,14 +85,14 @@ pub(super) enum TransientError {
 pub(super) struct StatusError {
     pub status: StatusCode,
     pub path: String,
-    pub message: BmcMessage,
+    pub message: BmcErrorMessage,
 }
 
 /// The BMC's own explanation of an error, if it gave one. It is displayed after a colon.
 #[derive(Debug)]
-pub(super) struct BmcMessage(pub Option<String>);
+pub(super) struct BmcErrorMessage(pub Option<String>);
 
-impl fmt::Display for BmcMessage {
+impl fmt::Display for BmcErrorMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Some(message) => write!(f, ": {message}"),
@@ -129,11 +129,11 @@ pub(crate) enum CertificateFileError {
     Empty,
 }
 
-fn list_ids(system_paths: &[String]) -> String {
+fn format_system_ids(system_paths: &[String]) -> String {
     if system_paths.is_empty() {
         return "none".to_owned();
     }
-    let ids: Vec<&str> = system_paths.iter().take(MAX_NAMED_SYSTEMS).map(|path| system_id(path)).collect();
+    let ids: Vec<&str> = system_paths.iter().take(MAX_SYSTEMS_IN_MESSAGE).map(|path| system_id(path)).collect();
     match system_paths.len() - ids.len() {
         0 => ids.join(", "),
         omitted_count => format!("{} and {omitted_count} more", ids.join(", ")),

@@ -1,10 +1,10 @@
 //! A built-in client for Redfish: switches the power of one machine through its BMC, and reads the power state after
 //! every change.
 //!
-//! The client carries out a [`FenceAgentRequest`] for the agent `redfish`, and returns a [`FenceReading`]. The device's
-//! parameters are: `ip` (and `ipport`) or `url`; `system` (or `targets`, or neither if the BMC has one system only);
-//! `username`; the secret `password`; for TLS `ca` (a PEM file with the certificate of the CA or of the BMC itself) or
-//! `insecure: "true"`.
+//! The client carries out a [`FenceAgentRequest`] for the agent `redfish`, and returns a [`FenceDeviceResult`]. The
+//! device's parameters are: `ip` (and `ipport`) or `url`; `system` (or `targets`, or neither if the BMC has one system
+//! only); `username`; the secret `password`; for TLS `ca` (a PEM file with the certificate of the CA or of the BMC
+//! itself) or `insecure: "true"`.
 //!
 //! Invariants: only the `PowerState` that is read after a change counts, never the BMC's answer to the change.
 //! `PoweredOff` means that the system read `Off` after `ForceOff` was sent, also if the BMC refused `ForceOff` because
@@ -16,10 +16,10 @@
 mod error;
 pub(crate) mod tls;
 
-use super::fence::{FenceAgentAction, FenceAgentRequest, FenceReading};
+use super::fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult};
 use super::ocf::redact;
 use super::secrets::{DecryptedSecrets, values_to_redact};
-use error::{BmcMessage, ConfigError, PermanentError, RedfishError, StatusError, TransientError};
+use error::{BmcErrorMessage, ConfigError, PermanentError, RedfishError, StatusError, TransientError};
 use hafen_model::{FencingDevice, NodeId};
 use reqwest::{Client, Method, StatusCode, Url};
 use serde_json::Value;
@@ -45,22 +45,22 @@ const MAX_ERROR_CHARS: usize = 200;
 const MAX_REDIRECTS: usize = 5;
 
 /// Carries out a fencing request within its time-out. Returns the result, and a log with one line per HTTP request.
-pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets) -> (FenceReading, String) {
+pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets) -> (FenceDeviceResult, String) {
     let redacted_values = values_to_redact(secrets);
     let mut bmc = match BmcClient::new(&request.device, &request.target, secrets, Instant::now() + request.timeout) {
         Ok(bmc) => bmc,
-        Err(error) => return (FenceReading::Failed(error.to_string()), String::new()),
+        Err(error) => return (FenceDeviceResult::Failed(error.to_string()), String::new()),
     };
     let reading = match request.action {
         FenceAgentAction::Off => bmc.switch_power(PowerState::Off).await,
         FenceAgentAction::On => bmc.switch_power(PowerState::On).await,
         FenceAgentAction::Status => bmc.read_power().await,
-        FenceAgentAction::Monitor => bmc.read_power().await.map(|_| FenceReading::Done),
+        FenceAgentAction::Monitor => bmc.read_power().await.map(|_| FenceDeviceResult::Done),
     };
     let reading = match reading {
         Ok(reading) => reading,
-        Err(RedfishError::TimedOut) => FenceReading::TimedOut,
-        Err(error) => FenceReading::Failed(redact(error.to_string(), &redacted_values)),
+        Err(RedfishError::TimedOut) => FenceDeviceResult::TimedOut,
+        Err(error) => FenceDeviceResult::Failed(redact(error.to_string(), &redacted_values)),
     };
     (reading, redact(bmc.request_log, &redacted_values))
 }
@@ -87,10 +87,10 @@ impl PowerState {
         }
     }
 
-    fn reading(self) -> FenceReading {
+    fn reading(self) -> FenceDeviceResult {
         match self {
-            Self::On => FenceReading::PoweredOn,
-            Self::Off => FenceReading::PoweredOff,
+            Self::On => FenceDeviceResult::PoweredOn,
+            Self::Off => FenceDeviceResult::PoweredOff,
         }
     }
 }
@@ -101,7 +101,7 @@ struct BmcClient {
     base_url: Url,
     user: String,
     password: String,
-    system_selector: Option<String>,
+    system_path_id_or_name: Option<String>,
     retries: u32,
     deadline: Instant,
     request_log: String,
@@ -113,7 +113,7 @@ struct RedfishSystem {
     name: Option<String>,
     power_state: String,
     /// The URL path of the system's `ComputerSystem.Reset` action, which changes the power state.
-    reset_path: Option<String>,
+    reset_action_path: Option<String>,
     /// The allowed values of `ResetType`. Empty if the BMC does not list them.
     allowed_reset_types: Vec<String>,
 }
@@ -127,31 +127,31 @@ impl BmcClient {
     ) -> Result<Self, ConfigError> {
         let params = DeviceParams { device, secrets };
         // The node's entry in `targets` is more specific than the device's own parameter.
-        let system_selector = device.targets.get(target).map(String::as_str).or(params.get("system"));
+        let system_path_id_or_name = device.targets.get(target).map(String::as_str).or(params.get("system"));
         Ok(Self {
             base_url: base_url(params.get("url"), params.get("ip"), params.get("ipport"))?,
             client: tls::build_client(params.get("ca"), params.get("insecure") == Some("true"))?,
             user: params.get("username").unwrap_or_default().to_owned(),
             password: params.get("password").unwrap_or_default().to_owned(),
-            system_selector: system_selector.map(str::to_owned),
+            system_path_id_or_name: system_path_id_or_name.map(str::to_owned),
             retries: device.retries,
             deadline,
             request_log: String::new(),
         })
     }
 
-    async fn read_power(&mut self) -> Result<FenceReading, RedfishError> {
+    async fn read_power(&mut self) -> Result<FenceDeviceResult, RedfishError> {
         let system = self.find_system().await?;
         // Every state but `Off` counts as on: a machine that is still powering off may write to its disks.
         Ok(if system.power_state == PowerState::Off.power_state() {
-            FenceReading::PoweredOff
+            FenceDeviceResult::PoweredOff
         } else {
-            FenceReading::PoweredOn
+            FenceDeviceResult::PoweredOn
         })
     }
 
     /// Changes the power state, and tries again after transient errors.
-    async fn switch_power(&mut self, power: PowerState) -> Result<FenceReading, RedfishError> {
+    async fn switch_power(&mut self, power: PowerState) -> Result<FenceDeviceResult, RedfishError> {
         let mut retries_left = self.retries;
         loop {
             match self.try_switch_power(power).await {
@@ -166,13 +166,15 @@ impl BmcClient {
     /// Sends one request for a change of power, and reads the state until it has changed or [`POWER_CHANGE_TIMEOUT`]
     /// has passed.
     async fn try_switch_power(&mut self, power: PowerState) -> Result<(), RedfishError> {
-        let RedfishSystem { path, reset_path, allowed_reset_types: allowed, .. } = self.find_system().await?;
-        let Some(reset_path) = reset_path else { return Err(PermanentError::NoResetAction { path }.into()) };
+        let RedfishSystem { path, reset_action_path, allowed_reset_types: allowed, .. } = self.find_system().await?;
+        let Some(reset_action_path) = reset_action_path else {
+            return Err(PermanentError::NoResetAction { path }.into());
+        };
         if !allowed.is_empty() && !allowed.iter().any(|reset_type| reset_type == power.reset_type()) {
             return Err(PermanentError::ResetTypeNotAllowed { path, power, allowed }.into());
         }
         let body = serde_json::json!({ "ResetType": power.reset_type() });
-        let refusal = match self.request_json(Method::POST, &reset_path, Some(&body)).await {
+        let refusal = match self.request_json(Method::POST, &reset_action_path, Some(&body)).await {
             Ok(_) => None,
             // Many BMCs refuse to switch off a system that is off already. So keep the refusal, and report it only if
             // the power state that is read next is not the requested one.
@@ -199,7 +201,7 @@ impl BmcClient {
     /// Finds the Redfish system of the node to fence, by its configured path, id or name. If none is configured, the
     /// BMC must have exactly one system.
     async fn find_system(&mut self) -> Result<RedfishSystem, RedfishError> {
-        let Some(selector) = self.system_selector.clone() else {
+        let Some(selector) = self.system_path_id_or_name.clone() else {
             let system_paths = self.list_systems().await?;
             return match system_paths.len() {
                 0 => Err(PermanentError::NoSystems.into()),
@@ -227,9 +229,9 @@ impl BmcClient {
             }
         }
         if matching_systems.len() > 1 {
-            return Err(PermanentError::AmbiguousName { name }.into());
+            return Err(PermanentError::AmbiguousSystemName { name }.into());
         }
-        Ok(matching_systems.pop().ok_or(PermanentError::NoSystemNamed { name, system_paths })?)
+        Ok(matching_systems.pop().ok_or(PermanentError::NoSystemWithName { name, system_paths })?)
     }
 
     /// The paths of all systems of the BMC.
@@ -243,7 +245,7 @@ impl BmcClient {
         let json = match self.request_json(Method::GET, path, None).await {
             Err(RedfishError::Permanent(PermanentError::Status(error))) if error.status == StatusCode::NOT_FOUND => {
                 let system_paths = self.list_systems().await?;
-                return Err(PermanentError::NoSystemAt { path: path.to_owned(), system_paths }.into());
+                return Err(PermanentError::NoSystemAtPath { path: path.to_owned(), system_paths }.into());
             }
             result => result?,
         };
@@ -256,7 +258,7 @@ impl BmcClient {
             path: path.to_owned(),
             name: json["Name"].as_str().map(str::to_owned),
             power_state: power_state.to_owned(),
-            reset_path: reset["target"].as_str().map(str::to_owned),
+            reset_action_path: reset["target"].as_str().map(str::to_owned),
             allowed_reset_types: allowed_reset_types.filter_map(Value::as_str).map(str::to_owned).collect(),
         })
     }
@@ -273,7 +275,7 @@ impl BmcClient {
         if status.is_success() {
             return Ok(json);
         }
-        let message = BmcMessage(redfish_error_message(&json));
+        let message = BmcErrorMessage(redfish_error_message(&json));
         let path = path.to_owned();
         Err(match status {
             StatusCode::UNAUTHORIZED => PermanentError::Unauthorized { user: self.user.clone(), message }.into(),
@@ -334,7 +336,7 @@ impl BmcClient {
         } else if tls::is_untrusted_certificate(error) {
             PermanentError::UntrustedCertificate { authority, cause }.into()
         } else if tls::is_cipher_mismatch(error) {
-            PermanentError::OldTls { authority, cause }.into()
+            PermanentError::OutdatedTlsOnBmc { authority, cause }.into()
         } else {
             TransientError::NoConnection { authority, cause }.into()
         }

@@ -22,7 +22,7 @@ struct MockBmc {
     pending_change: Option<(u32, &'static str)>,
     reset_requests: Vec<String>,
     allowed_reset_types: Option<Vec<&'static str>>,
-    reset_path: Option<&'static str>,
+    reset_action_path: Option<&'static str>,
     never_answers: bool,
 }
 
@@ -72,8 +72,9 @@ async fn get_system(State(bmc): State<SharedMockBmc>, Path(id): Path<String>) ->
             }
         }
     }
-    let target =
-        bmc.reset_path.map_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"), Into::into);
+    let target = bmc
+        .reset_action_path
+        .map_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"), Into::into);
     let mut reset = json!({ "target": target });
     if let Some(allowed) = &bmc.allowed_reset_types {
         reset["ResetType@Redfish.AllowableValues"] = json!(allowed);
@@ -127,15 +128,15 @@ async fn run_action(
     verb: FenceAgentAction,
     timeout_ms: u64,
     extra_params: &[(&str, &str)],
-) -> (FenceReading, String) {
+) -> (FenceDeviceResult, String) {
     let mut params = vec![("url", url), ("username", "admin")];
     params.extend_from_slice(extra_params);
     run(&request(verb, timeout_ms, &params), &BTreeMap::from([("password".into(), "hunter2".to_owned().into())])).await
 }
 
-fn failure_reason(reading: FenceReading) -> String {
+fn failure_reason(reading: FenceDeviceResult) -> String {
     match reading {
-        FenceReading::Failed(reason) => reason,
+        FenceDeviceResult::Failed(reason) => reason,
         other => panic!("{other:?}"),
     }
 }
@@ -154,7 +155,7 @@ async fn power_is_read_back_after_every_change() {
     ] {
         readings.push(run_action(&url, verb, 20_000, &[]).await.0);
     }
-    use FenceReading::{Done, PoweredOff, PoweredOn};
+    use FenceDeviceResult::{Done, PoweredOff, PoweredOn};
     assert_eq!(readings, [PoweredOn, PoweredOff, PoweredOff, PoweredOn, PoweredOn, Done]);
     assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff", "On"]);
 }
@@ -162,15 +163,15 @@ async fn power_is_read_back_after_every_change() {
 #[tokio::test]
 async fn a_bmc_that_accepts_and_does_nothing_is_never_off() {
     let (_, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 200, ..single_system() }).await;
-    assert_eq!(run_action(&url, FenceAgentAction::Off, 900, &[]).await.0, FenceReading::TimedOut);
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 900, &[]).await.0, FenceDeviceResult::TimedOut);
     let (_, url) =
         start_bmc(MockBmc { power_state: "PoweringOff", readings_until_change: None, ..single_system() }).await;
     assert_eq!(
         run_action(&url, FenceAgentAction::Status, 900, &[]).await.0,
-        FenceReading::PoweredOn,
+        FenceDeviceResult::PoweredOn,
         "it may still write"
     );
-    assert_eq!(run_action(&url, FenceAgentAction::Off, 900, &[]).await.0, FenceReading::TimedOut);
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 900, &[]).await.0, FenceDeviceResult::TimedOut);
 }
 
 #[tokio::test]
@@ -178,7 +179,7 @@ async fn a_refused_reset_succeeds_only_if_the_power_state_already_matches() {
     let (_, url) =
         start_bmc(MockBmc { power_state: "Off", readings_until_change: None, reset_status: 400, ..single_system() })
             .await;
-    assert_eq!(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0, FenceReading::PoweredOff);
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0, FenceDeviceResult::PoweredOff);
     let (_, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 400, ..single_system() }).await;
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
     assert!(reason.contains("the system reads `On`") && reason.contains("not in this state"), "{reason}");
@@ -190,7 +191,7 @@ async fn a_refused_reset_succeeds_only_if_the_power_state_already_matches() {
 #[tokio::test]
 async fn a_silent_bmc_times_out_and_a_missing_one_fails() {
     let (_, url) = start_bmc(MockBmc { never_answers: true, ..single_system() }).await;
-    assert_eq!(run_action(&url, FenceAgentAction::Off, 700, &[]).await.0, FenceReading::TimedOut);
+    assert_eq!(run_action(&url, FenceAgentAction::Off, 700, &[]).await.0, FenceDeviceResult::TimedOut);
     // Nothing listens on this port, because it was just closed.
     let closed_address = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let reason =
@@ -228,7 +229,7 @@ async fn a_system_is_found_by_id_by_name_or_by_the_nodes_target() {
     for system in ["s2", "n2", "/redfish/v1/Systems/s2"] {
         assert_eq!(
             run_action(&url, FenceAgentAction::Status, 5_000, &[("system", system)]).await.0,
-            FenceReading::PoweredOn,
+            FenceDeviceResult::PoweredOn,
             "{system}"
         );
     }
@@ -237,17 +238,17 @@ async fn a_system_is_found_by_id_by_name_or_by_the_nodes_target() {
     fence_request.device.targets.insert("n2".into(), "s2".into());
     let (reading, output) =
         run(&fence_request, &BTreeMap::from([("password".into(), "hunter2".to_owned().into())])).await;
-    assert_eq!(reading, FenceReading::PoweredOff);
+    assert_eq!(reading, FenceDeviceResult::PoweredOff);
     assert!(output.contains("POST /redfish/v1/Systems/s2/") && !output.contains("s1"), "{output}");
     assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff"]);
 }
 
 #[tokio::test]
 async fn the_password_goes_nowhere_else() {
-    let (_, url) = start_bmc(MockBmc { reset_path: Some("http://192.0.2.66/reset"), ..single_system() }).await;
+    let (_, url) = start_bmc(MockBmc { reset_action_path: Some("http://192.0.2.66/reset"), ..single_system() }).await;
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[]).await.0);
     assert!(reason.contains("which is not on itself"), "{reason}");
-    let (_, url) = start_bmc(MockBmc { reset_path: Some("//192.0.2.66/reset"), ..single_system() }).await;
+    let (_, url) = start_bmc(MockBmc { reset_action_path: Some("//192.0.2.66/reset"), ..single_system() }).await;
     assert!(
         failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[]).await.0).contains("which is not on itself")
     );
@@ -346,7 +347,7 @@ async fn redirects_are_followed_on_the_same_host_only() {
             .contains("redirects to http://localhost")
     );
     assert!(failure_reason(power_off_via(String::new()).await).contains("more than 5 times"));
-    assert_eq!(power_off_via(url).await, FenceReading::PoweredOff);
+    assert_eq!(power_off_via(url).await, FenceDeviceResult::PoweredOff);
     assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff"]);
 }
 

@@ -31,11 +31,11 @@ pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, C
         // Use a new connection for each request: BMCs allow few connections, and some answer wrongly on a reused one.
         .pool_max_idle_per_host(0);
     if insecure {
-        builder = builder.tls_backend_preconfigured(tls_config(BmcTrust::AnyCertificate)?);
+        builder = builder.tls_backend_preconfigured(tls_config(AcceptedBmcCertificates::AnyCertificate)?);
     } else if let Some(path) = ca {
         let certificates =
             read_certificates(path).map_err(|cause| ConfigError::ReadCertificates { path: path.to_owned(), cause })?;
-        builder = builder.tls_backend_preconfigured(tls_config(BmcTrust::Certificates(certificates))?);
+        builder = builder.tls_backend_preconfigured(tls_config(AcceptedBmcCertificates::Certificates(certificates))?);
     }
     builder.build().map_err(|error| ConfigError::Tls(error.into()))
 }
@@ -78,10 +78,10 @@ fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, Certifi
     Ok(certificates)
 }
 
-fn tls_config(trust: BmcTrust) -> Result<ClientConfig, ConfigError> {
+fn tls_config(trust: AcceptedBmcCertificates) -> Result<ClientConfig, ConfigError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
-    if let BmcTrust::Certificates(certificates) = &trust {
+    if let AcceptedBmcCertificates::Certificates(certificates) = &trust {
         // The file may hold a BMC's own certificate, which need not be valid as a CA certificate. Skip such
         // certificates here.
         let _ = roots.add_parsable_certificates(certificates.iter().cloned());
@@ -93,14 +93,14 @@ fn tls_config(trust: BmcTrust) -> Result<ClientConfig, ConfigError> {
 }
 
 #[derive(Debug)]
-enum BmcTrust {
+enum AcceptedBmcCertificates {
     AnyCertificate,
     Certificates(Vec<CertificateDer<'static>>),
 }
 
 #[derive(Debug)]
 struct BmcCertVerifier {
-    trust: BmcTrust,
+    trust: AcceptedBmcCertificates,
     roots: RootCertStore,
     provider: Arc<CryptoProvider>,
 }
@@ -115,9 +115,10 @@ impl ServerCertVerifier for BmcCertVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         match &self.trust {
-            BmcTrust::AnyCertificate => {}
-            BmcTrust::Certificates(certificates) if certificates.iter().any(|trusted| trusted == end_entity) => {}
-            BmcTrust::Certificates(_) => {
+            AcceptedBmcCertificates::AnyCertificate => {}
+            AcceptedBmcCertificates::Certificates(certificates)
+                if certificates.iter().any(|trusted| trusted == end_entity) => {}
+            AcceptedBmcCertificates::Certificates(_) => {
                 let server = ParsedCertificate::try_from(end_entity)?;
                 let algorithms = self.provider.signature_verification_algorithms.all;
                 verify_server_cert_signed_by_trust_anchor(&server, &self.roots, intermediates, now, algorithms)?;

@@ -5,33 +5,36 @@ use super::{ActionResult, AgentRunner, RunnerInner};
 use crate::command::{self, CommandFailure};
 use crate::files::LocalFileHost;
 use hafen_files::{
-    FileError, FileJobResult, FileResult, FileSetProblem, InstalledFiles, Installer, Job, check_file_sets,
+    FileError, FileJobResult, FileResult, FileSetProblem, Installer, Job, LoadedFilesDigest, check_file_sets,
 };
 use hafen_model::{
-    ActionFiles, ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSetId, FileSets, OnChange, ResourceId, Role,
-    ServicePlacements,
+    ActionFileHandling, ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSetId, FileSets, OnChange, ResourceId,
+    Role, ServicePlacements,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time-out for updating one file set, including its check commands. When the time-out expires, the node continues
 /// with its other file sets.
-const JOB_TIMEOUT: Duration = Duration::from_secs(120);
+const FILE_SET_UPDATE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, thiserror::Error)]
 #[error("the work on its files does not end")]
-struct FileWorkTimedOut;
+struct FileSetOperationTimedOut;
 
 impl AgentRunner {
     /// Loads the records of file sets from disk, and returns their ids. Call it at startup, before
     /// [`Self::run_file_job`].
     pub fn load_file_sets(&self) -> Vec<FileSetId> {
-        self.inner.machine.store.load()
+        self.inner.file_host.store.load()
     }
 
     pub async fn run_file_job(&self, job: Job) -> FileJobResult {
         let file_set = job.set.clone();
-        let result = self.inner.run_file_work(&file_set, JOB_TIMEOUT, move |machine| Ok(job.run(machine))).await;
+        let result = self
+            .inner
+            .run_file_set_operation(&file_set, FILE_SET_UPDATE_TIMEOUT, move |file_host| Ok(job.run(file_host)))
+            .await;
         result.unwrap_or_else(|error| FileJobResult::failed(&error))
     }
 
@@ -43,11 +46,11 @@ impl AgentRunner {
         placements: Arc<ServicePlacements>,
         timeout: Duration,
     ) -> Option<Vec<FileSetProblem>> {
-        let mut machine = self.inner.machine.clone();
+        let mut file_host = self.inner.file_host.clone();
         let node = self.inner.config.node.clone();
         let started_at = Instant::now();
         let task = tokio::task::spawn_blocking(move || {
-            check_file_sets(&mut machine, &file_sets, &node, &placements, || started_at.elapsed() > timeout)
+            check_file_sets(&mut file_host, &file_sets, &node, &placements, || started_at.elapsed() > timeout)
         });
         let problems = task.await.ok()?;
         if problems.is_empty() && started_at.elapsed() > timeout {
@@ -58,7 +61,12 @@ impl AgentRunner {
 
     /// Runs a `promoteIf` command, and returns whether it allows the promotion. Returns None if the command could not
     /// be run.
-    pub async fn run_promote_if(&self, resource: &ResourceId, command: &[String], timeout: Duration) -> Option<bool> {
+    pub async fn run_promote_if_command(
+        &self,
+        resource: &ResourceId,
+        command: &[String],
+        timeout: Duration,
+    ) -> Option<bool> {
         let program_result = command::run(command::program(command, timeout)).await;
         if program_result.status == ExecStatus::Exited(0) {
             return Some(true);
@@ -71,21 +79,21 @@ impl AgentRunner {
 
 impl RunnerInner {
     /// Runs `work` on a blocking thread, after all earlier work on the same file set has ended.
-    async fn run_file_work<T: Send + 'static>(
+    async fn run_file_set_operation<T: Send + 'static>(
         &self,
         file_set: &FileSetId,
         timeout: Duration,
         work: impl FnOnce(&mut LocalFileHost) -> FileResult<T> + Send + 'static,
     ) -> FileResult<T> {
-        let mut machine = self.machine.clone();
+        let mut file_host = self.file_host.clone();
         let locked_work = async {
             let guard = self.file_set_locks.lock(file_set).await;
-            spawn_blocking_with_lock(Some(guard), move || work(&mut machine)).await
+            spawn_blocking_with_lock(Some(guard), move || work(&mut file_host)).await
         };
         match tokio::time::timeout(timeout, locked_work).await {
             Ok(Ok(result)) => result,
             Ok(Err(join_error)) => Err(FileError::host(join_error)),
-            Err(_) => Err(FileError::host(FileWorkTimedOut)),
+            Err(_) => Err(FileError::host(FileSetOperationTimedOut)),
         }
     }
 
@@ -96,25 +104,31 @@ impl RunnerInner {
         work: impl FnOnce(Installer<'_, LocalFileHost>) -> FileResult<T> + Send + 'static,
     ) -> FileResult<T> {
         let file_set = FileSetId::from(&request.instance.resource);
-        self.run_file_work(&file_set.clone(), request.timeout, move |machine| work(Installer::open(machine, file_set)?))
-            .await
+        self.run_file_set_operation(&file_set.clone(), request.timeout, move |file_host| {
+            work(Installer::open(file_host, file_set)?)
+        })
+        .await
     }
 
     /// Removes the secrets of a resource's files from a text.
     fn redact(&self, resource: &ResourceId, output: String) -> String {
-        self.machine.store.records(&resource.into()).unwrap_or_default().ledger.redact(output)
+        self.file_host.store.records(&resource.into()).unwrap_or_default().ledger.redact(output)
     }
 
     /// Installs the resource's files and runs the action. If the action fails with new files, it is repeated with the
     /// previous version of the files.
-    pub(super) async fn run_with_files(&self, request: &AgentRequest, files: &ActionFiles) -> AgentOutcome {
+    pub(super) async fn install_files_and_run_action(
+        &self,
+        request: &AgentRequest,
+        files: &ActionFileHandling,
+    ) -> AgentOutcome {
         let started_at = Instant::now();
-        let result = self.run_with_newest_files(request, files).await;
+        let result = self.run_action_with_newest_files(request, files).await;
         let output = self.redact(&request.instance.resource, result.output);
         AgentOutcome { status: result.status, output, duration: started_at.elapsed() }
     }
 
-    async fn run_with_newest_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
+    async fn run_action_with_newest_files(&self, request: &AgentRequest, files: &ActionFileHandling) -> ActionResult {
         let installed_files = match self.install_files(request, files).await {
             Ok(installed_files) => installed_files,
             // The files could not be installed. Report the promote or demote as failed instead of "not run", so that
@@ -131,67 +145,81 @@ impl RunnerInner {
         }
         let outcome = self.run(request.clone()).await;
         if outcome.succeeded(request.kind) {
-            return self.confirm_files(request, installed_files, files.role, outcome).await;
+            return self.record_files_as_loaded(request, installed_files, files.role, outcome).await;
         }
-        if self.try_fall_back(request, files, &outcome).await {
-            return self.run_with_previous_files(request, files).await;
+        if self.try_revert_to_previous_files(request, files, &outcome).await {
+            return self.retry_action_with_previous_files(request, files).await;
         }
         ActionResult::new(outcome.status, outcome.output)
     }
 
     /// Repeats a failed action with the previous version of the files. It never reports "not run", because the agent
     /// has already run once, with the new files.
-    async fn run_with_previous_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
+    async fn retry_action_with_previous_files(
+        &self,
+        request: &AgentRequest,
+        files: &ActionFileHandling,
+    ) -> ActionResult {
         let installed_files = match self.install_files(request, files).await {
             Ok(installed_files) => installed_files,
             Err(error) => return ActionResult::failed(error),
         };
         let outcome = self.run(request.clone()).await;
         if outcome.succeeded(request.kind) {
-            return self.confirm_files(request, installed_files, files.role, outcome).await;
+            return self.record_files_as_loaded(request, installed_files, files.role, outcome).await;
         }
         // The action fails with the previous files too, and is not run a third time. This call only records that the
         // new files were not the cause.
-        self.try_fall_back(request, files, &outcome).await;
+        self.try_revert_to_previous_files(request, files, &outcome).await;
         let status = if outcome.status == ExecStatus::NotRun { ExecStatus::Failed } else { outcome.status };
         ActionResult::new(status, outcome.output)
     }
 
-    async fn install_files(&self, request: &AgentRequest, files: &ActionFiles) -> FileResult<InstalledFiles> {
+    async fn install_files(&self, request: &AgentRequest, files: &ActionFileHandling) -> FileResult<LoadedFilesDigest> {
         let AgentRequest { kind, epoch, .. } = *request;
         let files = files.clone();
-        self.with_installer(request, move |mut installer| installer.install_for_action(kind, epoch, &files)).await
+        self.with_installer(request, move |mut installer| installer.install_files_for_action(kind, epoch, &files)).await
     }
 
     /// Records that the service has loaded its files. The action counts as failed if that cannot be recorded.
-    async fn confirm_files(
+    async fn record_files_as_loaded(
         &self,
         request: &AgentRequest,
-        installed_files: InstalledFiles,
+        installed_files: LoadedFilesDigest,
         role: Role,
         outcome: AgentOutcome,
     ) -> ActionResult {
-        match self.with_installer(request, move |mut installer| installer.confirm_loaded(installed_files, role)).await {
+        match self
+            .with_installer(request, move |mut installer| installer.mark_files_as_loaded(installed_files, role))
+            .await
+        {
             Ok(()) => ActionResult::new(outcome.status, outcome.output),
             Err(error) => ActionResult::failed(error),
         }
     }
 
     /// Records a failed action, and returns whether it is to be repeated with the previous files.
-    async fn try_fall_back(&self, request: &AgentRequest, files: &ActionFiles, outcome: &AgentOutcome) -> bool {
+    async fn try_revert_to_previous_files(
+        &self,
+        request: &AgentRequest,
+        files: &ActionFileHandling,
+        outcome: &AgentOutcome,
+    ) -> bool {
         let is_start = request.kind == ActionKind::Start;
         let has_read_files = is_start || files.on_change.is_some();
         if outcome.status == ExecStatus::NotRun || !has_read_files {
             return false;
         }
-        let records = self.machine.store.records(&(&request.instance.resource).into());
+        let records = self.file_host.store.records(&(&request.instance.resource).into());
         let is_on_trial = records.is_ok_and(|records| records.ledger.is_on_trial());
         // A failed start may have left processes behind, which must be stopped before the files change.
         if is_start && is_on_trial && !self.stop(request).await.succeeded(ActionKind::Stop) {
             return false;
         }
         let reason = CommandFailure::new(outcome.status, &outcome.output).to_string();
-        self.with_installer(request, move |mut installer| installer.fall_back(&reason)).await.unwrap_or(false)
+        self.with_installer(request, move |mut installer| installer.revert_to_previous_files(&reason))
+            .await
+            .unwrap_or(false)
     }
 
     /// Runs a stop action for the instance of `request`, without installing files.
@@ -208,7 +236,7 @@ impl RunnerInner {
         if outcome.succeeded(ActionKind::Stop) {
             // With an `onChange` command, `run` runs that command instead of the agent.
             let on_change = Some(OnChange::Command(command.to_vec()));
-            let files = request.files.clone().map(|files| ActionFiles { on_change, ..files });
+            let files = request.files.clone().map(|files| ActionFileHandling { on_change, ..files });
             outcome = self.run(AgentRequest { files, ..request.clone() }).await;
         }
         if outcome.status == ExecStatus::Exited(0) {
@@ -219,7 +247,12 @@ impl RunnerInner {
     }
 
     /// The monitor result for a running systemd unit of a promotable clone. The exit code says whether it is promoted.
-    pub(super) async fn unit_role_result(&self, resource: &ResourceId, unit: &str, output: String) -> ActionResult {
+    pub(super) async fn monitor_result_with_unit_role(
+        &self,
+        resource: &ResourceId,
+        unit: &str,
+        output: String,
+    ) -> ActionResult {
         match self.is_unit_promoted(resource, unit).await {
             // OCF 1.1, exit status 8: running in the promoted role.
             Ok(true) => ActionResult::new(ExecStatus::Exited(8), output),
@@ -231,7 +264,7 @@ impl RunnerInner {
     /// Whether a systemd unit runs in the promoted role. It does only if it was not restarted since its promotion, so
     /// its `InvocationID` must be unchanged. A package upgrade, for example, may have restarted it as a secondary.
     async fn is_unit_promoted(&self, resource: &ResourceId, unit: &str) -> FileResult<bool> {
-        let records = self.machine.store.records(&resource.into()).map_err(FileError::host)?;
+        let records = self.file_host.store.records(&resource.into()).map_err(FileError::host)?;
         let Some(promoted_invocation) = records.progress.promoted_invocation else { return Ok(false) };
         let current_invocation = self.systemd.invocation_id(unit).await.map_err(FileError::host)?;
         Ok(current_invocation == Some(promoted_invocation))

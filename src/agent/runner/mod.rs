@@ -17,15 +17,17 @@ use super::cgroup::Cgroups;
 use super::command;
 use super::fence::{self, FenceAgentRequest, FenceReport};
 use super::files::{FileSetStore, LocalFileHost};
-use super::journal::{InterruptedOp, InterruptedOpFate, JournalPolicy, JournalledOp, OperationJournal, ProcessInfo};
+use super::journal::{
+    InterruptedOp, InterruptedOpOutcome, JournalPolicy, JournalledOperation, OperationJournal, ProcessInfo,
+};
 use super::leftovers::LeftoverProcesses;
 use super::ocf::{self, OcfNodeContext};
-use super::presence::AgentPresence;
+use super::presence::AgentRunTracker;
 use super::process::{self, OutputCapture, Program};
 use super::secrets::{self, DecryptedSecrets, SecretError};
 use super::systemd::{ReloadMethod, Systemd};
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
-use hafen_model::compat::THIS_NODE;
+use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, FileSetId, InstanceId, NodeId, OnChange,
 };
@@ -60,7 +62,7 @@ pub struct RunnerConfig {
     /// mount point, where HASH is derived from `data_dir`.
     pub cgroup_dir: Option<PathBuf>,
     /// Additional environment variables for every OCF agent. They override all others.
-    pub extra_env: Vec<(String, String)>,
+    pub extra_ocf_env: Vec<(String, String)>,
     /// The directories of fence agents. The first directory that contains the agent is used.
     pub fence_dirs: Vec<PathBuf>,
     /// The file with this node's age keys, which decrypt secrets.
@@ -78,7 +80,7 @@ impl RunnerConfig {
             run_dir,
             node,
             cgroup_dir: None,
-            extra_env: Vec::new(),
+            extra_ocf_env: Vec::new(),
             key_file: secrets::key_file(),
             fence_dirs: std::env::var_os(FENCE_DIRS_VARIABLE)
                 .map_or_else(|| vec!["/usr/sbin".into()], |dirs| std::env::split_paths(&dirs).collect()),
@@ -104,8 +106,8 @@ struct RunnerInner {
     systemd: Arc<Systemd>,
     catalogue: Catalogue,
     leftovers: LeftoverProcesses,
-    presence: AgentPresence,
-    machine: LocalFileHost,
+    presence: AgentRunTracker,
+    file_host: LocalFileHost,
     guests: guests::GuestRunnerState,
     /// Allows one operation at a time on each file set.
     file_set_locks: KeyedLocks<FileSetId>,
@@ -167,13 +169,13 @@ impl AgentRunner {
         let leftovers = LeftoverProcesses::open(leftovers_dir.clone(), boot_id.clone(), &config.socket)
             .map_err(|source| AgentError::CreateDir { path: leftovers_dir, source })?;
         let presence_dir = config.run_dir.join("agents");
-        let presence = AgentPresence::open(presence_dir.clone(), boot_id)
+        let presence = AgentRunTracker::open(presence_dir.clone(), boot_id)
             .map_err(|source| AgentError::CreateDir { path: presence_dir, source })?;
         let journal = Arc::new(journal);
         let systemd = Arc::new(Systemd::new());
         let store = Arc::new(FileSetStore::new(&config.data_dir, &config.run_dir));
         let inner = RunnerInner {
-            machine: LocalFileHost {
+            file_host: LocalFileHost {
                 store,
                 systemd: systemd.clone(),
                 journal: journal.clone(),
@@ -196,13 +198,15 @@ impl AgentRunner {
     /// Ends the operations that an earlier run of the daemon left running, and waits for their end. Call it before
     /// anything else runs.
     pub async fn clean_up_interrupted_ops(&self) -> Vec<InterruptedOp> {
-        let entries = self.inner.journal.clean_up_interrupted(&self.inner.leftovers).await;
+        let entries = self.inner.journal.terminate_interrupted_operations(&self.inner.leftovers).await;
         let pending_job_waits = entries.iter().filter_map(|entry| match &entry.op {
-            JournalledOp::Unit { unit, .. } => Some(self.inner.systemd.wait_for_pending_job(unit)),
-            JournalledOp::Action { .. } | JournalledOp::Fence { .. } | JournalledOp::Reaction { .. } => None,
+            JournalledOperation::Unit { unit, .. } => Some(self.inner.systemd.wait_for_pending_job(unit)),
+            JournalledOperation::Action { .. }
+            | JournalledOperation::Fence { .. }
+            | JournalledOperation::Reaction { .. } => None,
         });
         futures_util::future::join_all(pending_job_waits).await;
-        if let Some(stuck) = entries.iter().find(|entry| entry.fate == InterruptedOpFate::Stuck) {
+        if let Some(stuck) = entries.iter().find(|entry| entry.fate == InterruptedOpOutcome::Stuck) {
             tracing::error!(op = ?stuck.op, "an operation of an earlier daemon cannot be ended");
         }
         entries
@@ -214,7 +218,7 @@ impl AgentRunner {
         // Use a separate task: if the caller drops its future, the action and its journal entry must go on.
         let work = async move {
             match &request.files {
-                Some(files) => inner.run_with_files(&request, files).await,
+                Some(files) => inner.install_files_and_run_action(&request, files).await,
                 None => inner.run(request).await,
             }
         };
@@ -236,7 +240,7 @@ impl AgentRunner {
                 async move { fence::run(request, &inner.catalogue, &inner.journal, &inner.config.key_file).await },
             );
         task.await.unwrap_or_else(|error| FenceReport {
-            reading: fence::FenceReading::Failed(format!("the runner failed: {error}")),
+            reading: fence::FenceDeviceResult::Failed(format!("the runner failed: {error}")),
             output: String::new(),
             duration: Duration::ZERO,
         })
@@ -263,7 +267,7 @@ impl RunnerInner {
     /// Runs an action without installing files.
     async fn run(&self, request: AgentRequest) -> AgentOutcome {
         let started_at = Instant::now();
-        let was_watched = changes_service(request.kind) && self.exit_watchers.unwatch(&request.instance);
+        let was_watched = action_changes_service_state(request.kind) && self.exit_watchers.unwatch(&request.instance);
         let agent = &request.definition.resource.agent;
         let mut redacted_values = Vec::new();
         let on_change = request.files.as_ref().and_then(|files| files.on_change.as_ref());
@@ -288,12 +292,12 @@ impl RunnerInner {
                 ActionResult::new(ExecStatus::Failed, reason)
             }
         };
-        let (status, output) = self.handle_leftovers(&request, agent, result).await;
+        let (status, output) = self.handle_leftover_processes(&request, agent, result).await;
         redacted_values.extend(ocf::secret_values(&request.definition.resource.params));
         let outcome =
             AgentOutcome { status, output: ocf::redact(output, &redacted_values), duration: started_at.elapsed() };
-        if changes_service(request.kind) {
-            self.update_watch(&request, agent, &outcome, was_watched);
+        if action_changes_service_state(request.kind) {
+            self.update_exit_watcher(&request, agent, &outcome, was_watched);
         }
         log_outcome(&request, &outcome);
         outcome
@@ -301,14 +305,14 @@ impl RunnerInner {
 
     /// Records the processes that an interrupted action has left running. If the action found the instance stopped,
     /// kills all recorded processes first, and reports a failure if one survives.
-    async fn handle_leftovers(
+    async fn handle_leftover_processes(
         &self,
         request: &AgentRequest,
         agent: &AgentRef,
         result: ActionResult,
     ) -> (ExecStatus, String) {
         let ActionResult { status, output, survivors } = result;
-        if !changes_service(request.kind) {
+        if !action_changes_service_state(request.kind) {
             // A probe, monitor or notification starts no service, so processes that outlived its time-out can be killed
             // at once.
             for survivor in &survivors {
@@ -322,7 +326,7 @@ impl RunnerInner {
         let is_found_stopped =
             request.kind == ActionKind::Probe && request.epoch.is_some() && status == ExecStatus::Exited(7);
         let proves_stop = is_successful_stop || is_found_stopped;
-        if !proves_stop || !self.leftovers.has_record(&request.instance) {
+        if !proves_stop || !self.leftovers.has_interrupted_operation(&request.instance) {
             return (status, output);
         }
         let cgroup_dir = match agent {
@@ -346,9 +350,10 @@ impl RunnerInner {
         }
         let definition = request.definition.clone();
         let key_file = self.config.key_file.clone();
-        let (decrypted, errors) =
-            tokio::task::spawn_blocking(move || secrets::decrypt_available(&definition.resource.secrets, &key_file))
-                .await?;
+        let (decrypted, errors) = tokio::task::spawn_blocking(move || {
+            secrets::decrypt_as_many_as_possible(&definition.resource.secrets, &key_file)
+        })
+        .await?;
         if errors.is_empty() {
             return Ok(ActionSecrets { decrypted, warning: String::new() });
         }
@@ -372,8 +377,8 @@ impl RunnerInner {
         let path = self.config.ocf_root.join("resource.d").join(provider).join(name);
         let agent = format!("{provider}:{name}");
         if !path.is_file() {
-            let status = self.presence.status_if_missing(&agent, request);
-            return ActionResult::new(status, format!("agent `{}` is not on {THIS_NODE}", path.display()));
+            let status = self.presence.status_for_missing_agent_file(&agent, request);
+            return ActionResult::new(status, format!("agent `{}` is not on {THIS_NODE_PHRASE}", path.display()));
         }
         let program = Program {
             path,
@@ -389,7 +394,7 @@ impl RunnerInner {
         let program_result = self.run_program(request, JournalPolicy::for_action(request.kind), program).await;
         let status = match program_result.status {
             // The agent's interpreter is missing.
-            ExecStatus::NotInstalled => self.presence.status_if_missing(&agent, request),
+            ExecStatus::NotInstalled => self.presence.status_for_missing_agent_file(&agent, request),
             ExecStatus::NotRun => ExecStatus::NotRun,
             exit_status => {
                 self.presence.record_run(&agent);
@@ -401,15 +406,19 @@ impl RunnerInner {
 
     /// Runs the program of an action in the cgroup of its instance.
     async fn run_program(&self, request: &AgentRequest, journal: JournalPolicy, program: Program) -> ActionResult {
-        let op = JournalledOp::Action { instance: request.instance.clone(), kind: request.kind, epoch: request.epoch };
-        let (entry, journal_file) = match self.journal.begin_if(journal, op) {
+        let op = JournalledOperation::Action {
+            instance: request.instance.clone(),
+            kind: request.kind,
+            epoch: request.epoch,
+        };
+        let (entry, journal_file) = match self.journal.begin_entry_if_required(journal, op) {
             Ok(entry_and_file) => entry_and_file.unzip(),
             Err(error) => return ActionResult::not_run(error),
         };
-        let cgroup = self.cgroups.open_for_action(&request.instance, request.kind);
+        let cgroup = self.cgroups.open_cgroup_for_action(&request.instance, request.kind);
         let program_result = process::run(Program { cgroup, journal_file, ..program }).await;
         if let Some(entry) = entry {
-            entry.finish_after_exit(program_result.stuck_child);
+            entry.remove_after_process_exit(program_result.unkillable_child);
         }
         ActionResult {
             status: program_result.status,
@@ -419,13 +428,13 @@ impl RunnerInner {
     }
 
     async fn run_unit(&self, request: &AgentRequest, unit: &str, on_change: Option<&OnChange>) -> ActionResult {
-        let op = JournalledOp::Unit {
+        let op = JournalledOperation::Unit {
             instance: request.instance.clone(),
             kind: request.kind,
             epoch: request.epoch,
             unit: unit.to_owned(),
         };
-        let entry = match self.journal.begin_if(JournalPolicy::for_action(request.kind), op) {
+        let entry = match self.journal.begin_entry_if_required(JournalPolicy::for_action(request.kind), op) {
             Ok(entry_and_file) => entry_and_file,
             Err(error) => return ActionResult::not_run(error),
         };
@@ -442,13 +451,13 @@ impl RunnerInner {
             && matches!(request.kind, ActionKind::Probe | ActionKind::Monitor)
             && status == ExecStatus::Exited(0)
         {
-            return self.unit_role_result(&request.instance.resource, unit, output).await;
+            return self.monitor_result_with_unit_role(&request.instance.resource, unit, output).await;
         }
         ActionResult::new(status, output)
     }
 
     /// Watches the instance again if it may still run after an action, and removes its cgroup after a stop.
-    fn update_watch(&self, request: &AgentRequest, agent: &AgentRef, outcome: &AgentOutcome, was_watched: bool) {
+    fn update_exit_watcher(&self, request: &AgentRequest, agent: &AgentRef, outcome: &AgentOutcome, was_watched: bool) {
         let succeeded = outcome.succeeded(request.kind);
         let is_running = match request.kind {
             ActionKind::Start
@@ -480,8 +489,9 @@ impl RunnerInner {
                 let systemd = Arc::clone(&self.systemd);
                 let unit = unit.clone();
                 let watched_instance = instance.clone();
-                self.exit_watchers
-                    .watch_with(instance, |deaths| async move { systemd.watch(watched_instance, &unit, deaths).await });
+                self.exit_watchers.watch_with_custom_task(instance, |deaths| async move {
+                    systemd.watch(watched_instance, &unit, deaths).await
+                });
             }
         }
     }
@@ -492,13 +502,13 @@ impl RunnerInner {
             shim_dir: &self.config.shim_dir,
             socket: &self.config.socket,
             scratch_dir,
-            extra_env: &self.config.extra_env,
+            extra_ocf_env: &self.config.extra_ocf_env,
         }
     }
 }
 
 /// Whether an action may start or end processes of the service on purpose.
-fn changes_service(kind: ActionKind) -> bool {
+fn action_changes_service_state(kind: ActionKind) -> bool {
     match kind {
         ActionKind::Probe | ActionKind::Monitor | ActionKind::Notify => false,
         ActionKind::Start

@@ -2,7 +2,7 @@
 
 use super::MAX_KEYS;
 use hafen_model::Origin;
-use hafen_model::compat::THIS_NODE;
+use hafen_model::compat::THIS_NODE_PHRASE;
 use hafen_model::secrets::MAX_SECRET_BYTES;
 use std::io;
 use std::path::PathBuf;
@@ -40,13 +40,13 @@ pub enum InvalidSecret {
     #[error("it is no text (UTF-8)")]
     NotUtf8,
     #[error("it has a zero byte, which no agent can be given")]
-    ZeroByte,
+    ContainsNulByte,
 }
 
 /// Why an encrypted secret cannot be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum DecryptError {
-    #[error("{}", with_source(.0))]
+    #[error("{}", message_with_source_error(.0))]
     Key(#[from] KeyError),
     #[error(transparent)]
     Age(#[from] age::DecryptError),
@@ -55,12 +55,12 @@ pub enum DecryptError {
     #[error(transparent)]
     Invalid(#[from] InvalidSecret),
     #[error("it is encrypted with a passphrase")]
-    Passphrase,
+    EncryptedWithPassphrase,
     #[error(
         "it is encrypted for {} other recipient(s) ({}); {}'s is {} (`{}`)",
         recipients.len(),
-        abbreviate(recipients),
-        THIS_NODE,
+        abbreviate_recipients(recipients),
+        THIS_NODE_PHRASE,
         own_recipients.join(", "),
         key_file.display()
     )]
@@ -68,17 +68,17 @@ pub enum DecryptError {
 
     // SOPS files.
     #[error("its file was left out of this copy")]
-    DocumentOmitted,
+    SopsDocumentOmitted,
     #[error("its data key for {recipient}: {cause}")]
-    DataKey { recipient: String, cause: Box<DecryptError> },
+    UndecryptableSopsDataKey { recipient: String, cause: Box<DecryptError> },
     #[error("its data key has a wrong length")]
-    DataKeyLength,
+    WrongSopsDataKeyLength,
     #[error("`{key}`: {cause}")]
-    Value { key: String, cause: SopsValueError },
+    UndecryptableSopsValue { key: String, cause: SopsValueError },
     #[error("its authentication code does not fit: values were changed without `sops`")]
     MacMismatch,
     #[error("it has no encrypted value `{key}`")]
-    NoSuchValue { key: String },
+    NoSuchSopsValue { key: String },
 }
 
 /// Why one value of a SOPS file cannot be decrypted.
@@ -87,15 +87,15 @@ pub enum SopsValueError {
     #[error("it is not as SOPS writes it")]
     Malformed,
     #[error("its nonce or tag has a wrong length")]
-    NonceOrTagLength,
+    WrongNonceOrTagLength,
     #[error("it was changed, or moved from elsewhere")]
-    NotAuthentic,
+    GcmAuthenticationFailed,
 }
 
 /// Why this node's keys cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    #[error("{} has no key: there is no `{}`; `hafen keygen` makes one", THIS_NODE, .path.display())]
+    #[error("{} has no key: there is no `{}`; `hafen keygen` makes one", THIS_NODE_PHRASE, .path.display())]
     Missing { path: PathBuf },
     #[error("failed to read `{}`", .path.display())]
     Read { path: PathBuf, source: io::Error },
@@ -124,7 +124,7 @@ pub enum KeyFileProblem {
     TooManyKeys,
 }
 
-fn abbreviate(recipients: &[String]) -> String {
+fn abbreviate_recipients(recipients: &[String]) -> String {
     if recipients.len() > MAX_SHOWN_RECIPIENTS {
         format!("{}, …", recipients[..MAX_SHOWN_RECIPIENTS].join(", "))
     } else {
@@ -132,7 +132,7 @@ fn abbreviate(recipients: &[String]) -> String {
     }
 }
 
-fn with_source(error: &KeyError) -> String {
+fn message_with_source_error(error: &KeyError) -> String {
     match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
         None => error.to_string(),

@@ -75,7 +75,7 @@ impl AgeKeys {
     pub(super) fn decrypt(&self, armor: &str) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
         let decryptor = age::Decryptor::new_buffered(age::armor::ArmoredReader::new(armor.as_bytes()))?;
         if decryptor.is_scrypt() {
-            return Err(DecryptError::Passphrase);
+            return Err(DecryptError::EncryptedWithPassphrase);
         }
         let keys = self.identities.iter().map(|identity| identity as &dyn age::Identity);
         let reader = match decryptor.decrypt(keys) {
@@ -83,7 +83,7 @@ impl AgeKeys {
             Err(age::DecryptError::NoMatchingKeys) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let plaintext = read_limited(reader)?.ok_or(InvalidSecret::TooLong)?;
+        let plaintext = read_up_to_secret_size_limit(reader)?.ok_or(InvalidSecret::TooLong)?;
         Ok(Some(plaintext))
     }
 
@@ -181,7 +181,7 @@ pub fn decrypt_all(secrets: &SecretRefs, key_file: &Path) -> Result<DecryptedSec
 }
 
 /// Reads or decrypts as many of these secrets as possible, and returns the errors of the others.
-pub fn decrypt_available(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSecrets, Vec<SecretError>) {
+pub fn decrypt_as_many_as_possible(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSecrets, Vec<SecretError>) {
     let mut reader = SecretReader { key_file, keys: None };
     let mut decrypted = DecryptedSecrets::new();
     let mut errors = Vec::new();
@@ -250,7 +250,7 @@ impl SecretReader<'_> {
 
     fn decrypt_sops(&mut self, secret: &SopsSecret) -> Result<Zeroizing<String>, DecryptError> {
         let keys = self.keys()?;
-        let document = secret.document.as_ref().ok_or(DecryptError::DocumentOmitted)?;
+        let document = secret.document.as_ref().ok_or(DecryptError::SopsDocumentOmitted)?;
         let Some(plaintext) = sops::decrypt_value(document, &secret.key, keys)? else {
             let recipients = document.recipients.iter().map(|entry| entry.recipient.clone()).collect();
             return Err(keys.wrong_recipient_error(recipients));
@@ -268,7 +268,7 @@ impl SecretReader<'_> {
 }
 
 fn read_secret_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
-    let bytes = read_limited(File::open(path)?)?.ok_or(InvalidSecret::TooLong)?;
+    let bytes = read_up_to_secret_size_limit(File::open(path)?)?.ok_or(InvalidSecret::TooLong)?;
     let text = decode_text(&bytes)?;
     if text.trim().is_empty() {
         return Err(SecretFileError::Empty);
@@ -277,7 +277,7 @@ fn read_secret_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
 }
 
 /// Reads the bytes of a secret. Returns None if there are more than [`MAX_SECRET_BYTES`].
-fn read_limited(reader: impl Read) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+fn read_up_to_secret_size_limit(reader: impl Read) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
     // Reserve the largest size: a buffer that grows would leave copies of the secret in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
     reader.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut bytes)?;
@@ -288,7 +288,7 @@ fn read_limited(reader: impl Read) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
 fn decode_text(bytes: &[u8]) -> Result<Zeroizing<String>, InvalidSecret> {
     let text = std::str::from_utf8(bytes).map_err(|_| InvalidSecret::NotUtf8)?;
     if text.contains('\0') {
-        return Err(InvalidSecret::ZeroByte);
+        return Err(InvalidSecret::ContainsNulByte);
     }
     Ok(Zeroizing::new(text.trim_end_matches(['\n', '\r']).to_owned()))
 }

@@ -27,7 +27,7 @@ const NONCE_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 /// With the SOPS option `mac_only_encrypted`, the input of the MAC begins with the SHA-256 of these bytes. SOPS calls
 /// that hash `MACOnlyEncryptedInitialization`.
-const MAC_ONLY_ENCRYPTED_SEED: &[u8] = b"sops";
+const SOPS_MAC_ONLY_ENCRYPTED_SEED: &[u8] = b"sops";
 
 /// Decrypts the value under `key` in a SOPS file. Returns None if the file is not encrypted for this node.
 pub(crate) fn decrypt_value(
@@ -36,10 +36,10 @@ pub(crate) fn decrypt_value(
     keys: &AgeKeys,
 ) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
     let Some(data_key) = decrypt_data_key(document, keys)? else { return Ok(None) };
-    let cipher = Cipher::new_from_slice(&data_key).map_err(|_| DecryptError::DataKeyLength)?;
+    let cipher = Cipher::new_from_slice(&data_key).map_err(|_| DecryptError::WrongSopsDataKeyLength)?;
     let mut mac = Sha512::new();
     if document.mac_only_encrypted {
-        mac.update(Sha256::digest(MAC_ONLY_ENCRYPTED_SEED));
+        mac.update(Sha256::digest(SOPS_MAC_ONLY_ENCRYPTED_SEED));
     }
     let mut requested_value = None;
     for value in &document.values {
@@ -48,7 +48,7 @@ pub(crate) fn decrypt_value(
             SopsText::Clear(_) => {}
             SopsText::Sealed(text) => {
                 let plaintext = decrypt(&cipher, text, &value.associated_data)
-                    .map_err(|cause| DecryptError::Value { key: value.key.clone(), cause })?;
+                    .map_err(|cause| DecryptError::UndecryptableSopsValue { key: value.key.clone(), cause })?;
                 mac.update(&*plaintext);
                 if value.key == key {
                     requested_value = Some(plaintext);
@@ -57,7 +57,7 @@ pub(crate) fn decrypt_value(
         }
     }
     let stored_mac = decrypt(&cipher, &document.mac, &document.last_modified)
-        .map_err(|cause| DecryptError::Value { key: "sops.mac".to_owned(), cause })?;
+        .map_err(|cause| DecryptError::UndecryptableSopsValue { key: "sops.mac".to_owned(), cause })?;
     let mut computed_mac = String::new();
     for byte in mac.finalize() {
         // Writing to a String does not fail.
@@ -66,18 +66,18 @@ pub(crate) fn decrypt_value(
     if *stored_mac != computed_mac.as_bytes() {
         return Err(DecryptError::MacMismatch);
     }
-    requested_value.map(Some).ok_or_else(|| DecryptError::NoSuchValue { key: key.to_owned() })
+    requested_value.map(Some).ok_or_else(|| DecryptError::NoSuchSopsValue { key: key.to_owned() })
 }
 
 fn decrypt_data_key(document: &SopsDocument, keys: &AgeKeys) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
     for recipient in &document.recipients {
-        let data_key = keys.decrypt(&recipient.armor).map_err(|cause| DecryptError::DataKey {
+        let data_key = keys.decrypt(&recipient.armor).map_err(|cause| DecryptError::UndecryptableSopsDataKey {
             recipient: recipient.recipient.clone(),
             cause: Box::new(cause),
         })?;
         match data_key {
             Some(key) if key.len() == KEY_BYTES => return Ok(Some(key)),
-            Some(_) => return Err(DecryptError::DataKeyLength),
+            Some(_) => return Err(DecryptError::WrongSopsDataKeyLength),
             None => {}
         }
     }
@@ -90,7 +90,7 @@ fn decrypt(cipher: &Cipher, text: &str, associated_data: &str) -> Result<Zeroizi
     let nonce = decode_field(text, "iv").ok_or(SopsValueError::Malformed)?;
     let tag = decode_field(text, "tag").ok_or(SopsValueError::Malformed)?;
     if nonce.len() != NONCE_BYTES || tag.len() != TAG_BYTES {
-        return Err(SopsValueError::NonceOrTagLength);
+        return Err(SopsValueError::WrongNonceOrTagLength);
     }
     let mut plaintext = Zeroizing::new(data);
     cipher
@@ -100,7 +100,7 @@ fn decrypt(cipher: &Cipher, text: &str, associated_data: &str) -> Result<Zeroizi
             &mut plaintext,
             Tag::from_slice(&tag),
         )
-        .map_err(|_| SopsValueError::NotAuthentic)?;
+        .map_err(|_| SopsValueError::GcmAuthenticationFailed)?;
     Ok(plaintext)
 }
 

@@ -203,7 +203,7 @@ fn a_new_key_comes_first_and_old_keys_still_decrypt() {
 fn secret_files_are_limited_in_size_and_long_lines_are_redacted() {
     let (_dir, path) = write_key_file(&"x".repeat(MAX_SECRET_BYTES + 1), 0o600);
     let file = SecretRef::File { file: path.display().to_string() };
-    let (decrypted, errors) = decrypt_available(&SecretRefs::from([("a".into(), file)]), &path);
+    let (decrypted, errors) = decrypt_as_many_as_possible(&SecretRefs::from([("a".into(), file)]), &path);
     assert!(decrypted.is_empty() && errors[0].to_string().contains("longer than 64 KiB"), "{errors:?}");
     let key = "-----BEGIN KEY-----\nabc\nseveral words of it\n";
     let decrypted = DecryptedSecrets::from([("key".to_owned(), Zeroizing::new(key.to_owned()))]);

@@ -20,9 +20,9 @@ pub struct Dampening {
 
 /// When the caller must write a changed attribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DampenedWrite {
+pub enum AttributeWriteTiming {
     Now,
-    /// Wait for the delay, and then call [`Dampening::take_due`] with this delay id.
+    /// Wait for the delay, and then call [`Dampening::take_value_after_delay`] with this delay id.
     Later(u64),
     /// Nothing is to be done: the attribute has this value already, or a running delay will write it.
     Skip,
@@ -37,22 +37,26 @@ impl Dampening {
         current: Option<&str>,
         new: Option<&str>,
         delay: Duration,
-    ) -> DampenedWrite {
+    ) -> AttributeWriteTiming {
         let pending_delay_id = self.pending.remove(key).map(|(delay_id, _)| delay_id);
         if new == current {
-            return DampenedWrite::Skip;
+            return AttributeWriteTiming::Skip;
         }
         if delay.is_zero() || current.is_none() {
-            return DampenedWrite::Now;
+            return AttributeWriteTiming::Now;
         }
         self.last_delay_id += 1;
         self.pending.insert(key.clone(), (pending_delay_id.unwrap_or(self.last_delay_id), new.map(str::to_owned)));
-        if pending_delay_id.is_some() { DampenedWrite::Skip } else { DampenedWrite::Later(self.last_delay_id) }
+        if pending_delay_id.is_some() {
+            AttributeWriteTiming::Skip
+        } else {
+            AttributeWriteTiming::Later(self.last_delay_id)
+        }
     }
 
     /// Removes and returns the value to write when a delay ends. Returns None if the change was cancelled in the
     /// meantime, and `Some(None)` if the attribute is to be deleted.
-    pub fn take_due(&mut self, key: &NodeAttributeKey, delay_id: u64) -> Option<Option<String>> {
+    pub fn take_value_after_delay(&mut self, key: &NodeAttributeKey, delay_id: u64) -> Option<Option<String>> {
         self.pending.get(key).filter(|(pending_id, _)| *pending_id == delay_id)?;
         self.pending.remove(key).map(|(_, value)| value)
     }
@@ -77,14 +81,14 @@ mod tests {
     fn a_short_change_is_never_written_and_a_lasting_one_is() {
         let (mut dampening, key) = (Dampening::default(), ("n1".into(), "pingd".into()));
         let mut change = |current, new| dampening.on_change(&key, current, Some(new), Duration::from_secs(5));
-        assert_eq!(change(None, "2"), DampenedWrite::Now);
-        let DampenedWrite::Later(short_change) = change(Some("2"), "0") else { panic!("it does not wait") };
-        assert_eq!(change(Some("2"), "2"), DampenedWrite::Skip);
-        let DampenedWrite::Later(lasting_change) = change(Some("2"), "1") else { panic!("it does not wait") };
-        assert_eq!(change(Some("2"), "0"), DampenedWrite::Skip, "the delay does not begin anew");
-        assert_eq!(dampening.take_due(&key, short_change), None);
+        assert_eq!(change(None, "2"), AttributeWriteTiming::Now);
+        let AttributeWriteTiming::Later(short_change) = change(Some("2"), "0") else { panic!("it does not wait") };
+        assert_eq!(change(Some("2"), "2"), AttributeWriteTiming::Skip);
+        let AttributeWriteTiming::Later(lasting_change) = change(Some("2"), "1") else { panic!("it does not wait") };
+        assert_eq!(change(Some("2"), "0"), AttributeWriteTiming::Skip, "the delay does not begin anew");
+        assert_eq!(dampening.take_value_after_delay(&key, short_change), None);
         assert_eq!(dampening.pending_value(&key), Some(Some("0".into())));
-        assert_eq!(dampening.take_due(&key, lasting_change), Some(Some("0".into())));
+        assert_eq!(dampening.take_value_after_delay(&key, lasting_change), Some(Some("0".into())));
         assert_eq!(dampening.pending_value(&key), None);
     }
 }

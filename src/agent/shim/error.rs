@@ -9,19 +9,19 @@ pub(super) enum UsageError {
 
     // crm_mon and cibadmin.
     #[error("only `--output-as=xml` is supported; people use `hafen status`")]
-    OutputFormat,
+    UnsupportedOutputFormat,
     #[error("only `--query` is supported: the configuration is in git")]
-    CibChange,
+    CibChangeUnsupported,
     #[error("`{0}` is not supported, only `//node_state//nvpair[@name='NAME']`")]
-    Xpath(String),
+    UnsupportedXpath(String),
 
     // Attributes.
     #[error("utilization is declared in git: `capacity` of nodes, `utilization` of resources")]
-    NodeUtilization,
+    NodeUtilizationUnsupported,
     #[error("patterns and all nodes at once are not supported")]
-    Pattern,
+    PatternUnsupported,
     #[error("no resource is named and OCF_RESOURCE_INSTANCE is not set")]
-    NoResourceForScore,
+    NoResourceForPromotionScore,
     #[error("no attribute is named")]
     NoAttribute,
     #[error("`{0}` is no delay")]
@@ -29,13 +29,13 @@ pub(super) enum UsageError {
     #[error("lifetime `{0}` is neither `reboot` nor `forever`")]
     InvalidLifetime(String),
     #[error("attributes of type `{0}` are not supported")]
-    AttributeType(String),
+    UnsupportedAttributeType(String),
 
     // crm_node.
     #[error("`{0}` is not the number of a node")]
     InvalidNodeNumber(String),
     #[error("nodes are removed by taking their document out of git")]
-    NodeRemoval,
+    NodeRemovalUnsupported,
     #[error("no command is given")]
     NoCommand,
 
@@ -44,7 +44,7 @@ pub(super) enum UsageError {
     NoResource,
     /// The agents VirtualDomain and Xen look for the words "not connected", and then give up without a warning.
     #[error("agents are not connected to utilization: declare it in git, as `utilization`")]
-    ResourceUtilization,
+    ResourceUtilizationUnsupported,
     #[error("only `--ban` and `--locate` are supported")]
-    ResourceCommand,
+    UnsupportedCrmResourceCommand,
 }

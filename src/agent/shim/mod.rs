@@ -14,7 +14,7 @@ mod error;
 mod options;
 mod status;
 
-pub use dampening::{DampenedWrite, Dampening};
+pub use dampening::{AttributeWriteTiming, Dampening};
 pub use status::{ShimClusterStatus, ShimInstance, ShimStatusQuery};
 
 use super::AgentError;
@@ -33,10 +33,10 @@ pub const TOOLS: [&str; 7] =
     ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater", "crm_mon", "cibadmin"];
 /// A stand-in for `pacemakerd`. The agents' function `ocf_local_nodename` asks `crm_node` for the node's name only if
 /// this program exists.
-const PACEMAKERD_SCRIPT: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
+const PACEMAKERD_STUB_SCRIPT: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
 /// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which hafen sets to the directory of its
 /// replacements for Pacemaker's tools.
-const LINKED_SBIN_PROGRAMS: [&str; 4] = ["sm-notify", "clvmd", "cmirrord", "lvmconf"];
+const SBIN_PROGRAMS_TO_SYMLINK: [&str; 4] = ["sm-notify", "clvmd", "cmirrord", "lvmconf"];
 /// Pacemaker's exit code for an object that does not exist (`CRM_EX_NOSUCH`).
 const EXIT_NO_SUCH_OBJECT: i32 = 105;
 /// The exit code for a wrong command line (`EX_USAGE` in sysexits.h).
@@ -83,7 +83,7 @@ pub enum ShimRequest {
     NodeName,
     /// Asks for the numeric id of this node, which never changes (`crm_node --cluster-id`).
     NodeNumber,
-    NodeNameOf {
+    NodeNameForId {
         number: u32,
     },
     /// Asks for all known nodes, with numeric id, name and state (`crm_node --list`).
@@ -114,7 +114,7 @@ pub enum AttributeFormat {
     /// Prints `scope=status  name=NAME value=VALUE`, as `crm_attribute` does.
     CrmAttribute,
     /// Prints `name="NAME" host="NODE" value="VALUE"`, as `attrd_updater` does. Agents run this text through `eval`.
-    Attrd,
+    AttrdUpdaterOutput,
 }
 
 /// The daemon's answer to a [`ShimRequest`].
@@ -171,11 +171,11 @@ pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimRequest
     let Some(option_table) = option_table_of(tool) else {
         return ShimRequest::Unsupported { reason: format!("`{tool}` is not a tool that hafen stands in for") };
     };
-    parse_call(tool, option_table, args, instance)
+    parse_tool_command_line(tool, option_table, args, instance)
         .unwrap_or_else(|error| ShimRequest::Unsupported { reason: format!("{tool}: {error}") })
 }
 
-fn parse_call(
+fn parse_tool_command_line(
     tool: &str,
     option_table: OptionTable,
     args: &[String],
@@ -188,11 +188,11 @@ fn parse_call(
         "crm_mon" if has_option(&options, 'X') || option_value(&options, '=') == Some("xml") => {
             Ok(ShimRequest::Status(ShimStatusQuery::CrmMon))
         }
-        "crm_mon" => Err(UsageError::OutputFormat),
+        "crm_mon" => Err(UsageError::UnsupportedOutputFormat),
         "cibadmin" if has_option(&options, 'Q') => {
             ShimStatusQuery::from_xpath(option_value(&options, 'A')).map(ShimRequest::Status)
         }
-        "cibadmin" => Err(UsageError::CibChange),
+        "cibadmin" => Err(UsageError::CibChangeUnsupported),
         "attrd_updater" => parse_attribute_call(&options, AttributeTool::AttrdUpdater, instance),
         "crm_master" => parse_attribute_call(&options, AttributeTool::CrmMaster, instance),
         _ => parse_attribute_call(&options, AttributeTool::CrmAttribute, instance),
@@ -220,12 +220,12 @@ pub fn render(call: &ShimRequest, response: &ShimResponse) -> ShimOutput {
             let online = nodes.iter().filter(|node| node.online).map(|node| format!("{} ", node.name));
             ShimOutput::success(online.collect::<String>() + "\n")
         }
-        (_, ShimResponse::Nodes(nodes)) => ShimOutput::success(nodes.iter().map(member_line).collect()),
+        (_, ShimResponse::Nodes(nodes)) => ShimOutput::success(nodes.iter().map(crm_node_list_line).collect()),
     }
 }
 
 /// A line of `crm_node --list`.
-fn member_line(node: &ShimNode) -> String {
+fn crm_node_list_line(node: &ShimNode) -> String {
     let state = if node.online { "member" } else { "lost" };
     format!("{} {} {state}\n", node.number, node.name)
 }
@@ -238,9 +238,9 @@ pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentEr
     for tool in TOOLS {
         write_script(shim_dir, tool, &tool_script(&binary, tool))?;
     }
-    write_script(shim_dir, "pacemakerd", PACEMAKERD_SCRIPT)?;
+    write_script(shim_dir, "pacemakerd", PACEMAKERD_STUB_SCRIPT)?;
     write_script(shim_dir, super::guest::FENCE_PEER_HANDLER, &super::guest::fence_peer_script(&binary))?;
-    for name in LINKED_SBIN_PROGRAMS {
+    for name in SBIN_PROGRAMS_TO_SYMLINK {
         let real_path = Path::new("/usr/sbin").join(name);
         let link = shim_dir.join(name);
         if real_path.exists() && !link.exists() {
@@ -283,7 +283,7 @@ fn render_attribute(
             };
             format!("scope={scope}  name={name} value={}\n", value.map_or("(null)", String::as_str))
         }
-        (AttributeFormat::Attrd, Some(value)) => {
+        (AttributeFormat::AttrdUpdaterOutput, Some(value)) => {
             let host = node.map_or("", NodeId::as_str);
             format!(
                 "name=\"{}\" host=\"{}\" value=\"{}\"\n",
@@ -292,7 +292,7 @@ fn render_attribute(
                 shell_escape(value)
             )
         }
-        (AttributeFormat::ValueOnly | AttributeFormat::Attrd, None) => String::new(),
+        (AttributeFormat::ValueOnly | AttributeFormat::AttrdUpdaterOutput, None) => String::new(),
     };
     let stderr = if is_missing { format!("no attribute `{name}`\n") } else { String::new() };
     ShimOutput { stdout, stderr, exit_code: if is_missing { EXIT_NO_SUCH_OBJECT } else { 0 } }
@@ -324,13 +324,13 @@ fn parse_attribute_call(
     instance: Option<&str>,
 ) -> Result<ShimRequest, UsageError> {
     if has_option(options, 'z') {
-        return Err(UsageError::NodeUtilization);
+        return Err(UsageError::NodeUtilizationUnsupported);
     }
     if has_option(options, 'P') || has_option(options, 'A') {
-        return Err(UsageError::Pattern);
+        return Err(UsageError::PatternUnsupported);
     }
     let name = parse_attribute_name(options, tool, instance)?;
-    let owner = parse_owner(options, tool)?;
+    let owner = parse_attribute_owner(options, tool)?;
     // `-d` is the delay for attrd_updater, and the default value for the other tools.
     let (delay, default) = match (tool, option_value(options, 'd')) {
         (AttributeTool::AttrdUpdater, Some(text)) => {
@@ -347,7 +347,7 @@ fn parse_attribute_call(
         return Ok(ShimRequest::SetAttribute { owner, name, value: Some(value.into()), delay });
     }
     let style = match tool {
-        AttributeTool::AttrdUpdater => AttributeFormat::Attrd,
+        AttributeTool::AttrdUpdater => AttributeFormat::AttrdUpdaterOutput,
         AttributeTool::CrmAttribute | AttributeTool::CrmMaster if has_option(options, 'q') => {
             AttributeFormat::ValueOnly
         }
@@ -374,18 +374,19 @@ fn parse_attribute_name(
         return option_value(options, 'n').map(str::to_owned).ok_or(UsageError::NoAttribute);
     }
     let resource_option = if tool == AttributeTool::CrmAttribute { 'p' } else { 'r' };
-    let instance = option_value(options, resource_option).or(instance).ok_or(UsageError::NoResourceForScore)?;
+    let instance =
+        option_value(options, resource_option).or(instance).ok_or(UsageError::NoResourceForPromotionScore)?;
     Ok(format!("master-{instance}"))
 }
 
-fn parse_owner(options: &[ParsedOption], tool: AttributeTool) -> Result<AttributeOwner, UsageError> {
+fn parse_attribute_owner(options: &[ParsedOption], tool: AttributeTool) -> Result<AttributeOwner, UsageError> {
     let lifetime = match (option_value(options, 'l'), option_value(options, 't')) {
         _ if tool == AttributeTool::AttrdUpdater => AttributeLifetime::Reboot,
         (Some("reboot"), _) | (None, Some("status")) => AttributeLifetime::Reboot,
         (Some("forever"), _) | (None, Some("nodes")) => AttributeLifetime::Forever,
         (Some(other), _) => return Err(UsageError::InvalidLifetime(other.to_owned())),
         (None, Some("crm_config")) => return Ok(AttributeOwner::Cluster),
-        (None, Some(other)) => return Err(UsageError::AttributeType(other.to_owned())),
+        (None, Some(other)) => return Err(UsageError::UnsupportedAttributeType(other.to_owned())),
         (None, None) if is_promotion_score(options, tool) => AttributeLifetime::Reboot,
         (None, None) if has_option(options, 'N') => AttributeLifetime::Forever,
         (None, None) => return Ok(AttributeOwner::Cluster),
@@ -403,10 +404,10 @@ fn parse_crm_node(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
         Some(('l', _)) => ShimRequest::Members,
         Some(('p', _)) => ShimRequest::Partition,
         Some(('q', _)) => ShimRequest::Quorate,
-        Some(('N', Some(number))) => ShimRequest::NodeNameOf {
+        Some(('N', Some(number))) => ShimRequest::NodeNameForId {
             number: number.parse().map_err(|_| UsageError::InvalidNodeNumber(number.clone()))?,
         },
-        Some(_) => return Err(UsageError::NodeRemoval),
+        Some(_) => return Err(UsageError::NodeRemovalUnsupported),
         None => return Err(UsageError::NoCommand),
     })
 }
@@ -420,8 +421,8 @@ fn parse_crm_resource(options: &[ParsedOption]) -> Result<ShimRequest, UsageErro
         Some('W') => Ok(ShimRequest::Status(ShimStatusQuery::Locate(resource?))),
         // Agents cannot set a utilization under hafen, so deleting one has nothing to do.
         Some(_) if has_option(options, 'd') => Ok(ShimRequest::NoOp),
-        Some(_) => Err(UsageError::ResourceUtilization),
-        None => Err(UsageError::ResourceCommand),
+        Some(_) => Err(UsageError::ResourceUtilizationUnsupported),
+        None => Err(UsageError::UnsupportedCrmResourceCommand),
     }
 }
 

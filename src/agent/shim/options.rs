@@ -115,9 +115,9 @@ pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<P
     let mut parser = OptionParser { table, args: args.iter().peekable(), parsed: Vec::new() };
     while let Some(arg) = parser.args.next() {
         if let Some(long) = arg.strip_prefix("--") {
-            parser.parse_long(arg, long)?;
+            parser.parse_long_option(arg, long)?;
         } else if let Some(short_options) = arg.strip_prefix('-') {
-            parser.parse_shorts(arg, short_options)?;
+            parser.parse_short_options(arg, short_options)?;
         }
     }
     Ok(parser.parsed)
@@ -132,7 +132,7 @@ struct OptionParser<'a> {
 
 impl OptionParser<'_> {
     /// Parses `--name` or `--name=value`. `long` is `arg` without its dashes.
-    fn parse_long(&mut self, arg: &str, long: &str) -> Result<(), UsageError> {
+    fn parse_long_option(&mut self, arg: &str, long: &str) -> Result<(), UsageError> {
         let (name, attached_value) = match long.split_once('=') {
             Some((name, value)) => (name, Some(value)),
             None => (long, None),
@@ -144,7 +144,7 @@ impl OptionParser<'_> {
     }
 
     /// Parses a group of short options, of which the last may have a value. `short_options` is `arg` without its dash.
-    fn parse_shorts(&mut self, arg: &str, short_options: &str) -> Result<(), UsageError> {
+    fn parse_short_options(&mut self, arg: &str, short_options: &str) -> Result<(), UsageError> {
         let mut rest = short_options.chars();
         while let Some(given_letter) = rest.next() {
             let short = self.resolve_alias(given_letter);

@@ -42,7 +42,7 @@ impl ShimStatusQuery {
     /// The query of `cibadmin --query`, with or without `--xpath`.
     pub(super) fn from_xpath(xpath: Option<&str>) -> Result<Self, UsageError> {
         let Some(xpath) = xpath else { return Ok(Self::Cib) };
-        Self::parse_attribute_xpath(xpath).ok_or_else(|| UsageError::Xpath(xpath.to_owned()))
+        Self::parse_attribute_xpath(xpath).ok_or_else(|| UsageError::UnsupportedXpath(xpath.to_owned()))
     }
 
     /// Parses `//node_state//nvpair[@name='NAME']`, in which `[@crmd='online']` may follow `node_state`.
@@ -73,7 +73,11 @@ impl ShimClusterStatus {
                 Some(format!("<xpath-query>\n{nvpairs}</xpath-query>\n"))
             }
             ShimStatusQuery::Locate(resource) => Some(
-                self.instances.iter().filter(|instance| instance.resource == *resource).map(location_line).collect(),
+                self.instances
+                    .iter()
+                    .filter(|instance| instance.resource == *resource)
+                    .map(crm_resource_locate_line)
+                    .collect(),
             ),
         }
     }
@@ -98,7 +102,7 @@ impl ShimClusterStatus {
 }
 
 /// A line of `crm_resource --locate`.
-fn location_line(instance: &ShimInstance) -> String {
+fn crm_resource_locate_line(instance: &ShimInstance) -> String {
     // DRBD's agent expects `Master`, the old name of the promoted role.
     let role = if instance.role == "Promoted" { " Master" } else { "" };
     format!("resource {} is running on: {}{role}\n", instance.resource, instance.node)

@@ -70,8 +70,8 @@ fn attributes_are_read_and_deleted_as_agents_do_it() {
             "crm_master -N n1 -l reboot -G --quiet",
             get(node_owner("n1", Reboot), "master-db", AttributeFormat::ValueOnly),
         ),
-        ("attrd_updater -p -N n1 -n g -Q", get(node_owner("n1", Reboot), "g", AttributeFormat::Attrd)),
-        ("attrd_updater --query -n g -N n1", get(node_owner("n1", Reboot), "g", AttributeFormat::Attrd)),
+        ("attrd_updater -p -N n1 -n g -Q", get(node_owner("n1", Reboot), "g", AttributeFormat::AttrdUpdaterOutput)),
+        ("attrd_updater --query -n g -N n1", get(node_owner("n1", Reboot), "g", AttributeFormat::AttrdUpdaterOutput)),
         ("crm_attribute -p -D", delete(node_owner("", Reboot), "master-db")),
         ("crm_attribute -N n1 -l reboot --name b -D", delete(node_owner("n1", Reboot), "b")),
         ("attrd_updater -D -S state -n ip", delete(node_owner("", Reboot), "ip")),
@@ -86,7 +86,7 @@ fn other_calls_are_node_queries_bans_or_unsupported() {
     assert_eq!(parse_line("crm_node -l -p"), ShimRequest::Partition);
     assert_eq!(parse_line("crm_node --list"), ShimRequest::Members);
     assert_eq!(parse_line("crm_node -q"), ShimRequest::Quorate);
-    assert_eq!(parse_line("crm_node -N 2"), ShimRequest::NodeNameOf { number: 2 });
+    assert_eq!(parse_line("crm_node -N 2"), ShimRequest::NodeNameForId { number: 2 });
     let ban = ShimRequest::Ban { resource: "pg".into(), node: Some("n1".into()) };
     assert_eq!(parse_line("crm_resource -B -r pg:0 -N n1 -Q"), ban);
     for line in [
@@ -232,7 +232,7 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
         let files = fs::read_dir(&dir).expect("`make deps` installs the agents");
         for file in files.flatten() {
             let agent = format!("ocf:{provider}:{}", file.file_name().display());
-            if hafen_model::agent::known_agents::pacemaker_dependency(&agent).is_some() {
+            if hafen_model::agent::known_agents::why_agent_needs_pacemaker(&agent).is_some() {
                 continue;
             }
             let script = fs::read_to_string(file.path()).unwrap_or_default();

@@ -22,7 +22,7 @@ const WDIOF_SETTIMEOUT: u32 = 0x0080;
 pub const WDIOF_MAGICCLOSE: u32 = 0x0100;
 /// The major and minor number of `/dev/watchdog`. This device file stands for `watchdog0`, or for a legacy driver that
 /// has no entry in `/sys/class/watchdog`.
-const MISC_DEVICE_NUMBERS: (u64, u64) = (10, 130);
+const DEV_WATCHDOG_MAJOR_MINOR: (u64, u64) = (10, 130);
 
 /// The facts about a device that can be read without opening it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,12 +34,12 @@ pub struct WatchdogSysfsInfo {
     /// Whether the watchdog's timer is running.
     pub is_active: bool,
     /// Why the device would not reset this machine when it expires. None if no such reason is known.
-    pub no_reset_reason: Option<String>,
+    pub why_it_cannot_reset_machine: Option<String>,
 }
 
 /// The description that an open device gives of itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct WatchdogSupport {
+pub struct WatchdogIdentityAndOptions {
     pub options: u32,
     pub identity: String,
 }
@@ -47,7 +47,7 @@ pub struct WatchdogSupport {
 /// The kernel's interface to watchdog devices. Tests use a fake implementation.
 pub trait WatchdogDriver: Send + Sync {
     fn sysfs_info(&self, path: &Path) -> WatchdogSysfsInfo;
-    fn query_support(&self, device: &File) -> io::Result<WatchdogSupport>;
+    fn query_identity_and_options(&self, device: &File) -> io::Result<WatchdogIdentityAndOptions>;
     /// Sets the time-out as close to `seconds` as the driver allows, and returns the actual time-out. With None, only
     /// reads the time-out.
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32>;
@@ -79,12 +79,12 @@ impl WatchdogDriver for LinuxWatchdogDriver {
         WatchdogSysfsInfo::read(Path::new("/sys"), (nix::sys::stat::major(device), nix::sys::stat::minor(device)))
     }
 
-    fn query_support(&self, device: &File) -> io::Result<WatchdogSupport> {
+    fn query_identity_and_options(&self, device: &File) -> io::Result<WatchdogIdentityAndOptions> {
         let mut info = ioctl::RawWatchdogInfo::default();
         // SAFETY: `device` keeps the descriptor open, and `RawWatchdogInfo` has the layout that the driver fills.
         unsafe { ioctl::support(device.as_raw_fd(), &raw mut info) }?;
         let identity = String::from_utf8_lossy(&info.identity).trim_end_matches('\0').to_owned();
-        Ok(WatchdogSupport { options: info.options, identity })
+        Ok(WatchdogIdentityAndOptions { options: info.options, identity })
     }
 
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32> {
@@ -110,7 +110,7 @@ impl WatchdogDriver for LinuxWatchdogDriver {
 impl WatchdogSysfsInfo {
     /// Reads what sysfs shows about the watchdog with this major and minor device number.
     fn read(sysfs_root: &Path, (major, minor): (u64, u64)) -> Self {
-        if (major, minor) != MISC_DEVICE_NUMBERS {
+        if (major, minor) != DEV_WATCHDOG_MAJOR_MINOR {
             return Self::from_device_dir(&sysfs_root.join(format!("dev/char/{major}:{minor}")));
         }
         let first_watchdog = sysfs_root.join("class/watchdog/watchdog0");
@@ -134,7 +134,7 @@ impl WatchdogSysfsInfo {
             timeouts,
             nowayout: read_trimmed(dir.join("nowayout")).map(|text| text != "0"),
             is_active: read_trimmed(dir.join("state")).as_deref() == Some("active"),
-            no_reset_reason: None,
+            why_it_cannot_reset_machine: None,
         }
     }
 
@@ -146,7 +146,7 @@ impl WatchdogSysfsInfo {
             timeouts: None,
             nowayout: read_trimmed(parameters.join("nowayout")).map(|text| text != "N"),
             is_active: false,
-            no_reset_reason: no_action
+            why_it_cannot_reset_machine: no_action
                 .map(|_| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
         }
     }
@@ -191,10 +191,11 @@ mod tests {
         let seconds = Duration::from_secs;
         let timeouts =
             Some(WatchdogTimeouts { current: seconds(30), min: seconds(2), max: Some(seconds(613)), is_fixed: false });
-        let expected = WatchdogSysfsInfo { timeouts, nowayout: Some(false), is_active: true, no_reset_reason: None };
+        let expected =
+            WatchdogSysfsInfo { timeouts, nowayout: Some(false), is_active: true, why_it_cannot_reset_machine: None };
         assert_eq!(WatchdogSysfsInfo::read(sysfs_with("dev/char/246:1", "0").path(), (246, 1)), expected);
         assert_eq!(
-            WatchdogSysfsInfo::read(sysfs_with("class/watchdog/watchdog0", "1").path(), MISC_DEVICE_NUMBERS),
+            WatchdogSysfsInfo::read(sysfs_with("class/watchdog/watchdog0", "1").path(), DEV_WATCHDOG_MAJOR_MINOR),
             WatchdogSysfsInfo { nowayout: Some(true), ..expected }
         );
     }
@@ -206,7 +207,7 @@ mod tests {
             let (action_path, nowayout_path) = (format!("{dir}/action"), format!("{dir}/nowayout"));
             WatchdogSysfsInfo::read(
                 fake_sysfs(&[(&action_path, action), (&nowayout_path, nowayout)]).path(),
-                MISC_DEVICE_NUMBERS,
+                DEV_WATCHDOG_MAJOR_MINOR,
             )
         };
         assert_eq!(
@@ -214,12 +215,15 @@ mod tests {
             WatchdogSysfsInfo { nowayout: Some(false), ..WatchdogSysfsInfo::default() }
         );
         assert_eq!(info_with("reset", "Y"), WatchdogSysfsInfo { nowayout: Some(true), ..WatchdogSysfsInfo::default() });
-        assert!(info_with("none", "N").no_reset_reason.is_some());
+        assert!(info_with("none", "N").why_it_cannot_reset_machine.is_some());
     }
 
     #[test]
     fn an_empty_sysfs_gives_no_information() {
         assert_eq!(WatchdogSysfsInfo::read(fake_sysfs(&[]).path(), (246, 1)), WatchdogSysfsInfo::default());
-        assert_eq!(WatchdogSysfsInfo::read(fake_sysfs(&[]).path(), MISC_DEVICE_NUMBERS), WatchdogSysfsInfo::default());
+        assert_eq!(
+            WatchdogSysfsInfo::read(fake_sysfs(&[]).path(), DEV_WATCHDOG_MAJOR_MINOR),
+            WatchdogSysfsInfo::default()
+        );
     }
 }

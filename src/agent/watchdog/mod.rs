@@ -36,12 +36,12 @@ const SOFTDOG_IDENTITY: &str = "Software Watchdog";
 /// running after a close without `V` all the same.
 const IPMI_IDENTITY: &str = "IPMI";
 /// The file that holds the time until which petting is allowed. It is gone after a boot, like all of `/run`.
-const LEASE_FILE: &str = "lease";
+const PET_DEADLINE_FILE: &str = "lease";
 /// The petting deadline of a released watchdog that cannot be stopped. Such a device is petted for ever.
-const NO_DEADLINE: Duration = Duration::from_millis(u64::MAX);
+const PET_FOREVER_DEADLINE: Duration = Duration::from_millis(u64::MAX);
 /// How long petting continues when a released watchdog that could not be stopped is armed again. The reconciler sets
 /// the real deadline within milliseconds.
-const REARM_GRACE: Duration = Duration::from_secs(1);
+const PET_TIME_AFTER_REARMING: Duration = Duration::from_secs(1);
 /// How long a daemon that shuts down waits for the watchdog to be released. This is longer than any driver takes.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,7 +64,7 @@ pub enum WatchdogError {
 
 /// The watchdog of this machine, armed or not.
 pub struct Watchdog {
-    shared: Arc<WatchdogShared>,
+    shared: Arc<SharedWatchdogState>,
     commands: mpsc::Sender<WatchdogCommand>,
 }
 
@@ -84,16 +84,16 @@ enum WatchdogCommand {
 
 type WatchdogCallback<T> = Box<dyn FnOnce(T) + Send>;
 
-struct WatchdogShared {
+struct SharedWatchdogState {
     driver: Box<dyn WatchdogDriver>,
-    lease_file: PathBuf,
+    pet_deadline_file: PathBuf,
     boot: BootId,
-    state: Mutex<DeviceState>,
+    state: Mutex<WatchdogDeviceState>,
     state_changed: Condvar,
 }
 
 #[derive(Default)]
-struct DeviceState {
+struct WatchdogDeviceState {
     device: Option<OpenWatchdog>,
     pet_deadline: Duration,
     /// Released devices that cannot be stopped.
@@ -115,14 +115,14 @@ impl Watchdog {
     }
 
     fn with_driver(driver: Box<dyn WatchdogDriver>, run_dir: &Path, boot: &BootId) -> Self {
-        let shared = Arc::new(WatchdogShared {
+        let shared = Arc::new(SharedWatchdogState {
             driver,
-            lease_file: run_dir.join(LEASE_FILE),
+            pet_deadline_file: run_dir.join(PET_DEADLINE_FILE),
             boot: boot.clone(),
             state: Mutex::default(),
             state_changed: Condvar::new(),
         });
-        shared.take_over();
+        shared.resume_petting_after_restart();
         let (commands, receiver) = mpsc::channel();
         let pet_thread_state = Arc::clone(&shared);
         let command_thread_state = Arc::clone(&shared);
@@ -161,7 +161,7 @@ impl Watchdog {
             return;
         }
         let previous_deadline = std::mem::replace(&mut state.pet_deadline, until);
-        if let Err(error) = self.shared.write_lease_file(&state) {
+        if let Err(error) = self.shared.write_pet_deadline_file(&state) {
             tracing::error!(%error, "the watchdog may not be petted longer");
             state.pet_deadline = previous_deadline.min(until);
             return;
@@ -195,11 +195,11 @@ fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) {
 }
 
 /// The thread that pets the devices. It checks before each pet whether petting is still allowed.
-fn pet_loop(shared: &WatchdogShared) {
+fn pet_loop(shared: &SharedWatchdogState) {
     let mut state = shared.lock();
     let mut expiry_logged = false;
     loop {
-        let may_pet = boot_time() < state.pet_deadline;
+        let may_pet = time_since_boot() < state.pet_deadline;
         if let Some(device) = &state.device {
             if may_pet {
                 shared.keep_alive(device);
@@ -220,10 +220,10 @@ fn pet_loop(shared: &WatchdogShared) {
     }
 }
 
-impl WatchdogShared {
+impl SharedWatchdogState {
     /// Locks the state of the watchdog devices. A poisoned mutex is ignored, because every holder leaves that state
     /// consistent.
-    fn lock(&self) -> MutexGuard<'_, DeviceState> {
+    fn lock(&self) -> MutexGuard<'_, WatchdogDeviceState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -245,7 +245,7 @@ impl WatchdogShared {
         // If the device is armed already, the cluster may still rely on it. Do not stop it, whatever fails here.
         let is_armed = state.device.as_ref().is_some_and(|device| device.path == path);
         let is_open = is_armed || state.unstoppable_devices.iter().any(|device| device.path == path);
-        let timeout = if is_open { timeout } else { self.choose_timeout(path, timeout, timing)? };
+        let timeout = if is_open { timeout } else { self.choose_watchdog_timeout(path, timeout, timing)? };
         let new_device = if is_open { None } else { Some(open(path)?) };
         if state.device.as_ref().is_some_and(|device| device.path != path) {
             // A different device is wanted. The new one is open, so release the old one.
@@ -254,14 +254,14 @@ impl WatchdogShared {
         if let Some(index) = state.unstoppable_devices.iter().position(|device| device.path == path) {
             let device = state.unstoppable_devices.remove(index);
             state.device = Some(device);
-            state.pet_deadline = boot_time() + REARM_GRACE;
+            state.pet_deadline = time_since_boot() + PET_TIME_AFTER_REARMING;
         } else if let Some(device) = new_device {
             state.device = Some(device);
             state.pet_deadline = Duration::ZERO;
         }
         let result = self
             .configure(&mut state, Some(timeout))
-            .and_then(|watchdog_info| self.write_lease_file(&state).map(|()| watchdog_info));
+            .and_then(|watchdog_info| self.write_pet_deadline_file(&state).map(|()| watchdog_info));
         if result.is_err() && !is_armed {
             self.stop_or_pet_forever(&mut state);
         }
@@ -271,9 +271,14 @@ impl WatchdogShared {
 
     /// The supported time-out that is nearest to `timeout`, for a device that is not open yet. Fails if that time-out
     /// is not safe with the lease `timing`.
-    fn choose_timeout(&self, path: &Path, timeout: Duration, timing: LeaseTiming) -> Result<Duration, WatchdogError> {
+    fn choose_watchdog_timeout(
+        &self,
+        path: &Path,
+        timeout: Duration,
+        timing: LeaseTiming,
+    ) -> Result<Duration, WatchdogError> {
         let sysfs_info = self.driver.sysfs_info(path);
-        if let Some(why) = sysfs_info.no_reset_reason {
+        if let Some(why) = sysfs_info.why_it_cannot_reset_machine {
             return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
         let Some(timeouts) = sysfs_info.timeouts else { return Ok(timeout) };
@@ -288,13 +293,17 @@ impl WatchdogShared {
 
     /// Sets the time-out, reads back the actual value, and returns the facts about the device. The device runs from
     /// here on, even if opening it did not start it.
-    fn configure(&self, state: &mut DeviceState, timeout: Option<Duration>) -> Result<WatchdogInfo, WatchdogError> {
+    fn configure(
+        &self,
+        state: &mut WatchdogDeviceState,
+        timeout: Option<Duration>,
+    ) -> Result<WatchdogInfo, WatchdogError> {
         let Some(device) = &mut state.device else {
             return Err(WatchdogError::Unusable { path: PathBuf::new(), why: "there is no device".into() });
         };
         let path = device.path.clone();
         let ioctl_error = |source| WatchdogError::Ioctl { path: path.clone(), source };
-        let support = self.driver.query_support(&device.file).map_err(ioctl_error)?;
+        let support = self.driver.query_identity_and_options(&device.file).map_err(ioctl_error)?;
         let seconds = timeout.map(|timeout| i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX));
         let seconds = self.driver.set_timeout(&device.file, seconds).map_err(ioctl_error)?;
         device.timeout = Duration::from_secs(u64::try_from(seconds).unwrap_or(0).max(1));
@@ -321,13 +330,14 @@ impl WatchdogShared {
         let mut state = self.lock();
         self.stop_or_pet_forever(&mut state);
         self.state_changed.notify_all();
-        let warnings: Vec<String> = state.unstoppable_devices.iter().map(OpenWatchdog::unstoppable_warning).collect();
+        let warnings: Vec<String> =
+            state.unstoppable_devices.iter().map(OpenWatchdog::cannot_be_stopped_warning).collect();
         if warnings.is_empty() { None } else { Some(warnings.join("; ")) }
     }
 
     /// Stops the armed watchdog. If it cannot be stopped, moves it to `state.unstoppable_devices`, where it is petted
     /// for ever.
-    fn stop_or_pet_forever(&self, state: &mut DeviceState) {
+    fn stop_or_pet_forever(&self, state: &mut WatchdogDeviceState) {
         if let Some(device) = state.device.take() {
             match self.stop(device) {
                 Ok(()) => tracing::info!("the watchdog is disarmed"),
@@ -335,7 +345,7 @@ impl WatchdogShared {
             }
         }
         state.pet_deadline = Duration::ZERO;
-        if let Err(error) = self.write_lease_file(state) {
+        if let Err(error) = self.write_pet_deadline_file(state) {
             tracing::error!(%error, "a daemon that starts anew will not know of the watchdog");
         }
     }
@@ -362,29 +372,29 @@ impl WatchdogShared {
     }
 
     /// Writes one line for each device: the boot, the time until which petting is allowed, and the path.
-    fn write_lease_file(&self, state: &DeviceState) -> Result<(), WatchdogError> {
+    fn write_pet_deadline_file(&self, state: &WatchdogDeviceState) -> Result<(), WatchdogError> {
         let armed_devices = state.device.iter().map(|device| (device, state.pet_deadline));
-        let unstoppable_devices = state.unstoppable_devices.iter().map(|device| (device, NO_DEADLINE));
+        let unstoppable_devices = state.unstoppable_devices.iter().map(|device| (device, PET_FOREVER_DEADLINE));
         let mut text = String::new();
         for (device, until) in armed_devices.chain(unstoppable_devices) {
             text.push_str(&format!("{} {} {}\n", self.boot, until.as_millis(), device.path.display()));
         }
         let write_result = if text.is_empty() {
-            crate::files::none_if_missing(fs::remove_file(&self.lease_file)).map(drop)
+            crate::files::none_if_missing(fs::remove_file(&self.pet_deadline_file)).map(drop)
         } else {
-            hafen_fs::replace_unsynced(&self.lease_file, text.as_bytes(), FileMode::Default)
+            hafen_fs::replace_unsynced(&self.pet_deadline_file, text.as_bytes(), FileMode::Default)
         };
-        write_result.map_err(|source| WatchdogError::File { path: self.lease_file.clone(), source })
+        write_result.map_err(|source| WatchdogError::File { path: self.pet_deadline_file.clone(), source })
     }
 
     /// The devices that the daemon was allowed to pet before its restart, each with its deadline. Lines of another boot
     /// and unreadable lines are ignored.
-    fn read_lease_file(&self) -> Vec<(PathBuf, Duration)> {
-        let text = fs::read_to_string(&self.lease_file).unwrap_or_default();
-        text.lines().filter_map(|line| self.parse_lease_line(line)).collect()
+    fn read_pet_deadline_file(&self) -> Vec<(PathBuf, Duration)> {
+        let text = fs::read_to_string(&self.pet_deadline_file).unwrap_or_default();
+        text.lines().filter_map(|line| self.parse_pet_deadline_line(line)).collect()
     }
 
-    fn parse_lease_line(&self, line: &str) -> Option<(PathBuf, Duration)> {
+    fn parse_pet_deadline_line(&self, line: &str) -> Option<(PathBuf, Duration)> {
         let (boot, rest) = line.split_once(' ')?;
         let (until_ms, path) = rest.split_once(' ')?;
         if boot != self.boot.as_str() {
@@ -395,16 +405,16 @@ impl WatchdogShared {
 
     /// Reopens the watchdogs that were running before the daemon restarted, and continues to pet them. This must happen
     /// at once, because their timers keep running.
-    fn take_over(&self) {
+    fn resume_petting_after_restart(&self) {
         let mut state = self.lock();
-        for (path, until) in self.read_lease_file().into_iter().filter(|(_, until)| boot_time() < *until) {
+        for (path, until) in self.read_pet_deadline_file().into_iter().filter(|(_, until)| time_since_boot() < *until) {
             let resumed_device = open(&path).and_then(|device| {
                 let mut temporary_state =
-                    DeviceState { device: Some(device), pet_deadline: until, unstoppable_devices: Vec::new() };
+                    WatchdogDeviceState { device: Some(device), pet_deadline: until, unstoppable_devices: Vec::new() };
                 self.configure(&mut temporary_state, None).map(|_| temporary_state.device)
             });
             match resumed_device {
-                Ok(device) if until == NO_DEADLINE => state.unstoppable_devices.extend(device),
+                Ok(device) if until == PET_FOREVER_DEADLINE => state.unstoppable_devices.extend(device),
                 Ok(device) => {
                     state.device = device;
                     state.pet_deadline = until;
@@ -421,7 +431,7 @@ impl WatchdogShared {
 
 impl OpenWatchdog {
     /// The message for operators about a device that cannot be stopped after its release.
-    fn unstoppable_warning(&self) -> String {
+    fn cannot_be_stopped_warning(&self) -> String {
         let path = self.path.display();
         let identity = &self.identity;
         let seconds = self.timeout.as_secs();
@@ -448,7 +458,7 @@ fn is_virtual_machine() -> bool {
 }
 
 /// The time since boot, including suspend (`CLOCK_BOOTTIME`). Leases are measured with this clock.
-fn boot_time() -> Duration {
+fn time_since_boot() -> Duration {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME)
         .expect("CLOCK_BOOTTIME exists since Linux 2.6.39, older than anything Rust supports");
     Duration::new(u64::try_from(time.tv_sec()).unwrap_or(0), u32::try_from(time.tv_nsec()).unwrap_or(0))

@@ -1,6 +1,6 @@
 //! Tests with files and pipes as devices, and a table as their driver.
 
-use super::driver::{WatchdogSupport, WatchdogSysfsInfo};
+use super::driver::{WatchdogIdentityAndOptions, WatchdogSysfsInfo};
 use super::*;
 use hafen_model::watchdog::WatchdogTimeouts;
 use std::io::Read;
@@ -44,8 +44,8 @@ impl WatchdogDriver for FakeWatchdogDriver {
     fn sysfs_info(&self, _: &Path) -> WatchdogSysfsInfo {
         self.sysfs_info.clone()
     }
-    fn query_support(&self, _: &File) -> io::Result<WatchdogSupport> {
-        Ok(WatchdogSupport { options: self.options, identity: self.identity.into() })
+    fn query_identity_and_options(&self, _: &File) -> io::Result<WatchdogIdentityAndOptions> {
+        Ok(WatchdogIdentityAndOptions { options: self.options, identity: self.identity.into() })
     }
     fn set_timeout(&self, _: &File, seconds: Option<i32>) -> io::Result<i32> {
         Ok((seconds.unwrap_or(1) + self.timeout_step - 1) / self.timeout_step * self.timeout_step)
@@ -87,12 +87,12 @@ fn a_file_that_is_no_watchdog_is_refused_with_its_path() {
 #[test]
 fn a_daemon_pets_no_longer_than_the_one_before_it_was_allowed_to() {
     let dir = tempfile::tempdir().unwrap();
-    let leases_of = |boot: &str| Watchdog::resume(dir.path(), &BootId::new(boot)).shared.read_lease_file();
+    let leases_of = |boot: &str| Watchdog::resume(dir.path(), &BootId::new(boot)).shared.read_pet_deadline_file();
     assert_eq!(leases_of("b"), []);
-    fs::write(dir.path().join(LEASE_FILE), "b 1500 /dev/none 1\n").unwrap();
+    fs::write(dir.path().join(PET_DEADLINE_FILE), "b 1500 /dev/none 1\n").unwrap();
     assert_eq!(leases_of("b"), [("/dev/none 1".into(), Duration::from_millis(1_500))]);
     assert_eq!(leases_of("c"), [], "another boot has no lease of this one");
-    fs::write(dir.path().join(LEASE_FILE), "b 15").unwrap();
+    fs::write(dir.path().join(PET_DEADLINE_FILE), "b 15").unwrap();
     assert_eq!(leases_of("b"), [], "half a file allows nothing");
 }
 
@@ -102,10 +102,10 @@ fn a_device_that_can_be_stopped_is_stopped_and_forgotten() {
     let (path, driver) = (create_device_file(dir.path()), FakeWatchdogDriver::new(false));
     let watchdog = driver.start_watchdog(dir.path());
     arm(&watchdog, &path).unwrap();
-    watchdog.pet_until(boot_time() + Duration::from_secs(60));
+    watchdog.pet_until(time_since_boot() + Duration::from_secs(60));
     assert_eq!(release(&watchdog), None);
     assert_eq!(fs::read_to_string(&path).unwrap(), "V");
-    assert!(!dir.path().join(LEASE_FILE).exists());
+    assert!(!dir.path().join(PET_DEADLINE_FILE).exists());
     assert!(!driver.is_petted());
 }
 
@@ -116,7 +116,7 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
     {
         let watchdog = driver.start_watchdog(dir.path());
         arm(&watchdog, &path).unwrap();
-        watchdog.pet_until(boot_time());
+        watchdog.pet_until(time_since_boot());
         assert!(release(&watchdog).unwrap().contains("`nowayout`"));
         assert!(driver.is_petted(), "whatever the lease says");
     }
@@ -127,7 +127,7 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
     assert!(release(&watchdog).is_some(), "it is told again");
     // The device is armed again, so its lease limits the petting again.
     arm(&watchdog, &path).unwrap();
-    watchdog.pet_until(boot_time());
+    watchdog.pet_until(time_since_boot());
     assert!(!next_driver.is_petted());
 }
 
@@ -140,8 +140,10 @@ fn an_unusable_device_is_not_opened() {
     // The file does not exist, so opening it would give another error.
     let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
     assert!(error.to_string().contains("2 x 30s watchdog time-out"), "{error}");
-    driver.sysfs_info =
-        WatchdogSysfsInfo { no_reset_reason: Some("it resets nothing".into()), ..WatchdogSysfsInfo::default() };
+    driver.sysfs_info = WatchdogSysfsInfo {
+        why_it_cannot_reset_machine: Some("it resets nothing".into()),
+        ..WatchdogSysfsInfo::default()
+    };
     let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
     assert!(error.to_string().ends_with("it resets nothing"), "{error}");
 }

@@ -5,7 +5,7 @@ use crate::compat::names_in_alarm;
 use crate::error::ApiError;
 use crate::types::WaitFor;
 use hafen_model::LogIndex;
-use hafen_state::{Alarm, Command, SECTIONS_LEVEL, State};
+use hafen_state::{Alarm, Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
 /// Acknowledges all open alarms, or those that name the node or resource `about`.
@@ -15,13 +15,13 @@ pub(super) fn acknowledge(
     reason: &str,
     by: &str,
 ) -> Result<PreparedOperation, ApiError> {
-    if state.feature_level < SECTIONS_LEVEL {
+    if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
         return Err(ApiError::refused("not every node can acknowledge alarms yet")
             .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
     }
     let mut alarms: Vec<&Alarm> = state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none()).collect();
     if let Some(subject) = about {
-        let names = names_of_subject(state, subject)?;
+        let names = names_to_match_in_alarms(state, subject)?;
         alarms.retain(|alarm| names_in_alarm(alarm).any(|name| names.contains(name)));
     }
     let summary = match (alarms.len(), about) {
@@ -40,7 +40,7 @@ pub(super) fn acknowledge(
 
 /// The names by which the text of an alarm may mention `subject`. For a node or a single resource, that is only its
 /// name. For a group or clone, the names of its members count too.
-fn names_of_subject(state: &State, subject: &str) -> Result<BTreeSet<String>, ApiError> {
+fn names_to_match_in_alarms(state: &State, subject: &str) -> Result<BTreeSet<String>, ApiError> {
     let mut names = BTreeSet::from([subject.to_owned()]);
     if resolve_node(state, subject).is_ok() {
         return Ok(names);

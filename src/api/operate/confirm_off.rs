@@ -31,14 +31,19 @@ pub(super) fn prepare(
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{node} never joined: it holds nothing")));
     };
     let boot = member.incarnation.boot.clone();
-    check_boot(&name, &boot, requested_boot).map_err(|error| error.hint("look again, then say it of this boot"))?;
+    ensure_boot_is_current(&name, &boot, requested_boot)
+        .map_err(|error| error.hint("look again, then say it of this boot"))?;
     let command = Command::ConfirmOff { node: name, boot, by: by.to_owned(), reason: reason.to_owned() };
     let summary = format!("{node} is taken to be off, as {by} states");
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
 /// Refuses a request that is meant for an earlier boot of a node.
-pub(super) fn check_boot(node: &NodeId, current_boot: &BootId, requested_boot: Option<&str>) -> Result<(), ApiError> {
+pub(super) fn ensure_boot_is_current(
+    node: &NodeId,
+    current_boot: &BootId,
+    requested_boot: Option<&str>,
+) -> Result<(), ApiError> {
     match requested_boot {
         Some(requested_boot) if requested_boot != current_boot.as_str() => Err(ApiError::refused(format!(
             "{node} has booted since you looked: its boot is {current_boot}, not {requested_boot}"
@@ -49,7 +54,7 @@ pub(super) fn check_boot(node: &NodeId, current_boot: &BootId, requested_boot: O
 
 /// Refuses the statement that `boot` of `node` is off, if any node has received a heartbeat from that boot within
 /// `required_silence`.
-pub fn refuse_if_heard(
+pub fn ensure_node_is_silent(
     contacts: &HeartbeatContacts,
     leader: Option<&NodeId>,
     node: &NodeId,
@@ -119,7 +124,7 @@ pub(crate) mod tests {
     use super::*;
     use hafen_model::Incarnation;
     use hafen_net::contacts::HeartbeatTable;
-    use hafen_net::datagram::{HeardEntry, Heartbeat};
+    use hafen_net::datagram::{Heartbeat, LastHeardEntry};
 
     const REQUIRED_SILENCE: Duration = Duration::from_millis(1500);
     /// The present time in these tests, in ms. The daemon began to listen at 0.
@@ -136,11 +141,12 @@ pub(crate) mod tests {
     /// The contacts of n1 with n2 and n3 at [`NOW`].
     pub(crate) fn contacts(beats: &[Arrival]) -> HeartbeatContacts {
         let interval = Duration::from_millis(100);
-        let stall_after = Duration::from_secs(60);
-        let mut table = HeartbeatTable::new("n1".into(), incarnation("b1"), interval, stall_after, Duration::ZERO);
+        let thread_stall_threshold = Duration::from_secs(60);
+        let mut table =
+            HeartbeatTable::new("n1".into(), incarnation("b1"), interval, thread_stall_threshold, Duration::ZERO);
         table.set_peers(&[("n2".into(), 1), ("n3".into(), 1)].into(), Duration::ZERO);
         for (seq, (from, boot, arrival_ms, heard)) in (1..).zip(beats) {
-            let report_about_n2 = |(boot, age_ms): &(&str, u32)| HeardEntry {
+            let report_about_n2 = |(boot, age_ms): &(&str, u32)| LastHeardEntry {
                 node: "n2".into(),
                 incarnation: Some(incarnation(boot)),
                 seq: 1,
@@ -157,14 +163,14 @@ pub(crate) mod tests {
             };
             table.accept(&beat, Duration::from_millis(*arrival_ms)).unwrap();
         }
-        table.finish_receive(Duration::from_millis(NOW));
+        table.finish_receive_batch(Duration::from_millis(NOW));
         table.contacts().clone()
     }
 
     /// Whether an operator may state that n2's boot `b2` is off.
     fn confirm_off(beats: &[Arrival], leader: &str) -> Result<(), String> {
         let result =
-            refuse_if_heard(&contacts(beats), Some(&leader.into()), &"n2".into(), &"b2".into(), REQUIRED_SILENCE);
+            ensure_node_is_silent(&contacts(beats), Some(&leader.into()), &"n2".into(), &"b2".into(), REQUIRED_SILENCE);
         result.map_err(|error| {
             assert_eq!(error.code, ErrorCode::Unsafe);
             error.message
@@ -205,7 +211,8 @@ pub(crate) mod tests {
         let mut just_started = contacts(&[]);
         just_started.listening_since = Duration::from_millis(NOW - 1000);
         let refuse = |contacts: &HeartbeatContacts, node: &str| {
-            refuse_if_heard(contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE).map_err(|error| error.message)
+            ensure_node_is_silent(contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE)
+                .map_err(|error| error.message)
         };
         assert!(refuse(&just_started, "n2").unwrap_err().contains("has just begun to listen"));
         assert!(refuse(&just_started, "n1").unwrap_err().contains("itself was asked"));

@@ -1,19 +1,19 @@
 //! Turns an operator's decision about the disk of a guest into a command. This module does no I/O.
 
-use super::{PreparedOperation, state_after};
+use super::{PreparedOperation, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{DiskId, NodeId, duration};
-use hafen_state::{Command, DiskCommand, DiskDecision, DiskRecord, State};
+use hafen_state::{Command, DiskCommand, DiskRecord, OperatorDiskDecision, State};
 use std::time::Duration;
 
 /// Prepares the command that destroys a guest's disk, adopts an existing disk, or declares one disk replica to be the
 /// valid one.
-pub(super) fn prepare_decision(
+pub(super) fn prepare_disk_decision(
     state: &State,
     request: &OperateRequest,
     disk: &str,
-    decision: DiskDecision,
+    decision: OperatorDiskDecision,
     by: &str,
 ) -> Result<PreparedOperation, ApiError> {
     let Some(record) = state.disks.get(disk) else {
@@ -23,20 +23,22 @@ pub(super) fn prepare_decision(
     let size = record.size.unwrap_or_default();
     let DiskRecord { place, guest, .. } = record;
     let summary = match &decision {
-        DiskDecision::Destroy if request.dry_run => format!("would destroy {size} {place}, last used by {guest}"),
-        DiskDecision::Destroy => format!("destroying {size} {place}"),
-        DiskDecision::Adopt => {
+        OperatorDiskDecision::Destroy if request.dry_run => {
+            format!("would destroy {size} {place}, last used by {guest}")
+        }
+        OperatorDiskDecision::Destroy => format!("destroying {size} {place}"),
+        OperatorDiskDecision::Adopt => {
             let verb = if request.dry_run { "would use" } else { "uses" };
             format!("{guest} {verb} what lies {place} as {disk}")
         }
-        DiskDecision::Accept(node) => {
+        OperatorDiskDecision::Accept(node) => {
             let verb = if request.dry_run { "would count" } else { "counts" };
             format!("the copy on {node} {verb}; {}", describe_data_loss(record, node, state.now_ms))
         }
     };
     let commands = vec![Command::Disk(DiskCommand::Order { disk: disk.into(), by: by.to_owned(), order: decision })];
     // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
-    state_after(state, &commands)?;
+    state_after_commands(state, &commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 

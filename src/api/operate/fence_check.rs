@@ -8,8 +8,8 @@ use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{DeviceAnswerState, DeviceAnswerView, FenceCheckRequest};
 use hafen_model::{DeviceId, NodeId};
-use hafen_state::node_local::DeviceAnswers;
-use hafen_state::{DeviceVerdict, State};
+use hafen_state::node_local::PowerQueryResults;
+use hafen_state::{FenceDeviceCheckVerdict, State};
 use std::collections::BTreeSet;
 
 /// The results that the checks of the fencing devices have produced so far.
@@ -22,11 +22,11 @@ pub struct FenceCheckProgress {
 
 /// Collects the results of the device checks that began at `since_ms` or later. Fails if there is no device that this
 /// node could check.
-pub fn collect_answers(
+pub fn collect_device_check_results(
     state: &State,
     this_node: &NodeId,
     request: &FenceCheckRequest,
-    answers: &DeviceAnswers,
+    answers: &PowerQueryResults,
     since_ms: u64,
 ) -> Result<FenceCheckProgress, ApiError> {
     let only_node = request.node.as_deref().map(|name| resolve_node(state, name)).transpose()?;
@@ -42,7 +42,7 @@ pub fn collect_answers(
     if !spec.cluster.fencing.enabled {
         return Err(no_devices_error("fencing is disabled", "set `fencing.enabled: true` in the Cluster document"));
     }
-    let unproven_devices = spec.unproven_devices();
+    let devices_with_unreliable_off = spec.devices_with_unreliable_off();
 
     let mut progress = FenceCheckProgress { devices: Vec::new(), is_pending: false };
     for (node, document) in &spec.nodes {
@@ -52,22 +52,27 @@ pub fn collect_answers(
         for name in document.fencing.iter().flatten().collect::<BTreeSet<_>>() {
             let Some(device) = spec.devices.get(name).filter(|device| !device.is_watchdog()) else { continue };
             let fresh_answer = answers.get(&(name.clone(), node.clone())).filter(|answer| answer.began_ms >= since_ms);
-            let (answer, reason) = match (unproven_devices.get(name), fresh_answer.map(|answer| &answer.verdict)) {
-                (Some(reason), _) => (DeviceAnswerState::Unusable, Some(reason.clone())),
-                (None, Some(DeviceVerdict::Usable)) => (DeviceAnswerState::Usable, None),
-                (None, Some(DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason))) => {
-                    (DeviceAnswerState::Unusable, Some(reason.clone()))
-                }
-                (None, None) if device.check.is_zero() => {
-                    (DeviceAnswerState::Unknown, Some("its checks are switched off (`check: 0s`)".to_owned()))
-                }
-                (None, None) => {
-                    progress.is_pending = true;
-                    let reason =
-                        if is_in_use(state, name) { "a fencing attempt uses it" } else { "it has not answered yet" };
-                    (DeviceAnswerState::Unknown, Some(reason.to_owned()))
-                }
-            };
+            let (answer, reason) =
+                match (devices_with_unreliable_off.get(name), fresh_answer.map(|answer| &answer.verdict)) {
+                    (Some(reason), _) => (DeviceAnswerState::Unusable, Some(reason.clone())),
+                    (None, Some(FenceDeviceCheckVerdict::Usable)) => (DeviceAnswerState::Usable, None),
+                    (
+                        None,
+                        Some(FenceDeviceCheckVerdict::Unusable(reason) | FenceDeviceCheckVerdict::Distrusted(reason)),
+                    ) => (DeviceAnswerState::Unusable, Some(reason.clone())),
+                    (None, None) if device.check.is_zero() => {
+                        (DeviceAnswerState::Unknown, Some("its checks are switched off (`check: 0s`)".to_owned()))
+                    }
+                    (None, None) => {
+                        progress.is_pending = true;
+                        let reason = if is_device_in_use(state, name) {
+                            "a fencing attempt uses it"
+                        } else {
+                            "it has not answered yet"
+                        };
+                        (DeviceAnswerState::Unknown, Some(reason.to_owned()))
+                    }
+                };
             progress.devices.push(DeviceAnswerView {
                 device: name.to_string(),
                 agent: device.agent.clone(),
@@ -88,7 +93,7 @@ pub fn collect_answers(
 }
 
 /// Whether a fencing attempt is using a device, which delays its check.
-fn is_in_use(state: &State, device: &DeviceId) -> bool {
+fn is_device_in_use(state: &State, device: &DeviceId) -> bool {
     state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
 }
 
@@ -101,7 +106,7 @@ mod tests {
     use super::*;
     use hafen_model::{Digest, Revision};
     use hafen_state::Target;
-    use hafen_state::node_local::DeviceAnswer;
+    use hafen_state::node_local::PowerQueryResult;
     use hafen_state::testing::TestCluster;
     use std::sync::Arc;
     use std::time::Duration;
@@ -109,13 +114,19 @@ mod tests {
     fn collect(
         world: &TestCluster,
         node: Option<&str>,
-        answers: &DeviceAnswers,
+        answers: &PowerQueryResults,
     ) -> Result<FenceCheckProgress, ApiError> {
         let mut state = world.state.clone();
         state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
         let (revision, by) = (Revision::new("a".repeat(40)), "anna".to_owned());
         state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
-        collect_answers(&state, &"n1".into(), &FenceCheckRequest { node: node.map(Into::into) }, answers, 100)
+        collect_device_check_results(
+            &state,
+            &"n1".into(),
+            &FenceCheckRequest { node: node.map(Into::into) },
+            answers,
+            100,
+        )
     }
 
     fn rows(progress: &FenceCheckProgress) -> Vec<String> {
@@ -125,19 +136,19 @@ mod tests {
         progress.devices.iter().map(row).collect()
     }
 
-    fn answer(device: &str, node: &str, began_ms: u64, verdict: DeviceVerdict) -> DeviceAnswers {
-        DeviceAnswers::from([((device.into(), node.into()), DeviceAnswer { began_ms, verdict })])
+    fn answer(device: &str, node: &str, began_ms: u64, verdict: FenceDeviceCheckVerdict) -> PowerQueryResults {
+        PowerQueryResults::from([((device.into(), node.into()), PowerQueryResult { began_ms, verdict })])
     }
 
     #[test]
     fn only_answers_to_this_request_count() {
         let world = TestCluster::new(&["n1", "n2", "n3"]);
-        let mut answers = answer("pdu-n2", "n2", 99, DeviceVerdict::Usable);
+        let mut answers = answer("pdu-n2", "n2", 99, FenceDeviceCheckVerdict::Usable);
         let progress = collect(&world, None, &answers).unwrap();
         assert!(progress.is_pending);
         assert_eq!(rows(&progress)[0], "pdu-n2 n2 Unknown it has not answered yet", "that was before the request");
-        answers = answer("pdu-n2", "n2", 100, DeviceVerdict::Usable);
-        answers.extend(answer("pdu-n3", "n3", 101, DeviceVerdict::Unusable("login failed".into())));
+        answers = answer("pdu-n2", "n2", 100, FenceDeviceCheckVerdict::Usable);
+        answers.extend(answer("pdu-n3", "n3", 101, FenceDeviceCheckVerdict::Unusable("login failed".into())));
         let progress = collect(&world, None, &answers).unwrap();
         assert!(!progress.is_pending);
         assert_eq!(rows(&progress), ["pdu-n2 n2 Usable -", "pdu-n3 n3 Unusable login failed"]);
@@ -148,7 +159,7 @@ mod tests {
     fn a_device_with_checks_switched_off_is_unknown_and_not_waited_for() {
         let mut world = TestCluster::new(&["n1", "n2"]);
         world.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
-        let progress = collect(&world, None, &DeviceAnswers::new()).unwrap();
+        let progress = collect(&world, None, &PowerQueryResults::new()).unwrap();
         assert!(!progress.is_pending);
         assert_eq!(rows(&progress), ["pdu-n2 n2 Unknown its checks are switched off (`check: 0s`)"]);
     }
@@ -156,7 +167,7 @@ mod tests {
     #[test]
     fn a_request_without_devices_is_refused() {
         let world = TestCluster::new(&["n1", "n2"]);
-        let refusal = |world: &TestCluster, node| collect(world, node, &DeviceAnswers::new()).unwrap_err();
+        let refusal = |world: &TestCluster, node| collect(world, node, &PowerQueryResults::new()).unwrap_err();
         assert!(refusal(&world, Some("n1")).hints[0].contains("on another node"));
         assert!(refusal(&world, Some("n7")).message.contains("no node `n7`"));
         let mut without_devices = world.clone();

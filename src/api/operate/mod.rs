@@ -17,18 +17,18 @@ pub(crate) mod preflight;
 pub(crate) mod replicas;
 mod target;
 
-pub use crate::clock::{advance_agreed_time, agreed_now, convert_to_agreed_time};
+pub use crate::clock::{advance_log_clock, convert_expiries_to_log_clock, estimate_log_clock_ms};
+pub(crate) use names::find_stopped_by_manifest;
 pub use names::resolve_resource;
-pub(crate) use names::stopped_by_manifest;
 
 use crate::error::ApiError;
 use crate::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{LogIndex, ResourceId};
-use hafen_state::{Command, DiskDecision, Entry, Refusal, State};
+use hafen_state::{Command, Entry, OperatorDiskDecision, Refusal, State};
 use names::{member_resources, resolve_node, resolve_override_scope, target_spec};
 use overrides::OverrideRequest;
 use preflight::preflight;
-use replicas::ReplicaSelection;
+use replicas::ReplicasOnNode;
 
 /// A validated operation, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,19 +37,19 @@ pub struct PreparedOperation {
     pub wait_for: WaitFor,
     pub summary: String,
     /// Services that will run nowhere because of the operation, and why.
-    pub stop_warnings: Vec<String>,
+    pub stopped_service_warnings: Vec<String>,
 }
 
 impl PreparedOperation {
     fn new(commands: Vec<Command>, wait_for: WaitFor, summary: String) -> Self {
-        Self { commands, wait_for, summary, stop_warnings: Vec::new() }
+        Self { commands, wait_for, summary, stopped_service_warnings: Vec::new() }
     }
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
 pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
     if let Operation::Promote { resource, node, .. } = &request.operation
-        && ReplicaSelection::resolve(state, resource, node)?.is_in_sync()
+        && ReplicasOnNode::resolve(state, resource, node)?.is_in_sync()
     {
         let operation = Operation::Move { resource: resource.clone(), to: node.clone() };
         return prepare(state, &OperateRequest { operation, ..request.clone() }, by);
@@ -66,7 +66,7 @@ pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Prep
         WaitFor::Started { instances } => *instances = prediction.instances,
         _ => {}
     }
-    prepared.stop_warnings = prediction.stop_warnings;
+    prepared.stopped_service_warnings = prediction.stopped_service_warnings;
     Ok(prepared)
 }
 
@@ -94,16 +94,22 @@ fn build_commands(state: &State, request: &OperateRequest, by: &str) -> Result<P
         Operation::Rollback => target::rollback(state, request, by),
         Operation::ConfirmOff { node, boot } => confirm_off::prepare(state, node, boot.as_deref(), &request.reason, by),
         Operation::Promote { resource, node, accept_loss } => {
-            ReplicaSelection::resolve(state, resource, node)?.promote(request, *accept_loss, by)
+            ReplicasOnNode::resolve(state, resource, node)?.promote(request, *accept_loss, by)
         }
-        Operation::Rejoin { resource, node } => {
-            Ok(ReplicaSelection::resolve(state, resource, node)?.rejoin(request, by))
+        Operation::Rejoin { resource, node } => Ok(ReplicasOnNode::resolve(state, resource, node)?.rejoin(request, by)),
+        Operation::DestroyDisk { disk } => {
+            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Destroy, by)
         }
-        Operation::DestroyDisk { disk } => disks::prepare_decision(state, request, disk, DiskDecision::Destroy, by),
-        Operation::AdoptDisk { disk } => disks::prepare_decision(state, request, disk, DiskDecision::Adopt, by),
-        Operation::AcceptDisk { disk, node } => {
-            disks::prepare_decision(state, request, disk, DiskDecision::Accept(resolve_node(state, node)?), by)
+        Operation::AdoptDisk { disk } => {
+            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Adopt, by)
         }
+        Operation::AcceptDisk { disk, node } => disks::prepare_disk_decision(
+            state,
+            request,
+            disk,
+            OperatorDiskDecision::Accept(resolve_node(state, node)?),
+            by,
+        ),
     }
 }
 
@@ -135,7 +141,7 @@ fn cleanup(state: &State, name: Option<&str>, node: Option<&str>, by: &str) -> R
 }
 
 /// Applies commands to a copy of the state. Fails with the first refusal.
-fn state_after(state: &State, commands: &[Command]) -> Result<State, Refusal> {
+fn state_after_commands(state: &State, commands: &[Command]) -> Result<State, Refusal> {
     let mut next_state = state.clone();
     let entry = Entry { at_ms: state.now_ms, commands: commands.to_vec() };
     let (results, _) = next_state.apply(LogIndex(state.index.0 + 1), &entry);

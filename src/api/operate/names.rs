@@ -75,7 +75,7 @@ pub(super) fn assigned_instances(state: &State, name: &ResourceId) -> Vec<String
 
 /// Finds the first of `names` whose manifest says `targetRole: Stopped`. Also returns the position of that manifest as
 /// ` (file:line:column)`, to be appended to a message.
-pub(crate) fn stopped_by_manifest<'a>(
+pub(crate) fn find_stopped_by_manifest<'a>(
     spec: &Spec,
     names: impl IntoIterator<Item = &'a ResourceId>,
 ) -> Option<(&'a ResourceId, String)> {

@@ -3,7 +3,7 @@
 
 use super::PreparedOperation;
 use super::names::{
-    assigned_instances, member_resources, resolve_node, resolve_resource, stopped_by_manifest, target_spec,
+    assigned_instances, find_stopped_by_manifest, member_resources, resolve_node, resolve_resource, target_spec,
 };
 use crate::error::{ApiError, ErrorCode};
 use crate::types::compat::override_label;
@@ -25,13 +25,13 @@ impl OverrideRequest<'_> {
         if !self.request.force {
             refuse_draining_last_node(self.state, &name)?;
         }
-        let commands = self.override_commands(OverrideScope::Node(name), OverrideKind::Drain);
+        let commands = self.commands_to_set_override(OverrideScope::Node(name), OverrideKind::Drain);
         Ok(PreparedOperation::new(commands, WaitFor::NodeEmpty { node: node.to_owned() }, format!("draining {node}")))
     }
 
     pub fn undrain(&self, node: &str) -> Result<PreparedOperation, ApiError> {
         let scope = OverrideScope::Node(resolve_node(self.state, node)?);
-        self.clear_overrides(format!("{node} is not drained"), |other_scope, kind| {
+        self.prepare_clearing_overrides(format!("{node} is not drained"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Drain
         })
     }
@@ -47,13 +47,13 @@ impl OverrideRequest<'_> {
         let instances = assigned_instances(self.state, &name);
         let moves_promoted_role = member_resources(self.state, &name)
             .iter()
-            .all(|member| self.state.spec().is_some_and(|spec| spec.files.decides_roles(member)));
+            .all(|member| self.state.spec().is_some_and(|spec| spec.files.hafen_chooses_primary(member)));
         let wait_for = if moves_promoted_role {
             WaitFor::PromotedOn { instances, node: to.to_owned() }
         } else {
             WaitFor::RunsOn { instances, node: to.to_owned() }
         };
-        let commands = self.override_commands(OverrideScope::Resource(name), OverrideKind::Move { to: node });
+        let commands = self.commands_to_set_override(OverrideScope::Resource(name), OverrideKind::Move { to: node });
         Ok(PreparedOperation::new(commands, wait_for, format!("moving {resource} to {to}")))
     }
 
@@ -61,14 +61,15 @@ impl OverrideRequest<'_> {
         let name = resolve_resource(self.state, resource)?;
         let banned_node = resolve_node(self.state, node)?;
         let wait_for = WaitFor::GoneFrom { instances: assigned_instances(self.state, &name), node: node.to_owned() };
-        let commands = self.override_commands(OverrideScope::Resource(name), OverrideKind::Ban { node: banned_node });
+        let commands =
+            self.commands_to_set_override(OverrideScope::Resource(name), OverrideKind::Ban { node: banned_node });
         Ok(PreparedOperation::new(commands, wait_for, format!("moving {resource} away from {node}")))
     }
 
     /// Ends the `Move` and `Ban` overrides of a resource.
     pub fn unmove(&self, resource: &str) -> Result<PreparedOperation, ApiError> {
         let scope = OverrideScope::Resource(resolve_resource(self.state, resource)?);
-        self.clear_overrides(format!("{resource} has no move or ban"), |other_scope, kind| {
+        self.prepare_clearing_overrides(format!("{resource} has no move or ban"), |other_scope, kind| {
             *other_scope == scope && matches!(kind, OverrideKind::Move { .. } | OverrideKind::Ban { .. })
         })
     }
@@ -76,7 +77,7 @@ impl OverrideRequest<'_> {
     pub fn stop(&self, resource: &str) -> Result<PreparedOperation, ApiError> {
         let name = resolve_resource(self.state, resource)?;
         let resources = member_resources(self.state, &name).iter().map(ToString::to_string).collect();
-        let commands = self.override_commands(OverrideScope::Resource(name), OverrideKind::Stop);
+        let commands = self.commands_to_set_override(OverrideScope::Resource(name), OverrideKind::Stop);
         let summary = format!("stopping {resource}; `hafen start {resource}` starts it again");
         Ok(PreparedOperation::new(commands, WaitFor::Stopped { resources }, summary))
     }
@@ -88,7 +89,7 @@ impl OverrideRequest<'_> {
         let mut commands = Vec::new();
         // A `Stop` override that also covers other resources, such as one for the whole group, stays in force. Remember
         // the first such override, so that the error message can name it.
-        let mut wider_stop = None;
+        let mut enclosing_stop_override = None;
         for (id, override_) in &self.state.overrides {
             let OverrideScope::Resource(stopped_resource) = &override_.scope else { continue };
             if override_.kind != OverrideKind::Stop {
@@ -98,19 +99,19 @@ impl OverrideRequest<'_> {
             if stopped_members.iter().all(|member| members.contains(member)) {
                 commands.push(Command::ClearOverride { id: *id, by: self.by.to_owned() });
             } else if stopped_members.iter().any(|member| members.contains(member)) {
-                wider_stop.get_or_insert((stopped_resource, &override_.by));
+                enclosing_stop_override.get_or_insert((stopped_resource, &override_.by));
             }
         }
         let wait_for = WaitFor::Started { instances: Vec::new() };
         if !commands.is_empty() {
             return Ok(PreparedOperation::new(commands, wait_for, format!("starting {resource}")));
         }
-        if let Some((stopped_resource, stopped_by)) = wider_stop {
+        if let Some((stopped_resource, stopped_by)) = enclosing_stop_override {
             return Err(ApiError::refused(format!("{stopped_by} stopped {stopped_resource}, and {resource} with it"))
                 .hint(format!("`hafen start {stopped_resource}`")));
         }
         if let Some(spec) = target_spec(self.state)
-            && let Some((member, location)) = stopped_by_manifest(spec, &members)
+            && let Some((member, location)) = find_stopped_by_manifest(spec, &members)
         {
             return Err(ApiError::refused(format!("{member} is stopped by its manifest{location}"))
                 .hint("change `targetRole: Stopped` there, commit and push"));
@@ -122,11 +123,15 @@ impl OverrideRequest<'_> {
 
     pub fn begin_maintenance(&self, scope: OverrideScope) -> PreparedOperation {
         let summary = format!("{scope} is in maintenance");
-        PreparedOperation::new(self.override_commands(scope, OverrideKind::Maintenance), WaitFor::Nothing, summary)
+        PreparedOperation::new(
+            self.commands_to_set_override(scope, OverrideKind::Maintenance),
+            WaitFor::Nothing,
+            summary,
+        )
     }
 
     pub fn end_maintenance(&self, scope: OverrideScope) -> Result<PreparedOperation, ApiError> {
-        self.clear_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
+        self.prepare_clearing_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Maintenance
         })
     }
@@ -134,18 +139,20 @@ impl OverrideRequest<'_> {
     pub fn suspend(&self) -> PreparedOperation {
         let summary = "changes are suspended: pushes are refused, what runs is looked after as ever".to_owned();
         PreparedOperation::new(
-            self.override_commands(OverrideScope::Cluster, OverrideKind::Suspend),
+            self.commands_to_set_override(OverrideScope::Cluster, OverrideKind::Suspend),
             WaitFor::Nothing,
             summary,
         )
     }
 
     pub fn resume(&self) -> Result<PreparedOperation, ApiError> {
-        self.clear_overrides("changes are not suspended".to_owned(), |_, kind| *kind == OverrideKind::Suspend)
+        self.prepare_clearing_overrides("changes are not suspended".to_owned(), |_, kind| {
+            *kind == OverrideKind::Suspend
+        })
     }
 
     /// The commands that set an override, with the reason and the expiry that the operator gave.
-    fn override_commands(&self, scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
+    fn commands_to_set_override(&self, scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
         vec![Command::SetOverride {
             scope,
             kind,
@@ -157,7 +164,7 @@ impl OverrideRequest<'_> {
 
     /// Prepares the commands that end every override for which `matches` returns true. Fails if there is no such
     /// override.
-    fn clear_overrides(
+    fn prepare_clearing_overrides(
         &self,
         not_found_message: String,
         matches: impl Fn(&OverrideScope, &OverrideKind) -> bool,
@@ -177,7 +184,8 @@ impl OverrideRequest<'_> {
 /// Refuses to drain the last node that can run services, because the drain would stop them instead of moving them.
 fn refuse_draining_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
     let has_claims = state.claims.keys().any(|key| &key.node == node);
-    let has_other_node = state.nodes.iter().any(|(name, member)| name != node && can_take_over(state, name, member));
+    let has_other_node =
+        state.nodes.iter().any(|(name, member)| name != node && can_take_over_services(state, name, member));
     if has_other_node || !has_claims {
         return Ok(());
     }
@@ -186,7 +194,7 @@ fn refuse_draining_last_node(state: &State, node: &NodeId) -> Result<(), ApiErro
 }
 
 /// Whether a node is online, may run resources, and is not drained.
-fn can_take_over(state: &State, name: &NodeId, member: &NodeState) -> bool {
+fn can_take_over_services(state: &State, name: &NodeId, member: &NodeState) -> bool {
     let runs_resources = match target_spec(state) {
         Some(spec) => spec.nodes.get(name).is_some_and(|document| document.role.runs_resources()),
         None => member.listed,

@@ -1,6 +1,6 @@
 //! Operations on replicated services: `hafen promote` and `hafen rejoin`. This module does no I/O.
 
-use super::{PreparedOperation, resolve_node, resolve_resource, state_after};
+use super::{PreparedOperation, resolve_node, resolve_resource, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
 use crate::format::format_timestamp;
 use crate::types::{OperateRequest, WaitFor};
@@ -9,7 +9,7 @@ use hafen_plan as plan;
 use hafen_state::{Command, State};
 
 /// The replicas that an operator has selected: those of a clone or resource with `promoteIf`, on one node.
-pub(super) struct ReplicaSelection<'a> {
+pub(super) struct ReplicasOnNode<'a> {
     state: &'a State,
     spec: &'a Spec,
     name: ResourceId,
@@ -17,7 +17,7 @@ pub(super) struct ReplicaSelection<'a> {
     node: NodeId,
 }
 
-impl<'a> ReplicaSelection<'a> {
+impl<'a> ReplicasOnNode<'a> {
     pub fn resolve(state: &'a State, name: &str, node: &str) -> Result<Self, ApiError> {
         let name = resolve_resource(state, name)?;
         let node = resolve_node(state, node)?;
@@ -35,16 +35,16 @@ impl<'a> ReplicaSelection<'a> {
 
     /// Whether the replica on the selected node has all writes. It can then be promoted with an ordinary move.
     pub fn is_in_sync(&self) -> bool {
-        self.members.iter().all(|member| self.state.behind_reason(self.spec, member, &self.node).is_none())
+        self.members.iter().all(|member| self.state.replica_behind_reason(self.spec, member, &self.node).is_none())
     }
 
     /// Promotes a replica that may lack writes.
     pub fn promote(self, request: &OperateRequest, accept_loss: bool, by: &str) -> Result<PreparedOperation, ApiError> {
         let Self { state, spec, name, mut members, node } = self;
-        members.retain(|member| state.behind_reason(spec, member, &node).is_some());
+        members.retain(|member| state.replica_behind_reason(spec, member, &node).is_some());
         let losses: Vec<String> = members.iter().map(|member| describe_write_loss(state, member, &node)).collect();
         let losses = losses.join("; ");
-        if let Some((key, _)) = members.iter().find_map(|member| state.serving_primary(member)) {
+        if let Some((key, _)) = members.iter().find_map(|member| state.healthy_primary(member)) {
             let message = format!("{name} is promoted on {}, and {node} has not caught up with it", key.node);
             return Err(ApiError::new(ErrorCode::Unsafe, message)
                 .hint(format!("`hafen move {name} --to {node}` changes the roles without a loss once it has")));
@@ -64,7 +64,7 @@ impl<'a> ReplicaSelection<'a> {
                 reason: request.reason.clone(),
             });
         }
-        let next_state = state_after(state, &commands)?;
+        let next_state = state_after_commands(state, &commands)?;
         let instances = predict_promotions(spec, &next_state, &members, &node);
         if instances.is_empty() {
             let message = format!("{name} cannot be promoted on {node} now, so nothing is given up");
@@ -86,7 +86,7 @@ impl<'a> ReplicaSelection<'a> {
     /// Allows a previous primary to start again. It has writes that the current primary lacks, and will lose them.
     pub fn rejoin(self, request: &OperateRequest, by: &str) -> PreparedOperation {
         let Self { state, spec, name, mut members, node } = self;
-        members.retain(|member| state.has_diverged(spec, member, &node));
+        members.retain(|member| state.has_replica_diverged(spec, member, &node));
         let summary = if members.is_empty() {
             format!("nothing to do: {name} on {node} does not wait for `hafen rejoin`")
         } else if request.dry_run {

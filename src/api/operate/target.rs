@@ -26,7 +26,7 @@ pub(super) fn rollback(state: &State, request: &OperateRequest, by: &str) -> Res
             .hint("`git push --force -o allow-rewind` goes back to any commit"));
     };
     let waived_checks = if request.force { WaivedChecks::ALL } else { WaivedChecks::default() };
-    check_rollback(state, waived_checks)?;
+    ensure_rollback_allowed(state, waived_checks)?;
     let summary = if request.dry_run {
         format!("the cluster follows {}, and would return to {}", current_revision.short(), last_good.revision.short())
     } else {
@@ -38,7 +38,7 @@ pub(super) fn rollback(state: &State, request: &OperateRequest, by: &str) -> Res
 }
 
 /// A rollback must pass the same checks as a push.
-fn check_rollback(state: &State, waived_checks: WaivedChecks) -> Result<(), ApiError> {
+fn ensure_rollback_allowed(state: &State, waived_checks: WaivedChecks) -> Result<(), ApiError> {
     let Some(spec) = state.last_good_spec() else { return Ok(()) };
     let proposal = TargetProposal { spec, waived: waived_checks, proposer: None, now_ms: state.now_ms };
     let Err(refusal) = check_target(proposal, state) else { return Ok(()) };

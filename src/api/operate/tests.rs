@@ -8,7 +8,7 @@ use crate::types::{Operation, Verdict, WaitFor};
 use hafen_model::{LogIndex, TargetRole};
 use hafen_plan as plan;
 use hafen_state::testing::TestCluster;
-use hafen_state::{Alarm, Command, OverrideKind, OverrideScope, SECTIONS_LEVEL};
+use hafen_state::{Alarm, Command, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::time::Duration;
 
 fn stop(world: &TestCluster, resource: &str, force: bool) -> Result<PreparedOperation, ApiError> {
@@ -29,7 +29,7 @@ fn group_and_web() -> TestCluster {
 #[test]
 fn a_stop_names_dependent_resources_and_waits_for_all_members() {
     let prepared = stop(&group_and_web(), "g", false).expect("nothing is in the way");
-    assert_eq!(prepared.stop_warnings, ["web stops too: it needs g"]);
+    assert_eq!(prepared.stopped_service_warnings, ["web stops too: it needs g"]);
     assert_eq!(prepared.wait_for, WaitFor::Stopped { resources: vec!["ip".into(), "db".into()] });
 }
 
@@ -104,7 +104,7 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
         })
     };
     assert_eq!(acknowledged(&world, None).expect_err("an old node is there").code, ErrorCode::Refused);
-    world.state.feature_level = SECTIONS_LEVEL;
+    world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     assert_eq!(acknowledged(&world, None).unwrap(), [3, 4]);
     assert_eq!(acknowledged(&world, Some("g")).unwrap(), [3], "db is a member");
     assert_eq!(acknowledged(&world, Some("n2")).unwrap(), [4]);
@@ -125,7 +125,7 @@ fn a_stopped_clone_is_as_desired_too() {
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-fn agreed_expiry_ms(agreed_ms: u64, wall_ms: u64, at_ms: u64) -> u64 {
+fn agreed_expiry_ms(log_clock_ms: u64, wall_ms: u64, at_ms: u64) -> u64 {
     let command = Command::SetOverride {
         scope: OverrideScope::Cluster,
         kind: OverrideKind::Suspend,
@@ -133,7 +133,7 @@ fn agreed_expiry_ms(agreed_ms: u64, wall_ms: u64, at_ms: u64) -> u64 {
         reason: String::new(),
         expires_ms: Some(at_ms),
     };
-    match convert_to_agreed_time(vec![command], agreed_ms, wall_ms).as_slice() {
+    match convert_expiries_to_log_clock(vec![command], log_clock_ms, wall_ms).as_slice() {
         [Command::SetOverride { expires_ms: Some(expires_ms), .. }] => *expires_ms,
         other => panic!("{other:?}"),
     }
@@ -144,8 +144,8 @@ fn agreed_expiry_ms(agreed_ms: u64, wall_ms: u64, at_ms: u64) -> u64 {
 #[test]
 fn before_a_leader_has_set_the_time_the_wall_clock_counts() {
     let (wall, since) = (1_790_000_000_000, Duration::from_millis(800));
-    assert_eq!(agreed_now(advance_agreed_time(0, since), wall), wall);
-    assert_eq!(advance_agreed_time(5, since), 805);
+    assert_eq!(estimate_log_clock_ms(advance_log_clock(0, since), wall), wall);
+    assert_eq!(advance_log_clock(5, since), 805);
 }
 
 #[test]

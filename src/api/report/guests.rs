@@ -7,8 +7,8 @@ use hafen_model::{DiskId, NodeId, ResourceId, Spec};
 use hafen_state::{Claim, DiskRecord, Phase, State};
 
 /// The node on which a guest runs.
-pub fn host_of(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
-    if state.effective_guest(name).is_none() {
+pub fn node_running_guest(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
+    if state.effective_guest_settings(name).is_none() {
         let known_names = state.spec().into_iter().flat_map(|spec| spec.guests.all.keys()).map(ResourceId::as_str);
         let error = ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`"));
         return Err(error.suggest_name(name.as_str(), known_names, "hafen vm list"));
@@ -29,8 +29,8 @@ pub fn guest_views(state: &State) -> Vec<GuestView> {
 }
 
 fn guest_view(spec: &Spec, state: &State, name: &ResourceId) -> Option<GuestView> {
-    let guest = state.effective_guest(name)?;
-    let node = host_of(state, name).ok();
+    let guest = state.effective_guest_settings(name)?;
+    let node = node_running_guest(state, name).ok();
     let claim = node.as_ref().and_then(|node| state.claim_on(name, node));
     let disks = guest.disks.iter().map(|(id, disk)| match &disk.location {
         DiskLocation::Device(path) => path.clone(),
@@ -98,7 +98,7 @@ fn disk_faults(record: &DiskRecord) -> Vec<String> {
 
 /// Describes how `next_spec` would affect guests and disks, such as a disk that grows or a change that needs a reboot.
 /// Starts and stops are not included.
-pub fn change_notes(next_spec: &Spec, state: &State) -> Vec<String> {
+pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
     let mut notes = Vec::new();
     for name in next_spec.guests.all.keys() {
         if let Some(changes) = state.pending_guest_changes(next_spec, name) {

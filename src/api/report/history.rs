@@ -6,7 +6,7 @@ use hafen_state::Event;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
-const RETENTION_MS: u64 = 30 * 24 * 3_600_000;
+const HISTORY_RETENTION_MS: u64 = 30 * 24 * 3_600_000;
 /// The maximum number of events plus changes of resources in the history, which is about 10 MB. A busier cluster
 /// remembers fewer days.
 const MAX_HISTORY_ITEMS: usize = 50_000;
@@ -28,29 +28,29 @@ pub struct HistoryDelta {
 #[derive(Default)]
 pub struct History {
     deltas: VecDeque<HistoryDelta>,
-    latest_marks: BTreeMap<String, Marks>,
+    latest_resource_statuses: BTreeMap<String, Marks>,
     /// The size of the history: the number of events and of status changes of resources. The oldest step does not
     /// count, because it lists all resources.
-    item_count: usize,
+    event_and_change_count: usize,
 }
 
 impl HistoryDelta {
-    fn item_count(&self) -> usize {
+    fn event_and_change_count(&self) -> usize {
         self.events.len() + self.marks.len()
     }
 
-    fn apply_to(&self, all_marks: &mut BTreeMap<String, Marks>) {
+    fn apply_to(&self, resource_statuses: &mut BTreeMap<String, Marks>) {
         for (name, marks) in &self.marks {
             if marks.is_empty() {
-                all_marks.remove(name);
+                resource_statuses.remove(name);
             } else {
-                all_marks.insert(name.clone(), marks.clone());
+                resource_statuses.insert(name.clone(), marks.clone());
             }
         }
     }
 
     /// The index of the earliest Raft log entry whose changes are recorded in this step of the history.
-    fn first_index(&self) -> u64 {
+    fn first_log_index(&self) -> u64 {
         self.events.first().map_or(self.index, |event| event.index.0)
     }
 }
@@ -63,11 +63,14 @@ impl History {
 
     /// The resources whose status per node differs from the last one that the history has recorded, with their current
     /// status. A resource that is no longer on any node gets an empty entry.
-    pub fn changed_marks(&self, current_marks: &BTreeMap<String, Marks>) -> BTreeMap<String, Marks> {
+    pub fn changed_resource_statuses(
+        &self,
+        resource_statuses_by_node: &BTreeMap<String, Marks>,
+    ) -> BTreeMap<String, Marks> {
         let mut changed_resources = BTreeMap::new();
-        for name in current_marks.keys().chain(self.latest_marks.keys()) {
-            let marks = current_marks.get(name);
-            if marks != self.latest_marks.get(name) {
+        for name in resource_statuses_by_node.keys().chain(self.latest_resource_statuses.keys()) {
+            let marks = resource_statuses_by_node.get(name);
+            if marks != self.latest_resource_statuses.get(name) {
                 changed_resources.insert(name.clone(), marks.cloned().unwrap_or_default());
             }
         }
@@ -76,17 +79,21 @@ impl History {
 
     /// Appends a step to the history. The oldest steps are dropped if they are expired, or if the history is too large.
     pub fn add(&mut self, delta: HistoryDelta) {
-        delta.apply_to(&mut self.latest_marks);
+        delta.apply_to(&mut self.latest_resource_statuses);
         if !self.deltas.is_empty() {
-            self.item_count += delta.item_count();
+            self.event_and_change_count += delta.event_and_change_count();
         }
-        let cutoff_ms = delta.at_ms.saturating_sub(RETENTION_MS);
+        let cutoff_ms = delta.at_ms.saturating_sub(HISTORY_RETENTION_MS);
         self.deltas.push_back(delta);
-        while self.deltas.get(1).is_some_and(|second| second.at_ms < cutoff_ms || self.item_count > MAX_HISTORY_ITEMS) {
-            let mut all_marks = self.deltas.pop_front().unwrap_or_default().marks;
-            self.item_count -= self.deltas[0].item_count();
-            self.deltas[0].apply_to(&mut all_marks);
-            self.deltas[0].marks = all_marks;
+        while self
+            .deltas
+            .get(1)
+            .is_some_and(|second| second.at_ms < cutoff_ms || self.event_and_change_count > MAX_HISTORY_ITEMS)
+        {
+            let mut resource_statuses = self.deltas.pop_front().unwrap_or_default().marks;
+            self.event_and_change_count -= self.deltas[0].event_and_change_count();
+            self.deltas[0].apply_to(&mut resource_statuses);
+            self.deltas[0].marks = resource_statuses;
         }
     }
 
@@ -105,19 +112,19 @@ impl History {
 
     /// The earliest time that the history covers.
     pub fn start_ms(&self, now_ms: u64) -> u64 {
-        self.deltas.front().map_or(now_ms, |first| first.at_ms).max(now_ms.saturating_sub(RETENTION_MS))
+        self.deltas.front().map_or(now_ms, |first| first.at_ms).max(now_ms.saturating_sub(HISTORY_RETENTION_MS))
     }
 
     /// The position in the history of the step that records the Raft log entry `index`. None if the entry is older than
     /// the whole history.
-    pub fn position_of(&self, index: u64) -> Option<usize> {
-        self.deltas.partition_point(|delta| delta.first_index() <= index).checked_sub(1)
+    pub fn delta_position_of_log_index(&self, index: u64) -> Option<usize> {
+        self.deltas.partition_point(|delta| delta.first_log_index() <= index).checked_sub(1)
     }
 
     /// The overview as it was at the past log entry `index`. It uses the rows and columns of `current_map`, filled with
     /// what ran where at that time.
     pub fn overview_at(&self, index: u64, mut current_map: MapView) -> Result<OverviewView, ApiError> {
-        let Some(position) = self.position_of(index) else {
+        let Some(position) = self.delta_position_of_log_index(index) else {
             let error = ApiError::new(ErrorCode::NoSuchObject, format!("this node does not remember entry {index}"));
             return Err(error.hint("`hafen events` lists the entries"));
         };
@@ -152,13 +159,13 @@ mod tests {
         let mut history = History::default();
         let runs_on = |node: u64| Marks::from([(format!("n{node}"), Mark::Runs)]);
         for day in 0..=40 {
-            let mut current_marks =
+            let mut resource_statuses_by_node =
                 BTreeMap::from([("moves".to_owned(), runs_on(day)), ("stays".to_owned(), runs_on(0))]);
-            current_marks.extend((day < 20).then(|| ("goes".to_owned(), runs_on(0))));
+            resource_statuses_by_node.extend((day < 20).then(|| ("goes".to_owned(), runs_on(0))));
             history.add(HistoryDelta {
                 index: day,
-                at_ms: day * RETENTION_MS / 30,
-                marks: history.changed_marks(&current_marks),
+                at_ms: day * HISTORY_RETENTION_MS / 30,
+                marks: history.changed_resource_statuses(&resource_statuses_by_node),
                 events: Vec::new(),
             });
         }

@@ -7,7 +7,7 @@ use hafen_model::Role;
 use std::collections::BTreeSet;
 
 /// The maximum number of names that are listed in a sentence. Further names become "and 2 more".
-const MAX_NAMES_IN_CLAUSE: usize = 3;
+const MAX_NAMES_PER_SENTENCE: usize = 3;
 
 /// Lists names as in a sentence: `db`, `db and ip`, or `db, ip and web`.
 pub fn join_names(names: &[&str]) -> String {
@@ -19,7 +19,7 @@ pub fn join_names(names: &[&str]) -> String {
 }
 
 /// Sorted names with the matching form of a verb: `db waits`, or `a, b, c and 2 more wait`. None if there are no names.
-pub fn names_with_verb(
+pub fn join_names_with_verb(
     names: impl IntoIterator<Item = impl AsRef<str>>,
     singular: &str,
     plural: &str,
@@ -30,9 +30,9 @@ pub fn names_with_verb(
         1 => singular,
         _ => plural,
     };
-    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_IN_CLAUSE).collect();
+    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_PER_SENTENCE).collect();
     let remainder = format!("{} more", names.len() - shown_names.len());
-    if names.len() > MAX_NAMES_IN_CLAUSE {
+    if names.len() > MAX_NAMES_PER_SENTENCE {
         shown_names.push(&remainder);
     }
     Some(format!("{} {verb}", join_names(&shown_names)))
@@ -57,11 +57,11 @@ pub fn format_estimate(estimate: EstimateView) -> String {
 }
 
 /// A clause such as "db is down for about 9 s". None if there are no names.
-pub(crate) fn outage_clause(
+pub(crate) fn describe_downtime(
     names: impl IntoIterator<Item = impl AsRef<str>>,
     duration: Option<EstimateView>,
 ) -> Option<String> {
-    let subject = names_with_verb(names, "is", "are")?;
+    let subject = join_names_with_verb(names, "is", "are")?;
     Some(match duration {
         Some(duration) => format!("{subject} down for {}", format_estimate(duration)),
         None => format!("{subject} down for a while"),
@@ -70,7 +70,7 @@ pub(crate) fn outage_clause(
 
 /// The actions of a plan with their estimated start and end. An action starts when all actions that it depends on have
 /// ended.
-pub fn timed_actions(plan: &PlanView) -> Vec<TimedAction> {
+pub fn actions_with_time_estimates(plan: &PlanView) -> Vec<TimedAction> {
     let mut actions: Vec<TimedAction> = Vec::new();
     for action in &plan.actions {
         let start_estimate =
@@ -88,9 +88,9 @@ pub fn timed_actions(plan: &PlanView) -> Vec<TimedAction> {
     actions
 }
 
-/// Those of the [`timed_actions`] that have one of these impacts.
-pub(crate) fn timed_actions_with(plan: &PlanView, impacts: &[Impact]) -> Vec<TimedAction> {
-    let actions = timed_actions(plan).into_iter().zip(&plan.actions);
+/// Those of the [`actions_with_time_estimates`] that have one of these impacts.
+pub(crate) fn timed_actions_with_impact(plan: &PlanView, impacts: &[Impact]) -> Vec<TimedAction> {
+    let actions = actions_with_time_estimates(plan).into_iter().zip(&plan.actions);
     actions.filter(|(_, action)| impacts.contains(&action.impact)).map(|(timed, _)| timed).collect()
 }
 
@@ -114,17 +114,17 @@ fn action_phrase(action: &PlannedAction) -> String {
 pub fn describe_impact(plan: &PlanView) -> String {
     let mut clauses = Vec::new();
     let fenced = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
-    clauses.extend(names_with_verb(fenced, "is switched off", "are switched off"));
-    clauses.extend(names_with_verb(permanent_outages(plan, None), "stays off", "stay off"));
+    clauses.extend(join_names_with_verb(fenced, "is switched off", "are switched off"));
+    clauses.extend(join_names_with_verb(permanent_outages(plan, None), "stays off", "stay off"));
     let unpromoted = permanent_outages(plan, Some(Role::Promoted)).map(resource_of);
-    clauses.extend(names_with_verb(unpromoted, "is promoted nowhere", "are promoted nowhere"));
+    clauses.extend(join_names_with_verb(unpromoted, "is promoted nowhere", "are promoted nowhere"));
 
     let temporary_outages = plan.outages.iter().filter(|outage| outage.returns);
     let longest = temporary_outages.clone().filter_map(|outage| outage.lasts).max();
-    clauses.extend(outage_clause(temporary_outages.map(|outage| &outage.object), longest));
+    clauses.extend(describe_downtime(temporary_outages.map(|outage| &outage.object), longest));
 
-    let starts = timed_actions_with(plan, &[Impact::Start]);
-    if let Some(starting) = names_with_verb(starts.iter().map(|start| &start.object), "runs", "run") {
+    let starts = timed_actions_with_impact(plan, &[Impact::Start]);
+    if let Some(starting) = join_names_with_verb(starts.iter().map(|start| &start.object), "runs", "run") {
         let ready_in = starts.iter().map(|start| start.ends).max().unwrap_or_default();
         clauses.push(format!("{starting} in {}", format_estimate(ready_in)));
     }
@@ -139,7 +139,7 @@ fn permanent_outages(plan: &PlanView, role: Option<Role>) -> impl Iterator<Item 
 }
 
 /// The label of a button for an operation, and the command that does the same.
-pub fn label_and_command(operation: &Operation) -> (String, String) {
+pub fn button_label_and_cli_command(operation: &Operation) -> (String, String) {
     let (label, command) = match operation {
         Operation::Drain { node } => (format!("Drain {node}"), format!("drain {node}")),
         Operation::Undrain { node } => (format!("End the drain of {node}"), format!("undrain {node}")),
@@ -152,18 +152,18 @@ pub fn label_and_command(operation: &Operation) -> (String, String) {
         Operation::Start { resource } => (format!("Start {resource}"), format!("start {resource}")),
         Operation::Maintenance { node, resource } => (
             format!("Begin maintenance of {}", maintenance_subject(node, resource)),
-            format!("maintenance on{}{}", format_option("node", node), format_option("resource", resource)),
+            format!("maintenance on{}{}", format_cli_option("node", node), format_cli_option("resource", resource)),
         ),
         Operation::EndMaintenance { node, resource } => (
             format!("End maintenance of {}", maintenance_subject(node, resource)),
-            format!("maintenance off{}{}", format_option("node", node), format_option("resource", resource)),
+            format!("maintenance off{}{}", format_cli_option("node", node), format_cli_option("resource", resource)),
         ),
         Operation::Cleanup { resource: None, node: None } => ("Forget all failures".into(), "cleanup --all".into()),
         Operation::Cleanup { resource: None, node: Some(node) } => {
             (format!("Forget the failures on {node}"), format!("cleanup --node {node}"))
         }
         Operation::Cleanup { resource: Some(resource), node } => {
-            (format!("Try {resource} again"), format!("cleanup {resource}{}", format_option("node", node)))
+            (format!("Try {resource} again"), format!("cleanup {resource}{}", format_cli_option("node", node)))
         }
         Operation::Suspend => ("Suspend changes".into(), "suspend".into()),
         Operation::Resume => ("Allow changes again".into(), "resume".into()),
@@ -198,7 +198,7 @@ fn maintenance_subject<'a>(node: &'a Option<String>, resource: &'a Option<String
 }
 
 /// An option of a command line with a leading space. Empty if it has no value.
-fn format_option(name: &str, value: &Option<String>) -> String {
+fn format_cli_option(name: &str, value: &Option<String>) -> String {
     match value {
         Some(value) => format!(" --{name} {value}"),
         None => String::new(),
@@ -206,7 +206,7 @@ fn format_option(name: &str, value: &Option<String>) -> String {
 }
 
 /// Splits `file:line:column` into file and line.
-pub fn parse_location(location: &str) -> Option<(&str, u32)> {
+pub fn parse_file_and_line(location: &str) -> Option<(&str, u32)> {
     let (file_and_line, column) = location.rsplit_once(':')?;
     let (file, line) = file_and_line.rsplit_once(':')?;
     column.parse::<u32>().ok()?;

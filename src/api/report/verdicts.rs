@@ -3,10 +3,10 @@
 //! It builds a [`VerdictView`] for each instance from the manifests, the state and the graph of planned actions. A
 //! verdict says whether an instance is as desired, has an action in progress, waits, or is blocked.
 
-pub use super::problems::degrading_conditions;
+pub use super::problems::degraded_health_messages;
 pub use super::why::resource::why_view;
 
-use super::problems::text::cleanup_step;
+use super::problems::text::cleanup_command_hint;
 use super::status::blockers::{self, Remedy};
 use crate::types::{HeldUp, Verdict, VerdictView};
 use hafen_model::{InstanceId, Kind, Reason, Spec, TargetRole};
@@ -17,19 +17,19 @@ use std::collections::BTreeMap;
 /// The verdict for each instance. It comes from the action graph, and for instances without an action from the
 /// assignment.
 pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, VerdictView> {
-    let mut verdicts = merged_verdicts(spec, state, graph);
+    let mut verdicts = merge_placement_and_graph_verdicts(spec, state, graph);
     let operator_stops = plan::operator_stops(spec, state, &verdicts);
-    add_stopped_clones(spec, &operator_stops, &mut verdicts);
+    add_verdicts_for_stopped_clones(spec, &operator_stops, &mut verdicts);
     let remedies = blockers::remedies(spec, state, &verdicts);
 
     let mut views = BTreeMap::new();
     for (instance, verdict) in &verdicts {
-        let mut view = if let Some(stop) = operator_stops.stop_of(instance, verdict)
+        let mut view = if let Some(stop) = operator_stops.stop_affecting(instance, verdict)
             && !state.claims.keys().any(|key| key.instance == *instance)
         {
-            operator_stop_view(&stop)
+            stopped_by_operator_view(&stop)
         } else {
-            with_remedy(softened_verdict_view(state, &verdicts, instance), remedies.get(instance))
+            with_remedy(view_hiding_harmless_waits(state, &verdicts, instance), remedies.get(instance))
         };
         view.at = spec.origin(Kind::Resource, instance.resource.as_str()).map(ToString::to_string);
         views.insert(instance.clone(), view);
@@ -39,7 +39,11 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
 
 /// Merges the verdicts of the placement with those of the action graph. The graph's verdict wins if it is `Blocked`, or
 /// if the placement has no reason to wait.
-fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, InstanceVerdict> {
+fn merge_placement_and_graph_verdicts(
+    spec: &Spec,
+    state: &State,
+    graph: &Graph,
+) -> BTreeMap<InstanceId, InstanceVerdict> {
     let mut verdicts = plan::assign(spec, state).verdicts;
     for (instance, verdict) in graph.verdicts() {
         // A verdict of `Keep` or `Act` from `plan::assign` only says that the instance has a node. The action graph
@@ -54,7 +58,7 @@ fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Instan
 
 /// Adds a verdict for each clone that is stopped on purpose. Such a clone has no instances, so the planner gives it no
 /// verdict.
-fn add_stopped_clones(
+fn add_verdicts_for_stopped_clones(
     spec: &Spec,
     operator_stops: &OperatorStops<'_>,
     verdicts: &mut BTreeMap<InstanceId, InstanceVerdict>,
@@ -64,17 +68,19 @@ fn add_stopped_clones(
         let has_instances = verdicts.range(&id..).next().is_some_and(|(instance, _)| instance.resource == *name);
         let is_stopped_by_manifest =
             spec.resources.get(name).is_some_and(|resource| resource.target_role == TargetRole::Stopped);
-        if !has_instances && (is_stopped_by_manifest || operator_stops.stop_of(&id, &InstanceVerdict::Keep).is_some()) {
+        if !has_instances
+            && (is_stopped_by_manifest || operator_stops.stop_affecting(&id, &InstanceVerdict::Keep).is_some())
+        {
             verdicts.insert(id, InstanceVerdict::Keep);
         }
     }
 }
 
 /// Says who stopped a service, and which command starts it.
-fn operator_stop_view(stop: &OperatorStop<'_>) -> VerdictView {
+fn stopped_by_operator_view(stop: &OperatorStop<'_>) -> VerdictView {
     let stop_override = stop.stop_override;
     let mut reason;
-    if stop.is_direct {
+    if stop.is_stopped_directly {
         reason = format!("stopped by {}", stop_override.by);
         if let Some(expires_ms) = stop_override.expires_ms
             && let Ok(seconds) = i64::try_from(expires_ms / 1000)
@@ -95,7 +101,7 @@ fn operator_stop_view(stop: &OperatorStop<'_>) -> VerdictView {
 
 /// Like [`verdict_view`], but hides two harmless cases. An instance that waits for a dependency in progress is shown as
 /// in progress. An unmanaged instance that runs is shown as settled.
-fn softened_verdict_view(
+fn view_hiding_harmless_waits(
     state: &State,
     verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
     instance: &InstanceId,
@@ -122,10 +128,14 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
         InstanceVerdict::Blocked(reason) => (Verdict::Blocked, reason),
     };
     let next = match reason {
-        Reason::FailedBlocked { .. } => Some(cleanup_step(&instance.resource)),
+        Reason::FailedBlocked { .. } => Some(cleanup_command_hint(&instance.resource)),
         _ => None,
     };
-    VerdictView { next, held_up: blockers::held_up_by(reason), ..VerdictView::new(kind, reason.to_string()) }
+    VerdictView {
+        next,
+        held_up: blockers::classify_blocking_reason(reason),
+        ..VerdictView::new(kind, reason.to_string())
+    }
 }
 
 /// Adds to the verdict of an instance without a node what would let it run again. If ending a drain would help, the

@@ -50,7 +50,7 @@ pub enum AuthError {
     #[error(transparent)]
     Rejected(#[from] TokenError),
     #[error("this token lets a machine join, and nothing else")]
-    JoinOnly,
+    TokenOnlyForJoining,
 }
 
 /// Every route of the API. The variants have the same order as [`Route::TABLE`].

@@ -9,10 +9,10 @@
 use super::access::{AuthError, Caller};
 use super::cache::ApiCache;
 use super::events::EventStore;
-use super::secrets::ForgeSecretError;
+use super::secrets::GitServerSecretError;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
-use crate::report::status::LocalKnowledge;
+use crate::report::status::UnreplicatedLocalState;
 use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
@@ -57,7 +57,7 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn wall_ms(&self) -> u64;
     /// The current time by the cluster-wide clock in the Raft log, in ms since 1970. The expiry of tokens and sessions
     /// uses this clock.
-    fn agreed_ms(&self) -> u64;
+    fn log_clock_ms(&self) -> u64;
     fn cache(&self) -> &ApiCache;
     fn events(&self) -> &EventStore;
     /// Commits commands as one log entry.
@@ -76,7 +76,7 @@ pub trait StatusBackend: WebhookBackend {
     /// The results of this node's last checks of fencing devices.
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
     /// The changes of local services that this node could not commit because it has no quorum.
-    fn local_knowledge(&self) -> LocalKnowledge;
+    fn unreplicated_state(&self) -> UnreplicatedLocalState;
     /// The signature of a revision, if this node has already checked it.
     fn signature(&self, revision: &Revision) -> Option<SignatureView>;
 }
@@ -87,7 +87,7 @@ pub trait InspectBackend: ClusterBackend {
     fn why(
         &self,
         resource: ResourceId,
-        not_on_node: Option<NodeId>,
+        why_not_node: Option<NodeId>,
     ) -> impl Future<Output = BackendResult<WhyView>> + Send;
     /// The causes of the events in one log entry.
     fn why_event(&self, index: LogIndex) -> impl Future<Output = BackendResult<EventWhyView>> + Send;
@@ -153,11 +153,11 @@ pub trait AuthBackend: ClusterBackend {
 pub trait WebhookBackend: ClusterBackend {
     /// Handles a webhook that says that the git repository at `source.url` may have new commits. The sender of the
     /// webhook may be unauthenticated.
-    fn source_changed(&self);
+    fn notify_git_source_changed(&self);
     /// The rate limiter for webhooks, and the counts of accepted and refused ones.
     fn webhooks(&self) -> &Webhooks;
     /// The secret with which webhooks must be signed. None: they need no signature.
-    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, ForgeSecretError>> + Send;
+    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, GitServerSecretError>> + Send;
 }
 
 /// For `hafen vm console` and the guest pages of the web console.
@@ -205,27 +205,28 @@ impl GuestConsoleKind {
 pub struct EditOutcome {
     pub view: EditView,
     /// The `git push -o` option that would skip the check that refused this edit.
-    pub waiver: Option<PushWaiver>,
+    pub waiver: Option<PushCheckWaiver>,
 }
 
 /// An option of `git push -o` that skips one safety check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PushWaiver {
+pub enum PushCheckWaiver {
     AllowRemovals,
-    Abandon,
-    AllowHeld,
+    AbandonUnmanagedServices,
+    AllowRolledBackCommit,
     OutsideWindow,
 }
 
-impl PushWaiver {
-    pub const ALL: [Self; 4] = [Self::AllowRemovals, Self::Abandon, Self::AllowHeld, Self::OutsideWindow];
+impl PushCheckWaiver {
+    pub const ALL: [Self; 4] =
+        [Self::AllowRemovals, Self::AbandonUnmanagedServices, Self::AllowRolledBackCommit, Self::OutsideWindow];
 
     /// The argument of `git push -o`.
     pub fn option_name(self) -> &'static str {
         match self {
             Self::AllowRemovals => "allow-removals",
-            Self::Abandon => "abandon",
-            Self::AllowHeld => "allow-held",
+            Self::AbandonUnmanagedServices => "abandon",
+            Self::AllowRolledBackCommit => "allow-held",
             Self::OutsideWindow => "outside-window",
         }
     }

@@ -6,7 +6,7 @@ use super::backend::{ClusterBackend, StatusBackend};
 use super::routes::current_status_view;
 use crate::ApiError;
 use crate::operate;
-use crate::report::overview::{self, losses::LossCache};
+use crate::report::overview::{self, losses::FailureSimulationCache};
 use crate::report::text::resource_of;
 use crate::types::{LossesView, OverviewView, StatusView};
 use hafen_state::port::ProposeError;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// The maximum number of problems whose start time is looked up in the history. Each lookup may read the whole history.
-const MAX_DATED_PROBLEMS: usize = 12;
+const MAX_PROBLEM_START_LOOKUPS: usize = 12;
 
 /// What a node keeps in memory for its API.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub struct ApiCache {
     change_counter: watch::Sender<u64>,
     /// The web console sessions that this node could not store in the Raft log.
     pub(super) local_sessions: Mutex<Sessions>,
-    losses: tokio::sync::Mutex<LossCache>,
+    losses: tokio::sync::Mutex<FailureSimulationCache>,
     status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
 }
 
@@ -85,7 +85,7 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
         overview::overview(&state, &status, &|request| Some(operate::prepare(&state, request, "").ok()?.commands));
     // The state records only the latest failed retry of an instance. Take the real start of the outage from the
     // history.
-    for problem in overview.problems.iter_mut().take(MAX_DATED_PROBLEMS) {
+    for problem in overview.problems.iter_mut().take(MAX_PROBLEM_START_LOOKUPS) {
         if let Some(instance) = &problem.instance
             && let Some(down_since_ms) = backend.events().history().down_since_ms(resource_of(instance))
         {
@@ -96,10 +96,10 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
 }
 
 /// Simulates the loss of each node, rack, link and fencing device until `time_budget` is used up. The component
-/// `required_part` is always simulated.
+/// `required_component` is always simulated.
 pub async fn losses<B: ClusterBackend>(
     backend: &Arc<B>,
-    required_part: Option<String>,
+    required_component: Option<String>,
     time_budget: Duration,
 ) -> Result<LossesView, ApiError> {
     // Without a quorum the state is outdated and still shows lost nodes as online, so a simulation would mislead.
@@ -109,7 +109,8 @@ pub async fn losses<B: ClusterBackend>(
     let deadline = Instant::now() + time_budget;
     run_blocking(backend, move |backend| {
         let mut losses = backend.cache().losses.blocking_lock();
-        losses.simulate_losses(&backend.state(), required_part.as_deref(), || Instant::now() < deadline)
+        losses
+            .simulate_component_failures(&backend.state(), required_component.as_deref(), || Instant::now() < deadline)
     })
     .await
 }

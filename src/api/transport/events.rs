@@ -64,7 +64,7 @@ impl EventStore {
         }
         let mut events = self.after(recorded_index, usize::MAX);
         events.retain(|event| event.index <= index);
-        let marks = history.changed_marks(marks);
+        let marks = history.changed_resource_statuses(marks);
         if events.is_empty() && marks.is_empty() {
             return false;
         }

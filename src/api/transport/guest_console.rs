@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 
 /// The response header with the id of an open console.
-pub const CONSOLE_HEADER: &str = "hafen-console";
+pub const CONSOLE_ID_HEADER: &str = "hafen-console";
 
 /// An open connection to the console of a guest. `output` streams what the guest shows, and keyboard input is sent to
 /// `id`.
@@ -15,7 +15,7 @@ pub struct OpenConsole {
 
 impl IntoResponse for OpenConsole {
     fn into_response(self) -> Response {
-        let headers = [(CONSOLE_HEADER, self.id), ("content-type", "application/octet-stream".to_owned())];
-        (axum::Extension(hafen_net::EndlessResponse), headers, self.output).into_response()
+        let headers = [(CONSOLE_ID_HEADER, self.id), ("content-type", "application/octet-stream".to_owned())];
+        (axum::Extension(hafen_net::EndlessStreamMarker), headers, self.output).into_response()
     }
 }

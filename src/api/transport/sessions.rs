@@ -8,16 +8,16 @@ use super::lock;
 use crate::types::{LoginRequest, LoginView, SessionView, SessionsView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::Digest;
-use hafen_state::{Command, SECTIONS_LEVEL, Session, SessionChange};
+use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL, Session, SessionChange};
 
 /// How long a login link is valid. This is enough to copy the link, and to get past the browser's warning about the
 /// certificate.
-const LINK_LIFETIME_MS: u64 = 5 * 60_000;
+const LOGIN_LINK_LIFETIME_MS: u64 = 5 * 60_000;
 /// The maximum lifetime of a session: 30 days, the same as for API tokens.
-const MAX_SESSION_MS: u64 = 30 * 24 * 3_600_000;
+const MAX_SESSION_LIFETIME_MS: u64 = 30 * 24 * 3_600_000;
 /// The maximum length of a session's git author (`NAME <MAIL>`). It needs a limit, because it is stored in the Raft
 /// log.
-const MAX_AUTHOR_LEN: usize = 200;
+const MAX_GIT_AUTHOR_LEN: usize = 200;
 
 type SessionResult<T> = Result<T, ApiError>;
 
@@ -37,8 +37,8 @@ impl SessionStorage {
 }
 
 /// Refuses an author that git would not accept as `NAME <MAIL>`.
-pub fn check_author(author: &str) -> SessionResult<()> {
-    if author.len() <= MAX_AUTHOR_LEN
+pub fn validate_git_author(author: &str) -> SessionResult<()> {
+    if author.len() <= MAX_GIT_AUTHOR_LEN
         && let Some(rest) = author.strip_suffix('>')
         && let Some((name, mail)) = rest.split_once(" <")
         && is_valid_author_part(name)
@@ -61,19 +61,20 @@ pub async fn create_login_link(
     user: String,
 ) -> SessionResult<LoginView> {
     let node = backend.node();
-    let created_ms = backend.agreed_ms();
+    let created_ms = backend.log_clock_ms();
     let author = request.author.unwrap_or_else(|| format!("{user} <{user}@{node}>"));
-    check_author(&author)?;
-    let can_commit = backend.leadership().leader.is_some() && backend.state().feature_level >= SECTIONS_LEVEL;
+    validate_git_author(&author)?;
+    let can_commit =
+        backend.leadership().leader.is_some() && backend.state().feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
     let storage = if can_commit { SessionStorage::Replicated } else { SessionStorage::Local };
-    let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_MS);
-    let link_ends_ms = Some(ends_ms.min(created_ms + LINK_LIFETIME_MS));
+    let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_LIFETIME_MS);
+    let link_ends_ms = Some(ends_ms.min(created_ms + LOGIN_LINK_LIFETIME_MS));
     let session =
         Session { user, node, author, may_act: request.may_act && can_commit, created_ms, link_ends_ms, ends_ms };
     let (secret, link) = new_secret()?;
     let (address, fingerprint) = backend.address_and_fingerprint()?;
     let created_session = session_view(backend, &link, &session, storage);
-    commit_change(backend, SessionChange::Offer { link, session }, storage).await?;
+    store_session_change(backend, SessionChange::Offer { link, session }, storage).await?;
     let link = format!("https://{address}/login/{secret}");
     Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: created_session, ..LoginView::default() })
 }
@@ -81,7 +82,7 @@ pub async fn create_login_link(
 /// Finds a session by the secret of its login link or of its cookie.
 pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> {
     let secret_digest = Digest::of(secret.as_bytes());
-    let now_ms = backend.agreed_ms();
+    let now_ms = backend.log_clock_ms();
     if let Some(session) = backend.state().sessions.get(&secret_digest, now_ms) {
         return Some(session_view(backend, &secret_digest, session, SessionStorage::Replicated));
     }
@@ -90,12 +91,12 @@ pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> 
 }
 
 /// Exchanges the secret of a login link for the secret of a session cookie. The link is invalid afterwards.
-pub async fn redeem_link(backend: &impl ClusterBackend, link: &str) -> SessionResult<String> {
+pub async fn redeem_login_link(backend: &impl ClusterBackend, link: &str) -> SessionResult<String> {
     let session =
         find(backend, link).ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
     let (secret, cookie) = new_secret()?;
     let change = SessionChange::Open { link: Digest::of(link.as_bytes()), cookie };
-    commit_change(backend, change, SessionStorage::of(&session)).await?;
+    store_session_change(backend, change, SessionStorage::of(&session)).await?;
     Ok(secret)
 }
 
@@ -113,13 +114,13 @@ pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
             ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them")
         );
     };
-    commit_change(backend, SessionChange::End(secret_digest), SessionStorage::of(&session)).await
+    store_session_change(backend, SessionChange::End(secret_digest), SessionStorage::of(&session)).await
 }
 
 fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
     let state = backend.state();
     let local_sessions = lock(&backend.cache().local_sessions);
-    let now_ms = backend.agreed_ms();
+    let now_ms = backend.log_clock_ms();
     let mut views = Vec::new();
     for (sessions, storage) in
         [(&state.sessions, SessionStorage::Replicated), (&*local_sessions, SessionStorage::Local)]
@@ -131,13 +132,13 @@ fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
     views
 }
 
-async fn commit_change(
+async fn store_session_change(
     backend: &impl ClusterBackend,
     change: SessionChange,
     storage: SessionStorage,
 ) -> SessionResult<()> {
     if storage == SessionStorage::Local {
-        return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.agreed_ms())?);
+        return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.log_clock_ms())?);
     }
     let applied = backend.propose(vec![Command::Session(change)]).await?;
     for result in applied.answers {
@@ -173,6 +174,6 @@ fn session_view(
 }
 
 /// Converts a time from the clock in the Raft log to this node's wall clock, for display.
-fn to_wall_ms(backend: &impl ClusterBackend, agreed_ms: u64) -> u64 {
-    (agreed_ms + backend.wall_ms()).saturating_sub(backend.agreed_ms())
+fn to_wall_ms(backend: &impl ClusterBackend, log_clock_ms: u64) -> u64 {
+    (log_clock_ms + backend.wall_ms()).saturating_sub(backend.log_clock_ms())
 }

@@ -4,7 +4,7 @@ use super::access::AuthError;
 use super::backend::*;
 use super::cache::ApiCache;
 use super::events::EventStore;
-use super::secrets::{ForgeSecretError, SecretFileProblem};
+use super::secrets::{GitServerSecretError, SecretFileProblem};
 use super::socket;
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode};
@@ -33,7 +33,7 @@ struct FakeBackend {
     contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
     cache: ApiCache,
-    secret: Result<Option<Vec<u8>>, ForgeSecretError>,
+    secret: Result<Option<Vec<u8>>, GitServerSecretError>,
 }
 
 impl FakeBackend {
@@ -75,7 +75,7 @@ impl ClusterBackend for FakeBackend {
     fn wall_ms(&self) -> u64 {
         1000
     }
-    fn agreed_ms(&self) -> u64 {
+    fn log_clock_ms(&self) -> u64 {
         1000
     }
     fn cache(&self) -> &ApiCache {
@@ -104,8 +104,8 @@ impl StatusBackend for FakeBackend {
     fn device_checks(&self) -> Arc<BTreeMap<hafen_model::DeviceId, hafen_state::node_local::DeviceCheckResult>> {
         Arc::default()
     }
-    fn local_knowledge(&self) -> crate::report::status::LocalKnowledge {
-        crate::report::status::LocalKnowledge::default()
+    fn unreplicated_state(&self) -> crate::report::status::UnreplicatedLocalState {
+        crate::report::status::UnreplicatedLocalState::default()
     }
     fn signature(&self, _revision: &Revision) -> Option<SignatureView> {
         None
@@ -199,13 +199,13 @@ impl AuthBackend for FakeBackend {
 }
 
 impl WebhookBackend for FakeBackend {
-    fn source_changed(&self) {
+    fn notify_git_source_changed(&self) {
         self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
     }
     fn webhooks(&self) -> &crate::Webhooks {
         &self.webhooks
     }
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, ForgeSecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
         self.secret.clone()
     }
 }
@@ -565,7 +565,7 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
     // Bodies that never arrive only fill the limited number of places, and further messages are refused.
     let endless = || axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
     let waiting: Vec<_> = (0..4).map(|_| tokio::spawn(post(signature, endless()))).collect();
-    while backend.webhooks.body_permits.available_permits() > 0 {
+    while backend.webhooks.body_read_permits.available_permits() > 0 {
         tokio::task::yield_now().await;
     }
     let response = post(signature, endless()).await.unwrap();
@@ -578,7 +578,7 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
 async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_is_set() {
     for (secret, expected, hint_count) in [
         (
-            Err(ForgeSecretError { path: "gone".into(), problem: SecretFileProblem::Empty }),
+            Err(GitServerSecretError { path: "gone".into(), problem: SecretFileProblem::Empty }),
             StatusCode::SERVICE_UNAVAILABLE,
             0,
         ),

@@ -33,10 +33,10 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many webhook bodies may be in memory at the same time. Unauthenticated callers can send them, so the memory must
 /// be limited.
 const MAX_CONCURRENT_BODIES: usize = 4;
-/// How many webhooks the rate limit accepts in one burst. After that, [`MESSAGES_PER_SECOND`] applies. A git server
+/// How many webhooks the rate limit accepts in one burst. After that, [`MAX_WEBHOOKS_PER_SECOND`] applies. A git server
 /// sends one webhook per push.
-const MAX_BURST: u32 = 20;
-const MESSAGES_PER_SECOND: f64 = 5.0;
+const MAX_WEBHOOK_BURST: u32 = 20;
+const MAX_WEBHOOKS_PER_SECOND: f64 = 5.0;
 /// The shortest time between two log lines about refusals. All refusals are counted.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -82,24 +82,24 @@ pub enum WebhookRefusal {
     #[error("its signature was not made with the secret of `source.webhook`")]
     WrongSignature,
     #[error("too many messages in a short time")]
-    TooMany,
+    RateLimited,
     #[error("it is larger than 1 MiB")]
     TooLarge,
     #[error("its body did not arrive within 10 s")]
-    TooSlow,
+    BodyTimedOut,
     /// This node cannot read the file with the secret. Its log and `hafen status` name the file.
     #[error("this node cannot read the secret of `source.webhook`")]
-    NoSecret,
+    SecretUnreadable,
 }
 
 impl WebhookRefusal {
     pub fn status(self) -> StatusCode {
         match self {
             Self::Unsigned | Self::WrongSignature => StatusCode::UNAUTHORIZED,
-            Self::TooMany => StatusCode::TOO_MANY_REQUESTS,
+            Self::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::TooSlow => StatusCode::REQUEST_TIMEOUT,
-            Self::NoSecret => StatusCode::SERVICE_UNAVAILABLE,
+            Self::BodyTimedOut => StatusCode::REQUEST_TIMEOUT,
+            Self::SecretUnreadable => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }
@@ -117,11 +117,11 @@ pub fn verify(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<Webhook
         let value = value.as_bytes();
         let is_valid = match format {
             SignatureFormat::PrefixedHex => {
-                value.strip_prefix(b"sha256=").is_some_and(|hex| is_hex_hmac(secret, body, hex))
+                value.strip_prefix(b"sha256=").is_some_and(|hex| is_valid_hex_hmac(secret, body, hex))
             }
-            SignatureFormat::Hex => is_hex_hmac(secret, body, value),
+            SignatureFormat::Hex => is_valid_hex_hmac(secret, body, value),
             SignatureFormat::Secret => is_same_secret(secret, value),
-            SignatureFormat::StandardWebhooks => is_standard_signature(secret, headers, body, value),
+            SignatureFormat::StandardWebhooks => is_valid_standard_webhooks_signature(secret, headers, body, value),
         };
         // Check all signature headers even after a valid one, so that the response time does not reveal which header
         // matched.
@@ -132,7 +132,7 @@ pub fn verify(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<Webhook
     result
 }
 
-fn is_hex_hmac(secret: &[u8], body: &[u8], hex: &[u8]) -> bool {
+fn is_valid_hex_hmac(secret: &[u8], body: &[u8], hex: &[u8]) -> bool {
     decode_hex(hex).is_some_and(|tag| hmac::verify(&hmac_key(secret), body, &tag).is_ok())
 }
 
@@ -153,7 +153,7 @@ fn is_same_secret(secret: &[u8], header_value: &[u8]) -> bool {
 
 /// Checks a signature of the form `v1,BASE64`. While a secret is being replaced, there may be several, separated by
 /// spaces.
-fn is_standard_signature(secret: &[u8], headers: &HeaderMap, body: &[u8], header_value: &[u8]) -> bool {
+fn is_valid_standard_webhooks_signature(secret: &[u8], headers: &HeaderMap, body: &[u8], header_value: &[u8]) -> bool {
     let id = headers.get("webhook-id").map(HeaderValue::as_bytes).unwrap_or_default();
     let timestamp = headers.get("webhook-timestamp").map(HeaderValue::as_bytes).unwrap_or_default();
     let signed_payload = [id, b".", timestamp, b".", body].concat();
@@ -175,7 +175,7 @@ fn hmac_key(secret: &[u8]) -> hmac::Key {
 #[derive(Debug)]
 pub struct Webhooks {
     /// Limits how many webhook bodies are in memory at the same time.
-    pub body_permits: Semaphore,
+    pub body_read_permits: Semaphore,
     counters: Mutex<WebhookCounters>,
 }
 
@@ -185,10 +185,10 @@ struct WebhookCounters {
     refused: u64,
     /// The time (in ms since 1970) and the reason of the last refused webhook.
     last_refusal: Option<(u64, WebhookRefusal)>,
-    last_logged_at: Option<Instant>,
-    /// The token bucket of the rate limit: how many webhooks were still allowed at the time `refilled_at`.
-    tokens_left: f64,
-    refilled_at: Option<Instant>,
+    last_refusal_logged_at: Option<Instant>,
+    /// The token bucket of the rate limit: how many webhooks were still allowed at the time `rate_limit_refilled_at`.
+    rate_limit_tokens_left: f64,
+    rate_limit_refilled_at: Option<Instant>,
 }
 
 impl Default for Webhooks {
@@ -197,11 +197,11 @@ impl Default for Webhooks {
             accepted: 0,
             refused: 0,
             last_refusal: None,
-            last_logged_at: None,
-            tokens_left: f64::from(MAX_BURST),
-            refilled_at: None,
+            last_refusal_logged_at: None,
+            rate_limit_tokens_left: f64::from(MAX_WEBHOOK_BURST),
+            rate_limit_refilled_at: None,
         };
-        Self { body_permits: Semaphore::new(MAX_CONCURRENT_BODIES), counters: Mutex::new(counters) }
+        Self { body_read_permits: Semaphore::new(MAX_CONCURRENT_BODIES), counters: Mutex::new(counters) }
     }
 }
 
@@ -209,14 +209,15 @@ impl Webhooks {
     /// Takes one token from the rate limit's bucket. Fails if the bucket is empty.
     pub fn check_rate_limit(&self, now: Instant) -> Result<(), WebhookRefusal> {
         let mut counters = lock(&self.counters);
-        let elapsed = counters.refilled_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-        counters.refilled_at = Some(now);
-        counters.tokens_left =
-            (counters.tokens_left + elapsed.as_secs_f64() * MESSAGES_PER_SECOND).min(f64::from(MAX_BURST));
-        if counters.tokens_left < 1.0 {
-            return Err(WebhookRefusal::TooMany);
+        let elapsed = counters.rate_limit_refilled_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        counters.rate_limit_refilled_at = Some(now);
+        counters.rate_limit_tokens_left = (counters.rate_limit_tokens_left
+            + elapsed.as_secs_f64() * MAX_WEBHOOKS_PER_SECOND)
+            .min(f64::from(MAX_WEBHOOK_BURST));
+        if counters.rate_limit_tokens_left < 1.0 {
+            return Err(WebhookRefusal::RateLimited);
         }
-        counters.tokens_left -= 1.0;
+        counters.rate_limit_tokens_left -= 1.0;
         Ok(())
     }
 
@@ -230,8 +231,8 @@ impl Webhooks {
         };
         counters.refused += 1;
         counters.last_refusal = Some((wall_ms, refusal));
-        if counters.last_logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
-            counters.last_logged_at = Some(now);
+        if counters.last_refusal_logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
+            counters.last_refusal_logged_at = Some(now);
             tracing::warn!(refused = counters.refused, "a webhook was refused: {refusal}");
         }
     }
@@ -324,8 +325,8 @@ mod tests {
     fn a_flood_is_rate_limited_and_counted_and_the_limit_recovers() {
         let (webhooks, begin) = (Webhooks::default(), Instant::now());
         let admitted = (0..100).filter(|_| webhooks.check_rate_limit(begin).is_ok()).count();
-        assert_eq!(admitted, MAX_BURST as usize);
-        assert_eq!(webhooks.check_rate_limit(begin + Duration::from_millis(100)), Err(WebhookRefusal::TooMany));
+        assert_eq!(admitted, MAX_WEBHOOK_BURST as usize);
+        assert_eq!(webhooks.check_rate_limit(begin + Duration::from_millis(100)), Err(WebhookRefusal::RateLimited));
         assert_eq!(webhooks.check_rate_limit(begin + Duration::from_secs(1)), Ok(()));
         assert_eq!(webhooks.view(), None, "nothing was counted yet");
         webhooks.record_outcome(Ok(()), begin, 1);

@@ -4,7 +4,7 @@
 //! it in `report/problems/mod.rs`. These types are never serialized; the documents of the API carry their text.
 
 use hafen_model::{ActionKind, NodeId, Provider, ResourceId, Revision};
-use hafen_state::{BehindReason, ClaimKey};
+use hafen_state::{ClaimKey, ReplicaBehindReason};
 use std::time::Duration;
 
 /// One reason why the cluster is not healthy.
@@ -56,7 +56,7 @@ pub enum ProblemKind {
     /// A previous primary may have writes that the current one lacks.
     ReplicaDiverged { resource: ResourceId, node: NodeId },
     /// A running replica could not take over from the primary.
-    ReplicaBehind { resource: ResourceId, node: NodeId, reason: BehindReason },
+    ReplicaBehind { resource: ResourceId, node: NodeId, reason: ReplicaBehindReason },
     /// The primary is the only running replica, so nothing could take over from it.
     NoReplica { resource: ResourceId, primary: NodeId },
     /// No online node is known to have all writes, so no replica is promoted. Promoting the node `candidate` would lose

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 /// The size limit for reading the comment text, in case the input never ends. Forges (GitHub, GitLab, Gitea) accept
 /// less than this, so a long comment is cut anyway.
-const MAX_TEXT_BYTES: u64 = 4 * 1024 * 1024;
+const MAX_COMMENT_BYTES: u64 = 4 * 1024 * 1024;
 const MAX_TOKEN_BYTES: u64 = 4096;
 /// The maximum number of tries to post the comment while the forge is busy. The number is small, so that the CI job
 /// does not hang.
-const MAX_ATTEMPTS: u32 = 3;
+const MAX_POST_TRIES: u32 = 3;
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The environment variable with the forge's access token. It takes precedence over `GITHUB_TOKEN` and the like.
@@ -44,7 +44,7 @@ const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
 pub struct CommentArgs {
     /// The forge (code hosting service) that has the merge request
     #[arg(long, value_enum, value_name = "NAME")]
-    provider: Option<ProviderName>,
+    provider: Option<ForgeProviderArg>,
     /// The base URL of the forge, such as `https://git.example.com`
     #[arg(long)]
     url: Option<String>,
@@ -71,19 +71,19 @@ pub struct CommentArgs {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum ProviderName {
+enum ForgeProviderArg {
     Github,
     Gitlab,
     /// Gitea, or Forgejo, which has the same API
     Gitea,
 }
 
-impl From<ProviderName> for Provider {
-    fn from(name: ProviderName) -> Self {
+impl From<ForgeProviderArg> for Provider {
+    fn from(name: ForgeProviderArg) -> Self {
         match name {
-            ProviderName::Github => Self::GitHub,
-            ProviderName::Gitlab => Self::GitLab,
-            ProviderName::Gitea => Self::Gitea,
+            ForgeProviderArg::Github => Self::GitHub,
+            ForgeProviderArg::Gitlab => Self::GitLab,
+            ForgeProviderArg::Gitea => Self::Gitea,
         }
     }
 }
@@ -98,15 +98,15 @@ struct MergeRequestRef {
 }
 
 pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliError> {
-    let request_ref = resolve_merge_request(args, &non_empty_variable)?;
-    let token = read_token(args, request_ref.provider, &non_empty_variable)?;
+    let request_ref = resolve_merge_request(args, &non_empty_env_var)?;
+    let token = read_token(args, request_ref.provider, &non_empty_env_var)?;
     let text = read_comment_text(&args.file)?;
     let forge =
         ForgeClient::new(request_ref.provider, &request_ref.url, &request_ref.project, token, args.ca.as_deref());
     let forge = forge.map_err(|error| CliError::usage(error.to_string()))?;
     let result = post_comment(&forge, request_ref.merge_request, &args.context, &text)
         .await
-        .map_err(|error| to_cli_error(&request_ref, &error))?;
+        .map_err(|error| forge_error_to_cli_error(&request_ref, &error))?;
     let outcome = match result {
         ForgeCommentResult::Created => CommentOutcome::Created,
         ForgeCommentResult::Updated => CommentOutcome::Updated,
@@ -140,7 +140,7 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
     Ok(Exit::Ok)
 }
 
-fn non_empty_variable(name: &str) -> Option<String> {
+fn non_empty_env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
@@ -159,7 +159,7 @@ async fn post_comment(
             Err(error) => error,
         };
         let retry_delay = error.retry_after().unwrap_or(DEFAULT_RETRY_DELAY);
-        if !error.is_transient() || attempts == MAX_ATTEMPTS || retry_delay > MAX_RETRY_DELAY {
+        if !error.is_transient() || attempts == MAX_POST_TRIES || retry_delay > MAX_RETRY_DELAY {
             return Err(error);
         }
         term::print_stderr(&format!("{error}; trying again in {} s", retry_delay.as_secs()));
@@ -168,8 +168,8 @@ async fn post_comment(
     }
 }
 
-fn to_cli_error(request_ref: &MergeRequestRef, error: &ForgeError) -> CliError {
-    let kind = if error.is_transient() { CliErrorKind::CouldNotTell } else { CliErrorKind::Failed };
+fn forge_error_to_cli_error(request_ref: &MergeRequestRef, error: &ForgeError) -> CliError {
+    let kind = if error.is_transient() { CliErrorKind::ResultUnknown } else { CliErrorKind::Failed };
     let hint = match error {
         ForgeError::Unauthorized { .. } | ForgeError::Forbidden { .. } => match request_ref.provider {
             Provider::GitHub => "the token needs the permission `pull-requests: write` (of a job: `permissions:`)",
@@ -185,18 +185,20 @@ fn to_cli_error(request_ref: &MergeRequestRef, error: &ForgeError) -> CliError {
         ForgeError::BadToken
         | ForgeError::BadUrl { .. }
         | ForgeError::BadProject { .. }
-        | ForgeError::ClientSetup { .. }
+        | ForgeError::ClientSetupFailed { .. }
         | ForgeError::UnknownCommit { .. }
         | ForgeError::Refused { .. }
         | ForgeError::Redirected { .. }
-        | ForgeError::TooLong { .. }
-        | ForgeError::NotUnderstood { .. }
-        | ForgeError::TooManyComments { .. } => return CliError::new(kind, not_written_message(request_ref, error)),
+        | ForgeError::ResponseTooLarge { .. }
+        | ForgeError::InvalidResponse { .. }
+        | ForgeError::TooManyComments { .. } => {
+            return CliError::new(kind, comment_failure_message(request_ref, error));
+        }
     };
-    CliError::new(kind, not_written_message(request_ref, error)).hint(hint)
+    CliError::new(kind, comment_failure_message(request_ref, error)).hint(hint)
 }
 
-fn not_written_message(request_ref: &MergeRequestRef, error: &ForgeError) -> String {
+fn comment_failure_message(request_ref: &MergeRequestRef, error: &ForgeError) -> String {
     let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
     format!(
         "the comment on {} {merge_request} of {project} was not written: {provider}: {error}",
@@ -281,13 +283,13 @@ fn pull_request_number(ref_name: &str) -> Option<u64> {
 /// The forge whose CI runs this process.
 fn detect_ci_provider(env: &dyn Fn(&str) -> Option<String>) -> Option<Provider> {
     // Gitea comes first, because its jobs also set `GITHUB_ACTIONS`.
-    const MARKER_VARIABLES: [(&str, Provider); 4] = [
+    const CI_MARKER_ENV_VARS: [(&str, Provider); 4] = [
         ("GITEA_ACTIONS", Provider::Gitea),
         ("FORGEJO_ACTIONS", Provider::Gitea),
         ("GITHUB_ACTIONS", Provider::GitHub),
         ("GITLAB_CI", Provider::GitLab),
     ];
-    let (_, provider) = MARKER_VARIABLES.into_iter().find(|(name, _)| env(name).as_deref() == Some("true"))?;
+    let (_, provider) = CI_MARKER_ENV_VARS.into_iter().find(|(name, _)| env(name).as_deref() == Some("true"))?;
     Some(provider)
 }
 
@@ -333,12 +335,12 @@ fn read_comment_text(path: &Path) -> Result<String, CliError> {
     let is_stdin = path == "-";
     let display_name = if is_stdin { "stdin".to_owned() } else { format!("`{}`", path.display()) };
     let read_result = if is_stdin {
-        io::read_to_string(io::stdin().take(MAX_TEXT_BYTES))
+        io::read_to_string(io::stdin().take(MAX_COMMENT_BYTES))
     } else {
-        File::open(path).and_then(|file| io::read_to_string(file.take(MAX_TEXT_BYTES)))
+        File::open(path).and_then(|file| io::read_to_string(file.take(MAX_COMMENT_BYTES)))
     };
     let text =
-        read_result.map_err(|error| CliError::could_not_tell(format!("{display_name} cannot be read: {error}")))?;
+        read_result.map_err(|error| CliError::result_unknown(format!("{display_name} cannot be read: {error}")))?;
     if text.trim().is_empty() {
         return Err(CliError::usage(format!("{display_name} is empty: there is nothing to say"))
             .hint("did the command before it fail? `set -o pipefail` stops a job there"));
@@ -498,14 +500,14 @@ mod tests {
 
         let (url, requests) = spawn_mock_forge(&["HTTP/1.1 401 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"]);
         let error = run_comment(&url, dir.path()).unwrap_err();
-        assert_eq!(error.exit(), Exit::No);
+        assert_eq!(error.exit(), Exit::NegativeResult);
         assert!(error.render().contains("pull request 12 of ops/cluster was not written"), "{}", error.render());
         assert!(error.render().contains("write:issue"), "{}", error.render());
         requests.join().unwrap();
 
         const BUSY: &str = "HTTP/1.1 429 Busy\r\nretry-after: 0\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         let (url, requests) = spawn_mock_forge(&[BUSY, BUSY, BUSY]);
-        assert_eq!(run_comment(&url, dir.path()).unwrap_err().exit(), Exit::CouldNotTell);
+        assert_eq!(run_comment(&url, dir.path()).unwrap_err().exit(), Exit::ResultUnknown);
         requests.join().unwrap();
         assert_eq!(run_comment("nowhere", dir.path()).unwrap_err().exit(), Exit::Usage);
     }

@@ -12,7 +12,7 @@ use crate::input::manifest_dir;
 use crate::print::{diagnostics, term};
 use crate::{OutputFormat, OutputFormatArgs};
 use hafen_api::types::{FormattedFile, FormattedResult, FormattedView};
-use hafen_fs::{FileMode, Replacement};
+use hafen_fs::{AtomicFileReplacement, FileMode};
 use hafen_manifest::{self as manifest, FormatFileError, SourceFile};
 
 use std::fs;
@@ -21,7 +21,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The maximum size of standard input. The same limit applies to a manifest file.
-const MAX_INPUT_BYTES: u64 = hafen_model::git::files::MAX_FILE_BYTES;
+const MAX_STDIN_BYTES: u64 = hafen_model::git::files::MAX_FILE_BYTES;
 
 /// Write manifests in their canonical form
 #[derive(Debug, clap::Args)]
@@ -52,7 +52,7 @@ pub fn run(args: &FmtArgs) -> Result<Exit, CliError> {
     if args.path == Path::new("-") {
         return format_stdin(args.check);
     }
-    let sources = manifest_dir::read_without_bases(&args.path).map_err(CliError::could_not_tell)?;
+    let sources = manifest_dir::read_without_overlay_bases(&args.path).map_err(CliError::result_unknown)?;
     let results: Vec<FormattedFile> = sources.iter().map(|file| format_file(args, file)).collect();
     match args.format.output {
         OutputFormat::Text => print_results(&results)?,
@@ -62,32 +62,32 @@ pub fn run(args: &FmtArgs) -> Result<Exit, CliError> {
             files: results.clone(),
         })?,
     }
-    if count_files(&results, FormattedResult::LeftAlone) > 0 {
-        return Ok(Exit::CouldNotTell);
+    if count_files_with_result(&results, FormattedResult::LeftAlone) > 0 {
+        return Ok(Exit::ResultUnknown);
     }
-    Ok(Exit::from_answer(count_files(&results, FormattedResult::WouldChange) == 0))
+    Ok(Exit::from_yes_or_no(count_files_with_result(&results, FormattedResult::WouldChange) == 0))
 }
 
-fn count_files(files: &[FormattedFile], result: FormattedResult) -> usize {
+fn count_files_with_result(files: &[FormattedFile], result: FormattedResult) -> usize {
     files.iter().filter(|file| file.result == result).count()
 }
 
 fn format_stdin(check: bool) -> Result<Exit, CliError> {
     let mut bytes = Vec::new();
-    io::stdin().take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes)?;
+    io::stdin().take(MAX_STDIN_BYTES + 1).read_to_end(&mut bytes)?;
     let file = SourceFile { path: "-".to_owned(), bytes };
     match manifest::format_file(&file) {
-        Ok(text) if check => Ok(Exit::from_answer(text.as_bytes() == file.bytes)),
+        Ok(text) if check => Ok(Exit::from_yes_or_no(text.as_bytes() == file.bytes)),
         Ok(text) => {
             io::stdout().write_all(text.as_bytes())?;
             Ok(Exit::Ok)
         }
         Err(FormatFileError::InvalidFile(findings)) => {
-            findings.iter().for_each(diagnostics::print_brief);
-            Err(CliError::could_not_tell("standard input cannot be read as manifests"))
+            findings.iter().for_each(diagnostics::print_without_source_line);
+            Err(CliError::result_unknown("standard input cannot be read as manifests"))
         }
         Err(FormatFileError::WouldChangeContent) => {
-            Err(CliError::could_not_tell(format!("standard input {WOULD_CHANGE_MEANING_MESSAGE}")))
+            Err(CliError::result_unknown(format!("standard input {WOULD_CHANGE_MEANING_MESSAGE}")))
         }
     }
 }
@@ -118,7 +118,7 @@ fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
 fn replace_atomically(path: &Path, old_content: &[u8], new_content: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     let metadata = fs::metadata(&path)?;
-    let replacement = Replacement::create(&path, FileMode::PRIVATE)?;
+    let replacement = AtomicFileReplacement::create(&path, FileMode::PRIVATE)?;
     let mut file = replacement.file();
     file.write_all(new_content)?;
     let new_metadata = file.metadata()?;
@@ -161,7 +161,7 @@ fn format_summary(files: &[FormattedFile]) -> String {
     ];
     let mut parts = Vec::new();
     for (result, label) in labels {
-        let count = count_files(files, result);
+        let count = count_files_with_result(files, result);
         if count > 0 {
             parts.push(format!("{} {label}", term::pluralize(count, "file", "files")));
         }
@@ -185,7 +185,7 @@ mod tests {
         fs::write(&real_file, "a:\n    b: 1   \n").unwrap();
         fs::set_permissions(&real_file, fs::Permissions::from_mode(0o640)).unwrap();
         symlink("real.yaml", &link).unwrap();
-        assert_eq!(run(&args(&link, true)).unwrap(), Exit::No);
+        assert_eq!(run(&args(&link, true)).unwrap(), Exit::NegativeResult);
         assert_eq!(fs::read(&real_file).unwrap(), b"a:\n    b: 1   \n", "--check writes nothing");
         assert_eq!(run(&args(&link, false)).unwrap(), Exit::Ok);
         assert_eq!(fs::read(&real_file).unwrap(), b"a:\n  b: 1\n");
@@ -200,7 +200,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("bad.yaml"), "a: [\n").unwrap();
         fs::write(dir.path().join("good.yaml"), "a:   1\n").unwrap();
-        assert_eq!(run(&args(dir.path(), false)).unwrap(), Exit::CouldNotTell);
+        assert_eq!(run(&args(dir.path(), false)).unwrap(), Exit::ResultUnknown);
         assert_eq!(fs::read(dir.path().join("bad.yaml")).unwrap(), b"a: [\n");
         assert_eq!(fs::read(dir.path().join("good.yaml")).unwrap(), b"a: 1\n");
         assert!(run(&args(&dir.path().join("none"), false)).is_err());

@@ -41,7 +41,7 @@ pub fn run(args: &SchemaArgs) -> Exit {
         Ok(()) => Exit::Ok,
         Err(error) => {
             let _ = writeln!(io::stderr(), "error: {}", error.message);
-            Exit::CouldNotTell
+            Exit::ResultUnknown
         }
     }
 }
@@ -77,7 +77,7 @@ mod tests {
             let written = std::fs::read_to_string(dir.path().join("schemas").join(&name)).unwrap();
             assert_eq!(written, serde_json::to_string_pretty(&schema).unwrap() + "\n", "{name}");
         }
-        assert_eq!(run(&SchemaArgs { kind: None, out: Some("/dev/null/x".into()) }), Exit::CouldNotTell);
+        assert_eq!(run(&SchemaArgs { kind: None, out: Some("/dev/null/x".into()) }), Exit::ResultUnknown);
         assert_eq!(parse_kind("resource"), Ok(Kind::Resource));
         assert!(parse_kind("Pod").is_err());
     }

@@ -6,7 +6,7 @@
 
 use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
-use crate::print::diagnostics::{self, DiagnosticsFormat, count_severity};
+use crate::print::diagnostics::{self, DiagnosticsFormat, count_with_severity};
 use crate::print::term;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{self as manifest, SignersFile, SourceFile, SourceTree, Waived};
@@ -49,12 +49,15 @@ pub enum AgentMetadataSource {
 }
 
 /// Runs the command. Calls `catalogue` once, with the agents that the manifests name, to get their metadata.
-pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<String>) -> AgentCatalogue) -> Exit {
-    let clusters = match read_clusters(&args.path) {
+pub fn run_with_agent_catalogue(
+    args: &ValidateArgs,
+    catalogue: impl FnOnce(&BTreeSet<String>) -> AgentCatalogue,
+) -> Exit {
+    let clusters = match read_manifests_per_cluster(&args.path) {
         Ok(clusters) => clusters,
         Err(error) => {
             let _ = writeln!(std::io::stderr(), "error: {error}");
-            return Exit::CouldNotTell;
+            return Exit::ResultUnknown;
         }
     };
     let agent_names: BTreeSet<String> =
@@ -81,8 +84,8 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
 
 /// Reads the manifest files of each cluster below `path`. Each entry is a cluster's directory and its files, whose
 /// paths are relative to that directory.
-fn read_clusters(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
-    let tree = manifest_dir::scan_tree(path)?;
+fn read_manifests_per_cluster(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
+    let tree = manifest_dir::scan_manifest_tree(path)?;
     let cluster_dirs = manifest::cluster_dirs(&tree.files);
     if cluster_dirs.is_empty() {
         return Ok(vec![(path.to_owned(), tree)]);
@@ -90,7 +93,7 @@ fn read_clusters(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
     let mut clusters = Vec::new();
     for dir in cluster_dirs {
         let cluster_path = path.join(dir);
-        let tree = manifest_dir::scan_tree(&cluster_path)?;
+        let tree = manifest_dir::scan_manifest_tree(&cluster_path)?;
         clusters.push((cluster_path, tree));
     }
     Ok(clusters)
@@ -105,8 +108,8 @@ struct ValidationResult {
 
 impl ValidationResult {
     fn check(path: &Path, tree: SourceTree, catalogue: &AgentCatalogue) -> Self {
-        let mut loaded = manifest::load_tree(&tree, catalogue);
-        whatif::check_promises(&mut loaded, &super::simulate::run_on_all_cores);
+        let mut loaded = manifest::load_source_tree(&tree, catalogue);
+        whatif::check_availability_requirements(&mut loaded, &super::simulate::run_on_all_cores);
         let mut waived = loaded.waived;
         let mut diagnostics = loaded.diagnostics;
         diagnostics.extend(missing_signer_file_findings(path, loaded.signers));
@@ -118,7 +121,7 @@ impl ValidationResult {
     }
 
     /// Whether this cluster includes the file that `finding` is about, but did not report that finding.
-    fn has_file_but_not_finding(&self, finding: &Diagnostic) -> bool {
+    fn includes_file_without_this_finding(&self, finding: &Diagnostic) -> bool {
         self.files.iter().any(|file| file.path == finding.file) && !self.diagnostics.contains(finding)
     }
 
@@ -130,7 +133,7 @@ impl ValidationResult {
         for cluster in &clusters {
             for finding in &cluster.diagnostics {
                 if finding.code == unused_waiver_code
-                    && clusters.iter().any(|other| other.has_file_but_not_finding(finding))
+                    && clusters.iter().any(|other| other.includes_file_without_this_finding(finding))
                 {
                     continue;
                 }
@@ -169,7 +172,7 @@ fn missing_signer_file_findings(path: &Path, signer_files: Vec<SignersFile>) -> 
     let missing_files = signer_files
         .into_iter()
         .filter(|signers| possible_roots.iter().all(|root| is_file_missing(&root.join(&signers.path))));
-    missing_files.map(|signers| Diagnostic { severity, ..signers.if_missing }).collect()
+    missing_files.map(|signers| Diagnostic { severity, ..signers.finding_if_missing }).collect()
 }
 
 fn is_file_missing(file: &Path) -> bool {
@@ -200,7 +203,7 @@ fn relative_to_cwd(
 fn format_summary(files: usize, cluster_suffix: &str, diagnostics: &[Diagnostic], waived: usize) -> String {
     let mut parts = Vec::new();
     for (severity, noun) in [(Severity::Error, "error"), (Severity::Warning, "warning"), (Severity::Note, "note")] {
-        let count = count_severity(diagnostics, severity);
+        let count = count_with_severity(diagnostics, severity);
         if count > 0 {
             parts.push(term::pluralize(count, noun, &format!("{noun}s")));
         }
@@ -212,9 +215,9 @@ fn format_summary(files: usize, cluster_suffix: &str, diagnostics: &[Diagnostic]
 }
 
 fn exit_code(diagnostics: &[Diagnostic], deny_warnings: bool) -> Exit {
-    let has_denied_warnings = deny_warnings && count_severity(diagnostics, Severity::Warning) > 0;
-    let has_errors = count_severity(diagnostics, Severity::Error) > 0;
-    if has_errors || has_denied_warnings { Exit::No } else { Exit::Ok }
+    let has_denied_warnings = deny_warnings && count_with_severity(diagnostics, Severity::Warning) > 0;
+    let has_errors = count_with_severity(diagnostics, Severity::Error) > 0;
+    if has_errors || has_denied_warnings { Exit::NegativeResult } else { Exit::Ok }
 }
 
 #[cfg(test)]
@@ -226,27 +229,27 @@ mod tests {
     }
 
     fn run(args: &ValidateArgs) -> Exit {
-        run_with_catalogue(args, |_| AgentCatalogue::default())
+        run_with_agent_catalogue(args, |_| AgentCatalogue::default())
     }
 
     #[test]
     fn the_exit_code_distinguishes_findings_from_unreadable_input() {
         let root = hafen_model::testing::repository_path("");
         assert_eq!(run(&args(root.join("manifests/quickstart"), true)), Exit::Ok);
-        assert_eq!(run(&args(root.join("manifests/nowhere"), false)), Exit::CouldNotTell);
+        assert_eq!(run(&args(root.join("manifests/nowhere"), false)), Exit::ResultUnknown);
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(run(&args(dir.path().into(), false)), Exit::No, "an empty tree");
+        assert_eq!(run(&args(dir.path().into(), false)), Exit::NegativeResult, "an empty tree");
         let cluster = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec: {}\n";
         std::fs::write(dir.path().join("a.yaml"), cluster).unwrap();
         assert_eq!(run(&args(dir.path().into(), false)), Exit::Ok, "no voters is a warning");
-        assert_eq!(run(&args(dir.path().into(), true)), Exit::No);
+        assert_eq!(run(&args(dir.path().into(), true)), Exit::NegativeResult);
     }
 
     #[test]
     fn the_catalogue_is_asked_for_the_agents_that_are_named() {
         let root = hafen_model::testing::repository_path("");
         let mut requested_agents = BTreeSet::new();
-        run_with_catalogue(&args(root.join("manifests/quickstart"), false), |names| {
+        run_with_agent_catalogue(&args(root.join("manifests/quickstart"), false), |names| {
             requested_agents = names.clone();
             AgentCatalogue::default()
         });
@@ -273,7 +276,7 @@ mod tests {
             );
         }
         let validate = |path: &Path| {
-            let clusters = read_clusters(path).unwrap().into_iter();
+            let clusters = read_manifests_per_cluster(path).unwrap().into_iter();
             ValidationResult::merge(
                 clusters.map(|(path, tree)| ValidationResult::check(&path, tree, &AgentCatalogue::default())).collect(),
             )
@@ -287,7 +290,7 @@ mod tests {
         );
         assert_eq!(run(&args(dir.path().into(), false)), Exit::Ok);
         write("clusters/test/o.yaml", &format!("{}spec: {{ bases: [../../gone] }}\n", header("Overlay", "test")));
-        assert_eq!(run(&args(dir.path().into(), false)), Exit::No, "one of them is broken");
+        assert_eq!(run(&args(dir.path().into(), false)), Exit::NegativeResult, "one of them is broken");
     }
 
     #[test]
@@ -299,7 +302,7 @@ mod tests {
         std::fs::create_dir_all(manifests.join("keys")).unwrap();
         std::fs::write(manifests.join("a.yaml"), cluster).unwrap();
         let signers_finding = || {
-            let tree = manifest_dir::scan_tree(&manifests).unwrap();
+            let tree = manifest_dir::scan_manifest_tree(&manifests).unwrap();
             let diagnostics = ValidationResult::check(&manifests, tree, &AgentCatalogue::default()).diagnostics;
             diagnostics.into_iter().find(|diagnostic| diagnostic.message.contains("file of signers"))
         };

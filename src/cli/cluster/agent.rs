@@ -53,12 +53,12 @@ enum LogFormat {
 
 /// Converts module paths in a log filter to `tracing` targets. Users write `hafen::daemon`, but the target is the crate
 /// name `hafen_daemon`.
-fn with_crate_names(filter: &str) -> String {
+fn log_filter_with_crate_names(filter: &str) -> String {
     filter.replace("hafen::", "hafen_")
 }
 
 fn start_logging(format: LogFormat, filter: &str) -> Result<(), CliError> {
-    let filter = tracing_subscriber::EnvFilter::try_new(with_crate_names(filter))
+    let filter = tracing_subscriber::EnvFilter::try_new(log_filter_with_crate_names(filter))
         .map_err(|error| CliError::usage(format!("`--log {filter}` is no filter: {error}")))?;
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_target(false);
     match format {
@@ -87,7 +87,7 @@ mod tests {
     use tracing::Level;
 
     fn logs_debug_messages_of_this_module(filter: &str) -> bool {
-        let subscriber = tracing_subscriber::fmt().with_env_filter(with_crate_names(filter)).finish();
+        let subscriber = tracing_subscriber::fmt().with_env_filter(log_filter_with_crate_names(filter)).finish();
         tracing::subscriber::with_default(subscriber, || tracing::enabled!(Level::DEBUG))
     }
 

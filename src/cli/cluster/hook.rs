@@ -10,7 +10,7 @@
 
 use crate::CliContext;
 use crate::author::plan;
-use crate::error::{CliError, CliErrorKind, EXPLAIN_HINT, Exit};
+use crate::error::{CliError, CliErrorKind, EXPLAIN_COMMAND_HINT, Exit};
 use crate::print::{changes, diagnostics, term};
 use hafen_api::client::{Client, ClientError};
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
@@ -19,8 +19,8 @@ use hafen_model::git::files::MAX_FILE_BYTES;
 use hafen_model::{Revision, Severity};
 use hafen_source::Repo;
 use hafen_source::receive::{
-    PLAN_ANSWER_PREFIX, PLAN_READY, PlanQuery, PushOptions, RefReport, check_updates, parse_updates, plan_query,
-    read_request, write_report,
+    PLAN_ANSWER_PREFIX, PLAN_QUERY_SUPPORTED_ANSWER, PlanQuery, PushOptions, RefUpdateResult, parse_ref_updates,
+    plan_query, read_request, validate_ref_updates, write_report,
 };
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -43,7 +43,7 @@ enum GitHook {
 }
 
 pub async fn run(args: &HookArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let client = context.client_at(args.socket.clone())?;
+    let client = context.client_for_socket(args.socket.clone())?;
     match args.name {
         GitHook::PreReceive => pre_receive(&client).await,
         GitHook::ProcReceive => proc_receive(&client).await,
@@ -55,13 +55,13 @@ fn push_refused_error(reason: impl std::fmt::Display) -> CliError {
 }
 
 async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
-    let updates = parse_updates(std::io::stdin().lock()).map_err(push_refused_error)?;
+    let updates = parse_ref_updates(std::io::stdin().lock()).map_err(push_refused_error)?;
     match plan_query(&updates) {
-        Some(PlanQuery::IsSupported) => return answer_plan_request(PLAN_READY),
+        Some(PlanQuery::IsSupported) => return answer_plan_request(PLAN_QUERY_SUPPORTED_ANSWER),
         Some(PlanQuery::Plan(revision)) => {
             let options = PushOptions::from_env().map_err(push_refused_error)?;
             let repo = Repo::open_in_hook().map_err(push_refused_error)?;
-            let check_result = check_revision(client, revision, None, &options, &repo).await?;
+            let check_result = check_pushed_commit(client, revision, None, &options, &repo).await?;
             let json = serde_json::to_string(&check_result).map_err(push_refused_error)?;
             // Escape the DEL character: JSON leaves it unescaped, and git would replace it, like any control character
             // in the output of a hook.
@@ -69,13 +69,13 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
         }
         None => {}
     }
-    let (update, revision) = check_updates(&updates).map_err(push_refused_error)?;
+    let (update, revision) = validate_ref_updates(&updates).map_err(push_refused_error)?;
     let options = PushOptions::from_env().map_err(push_refused_error)?;
     let repo = Repo::open_in_hook().map_err(push_refused_error)?;
-    let check_result = check_revision(client, revision, update.old.as_ref(), &options, &repo).await?;
+    let check_result = check_pushed_commit(client, revision, update.old.as_ref(), &options, &repo).await?;
     show_findings(&check_result, &repo, revision);
     if check_result.has_errors() {
-        return Err(push_refused_error("the manifests are not valid").hint(EXPLAIN_HINT));
+        return Err(push_refused_error("the manifests are not valid").hint(EXPLAIN_COMMAND_HINT));
     }
     if let Some(plan_view) = &check_result.plan {
         term::print_stderr(plan::format_text(plan_view, changes::Detail::Concise).trim_end());
@@ -90,12 +90,12 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
 /// Answers `hafen plan --remote`. The non-zero exit code makes git refuse the push, so that nothing changes.
 fn answer_plan_request(text: &str) -> Result<Exit, CliError> {
     writeln!(std::io::stderr(), "{PLAN_ANSWER_PREFIX}{text}")?;
-    Ok(Exit::No)
+    Ok(Exit::NegativeResult)
 }
 
 /// Asks the daemon to check a pushed revision. Its objects are still in git's quarantine directory, where git keeps
 /// them until the push is accepted.
-async fn check_revision(
+async fn check_pushed_commit(
     client: &Client,
     revision: &Revision,
     parent: Option<&Revision>,
@@ -167,10 +167,10 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
     let mut input = std::io::stdin().lock();
     let mut output = std::io::stdout().lock();
     let request = read_request(&mut input, &mut output).map_err(push_refused_error)?;
-    let reports: Vec<RefReport> = match check_updates(&request.updates) {
+    let reports: Vec<RefUpdateResult> = match validate_ref_updates(&request.updates) {
         Err(error) => {
             let names = request.updates.iter().map(|update| update.name.clone());
-            names.map(|name| RefReport::Refused { name, reason: error.to_string() }).collect()
+            names.map(|name| RefUpdateResult::Refused { name, reason: error.to_string() }).collect()
         }
         Ok((update, revision)) => {
             let push = PushRequest {
@@ -183,7 +183,7 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
             for warning in answer.iter().flat_map(|view| &view.warnings) {
                 term::print_warning(warning);
             }
-            vec![ref_report(&update.name, revision, answer)]
+            vec![push_result_for_git(&update.name, revision, answer)]
         }
     };
     write_report(&mut output, &reports).map_err(push_refused_error)?;
@@ -191,14 +191,14 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
 }
 
 /// Converts the daemon's response to the result that `proc-receive` reports to git for the pushed ref.
-fn ref_report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefReport {
+fn push_result_for_git(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefUpdateResult {
     let name = name.to_owned();
 
     let reason = match answer {
-        Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefReport::Accepted { name },
+        Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefUpdateResult::Accepted { name },
         Ok(PushView { answer: PushAnswer::Refused, reason, .. }) => reason.unwrap_or_else(|| "refused".to_owned()),
         Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
-            unknown_outcome_message(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
+            unknown_push_outcome_message(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
@@ -209,14 +209,14 @@ fn ref_report(name: &str, revision: &Revision, answer: Result<PushView, ClientEr
             | ClientError::TimedOut { .. }
             | ClientError::Broken(_)
             | ClientError::BadAnswer(_)),
-        ) => unknown_outcome_message(revision, &error.to_string()),
+        ) => unknown_push_outcome_message(revision, &error.to_string()),
     };
-    RefReport::Refused { name, reason }
+    RefUpdateResult::Refused { name, reason }
 }
 
 /// The refusal message for a push whose outcome is unknown. The advice comes before the cause, because git may truncate
 /// the line.
-fn unknown_outcome_message(revision: &Revision, cause: &str) -> String {
+fn unknown_push_outcome_message(revision: &Revision, cause: &str) -> String {
     format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({cause})", revision.short())
 }
 
@@ -226,9 +226,9 @@ mod tests {
     use hafen_api::{ApiError, ErrorCode};
 
     fn report_result(answer: Result<PushView, ClientError>) -> Result<(), String> {
-        match ref_report("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
-            RefReport::Accepted { .. } => Ok(()),
-            RefReport::Refused { reason, .. } => Err(reason),
+        match push_result_for_git("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
+            RefUpdateResult::Accepted { .. } => Ok(()),
+            RefUpdateResult::Refused { reason, .. } => Err(reason),
         }
     }
 

@@ -36,7 +36,7 @@ pub struct KeygenArgs {
 
 pub fn run(args: &KeygenArgs) -> Result<Exit, CliError> {
     let keys = if args.show { AgeKeys::read(&args.file) } else { secrets::generate_key(&args.file, args.another) };
-    let recipients = keys.map_err(CliError::could_not_tell)?.recipients();
+    let recipients = keys.map_err(CliError::result_unknown)?.recipients();
     match args.format.output {
         OutputFormat::Json => {
             let file = args.file.display().to_string();

@@ -2,7 +2,7 @@
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::operate::request::POLL_INTERVAL;
+use crate::operate::request::STATUS_POLL_INTERVAL;
 use crate::print::term;
 use hafen_api::client::ClientError;
 use hafen_api::types::{Progress, ShutdownKind, ShutdownRequest, StatusView, WaitFor};
@@ -62,6 +62,6 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
                 format!("the daemon still runs after {timeout_text}: {pending_reason}"),
             ));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 }

@@ -65,7 +65,7 @@ pub async fn login(args: &LoginArgs, context: &CliContext) -> Result<Exit, CliEr
     term::print_stderr(&format!(
         "good once, for 5 minutes; {} may then {} until {}",
         session.author,
-        permission_label(session),
+        session_permission_label(session),
         term::format_time(session.ends_ms)
     ));
     term::print_stderr(&format!("the browser will not know the certificate; its SHA-256 is {}", response.fingerprint));
@@ -100,13 +100,13 @@ fn format_sessions(sessions: &[SessionView]) -> String {
             session.id.clone(),
             session.author.clone(),
             format!("{} on {}", session.user, session.node),
-            permission_label(session).to_owned(),
+            session_permission_label(session).to_owned(),
             until,
         ]);
     }
     term::format_table(&rows)
 }
 
-fn permission_label(session: &SessionView) -> &'static str {
+fn session_permission_label(session: &SessionView) -> &'static str {
     if session.may_act { "act" } else { "read" }
 }

@@ -26,7 +26,7 @@ pub struct RenumberArgs {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum ParseNodeError {
+enum ParseNodeAddressesError {
     #[error("expected NODE=ADDRESS, such as n1=192.0.2.11")]
     MissingAddresses,
     #[error(transparent)]
@@ -36,12 +36,12 @@ enum ParseNodeError {
 }
 
 /// Parses `NODE=A[,B]`.
-fn parse_node_addresses(text: &str) -> Result<(String, Vec<IpAddr>), ParseNodeError> {
-    let (name, address_list) = text.split_once('=').ok_or(ParseNodeError::MissingAddresses)?;
+fn parse_node_addresses(text: &str) -> Result<(String, Vec<IpAddr>), ParseNodeAddressesError> {
+    let (name, address_list) = text.split_once('=').ok_or(ParseNodeAddressesError::MissingAddresses)?;
     let name = parse_name(name)?;
     let mut addresses = Vec::new();
     for address in address_list.split(',') {
-        addresses.push(address.parse().map_err(|_| ParseNodeError::InvalidAddress(address.to_owned()))?);
+        addresses.push(address.parse().map_err(|_| ParseNodeAddressesError::InvalidAddress(address.to_owned()))?);
     }
     Ok((name, addresses))
 }

@@ -26,17 +26,17 @@ pub struct ShimArgs {
 
 /// Whether to send this environment variable to the daemon. The daemon needs the variables that identify the calling
 /// resource. Resource parameters are not sent, because they can contain secrets.
-fn is_forwarded(name: &str) -> bool {
+fn should_forward_env_var(name: &str) -> bool {
     name.starts_with("HAFEN_")
         || name.starts_with("OCF_RESKEY_CRM_meta_")
         || (name.starts_with("OCF_") && !name.starts_with("OCF_RESKEY_"))
 }
 
 pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let client = context.client_at(args.socket.clone())?;
+    let client = context.client_for_socket(args.socket.clone())?;
     let environment: BTreeMap<String, String> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(name, _)| is_forwarded(name))
+        .filter(|(name, _)| should_forward_env_var(name))
         .collect();
     let call = ShimCall { name: args.name.clone(), arguments: args.arguments.clone(), environment };
     let response: ShimView = client.post("/v1/shim", &call).await?;
@@ -48,15 +48,15 @@ pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError
 
 #[cfg(test)]
 mod tests {
-    use super::is_forwarded;
+    use super::should_forward_env_var;
 
     #[test]
     fn parameters_of_agents_are_not_passed_on() {
         assert!(
-            is_forwarded("OCF_RESOURCE_INSTANCE")
-                && is_forwarded("HAFEN_EPOCH")
-                && is_forwarded("OCF_RESKEY_CRM_meta_clone")
+            should_forward_env_var("OCF_RESOURCE_INSTANCE")
+                && should_forward_env_var("HAFEN_EPOCH")
+                && should_forward_env_var("OCF_RESKEY_CRM_meta_clone")
         );
-        assert!(!is_forwarded("OCF_RESKEY_password") && !is_forwarded("PATH"));
+        assert!(!should_forward_env_var("OCF_RESKEY_password") && !should_forward_env_var("PATH"));
     }
 }

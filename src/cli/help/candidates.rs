@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The timeout of each lookup during a completion: first the request to the daemon, then the reading of the manifests.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
+const NAME_LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CompletionNames {
@@ -31,27 +31,27 @@ pub struct CompletionNames {
 
 /// Attaches completion candidates to every argument that takes the name of a node, resource or device. `source` is
 /// called only when the user completes such an argument.
-pub fn attach_candidates(command: Command, source: fn() -> CompletionNames) -> Command {
+pub fn attach_completion_candidates(command: Command, source: fn() -> CompletionNames) -> Command {
     command
-        .mut_args(|arg| with_candidates(arg, source))
-        .mut_subcommands(|subcommand| attach_candidates(subcommand, source))
+        .mut_args(|arg| with_completion_candidates(arg, source))
+        .mut_subcommands(|subcommand| attach_completion_candidates(subcommand, source))
 }
 
-fn with_candidates(arg: Arg, source: fn() -> CompletionNames) -> Arg {
-    let Some(kind) = NameKind::of(&arg) else { return arg };
+fn with_completion_candidates(arg: Arg, source: fn() -> CompletionNames) -> Arg {
+    let Some(kind) = CompletionNameKind::of(&arg) else { return arg };
     arg.add(ArgValueCandidates::new(move || source().into_candidates(kind)))
 }
 
 /// The kind of object whose name a command-line argument takes.
 #[derive(Debug, Clone, Copy)]
-enum NameKind {
+enum CompletionNameKind {
     Node,
     Resource,
     NodeOrResource,
     Device,
 }
 
-impl NameKind {
+impl CompletionNameKind {
     /// Derives the kind from the argument's `value_name`. `None` if the argument does not take the name of an object.
     fn of(arg: &Arg) -> Option<Self> {
         let [value_name] = arg.get_value_names()? else { return None };
@@ -66,12 +66,12 @@ impl NameKind {
 }
 
 impl CompletionNames {
-    fn into_candidates(self, kind: NameKind) -> Vec<CompletionCandidate> {
+    fn into_candidates(self, kind: CompletionNameKind) -> Vec<CompletionCandidate> {
         let names = match kind {
-            NameKind::Node => self.nodes,
-            NameKind::Resource => self.resources,
-            NameKind::NodeOrResource => self.nodes.into_iter().chain(self.resources).collect(),
-            NameKind::Device => self.devices,
+            CompletionNameKind::Node => self.nodes,
+            CompletionNameKind::Resource => self.resources,
+            CompletionNameKind::NodeOrResource => self.nodes.into_iter().chain(self.resources).collect(),
+            CompletionNameKind::Device => self.devices,
         };
         // Offer only valid names. The shell inserts a candidate without quoting it, and an invalid manifest may have
         // any string as a name.
@@ -80,7 +80,7 @@ impl CompletionNames {
 }
 
 /// Gets the names for completion from the local daemon, or else from the manifests in the current directory.
-pub fn lookup_names() -> CompletionNames {
+pub fn lookup_completion_names() -> CompletionNames {
     let argv: Vec<OsString> = std::env::args_os().collect();
     let dir = data_dir(&argv, std::env::var_os("HAFEN_DATA_DIR"));
     names_from_daemon(&dir).or_else(names_from_current_dir).unwrap_or_default()
@@ -100,7 +100,7 @@ fn data_dir(argv: &[OsString], data_dir_from_env: Option<OsString>) -> PathBuf {
 fn names_from_daemon(dir: &Path) -> Option<CompletionNames> {
     let client = Client::new(dir).ok()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let status = async { tokio::time::timeout(LOOKUP_TIMEOUT, client.get::<StatusView>("/v1/status", &[])).await };
+    let status = async { tokio::time::timeout(NAME_LOOKUP_TIMEOUT, client.get::<StatusView>("/v1/status", &[])).await };
     Some(names_from_status(runtime.block_on(status).ok()?.ok()?))
 }
 
@@ -120,24 +120,24 @@ fn names_from_current_dir() -> Option<CompletionNames> {
     let (sender, receiver) = std::sync::mpsc::channel();
     // After a timeout the thread is not joined. It ends when the process exits.
     std::thread::spawn(move || sender.send(names_from_dir(Path::new("."))));
-    receiver.recv_timeout(LOOKUP_TIMEOUT).ok()?
+    receiver.recv_timeout(NAME_LOOKUP_TIMEOUT).ok()?
 }
 
 /// The names in the manifests below `dir`. Prints no warnings, because they would garble the user's command line.
 fn names_from_dir(dir: &Path) -> Option<CompletionNames> {
-    manifest_dir::scan_tree(dir).ok().map(|tree| names_from_files(&tree.files))
+    manifest_dir::scan_manifest_tree(dir).ok().map(|tree| names_from_files(&tree.files))
 }
 
 fn names_from_files(files: &[SourceFile]) -> CompletionNames {
     let listing = manifest::listing(files);
     CompletionNames {
-        nodes: names_of_kinds(&listing, &[Kind::Node]),
-        resources: names_of_kinds(&listing, &[Kind::Resource, Kind::Group, Kind::Clone]),
-        devices: names_of_kinds(&listing, &[Kind::FencingDevice]),
+        nodes: document_names_of_kinds(&listing, &[Kind::Node]),
+        resources: document_names_of_kinds(&listing, &[Kind::Resource, Kind::Group, Kind::Clone]),
+        devices: document_names_of_kinds(&listing, &[Kind::FencingDevice]),
     }
 }
 
-fn names_of_kinds(listing: &ManifestListing, kinds: &[Kind]) -> BTreeSet<String> {
+fn document_names_of_kinds(listing: &ManifestListing, kinds: &[Kind]) -> BTreeSet<String> {
     let objects = kinds.iter().filter_map(|kind| listing.objects.get(kind));
     objects.flat_map(|objects| objects.keys().cloned()).collect()
 }
@@ -156,7 +156,7 @@ mod tests {
         let source = || names(&["n1", "n2", "$(reboot)"], &["db", "web"], &["pdu"]);
         let argv: Vec<OsString> = line.split(' ').map(Into::into).collect();
         let last = argv.len() - 1;
-        let mut command = attach_candidates(crate::build_command(), source);
+        let mut command = attach_completion_candidates(crate::build_command(), source);
         let candidates = clap_complete::engine::complete(&mut command, argv, last, None).unwrap();
         let candidates = candidates.iter().map(|candidate| candidate.get_value().to_string_lossy().into_owned());
         candidates.filter(|word| !word.starts_with('-')).collect()

@@ -1,7 +1,7 @@
 //! `hafen completion`: prints completion scripts for shells, and answers the requests of these scripts.
 //!
-//! A completion script calls `hafen` with the words typed so far, and sets [`COMPLETE_VARIABLE`]. So the script stays
-//! valid when commands are added, and it can offer names from the cluster ([`candidates`]).
+//! A completion script calls `hafen` with the words typed so far, and sets [`COMPLETION_REQUEST_ENV_VAR`]. So the
+//! script stays valid when commands are added, and it can offer names from the cluster ([`candidates`]).
 //!
 //! Invariant: a completion request prints candidates or nothing. An error message would garble the user's command line.
 
@@ -12,7 +12,7 @@ use clap_complete::env::{CompleteEnv, Shells};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// The environment variable that marks a call as a request for completions. Its value is the name of the shell.
-const COMPLETE_VARIABLE: &str = "HAFEN_COMPLETE";
+const COMPLETION_REQUEST_ENV_VAR: &str = "HAFEN_COMPLETE";
 
 /// A line appended to the zsh script that calls the completion function. zsh autoloads the script from `fpath` at the
 /// first Tab. Without this line, that first Tab would only define the function and complete nothing.
@@ -40,7 +40,7 @@ fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
     let shells = Shells::builtins();
     let writer = shells.completer(&name).ok_or_else(|| CliError::usage(format!("no completion for {name}")))?;
     let mut script = Vec::new();
-    writer.write_registration(COMPLETE_VARIABLE, "hafen", "hafen", "hafen", &mut script)?;
+    writer.write_registration(COMPLETION_REQUEST_ENV_VAR, "hafen", "hafen", "hafen", &mut script)?;
     if shell == clap_complete::Shell::Zsh {
         script.extend_from_slice(ZSH_AUTOLOAD_CALL.as_bytes());
     }
@@ -50,14 +50,16 @@ fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
 /// Prints the completions if a shell's script asks for them. Returns `None` if this process was not started for
 /// completion.
 pub fn complete_if_requested(command: fn() -> clap::Command) -> Option<Exit> {
-    std::env::var_os(COMPLETE_VARIABLE)?;
+    std::env::var_os(COMPLETION_REQUEST_ENV_VAR)?;
     // Silence panics, because their message would garble the user's command line.
     std::panic::set_hook(Box::new(|_| {}));
     let current_dir = std::env::current_dir().ok();
-    let completer = CompleteEnv::with_factory(|| candidates::attach_candidates(command(), candidates::lookup_names))
-        .var(COMPLETE_VARIABLE);
+    let completer = CompleteEnv::with_factory(|| {
+        candidates::attach_completion_candidates(command(), candidates::lookup_completion_names)
+    })
+    .var(COMPLETION_REQUEST_ENV_VAR);
     let result = catch_unwind(AssertUnwindSafe(|| completer.try_complete(std::env::args_os(), current_dir.as_deref())));
-    let Ok(Ok(has_completed)) = result else { return Some(Exit::No) };
+    let Ok(Ok(has_completed)) = result else { return Some(Exit::NegativeResult) };
     has_completed.then_some(Exit::Ok)
 }
 
@@ -70,7 +72,7 @@ mod tests {
     fn every_shell_that_was_ever_offered_has_a_script_that_asks_hafen() {
         for shell in clap_complete::Shell::value_variants() {
             let script = completion_script(*shell).unwrap();
-            assert!(script.contains(COMPLETE_VARIABLE) && script.contains("hafen"), "{shell}: {script}");
+            assert!(script.contains(COMPLETION_REQUEST_ENV_VAR) && script.contains("hafen"), "{shell}: {script}");
         }
     }
 }

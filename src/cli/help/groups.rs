@@ -53,7 +53,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
 /// Puts the commands in order, and lists them by group in the help.
 pub fn with_grouped_help(command: Command) -> Command {
     let command = command.mut_subcommands(|subcommand| {
-        let position = display_position(subcommand.get_name());
+        let position = position_in_help(subcommand.get_name());
         subcommand.display_order(position)
     });
     let template = help_template(&command);
@@ -70,19 +70,19 @@ pub fn commands_by_group(command: &Command) -> Vec<(&'static str, Vec<&Command>)
 }
 
 /// The commands of all groups, in the order in which they are shown.
-fn listed_commands() -> impl Iterator<Item = &'static str> {
+fn commands_in_help_order() -> impl Iterator<Item = &'static str> {
     COMMAND_GROUPS.into_iter().flat_map(|(_, names)| names).copied()
 }
 
 /// The position of a command in the help. Hidden commands are in no group, and come last.
-fn display_position(name: &str) -> usize {
-    listed_commands().take_while(|listed| *listed != name).count()
+fn position_in_help(name: &str) -> usize {
+    commands_in_help_order().take_while(|listed| *listed != name).count()
 }
 
 fn help_template(command: &Command) -> String {
     let header_style = command.get_styles().get_header();
     let literal_style = command.get_styles().get_literal();
-    let width = listed_commands().map(str::len).max().unwrap_or(0);
+    let width = commands_in_help_order().map(str::len).max().unwrap_or(0);
     let mut command_list = String::new();
     for (heading, commands) in commands_by_group(command) {
         let _ = writeln!(command_list, "{header_style}{heading}:{header_style:#}");
@@ -110,7 +110,7 @@ mod tests {
         let command = crate::Cli::command();
         let visible: BTreeSet<&str> =
             command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).map(Command::get_name).collect();
-        let listed: Vec<&str> = listed_commands().collect();
+        let listed: Vec<&str> = commands_in_help_order().collect();
         assert_eq!(
             listed.iter().copied().collect::<BTreeSet<_>>(),
             visible,

@@ -23,7 +23,7 @@ pub fn run(args: &ManArgs, mut command: clap::Command) -> Result<Exit, CliError>
     command.build();
     if let Some(dir) = &args.out {
         write_all_pages(&command, dir).map_err(|error| {
-            CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", dir.display()))
+            CliError::new(CliErrorKind::ResultUnknown, format!("failed to write `{}`: {error}", dir.display()))
         })?;
         return Ok(Exit::Ok);
     }

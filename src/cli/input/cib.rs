@@ -17,8 +17,8 @@ const CIBADMIN_HINT: &str = "on a node of the cluster, `cibadmin --query > cib.x
 /// Reads a CIB; `-` is standard input. `now` is the time for rules that depend on dates; default: the current time.
 pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<CibImport, CliError> {
     let read_error =
-        |reason: &str| CliError::new(CliErrorKind::CouldNotTell, format!("`{}`: {reason}", path.display()));
-    let bytes = read_bytes(path).map_err(|error| match error.kind() {
+        |reason: &str| CliError::new(CliErrorKind::ResultUnknown, format!("`{}`: {reason}", path.display()));
+    let bytes = read_and_decompress(path).map_err(|error| match error.kind() {
         ErrorKind::IsADirectory => read_error("this is a folder, not a CIB").hint(CIBADMIN_HINT),
         _ => read_error(&error.to_string()),
     })?;
@@ -40,24 +40,24 @@ pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<CibImport, CliE
 }
 
 /// The content of a file or of standard input, unpacked if gzip compressed it.
-fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+fn read_and_decompress(path: &Path) -> io::Result<Vec<u8>> {
     let bytes = match path.to_str() {
-        Some("-") => read_limited(io::stdin(), 0)?,
+        Some("-") => read_up_to_cib_limit(io::stdin(), 0)?,
         Some(_) | None => {
             let file = std::fs::File::open(path)?;
             let size = file.metadata()?.len().min(MAX_XML_BYTES as u64) as usize;
-            read_limited(file, size)?
+            read_up_to_cib_limit(file, size)?
         }
     };
     if bytes.starts_with(GZIP_MAGIC) {
-        read_limited(flate2::read::MultiGzDecoder::new(bytes.as_slice()), 0)
+        read_up_to_cib_limit(flate2::read::MultiGzDecoder::new(bytes.as_slice()), 0)
     } else {
         Ok(bytes)
     }
 }
 
 /// Reads `reader` to its end. Fails if the input exceeds the size limit for a CIB.
-fn read_limited(reader: impl Read, expected_size: usize) -> io::Result<Vec<u8>> {
+fn read_up_to_cib_limit(reader: impl Read, expected_size: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(expected_size);
     reader.take(MAX_XML_BYTES as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_XML_BYTES {
@@ -67,7 +67,7 @@ fn read_limited(reader: impl Read, expected_size: usize) -> io::Result<Vec<u8>> 
 }
 
 /// Prints what the import left out.
-pub fn print_losses(import: &CibImport) {
+pub fn print_import_losses(import: &CibImport) {
     for loss in &import.losses {
         let label = if loss.changes_plan { term::style_warning("lost") } else { term::dim("left out") };
         term::print_stderr(&format!("{label}: {loss}"));
@@ -76,7 +76,7 @@ pub fn print_losses(import: &CibImport) {
 
 /// The spec of an imported CIB. Each object gets the file and line that it would have in the manifests that
 /// `hafen import pacemaker` writes.
-pub fn spec_with_origins(import: &CibImport) -> Spec {
-    let files = manifests::to_manifests(&import.permanent_spec(), &import.sets);
-    Spec { origins: manifests::find_origins(&files), ..import.spec.clone() }
+pub fn spec_with_manifest_positions(import: &CibImport) -> Spec {
+    let files = manifests::to_manifests(&import.spec_without_temporary_constraints(), &import.sets);
+    Spec { origins: manifests::find_document_positions(&files), ..import.spec.clone() }
 }

@@ -16,8 +16,8 @@ use hafen_files::MAX_TEMPLATE_BYTES;
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Severity;
 use hafen_model::git::files::{
-    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_ENTRIES, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES, SNIFF_BYTES,
-    SkippedFile,
+    self, FileKind, FileSkipReason, MAX_DEPTH, MAX_FILES, MAX_SNIFFED_FILES, MAX_TOTAL_BYTES, MAX_TREE_ENTRIES,
+    SNIFF_BYTES, SkippedFile,
 };
 use hafen_source::is_ignored;
 use std::convert::Infallible;
@@ -25,14 +25,15 @@ use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
 /// Reads all manifests below `path`, the base directories of their overlays, and the template files that they refer to.
-pub fn scan_tree(path: &Path) -> io::Result<SourceTree> {
+pub fn scan_manifest_tree(path: &Path) -> io::Result<SourceTree> {
     let root = containing_dir(path);
     let root = if root == Path::new("") { Path::new(".") } else { root };
     let repository = repository_root(root);
     let mut reader = ManifestDirReader::default();
     let files_below_path = reader.read(path, "")?;
-    let files =
-        manifest::add_base_files(files_below_path, |dir: &str| reader.read_base(root, repository.as_deref(), dir))?;
+    let files = manifest::add_overlay_base_files(files_below_path, |dir: &str| {
+        reader.read_overlay_base(root, repository.as_deref(), dir)
+    })?;
     let files = manifest::add_template_files(files, |name| read_template(root, repository.as_deref(), name))?;
     // The base of an overlay may be a directory that was already read, so remove duplicates.
     reader.skipped.sort();
@@ -53,7 +54,7 @@ pub fn is_not_found(error: &io::Error) -> bool {
 /// Reads a template file. Returns `None` if a push would not contain the file, because it is missing, behind a symbolic
 /// link or outside the repository.
 fn read_template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
-    let path = normalize(&std::fs::canonicalize(root)?.join(name));
+    let path = normalize_path(&std::fs::canonicalize(root)?.join(name));
     let is_regular_file = std::fs::canonicalize(&path).is_ok_and(|real_path| real_path == path) && path.is_file();
     if !is_regular_file {
         return Ok(None);
@@ -73,10 +74,10 @@ fn read_at_most(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Like [`scan_tree`], for commands other than `hafen validate`. Prints a finding on stderr for each skipped file.
-/// Fails if it finds a symbolic link that a push would refuse.
+/// Like [`scan_manifest_tree`], for commands other than `hafen validate`. Prints a finding on stderr for each skipped
+/// file. Fails if it finds a symbolic link that a push would refuse.
 pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
-    let SourceTree { files, skipped } = scan_tree(path)?;
+    let SourceTree { files, skipped } = scan_manifest_tree(path)?;
     for mut diagnostic in manifest::skipped_file_diagnostics(&skipped) {
         diagnostic.file = relative_to_cwd(path, &diagnostic.file);
         if diagnostic.severity == Severity::Error {
@@ -86,7 +87,7 @@ pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
                 diagnostic.file, diagnostic.message
             )));
         }
-        diagnostics::print_brief(&diagnostic);
+        diagnostics::print_without_source_line(&diagnostic);
     }
     Ok(files)
 }
@@ -98,12 +99,12 @@ pub fn repository_root(dir: &Path) -> Option<PathBuf> {
 }
 
 /// The manifests below `path`, without the bases of overlays.
-pub fn read_without_bases(path: &Path) -> io::Result<Vec<SourceFile>> {
+pub fn read_without_overlay_bases(path: &Path) -> io::Result<Vec<SourceFile>> {
     ManifestDirReader::default().read(path, "")
 }
 
 /// Like [`read_tree`], but with paths relative to the working directory, so that editors and code hosts find the files.
-pub fn read_relative_to_cwd(path: &Path) -> io::Result<Vec<SourceFile>> {
+pub fn read_with_cwd_relative_paths(path: &Path) -> io::Result<Vec<SourceFile>> {
     let mut files = read_tree(path)?;
     for file in &mut files {
         file.path = relative_to_cwd(path, &file.path);
@@ -115,11 +116,11 @@ pub fn read_relative_to_cwd(path: &Path) -> io::Result<Vec<SourceFile>> {
 /// `path` if `path` is not a directory.
 pub fn relative_to_cwd(path: &Path, file: &str) -> String {
     let root = containing_dir(path);
-    normalize(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()
+    normalize_path(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()
 }
 
 /// Simplifies `prod/../base` to `base`. Keeps a leading `..`, which leads out of the working directory.
-fn normalize(path: &Path) -> PathBuf {
+fn normalize_path(path: &Path) -> PathBuf {
     let mut normalized = PathBuf::new();
     for component in path.components() {
         match component {
@@ -141,7 +142,7 @@ struct ManifestDirReader {
     file_count: usize,
     entry_count: usize,
     /// How many files without a manifest's name were inspected to see whether their content looks like a manifest.
-    sniffed_count: usize,
+    content_checked_file_count: usize,
     total_bytes: u64,
 }
 
@@ -162,7 +163,7 @@ impl ManifestDirReader {
 
     /// Reads the manifests in `dir`, the base directory of an overlay. Empty if `dir` is not a directory in the
     /// repository.
-    fn read_base(&mut self, root: &Path, repository: Option<&Path>, dir: &str) -> io::Result<Vec<SourceFile>> {
+    fn read_overlay_base(&mut self, root: &Path, repository: Option<&Path>, dir: &str) -> io::Result<Vec<SourceFile>> {
         let base_dir = root.join(dir);
         let real_path = match std::fs::canonicalize(&base_dir) {
             Ok(real_path) => real_path,
@@ -180,13 +181,13 @@ impl ManifestDirReader {
 
     fn read_dir(&mut self, path: &Path, prefix: &str, depth: usize) -> io::Result<()> {
         if depth > MAX_DEPTH {
-            return Err(limit_error(path, format!("more than {MAX_DEPTH} folders deep")));
+            return Err(limit_exceeded_error(path, format!("more than {MAX_DEPTH} folders deep")));
         }
         for entry in std::fs::read_dir(path).map_err(|error| read_error(path, error))? {
             let entry = entry.map_err(|error| read_error(path, error))?;
             self.entry_count += 1;
-            if self.entry_count > MAX_ENTRIES {
-                return Err(limit_error(path, format!("more than {MAX_ENTRIES} files and folders")));
+            if self.entry_count > MAX_TREE_ENTRIES {
+                return Err(limit_exceeded_error(path, format!("more than {MAX_TREE_ENTRIES} files and folders")));
             }
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -198,18 +199,21 @@ impl ManifestDirReader {
             if kind.is_dir() {
                 self.read_dir(&path, &format!("{relative_path}/"), depth + 1)?;
             } else if kind.is_symlink() {
-                if is_refused_link(&path, &name) {
-                    self.record_skipped(&path, relative_path, FileSkipReason::Symlink);
+                if push_refuses_symlink(&path, &name) {
+                    self.record_skipped_file(&path, relative_path, FileSkipReason::Symlink);
                 }
             } else if !kind.is_file() {
                 if files::is_manifest(name.as_bytes()) {
-                    self.record_skipped(&path, relative_path, FileSkipReason::NotRegularFile);
+                    self.record_skipped_file(&path, relative_path, FileSkipReason::NotRegularFile);
                 }
             } else {
-                let Ok(kind) = files::classify_file(name.as_bytes(), |max_bytes| self.first_bytes(&path, max_bytes));
+                let Ok(kind) =
+                    files::classify_file(name.as_bytes(), |max_bytes| self.read_first_bytes(&path, max_bytes));
                 match kind {
                     FileKind::Manifest => self.read_file(&path, relative_path)?,
-                    FileKind::MisnamedManifest => self.record_skipped(&path, relative_path, FileSkipReason::WrongName),
+                    FileKind::MisnamedManifest => {
+                        self.record_skipped_file(&path, relative_path, FileSkipReason::WrongName)
+                    }
                     FileKind::Other => {}
                 }
             }
@@ -217,7 +221,7 @@ impl ManifestDirReader {
         Ok(())
     }
 
-    fn record_skipped(&mut self, path: &Path, name: String, reason: FileSkipReason) {
+    fn record_skipped_file(&mut self, path: &Path, name: String, reason: FileSkipReason) {
         if !is_ignored(path) {
             self.skipped.push(SkippedFile { path: name, reason });
         }
@@ -225,9 +229,10 @@ impl ManifestDirReader {
 
     /// Reads the first bytes of a file that is not named like a manifest, to detect a misnamed manifest. Returns no
     /// bytes if the file is larger than `max_bytes` or unreadable, or if too many files were inspected already.
-    fn first_bytes(&mut self, path: &Path, max_bytes: u64) -> Result<Vec<u8>, Infallible> {
-        self.sniffed_count += 1;
-        if self.sniffed_count > MAX_SNIFFED_FILES || !std::fs::metadata(path).is_ok_and(|meta| meta.len() <= max_bytes)
+    fn read_first_bytes(&mut self, path: &Path, max_bytes: u64) -> Result<Vec<u8>, Infallible> {
+        self.content_checked_file_count += 1;
+        if self.content_checked_file_count > MAX_SNIFFED_FILES
+            || !std::fs::metadata(path).is_ok_and(|meta| meta.len() <= max_bytes)
         {
             return Ok(Vec::new());
         }
@@ -237,12 +242,12 @@ impl ManifestDirReader {
     fn read_file(&mut self, path: &Path, name: String) -> io::Result<()> {
         self.file_count += 1;
         if self.file_count > MAX_FILES {
-            return Err(limit_error(path, format!("more than {MAX_FILES} files")));
+            return Err(limit_exceeded_error(path, format!("more than {MAX_FILES} files")));
         }
         let remaining_bytes = MAX_TOTAL_BYTES - self.total_bytes;
         let bytes = read_at_most(path, remaining_bytes + 1).map_err(|error| read_error(path, error))?;
         if bytes.len() as u64 > remaining_bytes {
-            return Err(limit_error(path, format!("more than {MAX_TOTAL_BYTES} bytes of manifests")));
+            return Err(limit_exceeded_error(path, format!("more than {MAX_TOTAL_BYTES} bytes of manifests")));
         }
         self.total_bytes += bytes.len() as u64;
         self.files.push(SourceFile { path: name, bytes });
@@ -252,14 +257,14 @@ impl ManifestDirReader {
 
 /// Whether a push would refuse this symbolic link. A link is refused if it is named like a manifest, points to a
 /// directory, or points out of the repository.
-fn is_refused_link(link: &Path, name: &str) -> bool {
+fn push_refuses_symlink(link: &Path, name: &str) -> bool {
     if files::is_manifest(name.as_bytes()) || link.is_dir() {
         return true;
     }
     let Some(dir) = link.parent().and_then(|dir| std::fs::canonicalize(dir).ok()) else { return false };
     let Some(root) = repository_root(&dir) else { return false };
     let Ok(target) = std::fs::read_link(link) else { return false };
-    target.is_absolute() || !normalize(&dir.join(target)).starts_with(root)
+    target.is_absolute() || !normalize_path(&dir.join(target)).starts_with(root)
 }
 
 /// Adds the path to the message of an error.
@@ -267,7 +272,7 @@ pub fn read_error(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("failed to read `{}`: {error}", path.display()))
 }
 
-fn limit_error(path: &Path, message: String) -> io::Error {
+fn limit_exceeded_error(path: &Path, message: String) -> io::Error {
     io::Error::new(io::ErrorKind::FileTooLarge, format!("failed to read `{}`: {message}", path.display()))
 }
 
@@ -313,7 +318,7 @@ mod tests {
             skipped("more/web.yaml.txt", FileSkipReason::WrongName),
             skipped("pipe.yaml", FileSkipReason::NotRegularFile),
         ];
-        assert_eq!(scan_tree(&root).unwrap().skipped, expected);
+        assert_eq!(scan_manifest_tree(&root).unwrap().skipped, expected);
         assert!(read_tree(&root).unwrap().is_empty());
 
         // The links that a push refuses, and some that it does not.
@@ -329,13 +334,15 @@ mod tests {
         }
         expected.extend(["a.yaml", "away", "folder"].map(|name| skipped(name, FileSkipReason::Symlink)));
         expected.sort();
-        assert_eq!(scan_tree(&root).unwrap().skipped, expected);
+        assert_eq!(scan_manifest_tree(&root).unwrap().skipped, expected);
         let error = read_tree(&root).unwrap_err().to_string();
         assert!(error.contains("symbolic links are not followed"), "{error}");
         // A file that git tracks is in a push even if a rule ignores it.
         let mut index = git.index().unwrap();
         index.add_path(Path::new("m/old.yaml.bak")).unwrap();
         index.write().unwrap();
-        assert!(scan_tree(&root).unwrap().skipped.contains(&skipped("old.yaml.bak", FileSkipReason::WrongName)));
+        assert!(
+            scan_manifest_tree(&root).unwrap().skipped.contains(&skipped("old.yaml.bak", FileSkipReason::WrongName))
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Plans without a daemon, for manifests and a State document, or for a CIB.
 //!
-//! The plan has either the form that the daemon returns ([`plan_offline`]), or is JSON for comparison with other
-//! planners ([`print_transition`]). Exit codes: 0 planned; 2 an input cannot be read.
+//! The plan has either the form that the daemon returns ([`plan_without_daemon`]), or is JSON for comparison with other
+//! planners ([`print_transition_json`]). Exit codes: 0 planned; 2 an input cannot be read.
 //!
 //! The safety checks that can refuse a push are not run, because nothing is pushed here.
 
@@ -44,7 +44,7 @@ pub enum LineNumbers {
 
 /// The spec and state of a cluster that was read from a CIB or a State document.
 #[derive(Debug)]
-pub struct OfflineCluster {
+pub struct ClusterFromFile {
     pub spec: Spec,
     pub state: State,
     /// The differences between the manifests and the target of the cluster. `None` if its target is unknown.
@@ -55,26 +55,26 @@ impl OfflineArgs {
     /// Reads the spec and state from `--cib` or `--state`. Returns `None` if neither is given; the caller then asks the
     /// daemon.
     pub fn read(&self, manifests_path: &Path, line_numbers: LineNumbers) -> Result<Option<(Spec, State)>, CliError> {
-        Ok(self.read_with_diff(manifests_path, line_numbers)?.map(|cluster| (cluster.spec, cluster.state)))
+        Ok(self.read_cluster_with_diff(manifests_path, line_numbers)?.map(|cluster| (cluster.spec, cluster.state)))
     }
 
     /// Like [`OfflineArgs::read`], with the differences between the manifests and the target.
-    pub fn read_with_diff(
+    pub fn read_cluster_with_diff(
         &self,
         manifests_path: &Path,
         line_numbers: LineNumbers,
-    ) -> Result<Option<OfflineCluster>, CliError> {
+    ) -> Result<Option<ClusterFromFile>, CliError> {
         if let Some(file) = &self.cib {
             let import = cib::read(file, self.now)?;
-            cib::print_losses(&import);
+            cib::print_import_losses(&import);
             let spec = match line_numbers {
-                LineNumbers::Needed => cib::spec_with_origins(&import),
+                LineNumbers::Needed => cib::spec_with_manifest_positions(&import),
                 LineNumbers::Skipped => import.spec,
             };
-            return Ok(Some(OfflineCluster { spec, state: import.state, diff: None }));
+            return Ok(Some(ClusterFromFile { spec, state: import.state, diff: None }));
         }
         if let Some(file) = &self.state {
-            return read_offline_cluster(manifests_path, file, self.now).map(Some);
+            return read_cluster_from_state_file(manifests_path, file, self.now).map(Some);
         }
         if self.now.is_some() {
             return Err(CliError::usage("`--now` needs `--cib` or `--state`"));
@@ -91,7 +91,7 @@ pub fn read_state_document(file: &Path) -> Result<StateDocument, CliError> {
 }
 
 fn unreadable_file_error(file: &Path, reason: impl std::fmt::Display) -> CliError {
-    CliError::could_not_tell(format!("`{}`: {reason}", file.display()))
+    CliError::result_unknown(format!("`{}`: {reason}", file.display()))
 }
 
 /// Like [`load_for_planning`], without the scenarios.
@@ -110,12 +110,12 @@ pub fn load_for_planning(
     manifests_path: &Path,
     consequence: &str,
 ) -> Result<(Spec, Vec<Scenario>), CliError> {
-    let loaded = manifest::load_for(Purpose::Plan, files, &AgentCatalogue::default());
+    let loaded = manifest::load_for_purpose(Purpose::Plan, files, &AgentCatalogue::default());
     let Some(spec) = loaded.spec else {
         diagnostics::print_errors(&loaded.diagnostics);
         return Err(CliError::invalid_manifests(consequence));
     };
-    let warning_count = diagnostics::count_severity(&loaded.diagnostics, Severity::Warning);
+    let warning_count = diagnostics::count_with_severity(&loaded.diagnostics, Severity::Warning);
     if warning_count > 0 {
         let warnings = term::pluralize(warning_count, "warning", "warnings");
         term::print_stderr(&format!("{}: `hafen validate {}`", term::dim(&warnings), manifests_path.display()));
@@ -124,12 +124,12 @@ pub fn load_for_planning(
 }
 
 /// Reads manifests, and the state of a cluster from a State document.
-fn read_offline_cluster(
+fn read_cluster_from_state_file(
     manifests_path: &Path,
     state: &Path,
     now: Option<jiff::Timestamp>,
-) -> Result<OfflineCluster, CliError> {
-    let files = manifest_dir::read_relative_to_cwd(manifests_path).map_err(CliError::could_not_tell)?;
+) -> Result<ClusterFromFile, CliError> {
+    let files = manifest_dir::read_with_cwd_relative_paths(manifests_path).map_err(CliError::result_unknown)?;
     let mut spec = load_valid_spec(&files, manifests_path, "there is no plan")?;
     let document = read_state_document(state)?;
     let mut diff = None;
@@ -146,17 +146,17 @@ fn read_offline_cluster(
     if let Some(now) = now {
         state.now_ms = term::unix_ms(now);
     }
-    Ok(OfflineCluster { spec, state, diff })
+    Ok(ClusterFromFile { spec, state, diff })
 }
 
 /// Prints the plan for `-o transition`: a JSON document for comparison with other planners, such as Pacemaker's.
-pub fn print_transition(spec: &Spec, state: &State) -> Result<Exit, CliError> {
+pub fn print_transition_json(spec: &Spec, state: &State) -> Result<Exit, CliError> {
     term::print_json(&plan::transition(spec, state))?;
     Ok(Exit::Ok)
 }
 
 /// Computes a plan locally, as the same [`PlanView`] that the daemon would return.
-pub fn plan_offline(cluster: &OfflineCluster) -> PlanView {
+pub fn plan_without_daemon(cluster: &ClusterFromFile) -> PlanView {
     let Some(diff) = &cluster.diff else { return transition_view::plan_view(&cluster.spec, &cluster.state) };
     let mut view = planned::plan_view(&cluster.spec, &cluster.state);
     view.changes = diff.changes.clone();

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 /// Plans the actions that bring a cluster to its desired placement, as the [`PlanView`] that the daemon would return.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let outcome = hafen_plan::transition(spec, state);
-    let actions = runnable_actions(spec, &outcome);
+    let actions = unblocked_actions_in_order(spec, &outcome);
     let mut outages: Vec<OutageView> = actions.iter().filter_map(outage_caused_by).collect();
     outages.dedup();
     let unplaced = planned::unplaced_instances(spec, state, &outcome.assignment, |name: &str| {
-        manifest_location(spec, Kind::Resource, name)
+        manifest_position(spec, Kind::Resource, name)
     });
     PlanView {
         from: Some("the state".to_owned()),
@@ -31,7 +31,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
 }
 
 /// The fencing operations and the actions that are not blocked, in an order in which they can be executed.
-fn runnable_actions(spec: &Spec, outcome: &TransitionOutcome) -> Vec<PlannedAction> {
+fn unblocked_actions_in_order(spec: &Spec, outcome: &TransitionOutcome) -> Vec<PlannedAction> {
     let steps: Vec<&SequencedEntry> = outcome.sequence.iter().filter(|step| !is_blocked(outcome, step)).collect();
     let position_by_entry: BTreeMap<usize, u32> =
         steps.iter().zip(0..).map(|(step, position)| (step.entry, position)).collect();
@@ -65,13 +65,13 @@ fn resource_action(spec: &Spec, outcome: &TransitionOutcome, index: usize) -> Pl
         _ => None,
     };
     PlannedAction {
-        impact: impact_of(action),
+        impact: impact_of_action(action),
         object: action.resource.clone(),
-        node: node_of(action).map(ToString::to_string),
+        node: node_of_action(action).map(ToString::to_string),
         from: moved_from,
         role: action.to_role,
-        reason: reason_of(outcome, index).map(ToString::to_string).unwrap_or_default(),
-        at: manifest_location(spec, Kind::Resource, resource_name(action)),
+        reason: reason_for_action(outcome, index).map(ToString::to_string).unwrap_or_default(),
+        at: manifest_position(spec, Kind::Resource, resource_name(action)),
         takes: None,
         after: Vec::new(),
     }
@@ -85,7 +85,7 @@ fn fence_action(spec: &Spec, node: &NodeId) -> PlannedAction {
         from: None,
         role: None,
         reason: Reason::NodeLost { node: node.clone() }.to_string(),
-        at: manifest_location(spec, Kind::Node, node.as_str()),
+        at: manifest_position(spec, Kind::Node, node.as_str()),
         takes: None,
         after: Vec::new(),
     }
@@ -94,7 +94,7 @@ fn fence_action(spec: &Spec, node: &NodeId) -> PlannedAction {
 /// Why an action is planned. Returns the first of these that exists: the reason why the instance is placed on its node,
 /// the reason why an instance of the resource waits, the reason of the action's first step. `Reason::InPlace` is
 /// skipped, because it does not explain a change.
-fn reason_of(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
+fn reason_for_action(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
     let action = &outcome.actions[index];
     let assignment = &outcome.assignment;
     let first_instance = InstanceId { resource: resource_name(action).into(), number: None };
@@ -102,7 +102,7 @@ fn reason_of(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
         assignment.placements.range(&first_instance..).take_while(|(id, _)| id.resource == first_instance.resource);
 
     let mut placements = instances.clone().filter_map(|(_, placement)| placement.as_ref());
-    if let Some(placement) = placements.find(|placement| Some(&placement.node) == node_of(action))
+    if let Some(placement) = placements.find(|placement| Some(&placement.node) == node_of_action(action))
         && placement.reason != Reason::InPlace
     {
         return Some(&placement.reason);
@@ -121,11 +121,11 @@ fn resource_name(action: &TransitionAction) -> &str {
 }
 
 /// The node where the instance ends up, or else the node where it is stopped.
-fn node_of(action: &TransitionAction) -> Option<&NodeId> {
+fn node_of_action(action: &TransitionAction) -> Option<&NodeId> {
     action.to.as_ref().or(action.from.as_ref())
 }
 
-fn manifest_location(spec: &Spec, kind: Kind, name: &str) -> Option<String> {
+fn manifest_position(spec: &Spec, kind: Kind, name: &str) -> Option<String> {
     spec.origin(kind, name).map(ToString::to_string)
 }
 
@@ -172,7 +172,7 @@ fn op_label(op: TransitionOp) -> &'static str {
     }
 }
 
-fn impact_of(action: &TransitionAction) -> Impact {
+fn impact_of_action(action: &TransitionAction) -> Impact {
     match action.op {
         TransitionOp::Start => Impact::Start,
         TransitionOp::Stop => Impact::Stop,

@@ -9,7 +9,7 @@ use hafen_api::types::{EventView, EventsView};
 use hafen_state::EventKind;
 
 /// The maximum length in bytes of one line in the stream of `hafen events --follow`. Every real event is shorter.
-const MAX_LINE_BYTES: usize = 1024 * 1024;
+const MAX_EVENT_LINE_BYTES: usize = 1024 * 1024;
 
 /// Show what happened, oldest first
 #[derive(Debug, clap::Args)]
@@ -66,7 +66,7 @@ async fn follow(client: &Client, after: Option<u64>, format: OutputFormat) -> Re
             })?;
             print_event(&event, format)?;
         }
-        if buffer.len() > MAX_LINE_BYTES {
+        if buffer.len() > MAX_EVENT_LINE_BYTES {
             return Err(CliError::new(CliErrorKind::Unreachable, "an event is too long to be one"));
         }
     }
@@ -119,7 +119,7 @@ pub fn format_event(event: &EventView) -> String {
         | EventKind::Leader
         | EventKind::Announced => padded_kind,
     };
-    format!("{} {:>6} {kind} {}\n", term::dim(&term::format_time_ms(event.at_ms)), event.index, event.text)
+    format!("{} {:>6} {kind} {}\n", term::dim(&term::format_time_with_millis(event.at_ms)), event.index, event.text)
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     });
     vec![
         status::short_revision(&commit.revision).to_owned(),
-        format_day(commit.time),
+        format_utc_date(commit.time),
         target_label,
         commit.author.clone(),
         signature_text.unwrap_or_default(),
@@ -61,7 +61,7 @@ fn commit_row(commit: &HistoryCommit) -> Vec<String> {
 }
 
 /// The date of a commit in UTC, from seconds since 1970. Empty if the time is out of range.
-pub fn format_day(seconds: i64) -> String {
+pub fn format_utc_date(seconds: i64) -> String {
     match jiff::Timestamp::from_second(seconds) {
         Ok(time) => time.strftime("%Y-%m-%d").to_string(),
         Err(_) => String::new(),

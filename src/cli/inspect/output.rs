@@ -42,14 +42,14 @@ fn print_text(requested_name: &str, view: &OutputView) -> Result<(), CliError> {
     term::print_stderr(&format!("{} of {} on {} at {time}: {}", view.action, view.instance, view.node, view.status));
     let newline = if view.output.is_empty() || view.output.ends_with('\n') { "" } else { "\n" };
     term::print(&format!("{}{newline}", view.output))?;
-    if let Some(hint) = other_members_hint(requested_name, &view.others) {
+    if let Some(hint) = other_instances_output_hint(requested_name, &view.others) {
         term::print_stderr(&term::dim(&hint));
     }
     Ok(())
 }
 
 /// A hint that lists the `hafen output` commands for the other members of a group, or the other replicas of a clone.
-fn other_members_hint(name: &str, other_instances: &[String]) -> Option<String> {
+fn other_instances_output_hint(name: &str, other_instances: &[String]) -> Option<String> {
     if other_instances.is_empty() {
         return None;
     }
@@ -63,8 +63,8 @@ mod tests {
 
     #[test]
     fn the_rest_of_a_group_is_named_with_its_commands() {
-        assert_eq!(other_members_hint("db", &[]), None);
-        let hint = other_members_hint("g", &["ip".into(), "fs".into()]);
+        assert_eq!(other_instances_output_hint("db", &[]), None);
+        let hint = other_instances_output_hint("g", &["ip".into(), "fs".into()]);
         assert_eq!(hint.as_deref(), Some("also in g: `hafen output ip`, `hafen output fs`"));
     }
 }

@@ -29,7 +29,7 @@ pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliE
         let view: LossesView = client.get("/v1/losses", &[]).await?;
         match args.format.output {
             OutputFormat::Json => term::print_json(&view)?,
-            OutputFormat::Text => term::print(&format_losses(view))?,
+            OutputFormat::Text => term::print(&format_component_loss_effects(view))?,
         }
         return Ok(Exit::Ok);
     }
@@ -42,7 +42,7 @@ pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliE
     Ok(Exit::Ok)
 }
 
-fn format_losses(view: LossesView) -> String {
+fn format_component_loss_effects(view: LossesView) -> String {
     let mut rows: Vec<Vec<String>> = view.losses.into_iter().map(|loss| vec![loss.part, loss.answer]).collect();
     for part in view.untried {
         rows.push(vec![part, "not tried yet: ask again".to_owned()]);

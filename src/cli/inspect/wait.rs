@@ -3,16 +3,16 @@
 use super::status::short_revision;
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::operate::effect::{GraceTimer, POLL_INTERVAL, ProgressPrinter, timeout_error};
+use crate::operate::effect::{ProgressPrinter, STATUS_POLL_INTERVAL, SustainedConditionTimer, timeout_error};
 use crate::print::term;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
 /// `hafen wait` fails if the cluster has been idle but unhealthy for this long, because waiting longer does not help.
-const IDLE_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const IDLE_UNHEALTHY_TIMEOUT: Duration = Duration::from_secs(10);
 /// `hafen wait` fails if a resource has been blocked for this long. It does not fail at once, because the status may
 /// still show an outdated planner result.
-const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(5);
+const BLOCKED_RESOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Wait until the cluster runs what the manifests ask for
 #[derive(Debug, clap::Args)]
@@ -53,8 +53,8 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
     let mut printer = ProgressPrinter::default();
-    let mut blocked_timer = GraceTimer::new(BLOCKED_GRACE_PERIOD);
-    let mut idle_timer = GraceTimer::new(IDLE_GRACE_PERIOD);
+    let mut blocked_timer = SustainedConditionTimer::new(BLOCKED_RESOURCE_TIMEOUT);
+    let mut idle_timer = SustainedConditionTimer::new(IDLE_UNHEALTHY_TIMEOUT);
     loop {
         let response = client.get::<StatusView>("/v1/status", &[]).await.map_err(CliError::from);
         let pending_reason = match &response {
@@ -62,7 +62,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
                 if let Some(reason) = rollback_reason(status, revision) {
                     return Err(CliError::new(CliErrorKind::Failed, reason).hint("fix or revert it with a new commit"));
                 }
-                let Some(pending_reason) = unmet_condition(status, &args.conditions, revision) else {
+                let Some(pending_reason) = describe_unmet_condition(status, &args.conditions, revision) else {
                     return Ok(Exit::Ok);
                 };
                 pending_reason
@@ -71,10 +71,10 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
             Err(error) => error.message.clone(),
         };
         printer.print(&pending_reason);
-        if blocked_timer.has_expired(response.as_ref().is_ok_and(is_blocked)) {
+        if blocked_timer.has_expired(response.as_ref().is_ok_and(has_blocked_resource)) {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint("`hafen status` shows all of it"));
         }
-        if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_idle(status, revision))) {
+        if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_cluster_idle(status, revision))) {
             return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(
                 "everything runs, and the rest needs an operator; `hafen wait --for synced` does not wait for it",
             ));
@@ -88,7 +88,7 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
                 Ok(_) => timeout_error(args.timeout, &pending_reason),
             });
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 
@@ -98,8 +98,8 @@ fn is_commit_id(revision: &str) -> bool {
 
 /// Whether the cluster will not change without an operator. That is so if everything runs where it should for this
 /// commit, no node is lost or joining, all links are up, and no fencing attempt is in progress.
-fn is_idle(status: &StatusView, revision: Option<&str>) -> bool {
-    unmet_condition(status, &[WaitCondition::Synced], revision).is_none()
+fn is_cluster_idle(status: &StatusView, revision: Option<&str>) -> bool {
+    describe_unmet_condition(status, &[WaitCondition::Synced], revision).is_none()
         && status.fencing.iter().all(|attempt| attempt.outcome != AttemptOutcome::Open)
         && status.nodes.iter().all(|node| match node.membership {
             MembershipView::Online | MembershipView::Left | MembershipView::Absent => true,
@@ -108,7 +108,7 @@ fn is_idle(status: &StatusView, revision: Option<&str>) -> bool {
         && status.nodes.iter().flat_map(|node| &node.links).all(|link| link.up)
 }
 
-fn is_blocked(status: &StatusView) -> bool {
+fn has_blocked_resource(status: &StatusView) -> bool {
     status.resources.iter().any(|row| row.verdict.verdict == Verdict::Blocked)
 }
 
@@ -124,8 +124,12 @@ fn rollback_reason(status: &StatusView, revision: Option<&str>) -> Option<String
 }
 
 /// Describes the first condition that is not met yet. `None` if all conditions hold.
-fn unmet_condition(status: &StatusView, wait_conditions: &[WaitCondition], revision: Option<&str>) -> Option<String> {
-    if status.health == Health::NoQuorum || is_blocked(status) {
+fn describe_unmet_condition(
+    status: &StatusView,
+    wait_conditions: &[WaitCondition],
+    revision: Option<&str>,
+) -> Option<String> {
+    if status.health == Health::NoQuorum || has_blocked_resource(status) {
         return Some(status.summary.clone());
     }
     let Some(target) = &status.target else { return Some("no manifests were pushed yet".to_owned()) };
@@ -139,7 +143,7 @@ impl WaitCondition {
     /// Describes why this condition is not met yet. `None` if it holds.
     fn why_unmet(self, status: &StatusView) -> Option<String> {
         match self {
-            Self::Synced => describe_silent_node(status).or_else(|| describe_pending_changes(status)),
+            Self::Synced => describe_node_without_heartbeats(status).or_else(|| describe_pending_changes(status)),
             Self::Healthy if status.health == Health::Healthy => None,
             Self::Healthy => Some(status.summary.clone()),
             Self::Confirmed => match status.rollout.trial {
@@ -153,7 +157,7 @@ impl WaitCondition {
 
 /// Describes a node that should be online, but whose heartbeats do not reach the node that reports the status. The
 /// silent node may be dead, and its services with it.
-fn describe_silent_node(status: &StatusView) -> Option<String> {
+fn describe_node_without_heartbeats(status: &StatusView) -> Option<String> {
     let node = status.nodes.iter().find(|node| {
         matches!(node.membership, MembershipView::Joining | MembershipView::Online) && !node.is_heard(&status.node)
     })?;
@@ -184,11 +188,14 @@ mod tests {
 
     #[test]
     fn synced_waits_for_resources_with_pending_actions() {
-        assert_eq!(unmet_condition(&healthy_status(), &[WaitCondition::Synced, WaitCondition::Healthy], None), None);
+        assert_eq!(
+            describe_unmet_condition(&healthy_status(), &[WaitCondition::Synced, WaitCondition::Healthy], None),
+            None
+        );
         let mut busy = healthy_status();
         busy.resources[0].verdict.verdict = Verdict::Act;
         busy.resources[0].verdict.reason = "to be started".into();
-        assert_eq!(unmet_condition(&busy, &[WaitCondition::Synced], None).unwrap(), "db (to be started)");
+        assert_eq!(describe_unmet_condition(&busy, &[WaitCondition::Synced], None).unwrap(), "db (to be started)");
     }
 
     #[test]
@@ -198,40 +205,43 @@ mod tests {
             // This is how a link looks just after the start of the answering daemon.
             (link.up, link.last_heard_ms) = (true, None);
         }
-        assert_eq!(unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), "n1 does not hear n2");
+        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), "n1 does not hear n2");
         status.resources[0].node = Some("n2".into());
         status.nodes[1].membership = MembershipView::Joining;
         assert_eq!(
-            unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(),
+            describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(),
             "n1 does not hear n2, which may run db"
         );
         status.nodes[1].membership = MembershipView::Left;
-        assert_eq!(unmet_condition(&status, &[WaitCondition::Synced], None), None);
+        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None), None);
     }
 
     #[test]
     fn a_blocked_resource_is_reported_first_for_any_condition() {
         let status = degraded_status();
-        assert!(is_blocked(&status));
-        assert!(unmet_condition(&status, &[WaitCondition::Synced], None).unwrap().contains("blocked"));
+        assert!(has_blocked_resource(&status));
+        assert!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap().contains("blocked"));
     }
 
     #[test]
     fn an_idle_unhealthy_cluster_ends_the_wait() {
         let mut status = healthy_status();
         (status.health, status.summary) = (Health::Degraded, "degraded: fencing never tested".into());
-        assert!(unmet_condition(&status, &[WaitCondition::Healthy], None).is_some());
-        assert!(is_idle(&status, None));
-        assert!(!is_idle(&status, Some("bbbb")), "a push is still to come");
+        assert!(describe_unmet_condition(&status, &[WaitCondition::Healthy], None).is_some());
+        assert!(is_cluster_idle(&status, None));
+        assert!(!is_cluster_idle(&status, Some("bbbb")), "a push is still to come");
         status.nodes[0].membership = MembershipView::Suspect;
-        assert!(!is_idle(&status, None));
+        assert!(!is_cluster_idle(&status, None));
     }
 
     #[test]
     fn a_rolled_back_commit_ends_the_wait() {
         let mut status = healthy_status();
         status.rollout.trial = TrialView::On;
-        assert_eq!(unmet_condition(&status, &[WaitCondition::Confirmed], None).unwrap(), "the commit is on trial");
+        assert_eq!(
+            describe_unmet_condition(&status, &[WaitCondition::Confirmed], None).unwrap(),
+            "the commit is on trial"
+        );
         let held_commit = HeldView { revision: "bbbb1234".into(), at_ms: 1, why: "db is down".into() };
         status.rollout.held.push(held_commit);
         assert_eq!(rollback_reason(&status, Some("bbbb")).unwrap(), "the cluster returned from bbbb1234: db is down");
@@ -242,7 +252,7 @@ mod tests {
     #[test]
     fn another_revision_than_the_target_is_waited_for() {
         let status = healthy_status();
-        assert_eq!(unmet_condition(&status, &[WaitCondition::Synced], Some("aaaa")), None);
-        assert_eq!(unmet_condition(&status, &[], Some("bbbb")).unwrap(), "the target is still aaaaaaaaaa");
+        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], Some("aaaa")), None);
+        assert_eq!(describe_unmet_condition(&status, &[], Some("bbbb")).unwrap(), "the target is still aaaaaaaaaa");
     }
 }

@@ -6,8 +6,8 @@
 //! desired (or the event is known); 1 not as desired; 2 a file cannot be read; 105 no such resource or event.
 
 use super::events::format_event;
-use super::history::format_day;
-use super::status::{short_revision, verdict_label};
+use super::history::format_utc_date;
+use super::status::{planner_verdict_label, short_revision};
 use crate::error::{CliError, Exit};
 use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
@@ -61,7 +61,7 @@ pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError>
     // clap requires a resource if there is no `--event`.
     let resource = args.resource.as_deref().unwrap_or_default();
     let view: WhyView = match args.offline.read(&args.path, LineNumbers::Needed)? {
-        Some((spec, state)) => explain_offline(args, resource, &spec, &state)?,
+        Some((spec, state)) => explain_without_daemon(args, resource, &spec, &state)?,
         None if resource.starts_with('/') => return explain_file(args, resource, context).await,
         None => {
             let query: Vec<_> = args.not.iter().map(|node| ("not", node.clone())).collect();
@@ -72,7 +72,7 @@ pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError>
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_text(&view))?,
     }
-    Ok(if view.as_desired() { Exit::Ok } else { Exit::No })
+    Ok(if view.as_desired() { Exit::Ok } else { Exit::NegativeResult })
 }
 
 async fn explain_event(args: &WhyArgs, index: u64, context: &CliContext) -> Result<Exit, CliError> {
@@ -90,11 +90,11 @@ async fn explain_file(args: &WhyArgs, path: &str, context: &CliContext) -> Resul
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_file_sets(&view))?,
     }
-    Ok(if view.as_desired { Exit::Ok } else { Exit::No })
+    Ok(if view.as_desired { Exit::Ok } else { Exit::NegativeResult })
 }
 
 /// Explains the placement of a resource locally, without a daemon.
-fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
+fn explain_without_daemon(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
     let excluded_node = args.not.as_deref().map(NodeId::new);
     let graph = plan::order(spec, state);
     Ok(verdicts::why_view(spec, state, &graph, &ResourceId::new(resource), excluded_node.as_ref(), &|| true)?)
@@ -102,11 +102,12 @@ fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -
 
 /// One paragraph per instance: where it runs, why, and the placement scores of the nodes.
 pub fn format_text(view: &WhyView) -> String {
-    let commits = CommitsByLocation::new(&view.commits);
-    let paragraphs: Vec<String> = view.instances.iter().map(|instance| format_instance(instance, &commits)).collect();
+    let commits = CommitsByManifestPosition::new(&view.commits);
+    let paragraphs: Vec<String> =
+        view.instances.iter().map(|instance| format_instance_explanation(instance, &commits)).collect();
     let mut text = paragraphs.join("\n");
     for alternative in &view.otherwise {
-        text += &format_alternative(alternative, &commits);
+        text += &format_alternative_placement(alternative, &commits);
     }
     if view.otherwise_cut_short {
         text += "  not all changes that might move it there were tried: the time limit was reached\n";
@@ -116,7 +117,7 @@ pub fn format_text(view: &WhyView) -> String {
 
 /// What led to an event, beginning with the nearest cause.
 pub fn format_event_causes(view: &EventWhyView) -> String {
-    let commits = CommitsByLocation::new(&view.commits);
+    let commits = CommitsByManifestPosition::new(&view.commits);
     let chains: Vec<String> =
         view.stories.iter().map(|cause_chain| format_cause_chain(cause_chain, &commits)).collect();
     let mut text = chains.join("\n");
@@ -140,15 +141,15 @@ fn format_file_sets(view: &FileWhyView) -> String {
 
 /// The commits that an explanation mentions. The key is a manifest location such as `db.yaml:4:9`, or an abbreviated
 /// revision.
-struct CommitsByLocation<'a>(BTreeMap<&'a str, &'a LineCommit>);
+struct CommitsByManifestPosition<'a>(BTreeMap<&'a str, &'a LineCommit>);
 
-impl<'a> CommitsByLocation<'a> {
+impl<'a> CommitsByManifestPosition<'a> {
     fn new(commits: &'a [LineCommit]) -> Self {
         Self(commits.iter().map(|commit| (commit.at.as_str(), commit)).collect())
     }
 
     /// A location with the commit that last changed it: `db.yaml:4:9, 3f2a91c0de Ada <ada@example.org> 2026-05-01`.
-    fn with_commit(&self, location: &str) -> String {
+    fn format_position_with_commit(&self, location: &str) -> String {
         match self.0.get(location) {
             Some(commit) => format!("{location}, {}", format_commit(commit)),
             None => location.to_owned(),
@@ -157,13 +158,13 @@ impl<'a> CommitsByLocation<'a> {
 }
 
 fn format_commit(commit: &LineCommit) -> String {
-    let text = format!("{} {} {}", short_revision(&commit.revision), commit.author, format_day(commit.time));
+    let text = format!("{} {} {}", short_revision(&commit.revision), commit.author, format_utc_date(commit.time));
     text.trim_end().to_owned()
 }
 
 /// Formats an event and its chain of causes. Below each event stands the manifest line or the commit that caused it, if
 /// one is known.
-fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByLocation<'_>) -> String {
+fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByManifestPosition<'_>) -> String {
     let mut text = String::new();
     for (position, link) in cause_chain.iter().enumerate() {
         if position > 0 {
@@ -171,36 +172,36 @@ fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByLocation<'_>
         }
         text += &format_event(&link.event);
         if let Some(rule) = &link.rule {
-            text += &annotation_line(&format!("{} ({})", rule.what, commits.with_commit(&rule.at)));
+            text += &event_detail_line(&format!("{} ({})", rule.what, commits.format_position_with_commit(&rule.at)));
         }
         if let Some(revision) = &link.revision
             && let Some(commit) = commits.0.get(revision.as_str())
         {
-            text += &annotation_line(&format!("{}: {}", format_commit(commit), commit.subject));
+            text += &event_detail_line(&format!("{}: {}", format_commit(commit), commit.subject));
         }
     }
     text
 }
 
 /// An indented and dimmed line below an event.
-fn annotation_line(text: &str) -> String {
+fn event_detail_line(text: &str) -> String {
     format!("           {}\n", term::dim(text))
 }
 
 /// Formats one set of changes that would move the resource to the node of `--not`.
-fn format_alternative(alternative: &Otherwise, commits: &CommitsByLocation<'_>) -> String {
+fn format_alternative_placement(alternative: &Otherwise, commits: &CommitsByManifestPosition<'_>) -> String {
     let mut changes = Vec::new();
     for change in &alternative.changes {
         let mut text = change.what.clone();
         if let Some(location) = &change.at {
-            text += &term::dim(&format!(" ({})", commits.with_commit(location)));
+            text += &term::dim(&format!(" ({})", commits.format_position_with_commit(location)));
         }
         changes.push(text);
     }
     format!("  would run on {} {}\n", alternative.node, changes.join(" and "))
 }
 
-fn format_instance(instance: &WhyInstance, commits: &CommitsByLocation<'_>) -> String {
+fn format_instance_explanation(instance: &WhyInstance, commits: &CommitsByManifestPosition<'_>) -> String {
     let current_placement = match instance.runs_on.as_slice() {
         [] => "runs nowhere".to_owned(),
         nodes => format!("runs on {}", nodes.join(", ")),
@@ -211,15 +212,15 @@ fn format_instance(instance: &WhyInstance, commits: &CommitsByLocation<'_>) -> S
         (None, _) => "is to be nowhere".to_owned(),
     };
     let mut text = format!("{} {current_placement}, {desired_placement}\n", term::bold(&instance.instance));
-    text += &format!("  {}: {}", verdict_label(instance.verdict.verdict), instance.verdict.reason);
+    text += &format!("  {}: {}", planner_verdict_label(instance.verdict.verdict), instance.verdict.reason);
     if let Some(location) = &instance.verdict.at {
-        text += &format!(" ({})", commits.with_commit(location));
+        text += &format!(" ({})", commits.format_position_with_commit(location));
     }
     text += "\n";
-    text += &format_contributions(&instance.contributions, commits);
+    text += &format_score_contributions(&instance.contributions, commits);
     if !instance.promotion.is_empty() {
         text += "  promotion\n";
-        text += &format_contributions(&instance.promotion, commits);
+        text += &format_score_contributions(&instance.promotion, commits);
     }
     if !instance.story.is_empty() {
         text += "  last\n";
@@ -231,11 +232,15 @@ fn format_instance(instance: &WhyInstance, commits: &CommitsByLocation<'_>) -> S
 }
 
 /// A table of scores, each with its node, its reason and its location.
-fn format_contributions(contributions: &[Contribution], commits: &CommitsByLocation<'_>) -> String {
+fn format_score_contributions(contributions: &[Contribution], commits: &CommitsByManifestPosition<'_>) -> String {
     let mut rows = Vec::new();
     for contribution in contributions {
         let score = Score::new(i64::from(contribution.score)).to_string();
-        let location = contribution.at.as_deref().map(|location| commits.with_commit(location)).unwrap_or_default();
+        let location = contribution
+            .at
+            .as_deref()
+            .map(|location| commits.format_position_with_commit(location))
+            .unwrap_or_default();
         rows.push(vec![
             contribution.node.clone(),
             format!("{score:>9}"),

@@ -11,45 +11,45 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How often to ask for the status. This is cheap: the daemon answers from memory over a local socket.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The wait fails if a service has had no node to run on for this long. It does not fail at once, because the status
 /// may still show an outdated planner result.
-const UNPLACED_GRACE_PERIOD: Duration = Duration::from_secs(5);
+const UNPLACED_RESOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until a status shows that a condition holds.
-pub struct EffectWaiter<'a> {
+pub struct OperationEffectWaiter<'a> {
     client: &'a Client,
     condition: &'a WaitFor,
     /// Statuses are ignored until the node has applied the log up to this index.
     index: u64,
-    pending_move: Option<PendingMove<'a>>,
+    pending_move: Option<PendingMoveOverride<'a>>,
 }
 
-impl<'a> EffectWaiter<'a> {
+impl<'a> OperationEffectWaiter<'a> {
     pub fn new(client: &'a Client, condition: &'a WaitFor) -> Self {
         Self { client, condition, index: 0, pending_move: None }
     }
 
     /// Creates a waiter for the effect of an operation, from the daemon's response to that operation.
     pub fn for_response(client: &'a Client, response: &'a OperationView) -> Self {
-        Self::new(client, &response.wait_for).since_index(response.index.unwrap_or(0))
+        Self::new(client, &response.wait_for).starting_at_index(response.index.unwrap_or(0))
     }
 
     /// Makes the waiter ignore each status until the node has applied the log up to `index`.
-    pub fn since_index(self, index: u64) -> Self {
+    pub fn starting_at_index(self, index: u64) -> Self {
         Self { index, ..self }
     }
 
     /// If `operation` is a move or a ban, makes the wait fail as soon as the cluster abandons the move.
-    pub fn watch_move(self, operation: &'a Operation) -> Self {
-        Self { pending_move: PendingMove::of(operation), ..self }
+    pub fn fail_if_move_abandoned(self, operation: &'a Operation) -> Self {
+        Self { pending_move: PendingMoveOverride::of(operation), ..self }
     }
 
     /// Returns when the condition holds. Fails if the condition cannot be met without an operator, or after `timeout`.
     pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
         let deadline = Instant::now() + timeout;
         let mut printer = ProgressPrinter::default();
-        let mut unplaced_timer = GraceTimer::new(UNPLACED_GRACE_PERIOD);
+        let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
         loop {
             let status: StatusView = self.client.get("/v1/status", &[]).await?;
             let pending = match self.progress(&status).await? {
@@ -70,7 +70,7 @@ impl<'a> EffectWaiter<'a> {
             if Instant::now() >= deadline {
                 return Err(timeout_error(timeout, &pending));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
     }
 
@@ -117,33 +117,33 @@ impl ProgressPrinter {
 }
 
 /// Measures for how long a polled condition has held without a break.
-pub struct GraceTimer {
+pub struct SustainedConditionTimer {
     grace_period: Duration,
-    holds_since: Option<Instant>,
+    condition_true_since: Option<Instant>,
 }
 
-impl GraceTimer {
+impl SustainedConditionTimer {
     pub fn new(grace_period: Duration) -> Self {
-        Self { grace_period, holds_since: None }
+        Self { grace_period, condition_true_since: None }
     }
 
     /// Records whether the condition holds now, and returns whether it has held for the whole grace period.
     pub fn has_expired(&mut self, condition_holds: bool) -> bool {
         if !condition_holds {
-            self.holds_since = None;
+            self.condition_true_since = None;
             return false;
         }
-        self.holds_since.get_or_insert_with(Instant::now).elapsed() >= self.grace_period
+        self.condition_true_since.get_or_insert_with(Instant::now).elapsed() >= self.grace_period
     }
 }
 
 /// The override that a move creates. The cluster removes it when the move is done or has failed.
-struct PendingMove<'a> {
+struct PendingMoveOverride<'a> {
     resource: &'a str,
     kind: OverrideKind,
 }
 
-impl<'a> PendingMove<'a> {
+impl<'a> PendingMoveOverride<'a> {
     /// The override that `operation` creates. `None` if the operation is neither a move nor a ban.
     fn of(operation: &'a Operation) -> Option<Self> {
         match operation {
@@ -179,13 +179,14 @@ impl<'a> PendingMove<'a> {
             Some(event) => event.text.trim_end_matches([':', ' ']),
             None => "it was withdrawn",
         };
-        let message = format!("{resource} was not moved: {reason}; {}", describe_location(status, instances));
+        let message =
+            format!("{resource} was not moved: {reason}; {}", describe_where_instances_run(status, instances));
         CliError::new(CliErrorKind::Failed, message).hint(format!("`hafen why {resource}` shows where it may run"))
     }
 }
 
 /// Says on which nodes the instances of a resource run.
-fn describe_location(status: &StatusView, instances: &[String]) -> String {
+fn describe_where_instances_run(status: &StatusView, instances: &[String]) -> String {
     let running_rows = status.resources.iter().filter(|row| instances.contains(&row.instance) && row.is_running());
     let nodes: BTreeSet<&str> = running_rows.filter_map(|row| row.node.as_deref()).collect();
     if nodes.is_empty() {

@@ -1,7 +1,7 @@
 //! `hafen fence NODE` and its subcommands: power a node off, test its fencing, confirm that it is off, and control its
 //! watchdog.
 
-use super::effect::EffectWaiter;
+use super::effect::OperationEffectWaiter;
 use super::request::WaitForEffectArgs;
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -142,21 +142,25 @@ pub async fn run(args: &FenceCommandArgs, context: &CliContext) -> Result<Exit, 
         None => fence_node(&args.fence, FenceKind::Fence, None, context).await,
         Some(FenceSubcommand::Test(test)) => fence_node(&test.fence, FenceKind::Test, Some(test.level), context).await,
         Some(FenceSubcommand::Check { node, format }) => check_devices(node.clone(), format, context).await,
-        Some(FenceSubcommand::Cancel { node }) => send_request(node, FenceKind::Cancel, "", None, context).await,
-        Some(FenceSubcommand::Arm { node }) => send_request(node, FenceKind::Arm, "", None, context).await,
+        Some(FenceSubcommand::Cancel { node }) => {
+            send_fence_control_request(node, FenceKind::Cancel, "", None, context).await
+        }
+        Some(FenceSubcommand::Arm { node }) => {
+            send_fence_control_request(node, FenceKind::Arm, "", None, context).await
+        }
         Some(FenceSubcommand::Disarm { node, reason }) => {
-            send_request(node, FenceKind::Disarm, reason, None, context).await
+            send_fence_control_request(node, FenceKind::Disarm, reason, None, context).await
         }
         Some(FenceSubcommand::Trust(trust)) => {
-            send_request(&trust.node, FenceKind::Trust, &trust.reason, trust.level, context).await
+            send_fence_control_request(&trust.node, FenceKind::Trust, &trust.reason, trust.level, context).await
         }
-        Some(FenceSubcommand::Confirm(confirmation)) => confirm_off(confirmation, context).await,
+        Some(FenceSubcommand::Confirm(confirmation)) => confirm_node_is_off(confirmation, context).await,
     }
 }
 
 /// Sends the request of `hafen fence cancel`, `arm`, `disarm` or `trust`. These subcommands start no fencing attempt,
 /// so there is nothing to wait for.
-async fn send_request(
+async fn send_fence_control_request(
     node: &str,
     kind: FenceKind,
     reason: &str,
@@ -203,9 +207,9 @@ fn device_row(device: &DeviceAnswerView) -> Vec<String> {
 /// otherwise 0.
 fn exit_code_for_devices(devices: &[DeviceAnswerView]) -> Exit {
     if devices.iter().any(|device| device.answer == DeviceAnswerState::Unusable) {
-        Exit::No
+        Exit::NegativeResult
     } else if devices.iter().any(|device| device.answer == DeviceAnswerState::Unknown) {
-        Exit::CouldNotTell
+        Exit::ResultUnknown
     } else {
         Exit::Ok
     }
@@ -224,7 +228,10 @@ async fn fence_node(
     let boot = boot_id_of(&status, &node);
     let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);
     if kind == FenceKind::Fence && is_off {
-        term::print_stderr(&format!("{node} is off already{}: nothing was done", boot_suffix(boot.as_deref())));
+        term::print_stderr(&format!(
+            "{node} is off already{}: nothing was done",
+            format_boot_id_suffix(boot.as_deref())
+        ));
         return Ok(Exit::Ok);
     }
     if !args.yes {
@@ -238,7 +245,7 @@ async fn fence_node(
     let Some(attempt) = response.attempt else { return Ok(Exit::Ok) };
     let Some(timeout) = args.wait.timeout() else { return Ok(Exit::Ok) };
     let started_at = Instant::now();
-    EffectWaiter::new(&client, &WaitFor::Attempt { attempt }).wait(timeout).await?;
+    OperationEffectWaiter::new(&client, &WaitFor::Attempt { attempt }).wait(timeout).await?;
     term::print_stderr(&term::style_success("proven off"));
     if kind == FenceKind::Test
         && let Some(boot) = boot
@@ -254,16 +261,18 @@ async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Re
     term::print_stderr(&format!(
         "{}{} will be powered off; {}",
         term::bold(node),
-        boot_suffix(boot.as_deref()),
-        describe_workload(status, node)
+        format_boot_id_suffix(boot.as_deref()),
+        describe_instances_on_node(status, node)
     ));
     confirm_node_name(node)?;
     // The node may have rebooted while the operator was typing. Compare the boot ids here, because an older daemon
     // ignores the boot id in the request.
     let current_boot_id = boot_id_of(&client.get("/v1/status", &[]).await?, node);
     if current_boot_id != boot {
-        let message =
-            format!("{node} has booted since you looked{}: nothing was done", boot_suffix(current_boot_id.as_deref()));
+        let message = format!(
+            "{node} has booted since you looked{}: nothing was done",
+            format_boot_id_suffix(current_boot_id.as_deref())
+        );
         return Err(CliError::usage(message).hint("look again: `hafen status`"));
     }
     Ok(())
@@ -285,13 +294,13 @@ async fn wait_until_rebooted(
         ));
         return Ok(());
     }
-    EffectWaiter::new(client, &WaitFor::BackAfter { node: node.clone(), boot }).wait(timeout).await?;
+    OperationEffectWaiter::new(client, &WaitFor::BackAfter { node: node.clone(), boot }).wait(timeout).await?;
     term::print_stderr(&format!("{node} {}", term::style_success("is back")));
     Ok(())
 }
 
 /// Records the operator's statement that a node is off.
-async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
+async fn confirm_node_is_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     if args.reason.trim().is_empty() {
         return Err(CliError::usage("an empty reason").hint("say how you know that it is off"));
@@ -302,11 +311,11 @@ async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Ex
         // Send the boot id that the prompt shows. If the node reboots while the operator is typing, the confirmation
         // must not apply to the new boot.
         boot = boot_id_of(&status, &args.node);
-        let boot_text = boot_suffix(boot.as_deref());
+        let boot_text = format_boot_id_suffix(boot.as_deref());
         term::print_stderr(&format!(
             "You state that {}{boot_text} is powered off; {}.\nIf it is not, its services run twice and data is lost.",
             term::bold(&args.node),
-            describe_workload(&status, &args.node)
+            describe_instances_on_node(&status, &args.node)
         ));
         confirm_node_name(&args.node)?;
     }
@@ -332,12 +341,12 @@ fn boot_id_of(status: &StatusView, node: &str) -> Option<String> {
 }
 
 /// Formats ` (boot ID)`, to append to a node name. Empty if the node never joined the cluster and so has no boot id.
-fn boot_suffix(boot: Option<&str>) -> String {
+fn format_boot_id_suffix(boot: Option<&str>) -> String {
     boot.map(|boot| format!(" (boot {boot})")).unwrap_or_default()
 }
 
 /// Says which instances a node may be running.
-fn describe_workload(status: &StatusView, node: &str) -> String {
+fn describe_instances_on_node(status: &StatusView, node: &str) -> String {
     let names: Vec<&str> =
         status.resources.iter().filter(|row| row.is_active_on(node)).map(|row| row.instance.as_str()).collect();
     if names.is_empty() { "it runs nothing".to_owned() } else { format!("it may run {}", names.join(", ")) }
@@ -369,7 +378,10 @@ mod tests {
         let broken = device_answer("ipmi-n2", DeviceAnswerState::Unusable, Some("wrong password"));
         let silent = device_answer("ipmi", DeviceAnswerState::Unknown, Some("it has not answered yet"));
         let exits = [vec![usable.clone()], vec![usable.clone(), silent.clone()], vec![silent, broken.clone()]];
-        assert_eq!(exits.map(|devices| exit_code_for_devices(&devices)), [Exit::Ok, Exit::CouldNotTell, Exit::No]);
+        assert_eq!(
+            exits.map(|devices| exit_code_for_devices(&devices)),
+            [Exit::Ok, Exit::ResultUnknown, Exit::NegativeResult]
+        );
         let (api_version, kind) = Default::default();
         let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![usable, broken] };
         assert_eq!(

@@ -1,9 +1,9 @@
 //! Sends an operation to the daemon and reports its result. Most commands of this directory only choose the operation
 //! and its options, and call [`run_operation`].
 
-pub use super::effect::POLL_INTERVAL;
+pub use super::effect::STATUS_POLL_INTERVAL;
 
-use super::effect::EffectWaiter;
+use super::effect::OperationEffectWaiter;
 use crate::CliContext;
 use crate::author::plan;
 use crate::error::{CliError, Exit};
@@ -101,26 +101,29 @@ pub async fn run_operation(
         force: options.force,
     };
     if let Some(until) = options.until {
-        request.expires_ms = Some(term::parse_until(until, &jiff::Zoned::now())?);
+        request.expires_ms = Some(term::parse_expiry_time(until, &jiff::Zoned::now())?);
         // If `--until` is a duration, send the duration too. The expiry then does not depend on the clock of this
         // machine.
         request.lasts_ms = term::parse_duration(until).ok().map(|duration| duration.as_millis() as u64);
     }
     let response: OperationView = client.post("/v1/operate", &request).await?;
-    print_stop_warnings(&response);
+    warn_about_stopped_services(&response);
     if let Some(plan_view) = &response.plan {
         term::print(&format_dry_run(&request.operation, &response.summary, plan_view))?;
         return Ok(Exit::Ok);
     }
     term::print_stderr(&response.summary);
     if let Some(timeout) = options.wait {
-        EffectWaiter::for_response(&client, &response).watch_move(&request.operation).wait(timeout).await?;
+        OperationEffectWaiter::for_response(&client, &response)
+            .fail_if_move_abandoned(&request.operation)
+            .wait(timeout)
+            .await?;
     }
     Ok(Exit::Ok)
 }
 
 /// Warns about the services that will run nowhere because of an operation.
-pub fn print_stop_warnings(response: &OperationView) {
+pub fn warn_about_stopped_services(response: &OperationView) {
     for stop in &response.stops {
         term::print_stderr(&format!("{}: {stop}", term::style_warning("warning")));
     }

@@ -3,8 +3,8 @@
 //! The stop is an override that ends after a minute, and this command renews it while it waits. So a command that is
 //! killed leaves nothing stopped.
 
-use super::effect::{EffectWaiter, timeout_error};
-use super::request::{OperationOptions, print_stop_warnings, run_operation};
+use super::effect::{OperationEffectWaiter, timeout_error};
+use super::request::{OperationOptions, run_operation, warn_about_stopped_services};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -17,12 +17,12 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The lifetime of the overrides that a restart creates. They expire after this time if the command is killed.
-const OVERRIDE_TTL: Duration = Duration::from_secs(60);
+const RESTART_OVERRIDE_TTL: Duration = Duration::from_secs(60);
 /// How often the stop override is renewed while the service is still stopping.
-const RENEW_INTERVAL: Duration = Duration::from_secs(20);
+const STOP_OVERRIDE_RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an interrupted command tries to start the service again.
 const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
-const AUTO_START_HINT: &str = "it starts by itself within a minute";
+const STARTS_BY_ITSELF_HINT: &str = "it starts by itself within a minute";
 
 /// Stop a resource, group or clone, and start it again
 ///
@@ -56,11 +56,11 @@ pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliEr
         client: context.client()?,
         args,
         deadline: Instant::now() + args.timeout,
-        has_pinned_node: Cell::new(false),
+        has_created_move_override: Cell::new(false),
     };
     tokio::select! {
         result = restart.run() => result.map(|()| Exit::Ok),
-        _ = tokio::signal::ctrl_c() => Err(restart.interrupt().await),
+        _ = tokio::signal::ctrl_c() => Err(restart.abort_after_ctrl_c().await),
     }
 }
 
@@ -69,7 +69,7 @@ struct RestartOperation<'a> {
     args: &'a RestartArgs,
     deadline: Instant,
     /// Whether this command has created a move override that keeps the service on its node.
-    has_pinned_node: Cell<bool>,
+    has_created_move_override: Cell<bool>,
 }
 
 impl RestartOperation<'_> {
@@ -80,47 +80,48 @@ impl RestartOperation<'_> {
             return Err(self.already_stopped_error(stop));
         }
         let stop = self.send(self.stop_request()).await?;
-        print_stop_warnings(&stop);
+        warn_about_stopped_services(&stop);
         term::print_stderr(&format!("restarting {resource}"));
         if let Err(error) = self.wait_until_stopped(&stop).await {
             return Err(self.abort(error).await);
         }
-        self.ensure_stop_is_ours().await?;
+        self.ensure_no_other_stop_override().await?;
 
         // A move or ban by an operator already says where the service is to run, and must outlast the restart.
         if !self.overrides(&status_before).any(OverrideView::is_move_or_ban)
-            && let Some(node) = sole_previous_node(&status_before, &stop.wait_for)
+            && let Some(node) = only_node_before_stop(&status_before, &stop.wait_for)
         {
             self.pin_to_node(node).await?;
         }
         let start_response = self.start().await?;
-        print_stop_warnings(&start_response);
-        if starts_nothing(&start_response) {
+        warn_about_stopped_services(&start_response);
+        if no_instance_will_start(&start_response) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and does not start")));
         }
-        let result = EffectWaiter::for_response(&self.client, &start_response).wait(self.remaining_time()).await;
+        let result =
+            OperationEffectWaiter::for_response(&self.client, &start_response).wait(self.remaining_time()).await;
         self.unpin_from_node().await;
         result
     }
 
     /// Tries for a short time to start the service again after Ctrl-C. Returns the error to report.
-    async fn interrupt(&self) -> CliError {
+    async fn abort_after_ctrl_c(&self) -> CliError {
         let error = CliError::new(CliErrorKind::Failed, format!("interrupted; {} starts again", self.args.resource));
         match tokio::time::timeout(INTERRUPT_CLEANUP_TIMEOUT, self.abort(error)).await {
             Ok(error) => error,
-            Err(_) => CliError::new(CliErrorKind::Failed, "interrupted").hint(AUTO_START_HINT),
+            Err(_) => CliError::new(CliErrorKind::Failed, "interrupted").hint(STARTS_BY_ITSELF_HINT),
         }
     }
 
     /// Aborts the restart after `error`: removes this command's overrides, so that the service runs again. Returns the
     /// error to report.
     async fn abort(&self, error: CliError) -> CliError {
-        if let Err(other_stop_error) = self.ensure_stop_is_ours().await {
+        if let Err(other_stop_error) = self.ensure_no_other_stop_override().await {
             return other_stop_error;
         }
         let start_result = self.start().await;
         self.unpin_from_node().await;
-        if start_result.is_ok() { error } else { error.hint(AUTO_START_HINT) }
+        if start_result.is_ok() { error } else { error.hint(STARTS_BY_ITSELF_HINT) }
     }
 
     async fn start(&self) -> Result<OperationView, CliError> {
@@ -130,14 +131,15 @@ impl RestartOperation<'_> {
     /// Creates a move override, so that the service starts on `node` again. A stopped service has no claim, so nothing
     /// else ties it to that node.
     async fn pin_to_node(&self, node: String) -> Result<(), CliError> {
-        self.has_pinned_node.set(true);
-        let request = self.expiring_request(Operation::Move { resource: self.args.resource.clone(), to: node });
+        self.has_created_move_override.set(true);
+        let request =
+            self.expiring_override_request(Operation::Move { resource: self.args.resource.clone(), to: node });
         self.send(OperateRequest { force: true, ..request }).await?;
         Ok(())
     }
 
     async fn unpin_from_node(&self) {
-        if self.has_pinned_node.get() {
+        if self.has_created_move_override.get() {
             // Ignore an error: the move override expires by itself.
             let _ = self.send(self.request(Operation::Unmove { resource: self.args.resource.clone() })).await;
         }
@@ -147,15 +149,15 @@ impl RestartOperation<'_> {
     async fn wait_until_stopped(&self, stop_response: &OperationView) -> Result<(), CliError> {
         let mut log_index = stop_response.index.unwrap_or(0);
         loop {
-            let waiter = EffectWaiter::new(&self.client, &stop_response.wait_for).since_index(log_index);
-            match waiter.wait(self.remaining_time().min(RENEW_INTERVAL)).await {
+            let waiter = OperationEffectWaiter::new(&self.client, &stop_response.wait_for).starting_at_index(log_index);
+            match waiter.wait(self.remaining_time().min(STOP_OVERRIDE_RENEW_INTERVAL)).await {
                 Err(error) if error.kind == CliErrorKind::TimedOut => {}
                 result => return result,
             }
             if self.remaining_time().is_zero() {
                 return Err(timeout_error(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
             }
-            self.ensure_stop_is_ours().await?;
+            self.ensure_no_other_stop_override().await?;
             let renewal_response = self.send(OperateRequest { force: true, ..self.stop_request() }).await?;
             log_index = renewal_response.index.unwrap_or(log_index);
         }
@@ -163,7 +165,7 @@ impl RestartOperation<'_> {
 
     /// Fails if another operator has stopped the service meanwhile. The restart must not remove that operator's stop
     /// override.
-    async fn ensure_stop_is_ours(&self) -> Result<(), CliError> {
+    async fn ensure_no_other_stop_override(&self) -> Result<(), CliError> {
         let status = self.fetch_status().await?;
         if let Some(stop_override) = self.find_stop_override(&status)
             && (stop_override.reason != self.args.reason || stop_override.expires_ms.is_none())
@@ -199,12 +201,12 @@ impl RestartOperation<'_> {
     }
 
     /// A request for an override that ends by itself if this command is killed.
-    fn expiring_request(&self, operation: Operation) -> OperateRequest {
-        OperateRequest { lasts_ms: Some(OVERRIDE_TTL.as_millis() as u64), ..self.request(operation) }
+    fn expiring_override_request(&self, operation: Operation) -> OperateRequest {
+        OperateRequest { lasts_ms: Some(RESTART_OVERRIDE_TTL.as_millis() as u64), ..self.request(operation) }
     }
 
     fn stop_request(&self) -> OperateRequest {
-        self.expiring_request(Operation::Stop { resource: self.args.resource.clone() })
+        self.expiring_override_request(Operation::Stop { resource: self.args.resource.clone() })
     }
 
     async fn send(&self, request: OperateRequest) -> Result<OperationView, CliError> {
@@ -218,14 +220,14 @@ impl RestartOperation<'_> {
 
 /// Whether the response to the start request says that no instance will start, because the manifests keep the service
 /// stopped.
-fn starts_nothing(start_response: &OperationView) -> bool {
+fn no_instance_will_start(start_response: &OperationView) -> bool {
     !start_response.stops.is_empty()
         && matches!(&start_response.wait_for, WaitFor::Started { instances } if instances.is_empty())
 }
 
 /// The single node on which the service ran before the stop. For a clone, only promoted replicas count. `None` if there
 /// are several such nodes, or none.
-fn sole_previous_node(status: &StatusView, stop_condition: &WaitFor) -> Option<String> {
+fn only_node_before_stop(status: &StatusView, stop_condition: &WaitFor) -> Option<String> {
     let WaitFor::Stopped { resources } = stop_condition else { return None };
     let mut nodes = BTreeSet::new();
     for row in status.resources.iter().filter(|row| row.phase.is_some()) {
@@ -249,13 +251,13 @@ mod tests {
     fn only_a_service_that_ran_on_one_node_is_pinned() {
         let mut status = healthy_status();
         let stopped = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
-        assert_eq!(sole_previous_node(&status, &stopped).as_deref(), Some("n1"));
+        assert_eq!(only_node_before_stop(&status, &stopped).as_deref(), Some("n1"));
         let mut other = status.resources[0].clone();
         (other.instance, other.node) = ("ip".into(), Some("n2".into()));
         status.resources.push(other);
-        assert_eq!(sole_previous_node(&status, &stopped), None);
+        assert_eq!(only_node_before_stop(&status, &stopped), None);
         status.resources.clear();
-        assert_eq!(sole_previous_node(&status, &stopped), None);
+        assert_eq!(only_node_before_stop(&status, &stopped), None);
     }
 
     #[test]
@@ -269,7 +271,10 @@ mod tests {
             stops: stops.iter().map(ToString::to_string).collect(),
             plan: None,
         };
-        assert!(starts_nothing(&start_response(&[], &["db stays stopped"])));
-        assert!(!starts_nothing(&start_response(&["ip"], &["db stays stopped"])), "the other member of a group runs");
+        assert!(no_instance_will_start(&start_response(&[], &["db stays stopped"])));
+        assert!(
+            !no_instance_will_start(&start_response(&["ip"], &["db stays stopped"])),
+            "the other member of a group runs"
+        );
     }
 }

@@ -21,7 +21,7 @@ pub fn format_summary(changes: &[Change]) -> String {
     for kind in [ChangeKind::Added, ChangeKind::Changed, ChangeKind::Removed] {
         let count = changes.iter().filter(|change| change.change == kind).count();
         if count > 0 {
-            parts.push(format!("{count} {}", kind_label(kind)));
+            parts.push(format!("{count} {}", change_kind_label(kind)));
         }
     }
     parts.join(", ")
@@ -31,15 +31,15 @@ pub fn format_summary(changes: &[Change]) -> String {
 pub fn format_text(changes: &[Change], detail: Detail) -> String {
     let mut rows = Vec::new();
     for change in changes {
-        let location = format_location(change.change, change.at.as_deref(), change.was_at.as_deref(), detail);
-        rows.push(vec![format!("{} {}", change_sign(change.change), change.object), term::dim(&location)]);
+        let location = format_source_position(change.change, change.at.as_deref(), change.was_at.as_deref(), detail);
+        rows.push(vec![format!("{} {}", diff_marker(change.change), change.object), term::dim(&location)]);
         if change.change != ChangeKind::Changed && detail == Detail::Concise {
             continue;
         }
         for field in &change.fields {
-            let location = format_location(field.change, field.at.as_deref(), field.was_at.as_deref(), detail);
+            let location = format_source_position(field.change, field.at.as_deref(), field.was_at.as_deref(), detail);
             rows.push(vec![
-                format!("    {} {}", change_sign(field.change), describe_field(field)),
+                format!("    {} {}", diff_marker(field.change), describe_field_change(field)),
                 term::dim(&location),
             ]);
         }
@@ -48,7 +48,7 @@ pub fn format_text(changes: &[Change], detail: Detail) -> String {
 }
 
 /// How many changed lines of a rendered file are shown without `--verbose`.
-const MAX_SHOWN_LINES: usize = 20;
+const MAX_SHOWN_DIFF_LINES: usize = 20;
 
 /// The changes of rendered files, each with its nodes and lines.
 pub fn format_files(changes: &[FileChange], detail: Detail) -> String {
@@ -56,12 +56,12 @@ pub fn format_files(changes: &[FileChange], detail: Detail) -> String {
     for file in changes {
         text += &format!(
             "  {} {}  on {}  {}\n",
-            change_sign(file.change),
+            diff_marker(file.change),
             file.path,
             file.nodes.join(", "),
             term::dim(&file.of)
         );
-        for line in file_lines(file, detail) {
+        for line in shown_diff_lines(file, detail) {
             text += &format!("      {line}\n");
         }
     }
@@ -76,19 +76,19 @@ pub fn format_files_markdown(changes: &[FileChange]) -> String {
         text += &format!(
             "\n{} {} on {}\n",
             markdown_code(&file.path),
-            kind_label(file.change),
+            change_kind_label(file.change),
             markdown_code(&file.nodes.join(", "))
         );
         if !file.lines.is_empty() {
-            text += &format!("```diff\n{}\n```\n", file_lines(file, Detail::Concise).join("\n"));
+            text += &format!("```diff\n{}\n```\n", shown_diff_lines(file, Detail::Concise).join("\n"));
         }
     }
     text
 }
 
 /// The changed lines of a file that are shown, with control characters replaced.
-fn file_lines(file: &FileChange, detail: Detail) -> Vec<String> {
-    let max_lines = if detail == Detail::All { usize::MAX } else { MAX_SHOWN_LINES };
+fn shown_diff_lines(file: &FileChange, detail: Detail) -> Vec<String> {
+    let max_lines = if detail == Detail::All { usize::MAX } else { MAX_SHOWN_DIFF_LINES };
     let mut lines = Vec::new();
     for line in file.lines.iter().take(max_lines) {
         lines.push(line.replace(|c: char| c.is_control() && c != '\t', "\u{FFFD}"));
@@ -100,7 +100,7 @@ fn file_lines(file: &FileChange, detail: Detail) -> Vec<String> {
     lines
 }
 
-fn change_sign(change: ChangeKind) -> String {
+fn diff_marker(change: ChangeKind) -> String {
     match change {
         ChangeKind::Added => term::style_success("+"),
         ChangeKind::Changed => term::style_warning("~"),
@@ -109,7 +109,7 @@ fn change_sign(change: ChangeKind) -> String {
 }
 
 /// One changed field: `params.ip: 192.0.2.1 -> 192.0.2.2`.
-pub fn describe_field(field: &FieldChange) -> String {
+pub fn describe_field_change(field: &FieldChange) -> String {
     let path = &field.path;
     match (&field.from, &field.to) {
         (Some(from), Some(to)) if from == to => format!("{path}: {from}, and differs"),
@@ -131,7 +131,7 @@ fn to_single_line(text: &str) -> String {
     }
 }
 
-fn format_location(
+fn format_source_position(
     change: ChangeKind,
     new_location: Option<&str>,
     old_location: Option<&str>,
@@ -152,7 +152,7 @@ pub fn format_markdown(changes: &[Change]) -> String {
     let mut text = String::from("| | object | field | from | to | at |\n|---|---|---|---|---|---|\n");
     for change in changes {
         let location = change.at.as_deref().or(change.was_at.as_deref()).unwrap_or_default();
-        let kind = kind_label(change.change);
+        let kind = change_kind_label(change.change);
         if change.change != ChangeKind::Changed {
             text += &format!("| {kind} | {} | | | | {} |\n", markdown_code(&change.object), markdown_code(location));
             continue;
@@ -172,7 +172,7 @@ pub fn format_markdown(changes: &[Change]) -> String {
     text
 }
 
-fn kind_label(change: ChangeKind) -> &'static str {
+fn change_kind_label(change: ChangeKind) -> &'static str {
     match change {
         ChangeKind::Added => "added",
         ChangeKind::Changed => "changed",

@@ -64,7 +64,7 @@ pub fn render(
 }
 
 /// Prints a finding on stderr without its source line, for commands whose main output is something else.
-pub fn print_brief(diagnostic: &Diagnostic) {
+pub fn print_without_source_line(diagnostic: &Diagnostic) {
     let severity = match diagnostic.severity {
         Severity::Error => term::style_error("error"),
         Severity::Warning => term::style_warning("warning"),
@@ -79,11 +79,11 @@ pub fn print_brief(diagnostic: &Diagnostic) {
     term::print_stderr(&format!("{severity}[{}]: {}\n  at {location}{help}", diagnostic.code, diagnostic.message));
 }
 
-/// Prints the errors among these findings with [`print_brief`].
+/// Prints the errors among these findings with [`print_without_source_line`].
 pub fn print_errors(diagnostics: &[Diagnostic]) {
     for diagnostic in diagnostics {
         if is_error(diagnostic) {
-            print_brief(diagnostic);
+            print_without_source_line(diagnostic);
         }
     }
 }
@@ -92,7 +92,7 @@ pub fn is_error(diagnostic: &Diagnostic) -> bool {
     diagnostic.severity == Severity::Error
 }
 
-pub fn count_severity(diagnostics: &[Diagnostic], severity: Severity) -> usize {
+pub fn count_with_severity(diagnostics: &[Diagnostic], severity: Severity) -> usize {
     diagnostics.iter().filter(|diagnostic| diagnostic.severity == severity).count()
 }
 
@@ -123,13 +123,13 @@ fn format_text(diagnostics: &[Diagnostic], files: &[SourceFile], use_colour: boo
     for diagnostic in diagnostics {
         let line =
             diagnostic.line.checked_sub(1).and_then(|line| lines.get(diagnostic.file.as_str())?.get(line as usize));
-        text += &renderer.render(&[snippet_group(diagnostic, line.copied())]);
+        text += &renderer.render(&[annotated_source_snippet(diagnostic, line.copied())]);
         text += "\n\n";
     }
     text
 }
 
-fn snippet_group<'a>(diagnostic: &'a Diagnostic, line: Option<&'a str>) -> Group<'a> {
+fn annotated_source_snippet<'a>(diagnostic: &'a Diagnostic, line: Option<&'a str>) -> Group<'a> {
     let level = match diagnostic.severity {
         Severity::Error => Level::ERROR,
         Severity::Warning => Level::WARNING,
@@ -302,10 +302,11 @@ fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
         if let Some(first) = errors.first() {
             failure_count += 1;
             let message = escape_xml(&format!("{} errors, the first: {}", errors.len(), first.message));
-            let _ = writeln!(body, "      <failure message=\"{message}\">{}</failure>", junit_text(&errors));
+            let _ =
+                writeln!(body, "      <failure message=\"{message}\">{}</failure>", findings_as_junit_text(&errors));
         }
         if !non_errors.is_empty() {
-            let _ = writeln!(body, "      <system-out>{}</system-out>", junit_text(&non_errors));
+            let _ = writeln!(body, "      <system-out>{}</system-out>", findings_as_junit_text(&non_errors));
         }
         body += "    </testcase>\n";
     }
@@ -316,7 +317,7 @@ fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
 }
 
 /// Lists findings as the escaped content of an XML element.
-fn junit_text(diagnostics: &[&Diagnostic]) -> String {
+fn findings_as_junit_text(diagnostics: &[&Diagnostic]) -> String {
     let mut text = String::new();
     for diagnostic in diagnostics {
         let Diagnostic { line, column, severity, code, .. } = diagnostic;

@@ -112,14 +112,14 @@ pub fn format_time(ms: u64) -> String {
 }
 
 /// Like [`format_time`], with milliseconds.
-pub fn format_time_ms(ms: u64) -> String {
+pub fn format_time_with_millis(ms: u64) -> String {
     let parsed = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     parsed.map_or_else(|| format!("{ms} ms"), |timestamp| format!("{timestamp:.3}"))
 }
 
 /// Why the value of `--until` is not accepted.
 #[derive(Debug, thiserror::Error)]
-pub enum ParseUntilError {
+pub enum ParseExpiryTimeError {
     #[error("`{0}` is no time: write `10m`, `18:30`, `2026-05-01T12:00` or `2026-05-01T12:00:00Z`")]
     UnknownFormat(String),
     #[error("`{0}` has passed already")]
@@ -128,28 +128,28 @@ pub enum ParseUntilError {
     OutOfRange(#[from] jiff::Error),
 }
 
-impl From<ParseUntilError> for CliError {
-    fn from(error: ParseUntilError) -> Self {
+impl From<ParseExpiryTimeError> for CliError {
+    fn from(error: ParseExpiryTimeError) -> Self {
         Self::usage(error.to_string())
     }
 }
 
 /// Parses a future point in time. Accepts a duration from now (`10m`), a local time of day (`18:30`, its next
 /// occurrence), a local date and time, or RFC 3339. Returns milliseconds since 1970.
-pub fn parse_until(text: &str, now: &jiff::Zoned) -> Result<u64, ParseUntilError> {
+pub fn parse_expiry_time(text: &str, now: &jiff::Zoned) -> Result<u64, ParseExpiryTimeError> {
     let now_ms = unix_ms(now.timestamp());
     let until_ms = match hafen_model::duration::parse(text) {
         Ok(duration) => now_ms.saturating_add(duration.as_millis() as u64),
         Err(_) => unix_ms(parse_timestamp(text, now)?),
     };
     if until_ms <= now_ms {
-        return Err(ParseUntilError::InThePast(text.to_owned()));
+        return Err(ParseExpiryTimeError::InThePast(text.to_owned()));
     }
     Ok(until_ms)
 }
 
 /// Parses RFC 3339, a local date and time, or the next occurrence of a local time of day.
-fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, ParseUntilError> {
+fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, ParseExpiryTimeError> {
     if let Ok(timestamp) = text.parse::<jiff::Timestamp>() {
         return Ok(timestamp);
     }
@@ -164,7 +164,7 @@ fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, Par
         let next = if &today > now { today } else { today.tomorrow()? };
         return Ok(next.timestamp());
     }
-    Err(ParseUntilError::UnknownFormat(text.to_owned()))
+    Err(ParseExpiryTimeError::UnknownFormat(text.to_owned()))
 }
 
 /// Milliseconds since 1970. Earlier times become 0.
@@ -214,13 +214,13 @@ mod tests {
     #[test]
     fn until_is_a_duration_a_time_of_day_or_a_moment() {
         let now: jiff::Zoned = "2026-05-01T12:00:00+02:00[Europe/Berlin]".parse().unwrap();
-        let parse = |text: &str| parse_until(text, &now).map(format_time);
+        let parse = |text: &str| parse_expiry_time(text, &now).map(format_time);
         assert_eq!(parse("10m").unwrap(), "2026-05-01T10:10:00Z");
         assert_eq!(parse("18:30").unwrap(), "2026-05-01T16:30:00Z");
         assert_eq!(parse("09:00").unwrap(), "2026-05-02T07:00:00Z", "the next one");
         assert_eq!(parse("2026-05-01T12:00:01").unwrap(), "2026-05-01T10:00:01Z");
         assert_eq!(parse("2026-05-01T13:00:00Z").unwrap(), "2026-05-01T13:00:00Z");
-        assert!(matches!(parse("2026-04-01T13:00:00Z"), Err(ParseUntilError::InThePast(_))));
+        assert!(matches!(parse("2026-04-01T13:00:00Z"), Err(ParseExpiryTimeError::InThePast(_))));
         assert!(parse("soon").is_err() && parse("10").is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that an exported state, read on another machine, gives the same cluster and the same plan, and contains no
 //! secret.
 
-use crate::input::offline::{self, OfflineCluster};
+use crate::input::offline::{self, ClusterFromFile};
 use hafen_api::differences;
 use hafen_api::types::{DiffView, Impact};
 use hafen_manifest::{self as manifest, Purpose, SourceFile};
@@ -29,7 +29,7 @@ fn load_with_params(params: &str) -> (Spec, ManifestListing) {
 fn load_with_db(db: &str) -> (Spec, ManifestListing) {
     let text = (CLUSTER.to_owned() + db).replace(", labels: { rack: a }", "");
     let files = [SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() }];
-    let loaded = manifest::load_for(Purpose::Plan, &files, &AgentCatalogue::default());
+    let loaded = manifest::load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
     (loaded.spec.unwrap_or_else(|| panic!("{:?}", loaded.diagnostics)), manifest::listing(&files))
 }
 
@@ -123,7 +123,7 @@ fn plan_against_export(text: &str, (spec, documents): (Spec, ManifestListing)) -
     let document = StateDocument::parse(text).unwrap();
     let target = document.target.as_ref().unwrap();
     let diff = DiffView { from: Some(target.revision.to_string()), ..differences(&target.documents, &documents) };
-    offline::plan_offline(&OfflineCluster { state: document.to_state(&spec), spec, diff: Some(diff) })
+    offline::plan_without_daemon(&ClusterFromFile { state: document.to_state(&spec), spec, diff: Some(diff) })
 }
 
 #[test]

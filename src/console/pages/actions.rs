@@ -1,8 +1,8 @@
 //! The form of an action: its plan first, then the reason, the duration and the equivalent command.
 
 use super::layout::Page;
-use super::widgets::{MAX_ITEMS_SHOWN, error_box, link, plan, with_code_spans};
-use hafen_api::report::text::label_and_command;
+use super::widgets::{MAX_LIST_ITEMS_SHOWN, error_box, link, plan, render_backticks_as_code};
+use hafen_api::report::text::button_label_and_cli_command;
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView};
 use hafen_api::{ApiError, ErrorCode};
@@ -10,7 +10,7 @@ use maud::html;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-const DURATION_CHOICES: [(&str, &str); 5] =
+const OVERRIDE_DURATION_CHOICES: [(&str, &str); 5] =
     [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
 
 /// An action that an operator can take in the console. It is encoded in the query of a link, and in the fields of the
@@ -43,7 +43,7 @@ pub struct ActionOptions {
 
 /// Why the form of an action is shown.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum PreviewReason {
+pub enum ReasonToShowForm {
     Requested,
     /// The operator has submitted the form, but its plan is no longer the current one.
     PlanChanged,
@@ -73,7 +73,7 @@ impl ConsoleAction {
             Operation::Drain { node } => Operation::Undrain { node },
             Operation::Undrain { node } => Operation::Drain { node },
             Operation::Move { resource, .. } => {
-                match row_of(&cached_status.overview.map, &resource).and_then(current_node) {
+                match find_resource_row(&cached_status.overview.map, &resource).and_then(current_node) {
                     Some(from) => Operation::Move { to: from.clone(), resource },
                     None if options.until.is_empty() => return None,
                     None => Operation::Unmove { resource },
@@ -81,7 +81,9 @@ impl ConsoleAction {
             }
             Operation::Ban { resource, .. } => Operation::Unmove { resource },
             Operation::Stop { resource } => Operation::Start { resource },
-            Operation::Start { resource } if is_stopped(cached_status, &resource) => Operation::Stop { resource },
+            Operation::Start { resource } if has_stop_override(cached_status, &resource) => {
+                Operation::Stop { resource }
+            }
             Operation::Maintenance { node, resource } => Operation::EndMaintenance { node, resource },
             Operation::EndMaintenance { node, resource } => Operation::Maintenance { node, resource },
             Operation::Suspend => Operation::Resume,
@@ -105,25 +107,25 @@ impl ConsoleAction {
 }
 
 /// Whether there is a `Stop` override for exactly this name. A stop of an enclosing group or clone does not count.
-pub fn is_stopped(cached_status: &CachedStatus, name: &str) -> bool {
+pub fn has_stop_override(cached_status: &CachedStatus, name: &str) -> bool {
     cached_status
         .state
         .overrides
         .values()
-        .filter_map(hafen_api::report::overview::operation_to_end)
+        .filter_map(hafen_api::report::overview::operation_that_ends_override)
         .any(|operation| operation == Operation::Start { resource: name.to_owned() })
 }
 
-fn row_of<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
+fn find_resource_row<'a>(map: &'a MapView, name: &str) -> Option<&'a MapRow> {
     map.rows.iter().find(|row| row.name == name || row.moves_with == name)
 }
 
 /// The node of the promoted instance, or else of the first one that runs.
 fn current_node(row: &MapRow) -> Option<&String> {
-    node_with_mark(row, Mark::Promoted).or_else(|| node_with_mark(row, Mark::Runs))
+    first_node_with_status(row, Mark::Promoted).or_else(|| first_node_with_status(row, Mark::Runs))
 }
 
-fn node_with_mark(row: &MapRow, wanted: Mark) -> Option<&String> {
+fn first_node_with_status(row: &MapRow, wanted: Mark) -> Option<&String> {
     row.marks.iter().find(|(_, mark)| **mark == wanted).map(|(node, _)| node)
 }
 
@@ -132,14 +134,14 @@ pub fn can_run_on(row: &MapRow, node: &MapNode) -> bool {
     !node.lost && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(&node.name))
 }
 
-fn move_targets<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {
+fn move_destinations<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &'a String> {
     let nodes = map.nodes.iter().filter(|node| can_run_on(row, node)).map(|node| &node.name);
     nodes.filter(|name| Some(*name) != current_node(row))
 }
 
 /// The URL of the form that moves a resource. None if there is no other node to move it to.
-pub fn move_link(map: &MapView, row: &MapRow) -> Option<String> {
-    let to = move_targets(map, row).next()?.clone();
+pub fn move_form_url(map: &MapView, row: &MapRow) -> Option<String> {
+    let to = move_destinations(map, row).next()?.clone();
     Some(ConsoleAction::Operate(Operation::Move { resource: row.moves_with.clone(), to }).link())
 }
 
@@ -148,11 +150,11 @@ pub fn action_page(
     action: &ConsoleAction,
     options: &ActionOptions,
     preview: &Result<ActionPreview, ApiError>,
-    reason: PreviewReason,
+    reason: ReasonToShowForm,
 ) -> Page {
     use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Stop, Suspend};
     let (label, command) = match action {
-        ConsoleAction::Operate(operation) => label_and_command(operation),
+        ConsoleAction::Operate(operation) => button_label_and_cli_command(operation),
         ConsoleAction::Fence { fence } => (format!("Switch {fence} off"), format!("hafen fence {fence}")),
         ConsoleAction::Retry { retry } => {
             (format!("Follow {retry:.8} again"), "git commit --allow-empty -m again && git push -o allow-held".into())
@@ -168,12 +170,12 @@ pub fn action_page(
             div aria-live="polite" {
                 @match preview {
                     Ok(current_preview) => {
-                        @if reason == PreviewReason::PlanChanged {
+                        @if reason == ReasonToShowForm::PlanChanged {
                             p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
                         }
                         (plan(&current_preview.plan))
-                        @for warning in current_preview.warnings.iter().take(MAX_ITEMS_SHOWN) {
-                            p.hint { (with_code_spans(warning)) }
+                        @for warning in current_preview.warnings.iter().take(MAX_LIST_ITEMS_SHOWN) {
+                            p.hint { (render_backticks_as_code(warning)) }
                         }
                         input type="hidden" name="seen" value=(current_preview.id);
                     }
@@ -187,7 +189,7 @@ pub fn action_page(
                 input type="hidden" name=(name) value=(value);
             }
             @if let ConsoleAction::Operate(Move { resource, to }) = action {
-                @let targets = row_of(map, resource).into_iter().flat_map(|row| move_targets(map, row));
+                @let targets = find_resource_row(map, resource).into_iter().flat_map(|row| move_destinations(map, row));
                 @let nodes: BTreeSet<_> = targets.chain([to]).collect();
                 label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
             }
@@ -207,7 +209,7 @@ pub fn action_page(
                                 "until somebody ends it"
                             }
                         }
-                        @for (value, duration_label) in DURATION_CHOICES {
+                        @for (value, duration_label) in OVERRIDE_DURATION_CHOICES {
                             option value=(value) selected[options.until == value] { "for " (duration_label) }
                         }
                     }

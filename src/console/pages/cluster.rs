@@ -4,15 +4,15 @@
 use super::actions::ConsoleAction;
 use super::failure_details::FailureDetails;
 use super::layout::Page;
-use super::map::{ExtraColumn, MAX_UNFOLDED_COLUMNS, MAX_UNFOLDED_ROWS, ServiceMap};
+use super::map::{MAX_COLUMNS_BEFORE_COLLAPSING, MAX_ROWS_BEFORE_COLLAPSING, PlacementTable, TrailingTableColumn};
 use super::timeline;
 use super::widgets::{
-    MAX_ITEMS_SHOWN, PageContext, PageQuery, edit_link, format_time, icon, overflow_note, section, verdict_header,
-    with_code_spans,
+    MAX_LIST_ITEMS_SHOWN, PageContext, PageQuery, editor_url, format_time, hidden_item_count_note, icon,
+    page_header_with_icon, render_backticks_as_code, section,
 };
 use hafen_api::ApiError;
 use hafen_api::report::history::History;
-use hafen_api::report::overview::operation_to_end;
+use hafen_api::report::overview::operation_that_ends_override;
 use hafen_api::report::text::{format_estimate, resource_of};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{
@@ -24,12 +24,13 @@ use maud::{Markup, html};
 
 /// How many events are loaded for the start page. Minor events are filtered out later, so this is far more than the
 /// page shows.
-pub const MAX_EVENTS_READ: usize = 300;
+pub const MAX_EVENTS_LOADED_PER_PAGE: usize = 300;
 
 /// Whether the placement table gets a column with each service's outage after the loss of a node. Only a small cluster
 /// without an incident gets it.
-pub fn shows_losses(CachedStatus { status, overview, .. }: &CachedStatus) -> bool {
-    let is_small = overview.map.rows.len() <= MAX_UNFOLDED_ROWS && overview.map.nodes.len() <= MAX_UNFOLDED_COLUMNS;
+pub fn should_show_simulated_outages(CachedStatus { status, overview, .. }: &CachedStatus) -> bool {
+    let is_small = overview.map.rows.len() <= MAX_ROWS_BEFORE_COLLAPSING
+        && overview.map.nodes.len() <= MAX_COLUMNS_BEFORE_COLLAPSING;
     is_small && status.leader.is_some() && status.causes.is_empty() && overview.under_way.is_empty()
 }
 
@@ -42,20 +43,20 @@ pub fn cluster_page(
 ) -> Page {
     let CachedStatus { status, overview, .. } = ctx.cached_status;
     let lacks_quorum = status.health == Health::NoQuorum;
-    let shown_failure_details = if has_failed(overview) { failure_details } else { None };
+    let shown_failure_details = if is_worst_problem_failed_action(overview) { failure_details } else { None };
     let top_section = html! {
         (headline(ctx))
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
-            (other_notes(ctx))
+            (notes_below_headline(ctx))
             .half {
                 @if !overview.steps.is_empty() {
-                    (step_list(ctx))
+                    (suggested_steps_list(ctx))
                 } @else if !overview.under_way.is_empty() {
                     (timeline::pending_actions(&overview.under_way))
                 }
                 @if let Some(details) = shown_failure_details {
-                    @let word = details.suspect_word();
-                    .stack { (details.output_section(ctx, word)) (details.manifest_section(ctx, word)) }
+                    @let word = details.likely_cause_word();
+                    .stack { (details.agent_output_section(ctx, word)) (details.manifest_section(ctx, word)) }
                 }
             }
         }
@@ -66,7 +67,7 @@ pub fn cluster_page(
         @if lacks_quorum {
             .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } }
         }
-        (ServiceMap { view: &overview.map, query: ctx.query, ctx: action_context, extra_column }.html())
+        (PlacementTable { view: &overview.map, query: ctx.query, ctx: action_context, extra_column }.html())
         @if ctx.may_act && !lacks_quorum {
             p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) }
         }
@@ -78,35 +79,37 @@ pub fn cluster_page(
         timeline::event_list(ctx, events.iter().rev()),
     );
     Page {
-        is_incomplete: losses.is_some_and(|losses| !losses.untried.is_empty()),
+        has_pending_results: losses.is_some_and(|losses| !losses.untried.is_empty()),
         ..Page::new(&overview.verdict, "/", main)
     }
 }
 
 /// Chooses the last column of the placement table. Depending on the cluster's state, it shows each service's outage
 /// after a node loss, the time until its actions finish, or since when it is down.
-fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Option<ExtraColumn<'a>> {
+fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Option<TrailingTableColumn<'a>> {
     let CachedStatus { status, overview, .. } = ctx.cached_status;
     if status.health == Health::NoQuorum {
         None
     } else if let Some(losses) = losses {
-        Some(ExtraColumn::new("Back after a loss", move |row| outage_after_node_loss(losses, row)))
-    } else if !has_failed(overview) && !overview.under_way.is_empty() {
-        Some(ExtraColumn::new("Done in", move |row| time_until_done(overview, row)))
+        Some(TrailingTableColumn::new("Back after a loss", move |row| outage_after_node_loss(losses, row)))
+    } else if !is_worst_problem_failed_action(overview) && !overview.under_way.is_empty() {
+        Some(TrailingTableColumn::new("Done in", move |row| time_until_actions_finish(overview, row)))
     } else if has_service_down(overview) {
-        Some(ExtraColumn::new("Down since", move |row| Some(format_time(down_since_ms(overview, row)?, status.now_ms))))
+        Some(TrailingTableColumn::new("Down since", move |row| {
+            Some(format_time(down_since_ms(overview, row)?, status.now_ms))
+        }))
     } else {
         None
     }
 }
 
 /// Whether the cluster's worst problem is a failed action of a resource agent, such as a failed start.
-fn has_failed(overview: &OverviewView) -> bool {
+fn is_worst_problem_failed_action(overview: &OverviewView) -> bool {
     overview.problems.first().is_some_and(|problem| problem.failed_on.is_some())
 }
 
 /// How long the pending actions of a service will take.
-fn time_until_done(overview: &OverviewView, row: &MapRow) -> Option<String> {
+fn time_until_actions_finish(overview: &OverviewView, row: &MapRow) -> Option<String> {
     let actions = overview.under_way.iter().filter(|action| resource_of(&action.object) == row.name);
     actions.map(|action| action.ends).max().map(format_estimate)
 }
@@ -124,16 +127,16 @@ fn down_since_ms(overview: &OverviewView, row: &MapRow) -> Option<u64> {
 /// The start page as it was at an earlier time. It shows no problems and no actions, because the history does not
 /// record them.
 pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, ApiError> {
-    let index = requested_index(ctx.query, history);
+    let index = requested_log_index(ctx.query, history);
     let past_overview = history.overview_at(index, ctx.cached_status.overview.map.clone())?;
-    let position = history.position_of(index);
+    let position = history.delta_position_of_log_index(index);
     let title = format!("As it was at {}", format_time(past_overview.at_ms, ctx.cached_status.status.now_ms));
-    let top_section = verdict_header(
+    let top_section = page_header_with_icon(
         "held",
         &title,
-        html! { p { (with_code_spans(&past_overview.verdict)) } .row { a.b href="/" { "Back to now" } } },
+        html! { p { (render_backticks_as_code(&past_overview.verdict)) } .row { a.b href="/" { "Back to now" } } },
     );
-    let map = ServiceMap { view: &past_overview.map, query: ctx.query, ctx: None, extra_column: None }.html();
+    let map = PlacementTable { view: &past_overview.map, query: ctx.query, ctx: None, extra_column: None }.html();
     let events = history.deltas().range(..=position.unwrap_or(0)).flat_map(|delta| &delta.events).rev();
     Ok(Page::new(
         &title,
@@ -142,13 +145,13 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
             top_section,
             map,
             timeline::timeline(ctx, history, position),
-            timeline::event_list(ctx, events.take(MAX_EVENTS_READ)),
+            timeline::event_list(ctx, events.take(MAX_EVENTS_LOADED_PER_PAGE)),
         ),
     ))
 }
 
 /// The log entry that a query names, directly or by a time. A time before the history selects its first entry.
-fn requested_index(query: &PageQuery, history: &History) -> u64 {
+fn requested_log_index(query: &PageQuery, history: &History) -> u64 {
     if let Some(index) = query.at {
         return index;
     }
@@ -193,14 +196,14 @@ fn headline(ctx: PageContext<'_>) -> Markup {
             (_, None) => { (status.summary_details()) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
-    verdict_header(icon, &overview.verdict, html! { p { (explanation) } })
+    page_header_with_icon(icon, &overview.verdict, html! { p { (explanation) } })
 }
 
 fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&str>) -> Markup {
     html! {
         @if let Some(since_ms) = problem.since_ms { "Since " b { (ctx.time(since_ms)) } ": " }
-        (with_code_spans(&problem.what)) "."
-        @if let Some(next_step) = next_step { " Next: " (with_code_spans(next_step)) }
+        (render_backticks_as_code(&problem.what)) "."
+        @if let Some(next_step) = next_step { " Next: " (render_backticks_as_code(next_step)) }
         @if let Some(name) = problem.instance.as_deref().map(resource_of) {
             " " a href={ "/s/" (name) } { "All about " (name) }
         }
@@ -208,26 +211,26 @@ fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&
 }
 
 /// The notes below the headline: all problems but the worst one, the overrides, and the trial of the target.
-fn other_notes(ctx: PageContext<'_>) -> Markup {
+fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, overview, state, .. } = ctx.cached_status;
     html! {
         .notes {
-            @for other_problem in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) {
+            @for other_problem in overview.problems.iter().take(MAX_LIST_ITEMS_SHOWN).skip(1) {
                 p { (icon("warn")) " " (problem_text(ctx, other_problem, other_problem.next.as_deref())) }
             }
-            (overflow_note(overview.problems.len(), MAX_ITEMS_SHOWN))
-            @for override_ in status.overrides.iter().take(MAX_ITEMS_SHOWN) {
+            (hidden_item_count_note(overview.problems.len(), MAX_LIST_ITEMS_SHOWN))
+            @for override_ in status.overrides.iter().take(MAX_LIST_ITEMS_SHOWN) {
                 p {
                     (icon("held")) " " b { (override_.scope) ": " (override_.what) }
                     @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time(end_ms)) }
                     ", by " (override_.by) @if !override_.reason.is_empty() { ": " (override_.reason) } ". "
                     @let stored_override = state.overrides.get(&OverrideId(override_.id));
-                    @if let Some(ending_operation) = stored_override.and_then(operation_to_end) {
+                    @if let Some(ending_operation) = stored_override.and_then(operation_that_ends_override) {
                         (ctx.operation_link("", ending_operation))
                     }
                 }
             }
-            (overflow_note(status.overrides.len(), MAX_ITEMS_SHOWN))
+            (hidden_item_count_note(status.overrides.len(), MAX_LIST_ITEMS_SHOWN))
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {
                 p {
                     (icon("wait")) " The last commit is on trial until " (ctx.time(end_ms)) ". "
@@ -239,12 +242,12 @@ fn other_notes(ctx: PageContext<'_>) -> Markup {
     }
 }
 
-fn step_list(ctx: PageContext<'_>) -> Markup {
+fn suggested_steps_list(ctx: PageContext<'_>) -> Markup {
     html! {
         ol.steps aria-label="What to do" {
             @for (index, step) in ctx.cached_status.overview.steps.iter().enumerate() {
                 @let action_link = step.operation.clone().map(|operation| ConsoleAction::Operate(operation).link());
-                @let href = action_link.or(step.at.as_deref().map(edit_link));
+                @let href = action_link.or(step.at.as_deref().map(editor_url));
                 li {
                     @if ctx.may_act { a.b.main[index == 0] href=[href] { (step.label) } } @else { b { (step.label) } }
                     p {

@@ -3,12 +3,13 @@
 
 use super::layout::Page;
 use super::widgets::{
-    MAX_ITEMS_SHOWN, author_name, error_box, link, plan, section, time_element, verdict_header, with_code_spans,
+    MAX_LIST_ITEMS_SHOWN, author_name, error_box, link, page_header_with_icon, plan, render_backticks_as_code, section,
+    time_element,
 };
 use base64::Engine as _;
 use hafen_api::ApiError;
 use hafen_api::client::escape;
-use hafen_api::transport::backend::{EditOutcome, PushWaiver};
+use hafen_api::transport::backend::{EditOutcome, PushCheckWaiver};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{EditView, HistoryView, Operation, SessionView, Standing, TextView};
 use hafen_manifest::excerpt::DocumentExcerpt;
@@ -214,20 +215,20 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
                 @if plan_changed {
                     p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
                 }
-                @if let Some(reason) = refusal_reason { p.refused { b { "Refused: " } (with_code_spans(reason)) } }
+                @if let Some(reason) = refusal_reason { p.refused { b { "Refused: " } (render_backticks_as_code(reason)) } }
                 @if let Some(plan_view) = &check.plan { (plan(plan_view)) }
-                @for finding in findings.take(MAX_ITEMS_SHOWN) {
+                @for finding in findings.take(MAX_LIST_ITEMS_SHOWN) {
                     p class=(if check.has_errors() { "refused" } else { "hint" }) {
                         (finding.file) ":" (finding.line) ":" (finding.column) ": "
-                        b { (with_code_spans(&finding.message)) }
-                        @if let Some(help) = &finding.help { br; (with_code_spans(help)) }
+                        b { (render_backticks_as_code(&finding.message)) }
+                        @if let Some(help) = &finding.help { br; (render_backticks_as_code(help)) }
                     }
                 }
             }
-            @for waiver in PushWaiver::ALL {
+            @for waiver in PushCheckWaiver::ALL {
                 @let is_selected = form_fields.contains_key(waiver.option_name());
                 label hidden[!is_selected && offered_waiver != Some(waiver)] {
-                    input type="checkbox" name=(waiver.option_name()) checked[is_selected]; (waiver_label(waiver))
+                    input type="checkbox" name=(waiver.option_name()) checked[is_selected]; (skip_check_checkbox_label(waiver))
                 }
             }
             label { "Say why " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
@@ -247,27 +248,27 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
     }
 }
 
-fn waiver_label(waiver: PushWaiver) -> &'static str {
+fn skip_check_checkbox_label(waiver: PushCheckWaiver) -> &'static str {
     match waiver {
-        PushWaiver::AllowRemovals => "Remove that many services",
-        PushWaiver::Abandon => "Let go of the unmanaged service",
-        PushWaiver::AllowHeld => "Also apply what was rolled back",
-        PushWaiver::OutsideWindow => "It cannot wait for a change window",
+        PushCheckWaiver::AllowRemovals => "Remove that many services",
+        PushCheckWaiver::AbandonUnmanagedServices => "Let go of the unmanaged service",
+        PushCheckWaiver::AllowRolledBackCommit => "Also apply what was rolled back",
+        PushCheckWaiver::OutsideWindow => "It cannot wait for a change window",
     }
 }
 
 /// The page for a commit that the console could not apply, for example because it must be signed. It offers the commit
 /// as a patch or a branch.
-pub fn proposal_page(view: &EditView) -> Page {
+pub fn proposed_commit_page(view: &EditView) -> Page {
     let title = "The change is proposed, and does not count yet";
     let patch = view.patch.as_deref().unwrap_or_default();
     let name = format!("{:.8}.patch", view.revision);
     let explanation = html! {
         @if view.needs_signature { p { "This file needs a signature, and only you can give yours." } }
-        @for warning in &view.warnings { p { (with_code_spans(warning)) } }
+        @for warning in &view.warnings { p { (render_backticks_as_code(warning)) } }
     };
     let main = html! {
-        (verdict_header("held", title, explanation))
+        (page_header_with_icon("held", title, explanation))
         .half {
             ol.steps aria-label="What to do" {
                 li {

@@ -1,8 +1,8 @@
 //! The output of a failed agent, beside the manifest of its resource.
 
-use super::widgets::{PageContext, author_name, section, with_code_spans};
+use super::widgets::{PageContext, author_name, render_backticks_as_code, section};
 use hafen_api::ApiError;
-use hafen_api::report::text::parse_location;
+use hafen_api::report::text::parse_file_and_line;
 use hafen_api::types::{LineCommit, OutputView};
 use maud::{Markup, html};
 
@@ -10,7 +10,7 @@ use maud::{Markup, html};
 const MAX_OUTPUT_LINES: usize = 12;
 /// The minimum length of a word that is highlighted as a possible cause of a failure. Shorter words appear in both the
 /// agent's output and the manifest by chance.
-const MIN_WORD_LEN: usize = 4;
+const MIN_HIGHLIGHTED_WORD_LEN: usize = 4;
 
 pub struct FailureDetails {
     pub output: Result<OutputView, ApiError>,
@@ -19,7 +19,7 @@ pub struct FailureDetails {
 
 /// A word that appears both in the output and in a line of the manifest, and so may be the cause of the failure.
 #[derive(Clone, Copy)]
-pub struct SuspectWord<'a> {
+pub struct LikelyCauseWord<'a> {
     line: u32,
     word: &'a str,
 }
@@ -33,24 +33,24 @@ pub struct ManifestExcerpt {
 
 impl ManifestExcerpt {
     fn commit_of_line(&self, line_number: u32) -> Option<&LineCommit> {
-        self.commits.iter().find(|commit| parse_location(&commit.at).is_some_and(|(_, line)| line == line_number))
+        self.commits.iter().find(|commit| parse_file_and_line(&commit.at).is_some_and(|(_, line)| line == line_number))
     }
 
     /// The commit that last changed a line. None if the same commit also changed the line above, so that it is shown
     /// only once.
-    fn commit_starting_at(&self, line_number: u32) -> Option<&LineCommit> {
+    fn commit_unless_same_as_above(&self, line_number: u32) -> Option<&LineCommit> {
         let previous_revision = self.commit_of_line(line_number - 1).map(|commit| &commit.revision);
         self.commit_of_line(line_number).filter(|commit| Some(&commit.revision) != previous_revision)
     }
 
     /// All lines, with the commits that last changed them.
-    fn blame_table(&self, ctx: PageContext<'_>) -> Markup {
+    fn git_blame_table(&self, ctx: PageContext<'_>) -> Markup {
         html! {
             table.lines {
                 @for (line_number, text) in &self.lines {
                     tr {
                         td.by {
-                            @if let Some(commit) = self.commit_starting_at(*line_number) { (commit_label(ctx, commit)) }
+                            @if let Some(commit) = self.commit_unless_same_as_above(*line_number) { (commit_label(ctx, commit)) }
                         }
                         td.no { (line_number) }
                         td { (text) }
@@ -61,14 +61,14 @@ impl ManifestExcerpt {
     }
 
     /// Renders the manifest line that probably caused the failure, with the lines above and below it.
-    fn lines_around(&self, suspect_word: SuspectWord<'_>) -> Markup {
+    fn render_lines_around_word(&self, likely_cause_word: LikelyCauseWord<'_>) -> Markup {
         html! {
             table.lines {
-                @for (line_number, text) in self.lines.iter().filter(|(line, _)| line.abs_diff(suspect_word.line) <= 1) {
-                    @let is_suspect = *line_number == suspect_word.line;
-                    tr.hot[is_suspect] {
+                @for (line_number, text) in self.lines.iter().filter(|(line, _)| line.abs_diff(likely_cause_word.line) <= 1) {
+                    @let is_likely_cause = *line_number == likely_cause_word.line;
+                    tr.hot[is_likely_cause] {
                         td.no { (line_number) }
-                        td { @if is_suspect { (highlight_word(text, Some(suspect_word))) } @else { (text) } }
+                        td { @if is_likely_cause { (highlight_word(text, Some(likely_cause_word))) } @else { (text) } }
                     }
                 }
             }
@@ -79,7 +79,7 @@ impl ManifestExcerpt {
 impl FailureDetails {
     /// Guesses which value in the manifest caused the failure: a word under `spec` that also appears in the agent's
     /// output. The most recently changed line wins, then the longest word.
-    pub fn suspect_word(&self) -> Option<SuspectWord<'_>> {
+    pub fn likely_cause_word(&self) -> Option<LikelyCauseWord<'_>> {
         let output = &self.output.as_ref().ok()?.output;
         let document = self.excerpt.as_ref().ok()?;
         let mut candidates = Vec::new();
@@ -87,9 +87,9 @@ impl FailureDetails {
             if text.trim_start().starts_with('#') {
                 continue;
             }
-            for word in value_words(text) {
-                if word.len() >= MIN_WORD_LEN && output.contains(word) {
-                    candidates.push(SuspectWord { line: *line, word });
+            for word in words_in_yaml_values(text) {
+                if word.len() >= MIN_HIGHLIGHTED_WORD_LEN && output.contains(word) {
+                    candidates.push(LikelyCauseWord { line: *line, word });
                 }
             }
         }
@@ -99,11 +99,15 @@ impl FailureDetails {
     }
 
     /// Renders the last lines of the agent's output.
-    pub fn output_section(&self, ctx: PageContext<'_>, suspect_word: Option<SuspectWord<'_>>) -> Markup {
+    pub fn agent_output_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
         let output = match &self.output {
             Ok(output) => output,
             Err(error) => {
-                return section("What it said", html! {}, html! { p.soft { (with_code_spans(&error.message)) } });
+                return section(
+                    "What it said",
+                    html! {},
+                    html! { p.soft { (render_backticks_as_code(&error.message)) } },
+                );
             }
         };
         let lines: Vec<&str> = output.output.trim().lines().collect();
@@ -111,40 +115,45 @@ impl FailureDetails {
         let subtitle =
             html! { (output.action) " on " (output.node) ", " (ctx.time(output.at_ms)) ": " (output.status) };
         let body = html! {
-            @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, suspect_word)) } }
+            @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, likely_cause_word)) } }
         };
         section(&format!("What {} said", output.instance), subtitle, body)
     }
 
     /// Renders the resource's manifest. If a word is suspected of causing the failure, only the lines around it are
     /// shown.
-    pub fn manifest_section(&self, ctx: PageContext<'_>, suspect_word: Option<SuspectWord<'_>>) -> Markup {
+    pub fn manifest_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
         let document = match &self.excerpt {
             Ok(document) => document,
             Err(error) => {
-                return section("Its lines in git", html! {}, html! { p.soft { (with_code_spans(&error.message)) } });
+                return section(
+                    "Its lines in git",
+                    html! {},
+                    html! { p.soft { (render_backticks_as_code(&error.message)) } },
+                );
             }
         };
-        let table = match suspect_word {
-            Some(suspect_word) => document.lines_around(suspect_word),
-            None => document.blame_table(ctx),
+        let table = match likely_cause_word {
+            Some(likely_cause_word) => document.render_lines_around_word(likely_cause_word),
+            None => document.git_blame_table(ctx),
         };
-        let suspect_commit = suspect_word.and_then(|suspect_word| document.commit_of_line(suspect_word.line));
+        let likely_cause_commit =
+            likely_cause_word.and_then(|likely_cause_word| document.commit_of_line(likely_cause_word.line));
         let subtitle = html! {
-            @if let Some(commit) = suspect_commit { "“" (commit.subject) "” " (commit_label(ctx, commit)) }
-            @else { "Edit " (ctx.location_link(Some(&document.location))) }
+            @if let Some(commit) = likely_cause_commit { "“" (commit.subject) "” " (commit_label(ctx, commit)) }
+            @else { "Edit " (ctx.manifest_line_link(Some(&document.location))) }
         };
-        section(if suspect_word.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
+        section(if likely_cause_word.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
     }
 }
 
-fn highlight_word(text: &str, suspect_word: Option<SuspectWord<'_>>) -> Markup {
-    let Some(SuspectWord { word, .. }) = suspect_word else { return html! { (text) } };
+fn highlight_word(text: &str, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
+    let Some(LikelyCauseWord { word, .. }) = likely_cause_word else { return html! { (text) } };
     html! { @for (index, part) in text.split(word).enumerate() { @if index > 0 { mark { (word) } } (part) } }
 }
 
 /// The words in a line of YAML, without the keys.
-fn value_words(line: &str) -> impl Iterator<Item = &str> {
+fn words_in_yaml_values(line: &str) -> impl Iterator<Item = &str> {
     let words = line.split(|c: char| !c.is_alphanumeric() && !"_-./:".contains(c));
     words.filter(|word| !word.ends_with(':')).map(|word| word.trim_matches(['-', '.']))
 }

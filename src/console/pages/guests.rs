@@ -1,8 +1,8 @@
 //! The pages about guests: their list, one guest with its screen, and the form for a new one.
 
-use super::actions::{is_stopped, move_link};
+use super::actions::{has_stop_override, move_form_url};
 use super::layout::Page;
-use super::widgets::{PageContext, icon, operation_button, section, verdict_header, with_code_spans};
+use super::widgets::{PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section};
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::types::{DiskView, GuestState, GuestView, Operation};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
@@ -31,7 +31,7 @@ fn guest_disks<'a>(
 
 fn start_or_stop_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let resource = guest.name.clone();
-    if is_stopped(ctx.cached_status, &resource) {
+    if has_stop_override(ctx.cached_status, &resource) {
         operation_button("Start…", Operation::Start { resource })
     } else {
         operation_button("Shut down…", Operation::Stop { resource })
@@ -44,7 +44,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
     let retained_table = html! {
         table.facts.guests { @for disk in &retained_disks { tr {
             th scope="row" { (disk.name) }
-            td { (with_code_spans(&disk.words())) }
+            td { (render_backticks_as_code(&disk.words())) }
             td { code.cmd { "hafen vm disk destroy " (disk.name) } }
         } } }
     };
@@ -65,7 +65,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                     td { (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) }
                     td {
                         @for (name, disk) in guest_disks(ctx, guest) {
-                            p { (with_code_spans(&disk.map_or(name.clone(), DiskView::words))) }
+                            p { (render_backticks_as_code(&disk.map_or(name.clone(), DiskView::words))) }
                         }
                     }
                     td { @if ctx.may_act { .row {
@@ -98,7 +98,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             a href={ "/s/" (name) } { "Why there, and what happened" }
         }
         @if ctx.may_act { .row {
-            @if let Some(href) = map.rows.iter().find(|row| row.name == *name).and_then(|row| move_link(map, row)) {
+            @if let Some(href) = map.rows.iter().find(|row| row.name == *name).and_then(|row| move_form_url(map, row)) {
                 a.b href=(href) { "Move…" }
             }
             (start_or_stop_button(ctx, guest))
@@ -107,7 +107,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let disk_table = html! {
         table.facts { @for (name, disk) in guest_disks(ctx, guest) { tr {
             th.long scope="row" { (name) }
-            td { (with_code_spans(&disk.map_or("used as it is".into(), DiskView::words))) }
+            td { (render_backticks_as_code(&disk.map_or("used as it is".into(), DiskView::words))) }
         } } }
     };
     let location = ctx
@@ -117,12 +117,12 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
         .and_then(|spec| spec.origin(Kind::VirtualMachine, name))
         .map(ToString::to_string);
     let main = html! {
-        (verdict_header(state_icon(guest), &title, details))
+        (page_header_with_icon(state_icon(guest), &title, details))
         .two {
             (console_section(ctx, guest))
             .stack {
                 (section("Disks", html! {}, disk_table))
-                (section("Its lines in git", html! {}, ctx.location_link(location.as_deref())))
+                (section("Its lines in git", html! {}, ctx.manifest_line_link(location.as_deref())))
             }
         }
     };
@@ -155,7 +155,7 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
 }
 
 /// The HTML page inside the iframe, which runs noVNC for the screen or xterm.js for the serial line.
-pub fn viewer_document(guest: &str, kind: GuestConsoleKind) -> Markup {
+pub fn guest_console_document(guest: &str, kind: GuestConsoleKind) -> Markup {
     let screen = kind.is_screen();
     html! {
         (DOCTYPE)
@@ -208,8 +208,11 @@ impl NewGuestForm {
         );
         manifest += &format!("  cpus: {}\n", yaml_scalar(&self.cpus));
         manifest += &format!("  memory: {}\n", yaml_scalar(&self.memory));
-        manifest +=
-            &format!("  disks:\n    root: {{ {image}size: {}, {} }}\n", yaml_scalar(&self.size), self.storage_fields());
+        manifest += &format!(
+            "  disks:\n    root: {{ {image}size: {}, {} }}\n",
+            yaml_scalar(&self.size),
+            self.disk_storage_yaml_fields()
+        );
         if !self.bridge.is_empty() {
             manifest += &format!("  networks: [{{ bridge: {} }}]\n", yaml_scalar(&self.bridge));
         }
@@ -217,7 +220,7 @@ impl NewGuestForm {
     }
 
     /// The fields that say where the disk is stored.
-    fn storage_fields(&self) -> String {
+    fn disk_storage_yaml_fields(&self) -> String {
         if self.place.starts_with('/') {
             return format!("folder: {}", yaml_scalar(&self.place));
         }

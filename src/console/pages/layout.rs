@@ -1,12 +1,12 @@
 //! The HTML skeleton and the navigation bar that surround every page.
 
-use super::widgets::{author_name, icon, time_element, with_code_spans};
+use super::widgets::{author_name, icon, render_backticks_as_code, time_element};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{SessionView, StatusView};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 /// How many names the search field suggests. Other names can still be typed.
-const MAX_SUGGESTIONS: usize = 300;
+const MAX_SEARCH_SUGGESTIONS: usize = 300;
 
 pub struct Page {
     pub title: String,
@@ -14,7 +14,7 @@ pub struct Page {
     pub tab: &'static str,
     pub main: Markup,
     /// Whether some results were not ready, so that rendering the page again will show more.
-    pub is_incomplete: bool,
+    pub has_pending_results: bool,
 }
 
 /// A message about the last action, with a link that undoes it.
@@ -25,7 +25,7 @@ pub struct FlashMessage {
 
 /// Whether a page is static or receives live updates.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Freshness {
+pub enum PageUpdateMode {
     /// The page shows the state at the time when it was loaded, and gets no updates.
     Snapshot,
     /// The event stream keeps the page up to date.
@@ -34,7 +34,7 @@ pub enum Freshness {
 
 impl Page {
     pub fn new(title: &str, tab: &'static str, main: Markup) -> Self {
-        Self { title: title.to_owned(), tab, main, is_incomplete: false }
+        Self { title: title.to_owned(), tab, main, has_pending_results: false }
     }
 }
 
@@ -43,12 +43,12 @@ pub fn main_element(page: &Page) -> Markup {
 }
 
 /// A page without navigation, for somebody who may not be signed in.
-pub fn bare_document(page: &Page) -> Markup {
+pub fn document_without_navigation(page: &Page) -> Markup {
     html_document(&page.title, "hafen", main_element(page))
 }
 
 /// A page with the navigation bar.
-pub fn full_document(
+pub fn document_with_navigation(
     cached_status: &CachedStatus,
     session: &SessionView,
     page: &Page,
@@ -74,9 +74,9 @@ pub fn full_document(
                 input #go name="name" list="names" placeholder="Go to…" autocomplete="off"
                     aria-label="Go to a service or node";
                 kbd aria-hidden="true" { "/" }
-                datalist #names { @for name in names.take(MAX_SUGGESTIONS) { option { (name) } } }
+                datalist #names { @for name in names.take(MAX_SEARCH_SUGGESTIONS) { option { (name) } } }
             }
-            (freshness_indicator(&cached_status.status, Freshness::Snapshot))
+            (last_updated_indicator(&cached_status.status, PageUpdateMode::Snapshot))
             details.menu.me name="menu" {
                 summary { (author_name(&session.author)) }
                 ul {
@@ -92,7 +92,7 @@ pub fn full_document(
         }
         @if let Some(FlashMessage { text, undo_link: undo }) = flash {
             .said role="status" {
-                span { (with_code_spans(&text)) } @if let Some(undo) = undo { a.b href=(undo) { "Undo…" } }
+                span { (render_backticks_as_code(&text)) } @if let Some(undo) = undo { a.b href=(undo) { "Undo…" } }
             }
         }
         (main_element(page))
@@ -102,13 +102,13 @@ pub fn full_document(
 }
 
 /// Renders the line that says how recent the page is, and which node served it.
-pub fn freshness_indicator(status: &StatusView, freshness: Freshness) -> Markup {
+pub fn last_updated_indicator(status: &StatusView, freshness: PageUpdateMode) -> Markup {
     html! {
         p #stamp .stamp.old[status.leader.is_none()] {
             i {}
             span {
                 span #age {
-                    @if freshness == Freshness::Live {
+                    @if freshness == PageUpdateMode::Live {
                         "live"
                     } @else {
                         "as of " (time_element(status.now_ms, status.now_ms))

@@ -4,8 +4,8 @@
 //! In a large table, adjacent rows or columns are collapsed into one. Which of them belong together depends only on
 //! their order, so that the layout stays stable when the cluster's state changes.
 
-use super::actions::{ConsoleAction, can_run_on, move_link};
-use super::widgets::{PageContext, PageQuery, icon, link, overflow_note};
+use super::actions::{ConsoleAction, can_run_on, move_form_url};
+use super::widgets::{PageContext, PageQuery, hidden_item_count_note, icon, link};
 use hafen_api::types::compat::{ClusterComponent, component_label};
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
@@ -13,43 +13,43 @@ use std::ops::Range;
 
 /// The maximum number of rows and of columns that are all shown. In a larger placement table, adjacent ones are
 /// collapsed.
-pub const MAX_UNFOLDED_ROWS: usize = 60;
-pub const MAX_UNFOLDED_COLUMNS: usize = 12;
+pub const MAX_ROWS_BEFORE_COLLAPSING: usize = 60;
+pub const MAX_COLUMNS_BEFORE_COLLAPSING: usize = 12;
 /// The maximum number of collapsed row ranges and column ranges in a large placement table.
 const MAX_COLLAPSED_ROW_RANGES: usize = 40;
 const MAX_COLLAPSED_COLUMNS: usize = 8;
 /// How many services with a problem stay visible although their rows are collapsed. Further ones are only counted.
-const MAX_PROBLEM_ROWS: usize = 100;
+const MAX_PROBLEM_ROWS_SHOWN: usize = 100;
 /// The maximum number of node columns that fit on a phone's screen.
-const MAX_NARROW_COLUMNS: usize = 5;
+const MAX_COLUMNS_ON_PHONE: usize = 5;
 
-pub struct ServiceMap<'a> {
+pub struct PlacementTable<'a> {
     pub view: &'a MapView,
     pub query: &'a PageQuery,
     /// The context for rendering links to actions. None for a table of a past or simulated state, which offers no
     /// actions.
     pub ctx: Option<PageContext<'a>>,
-    pub extra_column: Option<ExtraColumn<'a>>,
+    pub extra_column: Option<TrailingTableColumn<'a>>,
 }
 
 /// An optional last column of the placement table, with a heading and a function that computes each cell.
-pub struct ExtraColumn<'a> {
+pub struct TrailingTableColumn<'a> {
     heading: &'static str,
-    cell: CellFn<'a>,
+    cell: CellTextFn<'a>,
 }
 
-type CellFn<'a> = Box<dyn Fn(&MapRow) -> Option<String> + 'a>;
+type CellTextFn<'a> = Box<dyn Fn(&MapRow) -> Option<String> + 'a>;
 
-impl<'a> ExtraColumn<'a> {
+impl<'a> TrailingTableColumn<'a> {
     pub fn new(heading: &'static str, cell: impl Fn(&MapRow) -> Option<String> + 'a) -> Self {
         Self { heading, cell: Box::new(cell) }
     }
 }
 
 /// The nodes in one column of the placement table: a single node, or several collapsed ones.
-type MapColumn<'a> = Vec<&'a MapNode>;
+type NodesInColumn<'a> = Vec<&'a MapNode>;
 
-pub fn icon_of(mark: Mark) -> &'static str {
+pub fn status_icon_name(mark: Mark) -> &'static str {
     match mark {
         Mark::Runs => "run",
         Mark::Promoted => "lead",
@@ -60,19 +60,19 @@ pub fn icon_of(mark: Mark) -> &'static str {
     }
 }
 
-impl ServiceMap<'_> {
+impl PlacementTable<'_> {
     pub fn html(&self) -> Markup {
         let columns = self.columns();
         let rows = &self.view.rows;
         let mut problem_rows: Vec<&MapRow> = rows.iter().filter(|row| row.note.is_some()).collect();
         problem_rows.sort_by_key(|row| !row.wrong);
-        let exposed_rows = &problem_rows[..problem_rows.len().min(MAX_PROBLEM_ROWS)];
-        let all_marks = [Mark::Runs, Mark::Promoted, Mark::Changes, Mark::Waits, Mark::Gone, Mark::Failed];
-        let used_marks = all_marks
+        let always_visible_rows = &problem_rows[..problem_rows.len().min(MAX_PROBLEM_ROWS_SHOWN)];
+        let all_statuses = [Mark::Runs, Mark::Promoted, Mark::Changes, Mark::Waits, Mark::Gone, Mark::Failed];
+        let statuses_in_legend = all_statuses
             .into_iter()
             .filter(|mark| rows.iter().any(|row| row.marks.values().any(|row_mark| row_mark == mark)));
         html! {
-            section.wide-map[columns.len() > MAX_NARROW_COLUMNS] aria-label="Services and nodes" {
+            section.wide-map[columns.len() > MAX_COLUMNS_ON_PHONE] aria-label="Services and nodes" {
                 table #map .map {
                     thead { tr {
                         th scope="col" { span.vh { "Service" } }
@@ -80,15 +80,15 @@ impl ServiceMap<'_> {
                         th.is scope="col" { "What it is" }
                         @if let Some(column) = &self.extra_column { th.num scope="col" { (column.heading) } }
                     } }
-                    @for fold in self.collapsible_row_ranges() {
+                    @for collapsible_range in self.collapsible_row_ranges() {
                         tbody {
-                            (self.render_row_range(fold, exposed_rows, &columns))
+                            (self.render_row_range(collapsible_range, always_visible_rows, &columns))
                         }
                     }
                 }
-                (overflow_note(problem_rows.len(), MAX_PROBLEM_ROWS))
+                (hidden_item_count_note(problem_rows.len(), MAX_PROBLEM_ROWS_SHOWN))
                 p.key {
-                    @for mark in used_marks { span { (icon(icon_of(mark))) " " (mark.word()) } }
+                    @for mark in statuses_in_legend { span { (icon(status_icon_name(mark))) " " (mark.word()) } }
                     span { (icon("may")) " could run" }
                     @if self.may_act() {
                         span.hint.with-script { "To move a service, drag its dot, or press M on its name" }
@@ -103,20 +103,25 @@ impl ServiceMap<'_> {
     }
 
     /// Renders a range of rows that can be collapsed. When collapsed, it shows one summary row, plus those of its rows
-    /// that are in `exposed_rows`.
-    fn render_row_range(&self, fold: &[MapRow], exposed_rows: &[&MapRow], columns: &[MapColumn<'_>]) -> Markup {
-        let is_expanded = self.view.rows.len() <= MAX_UNFOLDED_ROWS
-            || fold.len() == 1
-            || fold.iter().any(|row| self.query.row.as_ref() == Some(&row.name));
+    /// that are in `always_visible_rows`.
+    fn render_row_range(
+        &self,
+        collapsible_range: &[MapRow],
+        always_visible_rows: &[&MapRow],
+        columns: &[NodesInColumn<'_>],
+    ) -> Markup {
+        let is_expanded = self.view.rows.len() <= MAX_ROWS_BEFORE_COLLAPSING
+            || collapsible_range.len() == 1
+            || collapsible_range.iter().any(|row| self.query.row.as_ref() == Some(&row.name));
         html! {
             @if is_expanded {
-                @for (index, row) in fold.iter().enumerate() {
-                    (self.service_row(row, [fold.get(index.wrapping_sub(1)), fold.get(index + 1)], columns))
+                @for (index, row) in collapsible_range.iter().enumerate() {
+                    (self.service_row(row, [collapsible_range.get(index.wrapping_sub(1)), collapsible_range.get(index + 1)], columns))
                 }
             } @else {
-                (self.collapsed_summary_row(fold, columns))
-                @for row in fold {
-                    @if exposed_rows.iter().any(|exposed| std::ptr::eq(*exposed, row)) {
+                (self.collapsed_summary_row(collapsible_range, columns))
+                @for row in collapsible_range {
+                    @if always_visible_rows.iter().any(|exposed| std::ptr::eq(*exposed, row)) {
                         (self.service_row(row, [None, None], columns))
                     }
                 }
@@ -129,39 +134,39 @@ impl ServiceMap<'_> {
     fn collapsible_row_ranges(&self) -> Vec<&[MapRow]> {
         let group_sizes: Vec<usize> =
             self.view.rows.chunk_by(|a, b| a.moves_with == b.moves_with).map(<[_]>::len).collect();
-        let groups_per_fold = if group_sizes.len() > MAX_UNFOLDED_ROWS {
+        let groups_per_range = if group_sizes.len() > MAX_ROWS_BEFORE_COLLAPSING {
             group_sizes.len().div_ceil(MAX_COLLAPSED_ROW_RANGES)
         } else {
             1
         };
-        let mut folds = Vec::new();
+        let mut collapsible_ranges = Vec::new();
         let mut start = 0;
-        for sizes in group_sizes.chunks(groups_per_fold) {
+        for sizes in group_sizes.chunks(groups_per_range) {
             let end = start + sizes.iter().sum::<usize>();
-            folds.push(&self.view.rows[start..end]);
+            collapsible_ranges.push(&self.view.rows[start..end]);
             start = end;
         }
-        folds
+        collapsible_ranges
     }
 
     /// Divides the nodes into columns. In a large cluster a column covers a rack, or several adjacent nodes. A lost
     /// node gets a column of its own.
-    fn columns(&self) -> Vec<MapColumn<'_>> {
-        let mut nodes: MapColumn<'_> = self.view.nodes.iter().collect();
-        if nodes.len() <= MAX_UNFOLDED_COLUMNS {
+    fn columns(&self) -> Vec<NodesInColumn<'_>> {
+        let mut nodes: NodesInColumn<'_> = self.view.nodes.iter().collect();
+        if nodes.len() <= MAX_COLUMNS_BEFORE_COLLAPSING {
             return nodes.into_iter().map(|node| vec![node]).collect();
         }
         nodes.sort_by_key(|node| &node.rack);
-        let mut folds: Vec<_> = nodes.chunk_by(|a, b| a.rack == b.rack).collect();
-        if !(2..=MAX_UNFOLDED_COLUMNS).contains(&folds.len()) {
-            folds = nodes.chunks(nodes.len().div_ceil(MAX_COLLAPSED_COLUMNS)).collect();
+        let mut collapsible_ranges: Vec<_> = nodes.chunk_by(|a, b| a.rack == b.rack).collect();
+        if !(2..=MAX_COLUMNS_BEFORE_COLLAPSING).contains(&collapsible_ranges.len()) {
+            collapsible_ranges = nodes.chunks(nodes.len().div_ceil(MAX_COLLAPSED_COLUMNS)).collect();
         }
         let has_few_lost_nodes = nodes.iter().filter(|node| node.lost).count() <= MAX_COLLAPSED_COLUMNS;
         let mut columns = Vec::new();
-        for fold in folds {
-            let is_expanded = fold.iter().any(|node| self.query.node.as_ref() == Some(&node.name));
-            let (expanded_nodes, collapsed_nodes): (MapColumn<'_>, MapColumn<'_>) =
-                fold.iter().partition(|node| is_expanded || (node.lost && has_few_lost_nodes));
+        for collapsible_range in collapsible_ranges {
+            let is_expanded = collapsible_range.iter().any(|node| self.query.node.as_ref() == Some(&node.name));
+            let (expanded_nodes, collapsed_nodes): (NodesInColumn<'_>, NodesInColumn<'_>) =
+                collapsible_range.iter().partition(|node| is_expanded || (node.lost && has_few_lost_nodes));
             if !collapsed_nodes.is_empty() {
                 columns.push(collapsed_nodes);
             }
@@ -170,7 +175,7 @@ impl ServiceMap<'_> {
         columns
     }
 
-    fn column_header(&self, column: &MapColumn<'_>) -> Markup {
+    fn column_header(&self, column: &NodesInColumn<'_>) -> Markup {
         let MapNode { name, rack, capacity, .. } = column[0];
         let lost_count = column.iter().filter(|node| node.lost).count();
         if column.len() > 1 {
@@ -222,7 +227,7 @@ impl ServiceMap<'_> {
     }
 
     /// Renders the summary row for collapsed `rows`: how many of these services run in each column.
-    fn collapsed_summary_row(&self, rows: &[MapRow], columns: &[MapColumn<'_>]) -> Markup {
+    fn collapsed_summary_row(&self, rows: &[MapRow], columns: &[NodesInColumn<'_>]) -> Markup {
         let first = &rows[0];
         let last = &rows[rows.len() - 1];
         let serving_nodes: Vec<&String> =
@@ -247,10 +252,10 @@ impl ServiceMap<'_> {
 
     /// Renders the row of one service. `neighbours` are the rows above and below. If they are in the same group, a
     /// vertical line connects their icons.
-    fn service_row(&self, row: &MapRow, neighbours: [Option<&MapRow>; 2], columns: &[MapColumn<'_>]) -> Markup {
-        let marks: Vec<Option<Mark>> = columns.iter().map(|column| most_urgent_mark(row, column)).collect();
-        let line_columns = failover_line_columns(row, &marks);
-        let move_href = if self.may_act() { move_link(self.view, row) } else { None };
+    fn service_row(&self, row: &MapRow, neighbours: [Option<&MapRow>; 2], columns: &[NodesInColumn<'_>]) -> Markup {
+        let marks: Vec<Option<Mark>> = columns.iter().map(|column| most_urgent_status(row, column)).collect();
+        let line_columns = columns_spanned_by_failover(row, &marks);
+        let move_href = if self.may_act() { move_form_url(self.view, row) } else { None };
         html! {
             tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()] data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
                 th scope="row" {
@@ -261,12 +266,12 @@ impl ServiceMap<'_> {
                     @let is_eligible = column.iter().any(|node| can_run_on(row, node));
                     td.c.may[is_eligible]
                         .off-col[column.iter().all(|node| node.lost)]
-                        .u[runs_with_group(row, neighbours[0], column)]
-                        .d[runs_with_group(row, neighbours[1], column)]
+                        .u[runs_beside_group_member(row, neighbours[0], column)]
+                        .d[runs_beside_group_member(row, neighbours[1], column)]
                         .r[line_columns.contains(&index)]
                         .l[line_columns.contains(&index.wrapping_sub(1))] {
                         @if let Some(mark) = mark {
-                            @let dot = html! { (icon(icon_of(*mark))) span.vh { (mark.word()) } };
+                            @let dot = html! { (icon(status_icon_name(*mark))) span.vh { (mark.word()) } };
                             @match &move_href {
                                 Some(href) if mark.serves() => a href=(href) tabindex="-1" { (dot) },
                                 Some(_) | None => (dot),
@@ -282,30 +287,30 @@ impl ServiceMap<'_> {
 }
 
 /// The status of a service in a column. If the column covers several nodes, the most urgent status wins.
-fn most_urgent_mark(row: &MapRow, column: &MapColumn<'_>) -> Option<Mark> {
+fn most_urgent_status(row: &MapRow, column: &NodesInColumn<'_>) -> Option<Mark> {
     column.iter().filter_map(|node| row.marks.get(&node.name).copied()).max_by_key(|mark| *mark as u8)
 }
 
 /// Whether the status means that an instance is on the node or is about to start there, and has neither failed nor been
 /// lost.
-fn is_present(mark: Option<Mark>) -> bool {
+fn is_running_or_starting(mark: Option<Mark>) -> bool {
     mark.is_some_and(|mark| !matches!(mark, Mark::Gone | Mark::Failed))
 }
 
 /// Whether a neighbouring row belongs to the same group, and both are present in this column.
-fn runs_with_group(row: &MapRow, neighbour: Option<&MapRow>, column: &MapColumn<'_>) -> bool {
+fn runs_beside_group_member(row: &MapRow, neighbour: Option<&MapRow>, column: &NodesInColumn<'_>) -> bool {
     let Some(neighbour) = neighbour else { return false };
     neighbour.moves_with == row.moves_with
-        && is_present(most_urgent_mark(row, column))
-        && is_present(most_urgent_mark(neighbour, column))
+        && is_running_or_starting(most_urgent_status(row, column))
+        && is_running_or_starting(most_urgent_status(neighbour, column))
 }
 
 /// For a service that is failing over: the columns between its old and its new node. Each of these columns draws a line
 /// to the column on its right, which connects the two nodes.
-fn failover_line_columns(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
+fn columns_spanned_by_failover(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
     if row.marks.len() == 2
         && let Some(from) = marks.iter().position(|mark| *mark == Some(Mark::Gone))
-        && let Some(to) = marks.iter().position(|mark| is_present(*mark))
+        && let Some(to) = marks.iter().position(|mark| is_running_or_starting(*mark))
     {
         return from.min(to)..from.max(to);
     }
@@ -328,7 +333,7 @@ mod tests {
             ..MapRow::default()
         };
         let view = MapView { nodes: (0..64).map(node).collect(), rows: (0..2_000).map(row).collect() };
-        let html = |query| ServiceMap { view: &view, query: &query, ctx: None, extra_column: None }.html().0;
+        let html = |query| PlacementTable { view: &view, query: &query, ctx: None, extra_column: None }.html().0;
         let folded = html(PageQuery::default());
         assert!(folded.len() < 100_000 && folded.contains("&lt;waits&gt;"), "{} bytes", folded.len());
         let open =

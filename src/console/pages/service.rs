@@ -1,13 +1,15 @@
 //! The page of one service: where it runs and why, its start order, its manifest, and its history.
 
-use super::actions::{is_stopped, move_link};
+use super::actions::{has_stop_override, move_form_url};
 use super::failure_details::FailureDetails;
 use super::layout::Page;
-use super::map::icon_of;
+use super::map::status_icon_name;
 use super::timeline;
-use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, operation_button, section, verdict_header, with_code_spans};
+use super::widgets::{
+    MAX_LIST_ITEMS_SHOWN, PageContext, icon, operation_button, page_header_with_icon, render_backticks_as_code, section,
+};
 use hafen_api::report::history::History;
-use hafen_api::report::text::names_with_verb;
+use hafen_api::report::text::join_names_with_verb;
 use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, WhyView};
 use hafen_model::Score;
 use maud::{Markup, html};
@@ -26,24 +28,24 @@ pub fn service_page(
     let verdicts = why.instances.iter().map(|instance| &instance.verdict);
     let worst_verdict = verdicts.min_by_key(|verdict| verdict.verdict == Verdict::Keep);
     let notable_verdict = worst_verdict.filter(|verdict| !verdict.is_as_desired());
-    let suspect_word = if row.wrong { failure_details.and_then(FailureDetails::suspect_word) } else { None };
+    let likely_cause_word = if row.wrong { failure_details.and_then(FailureDetails::likely_cause_word) } else { None };
     let details = html! {
-        p { (row.what) @if let Some(verdict) = notable_verdict { ": " (with_code_spans(&verdict.reason)) } }
+        p { (row.what) @if let Some(verdict) = notable_verdict { ": " (render_backticks_as_code(&verdict.reason)) } }
         @if ctx.may_act { .row { (action_buttons(ctx, row)) } }
     };
     let events = history.deltas().iter().flat_map(|delta| &delta.events).rev();
     let events =
         events.filter(|event| event.instance.as_ref().is_some_and(|instance| instance.resource.as_str() == name));
     let main = html! {
-        (verdict_header(icon_name, &title, details))
+        (page_header_with_icon(icon_name, &title, details))
         .half {
             .stack {
                 (placement_reasons(ctx, why, row)) (start_order(map, row))
                 @if let Some(failure_details) = failure_details { (failure_details.manifest_section(ctx, None)) }
             }
             .stack {
-                @if let Some(failure_details) = failure_details { (failure_details.output_section(ctx, suspect_word)) }
-                (timeline::node_lanes(ctx, history, name))
+                @if let Some(failure_details) = failure_details { (failure_details.agent_output_section(ctx, likely_cause_word)) }
+                (timeline::placement_history_chart(ctx, history, name))
                 (timeline::event_list(ctx, events))
             }
         }
@@ -56,9 +58,9 @@ fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static s
         ("warn", format!("Without a quorum, it is unknown where {name} runs"))
     } else if let Some(note) = &row.note {
         (if row.wrong { "fail" } else { "held" }, format!("{name} {note}"))
-    } else if let Some(nodes) = nodes_with_mark(row, Mark::Promoted) {
+    } else if let Some(nodes) = list_nodes_with_status(row, Mark::Promoted) {
         ("lead", format!("{name} is promoted on {nodes}"))
-    } else if let Some(nodes) = nodes_with_mark(row, Mark::Runs) {
+    } else if let Some(nodes) = list_nodes_with_status(row, Mark::Runs) {
         ("run", format!("{name} runs on {nodes}"))
     } else {
         ("held", format!("{name} does not run"))
@@ -66,9 +68,9 @@ fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static s
 }
 
 /// The nodes that have this mark, as a list in a sentence. None if there are none.
-fn nodes_with_mark(row: &MapRow, wanted: Mark) -> Option<String> {
+fn list_nodes_with_status(row: &MapRow, wanted: Mark) -> Option<String> {
     let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| node);
-    Some(names_with_verb(nodes, "", "")?.trim_end().to_owned())
+    Some(join_names_with_verb(nodes, "", "")?.trim_end().to_owned())
 }
 
 fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
@@ -80,8 +82,8 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
         @if ctx.cached_status.status.guests.iter().any(|guest| guest.name == row.name) {
             a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" }
         }
-        @if let Some(href) = move_link(&ctx.cached_status.overview.map, row) { a.b href=(href) { "Move…" } }
-        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(ctx.cached_status, name)) {
+        @if let Some(href) = move_form_url(&ctx.cached_status.overview.map, row) { a.b href=(href) { "Move…" } }
+        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| has_stop_override(ctx.cached_status, name)) {
             (operation_button("Start…", Operation::Start { resource: name.clone() }))
         }
         @else { (operation_button("Stop…", Operation::Stop { resource: row.name.clone() })) }
@@ -99,14 +101,14 @@ fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Marku
             @for node in &ctx.cached_status.overview.map.nodes {
                 tr {
                     th scope="row" {
-                        (icon(row.marks.get(&node.name).map_or("may", |mark| icon_of(*mark)))) (node.name)
+                        (icon(row.marks.get(&node.name).map_or("may", |mark| status_icon_name(*mark)))) (node.name)
                     }
                     td {
                         @for contribution in contributions.iter().filter(|contribution| contribution.node == node.name) {
                             p {
                                 @if contribution.score == Score::NEVER.value() { "Never: " }
-                                (with_code_spans(&contribution.reason)) " "
-                                small { (ctx.location_link(contribution.at.as_deref())) }
+                                (render_backticks_as_code(&contribution.reason)) " "
+                                small { (ctx.manifest_line_link(contribution.at.as_deref())) }
                             }
                         }
                         @if contributions.iter().all(|contribution| contribution.node != node.name) {
@@ -125,12 +127,12 @@ fn start_order(map: &MapView, row: &MapRow) -> Markup {
     let position = map.rows.iter().position(|other| other.name == row.name).unwrap_or(0);
     let mut chain = vec![row];
     for other in map.rows[..position].iter().rev() {
-        if chain[0].after.contains(&other.name) && chain.len() < MAX_ITEMS_SHOWN / 2 {
+        if chain[0].after.contains(&other.name) && chain.len() < MAX_LIST_ITEMS_SHOWN / 2 {
             chain.insert(0, other);
         }
     }
     for other in &map.rows[position..] {
-        if other.after.contains(&chain[chain.len() - 1].name) && chain.len() < MAX_ITEMS_SHOWN {
+        if other.after.contains(&chain[chain.len() - 1].name) && chain.len() < MAX_LIST_ITEMS_SHOWN {
             chain.push(other);
         }
     }

@@ -2,7 +2,9 @@
 //!
 //! Positions are percentages of the width, so that a chart can stretch while its text keeps its size.
 
-use super::widgets::{MAX_ITEMS_SHOWN, PageContext, format_time, overflow_note, section, with_code_spans};
+use super::widgets::{
+    MAX_LIST_ITEMS_SHOWN, PageContext, format_time, hidden_item_count_note, render_backticks_as_code, section,
+};
 use hafen_api::report::history::{History, HistoryDelta};
 use hafen_api::report::text::format_estimate;
 use hafen_api::types::{Mark, TimedAction};
@@ -11,15 +13,15 @@ use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of distinct positions on an axis. Events at the same position are drawn once.
-const AXIS_STEPS: u64 = 200;
+const TIME_AXIS_RESOLUTION: u64 = 200;
 const MAX_EVENTS_SHOWN: usize = 8;
 /// The height of one node's row in the history chart, in pixels.
-const LANE_HEIGHT: usize = 34;
+const NODE_ROW_HEIGHT_PX: usize = 34;
 
 /// A shape in one node's row of the history chart. Positions are percentages of the width. Shapes are drawn in the
 /// reverse of their sort order, so failures are drawn last and appear on top.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum LaneItem {
+enum HistoryChartShape {
     Failure { at: String },
     Running { end: String, start: String },
 }
@@ -36,9 +38,10 @@ impl TimeAxis {
     }
 
     fn x_percent(self, ms: u64) -> String {
-        let step = (ms.saturating_sub(self.from_ms) * AXIS_STEPS / self.to_ms.saturating_sub(self.from_ms).max(1))
-            .min(AXIS_STEPS);
-        format!("{}%", step as f64 * 100.0 / AXIS_STEPS as f64)
+        let step = (ms.saturating_sub(self.from_ms) * TIME_AXIS_RESOLUTION
+            / self.to_ms.saturating_sub(self.from_ms).max(1))
+        .min(TIME_AXIS_RESOLUTION);
+        format!("{}%", step as f64 * 100.0 / TIME_AXIS_RESOLUTION as f64)
     }
 
     /// The positions on this axis that have an event of one of these kinds.
@@ -52,7 +55,7 @@ impl TimeAxis {
         positions
     }
 
-    fn end_labels(self, y: usize) -> Markup {
+    fn axis_end_labels(self, y: usize) -> Markup {
         html! {
             text.soft y=(y) { (format_time(self.from_ms, self.to_ms)) }
             text.soft x="100%" y=(y) text-anchor="end" { "now" }
@@ -65,24 +68,24 @@ fn failure_symbol(x: &str, y: usize) -> Markup {
     html! { svg x=(x) y=(y) overflow="visible" { path.down d="M0-7 7 0 0 7-7 0z" {} } }
 }
 
-fn is_notable(event: &Event) -> bool {
+fn is_notable_event(event: &Event) -> bool {
     !matches!(event.kind, EventKind::Assigned | EventKind::Claimed | EventKind::Announced | EventKind::Leader)
 }
 
 fn has_notable_event(delta: &HistoryDelta) -> bool {
-    delta.events.iter().any(is_notable)
+    delta.events.iter().any(is_notable_event)
 }
 
 /// The newest notable events. `events` must have the newest first.
 pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Event> + Clone) -> Markup {
-    let notable_events = events.clone().enumerate().filter(|(_, event)| is_notable(event));
+    let notable_events = events.clone().enumerate().filter(|(_, event)| is_notable_event(event));
     let list = html! {
         ol.events {
             @for (index, event) in notable_events.take(MAX_EVENTS_SHOWN) {
                 li {
                     a href={ "/?at=" (event.index) } { (ctx.time(event.at_ms)) }
                     div {
-                        (with_code_spans(&event.text))
+                        (render_backticks_as_code(&event.text))
                         @if let Some(reason) = start_reason(event, events.clone().skip(index + 1)) {
                             small { (reason) }
                         }
@@ -132,7 +135,7 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
                 line.ran x2="100%" y1="16" y2="16" {}
                 @for x in commits { circle.commit cx=(x) cy="16" r="4" {} }
                 @for x in failures { (failure_symbol(&x, 16)) }
-                (axis.end_labels(44))
+                (axis.axis_end_labels(44))
             }
             input #when .with-script type="range" min=(axis.from_ms) max=(axis.to_ms) value=(shown_ms)
                 aria-label="The time that the page shows" aria-valuetext=(format_time(shown_ms, axis.to_ms));
@@ -142,41 +145,45 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
 }
 
 /// Renders a chart of where a resource ran over time, with one horizontal lane for each node.
-pub fn node_lanes(ctx: PageContext<'_>, history: &History, name: &str) -> Markup {
+pub fn placement_history_chart(ctx: PageContext<'_>, history: &History, name: &str) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
-    let lanes = lane_items(history, name, axis);
+    let lanes = chart_shapes_by_node(history, name, axis);
     let picture = html! {
-        svg.lanes height=(lanes.len() * LANE_HEIGHT + 22) role="img" aria-label={ "Where " (name) " ran. The events below say the same" } {
-            @for ((node, items), y) in lanes.iter().zip((24..).step_by(LANE_HEIGHT)) {
+        svg.lanes height=(lanes.len() * NODE_ROW_HEIGHT_PX + 22) role="img" aria-label={ "Where " (name) " ran. The events below say the same" } {
+            @for ((node, items), y) in lanes.iter().zip((24..).step_by(NODE_ROW_HEIGHT_PX)) {
                 text y=(y - 10) { (node) }
                 line.tick x2="100%" y1=(y) y2=(y) {}
                 @for item in items.iter().rev() {
                     @match item {
-                        LaneItem::Running { end, start } => line.ran x1=(start) x2=(end) y1=(y) y2=(y) {},
-                        LaneItem::Failure { at } => (failure_symbol(at, y)),
+                        HistoryChartShape::Running { end, start } => line.ran x1=(start) x2=(end) y1=(y) y2=(y) {},
+                        HistoryChartShape::Failure { at } => (failure_symbol(at, y)),
                     }
                 }
             }
-            (axis.end_labels(lanes.len() * LANE_HEIGHT + 16))
+            (axis.axis_end_labels(lanes.len() * NODE_ROW_HEIGHT_PX + 16))
         }
     };
     section("History, up to 30 days", html! {}, picture)
 }
 
 /// For each node: the periods in which the resource ran there, and its failures, as shapes for the history chart.
-fn lane_items<'a>(history: &'a History, name: &str, axis: TimeAxis) -> BTreeMap<&'a str, BTreeSet<LaneItem>> {
+fn chart_shapes_by_node<'a>(
+    history: &'a History,
+    name: &str,
+    axis: TimeAxis,
+) -> BTreeMap<&'a str, BTreeSet<HistoryChartShape>> {
     let changes: Vec<_> =
         history.deltas().iter().filter_map(|delta| Some((delta.at_ms, delta.marks.get(name)?))).collect();
-    let mut lanes: BTreeMap<&str, BTreeSet<LaneItem>> = BTreeMap::new();
+    let mut lanes: BTreeMap<&str, BTreeSet<HistoryChartShape>> = BTreeMap::new();
     for (index, &(from_ms, marks)) in changes.iter().enumerate() {
         let to_ms = changes.get(index + 1).map_or(axis.to_ms, |(next_ms, _)| *next_ms);
         let previous_marks = index.checked_sub(1).map(|previous| changes[previous].1);
         for (node, mark) in marks {
             let is_new = previous_marks.is_none_or(|previous| previous.get(node) != Some(mark));
             let item = if mark.serves() {
-                LaneItem::Running { end: axis.x_percent(to_ms), start: axis.x_percent(from_ms) }
+                HistoryChartShape::Running { end: axis.x_percent(to_ms), start: axis.x_percent(from_ms) }
             } else if is_new && matches!(mark, Mark::Failed | Mark::Gone) {
-                LaneItem::Failure { at: axis.x_percent(from_ms) }
+                HistoryChartShape::Failure { at: axis.x_percent(from_ms) }
             } else {
                 continue;
             };
@@ -191,7 +198,7 @@ pub fn pending_actions(actions: &[TimedAction]) -> Markup {
     let axis = TimeAxis { from_ms: 0, to_ms: actions.iter().map(|action| action.ends.ms).max().unwrap_or(0) };
     let list = html! {
         ol {
-            @for action in actions.iter().take(MAX_ITEMS_SHOWN) {
+            @for action in actions.iter().take(MAX_LIST_ITEMS_SHOWN) {
                 li {
                     b { (action.object) } " " (action.does) small { ", done in " (format_estimate(action.ends)) }
                     svg.waits height="16" aria-hidden="true" {
@@ -203,7 +210,7 @@ pub fn pending_actions(actions: &[TimedAction]) -> Markup {
                 }
             }
         }
-        (overflow_note(actions.len(), MAX_ITEMS_SHOWN))
+        (hidden_item_count_note(actions.len(), MAX_LIST_ITEMS_SHOWN))
     };
     section("This goes on by itself", html! {}, list)
 }

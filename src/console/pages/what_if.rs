@@ -2,15 +2,15 @@
 //! after one such loss.
 
 use super::layout::Page;
-use super::map::{ExtraColumn, ServiceMap};
-use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, link, verdict_header, with_code_spans};
+use super::map::{PlacementTable, TrailingTableColumn};
+use super::widgets::{MAX_LIST_ITEMS_SHOWN, PageContext, icon, link, page_header_with_icon, render_backticks_as_code};
 use hafen_api::report::text::format_estimate;
 use hafen_api::types::compat::parse_component;
 use hafen_api::types::{ClusterComponent, EstimateView, LossAnswer, LossesView, MapView};
 use maud::{Markup, html};
 
 /// One entry in the list of components whose loss can be simulated.
-struct LossEntry<'a> {
+struct SimulatedFailureEntry<'a> {
     part: &'a String,
     name: String,
     /// The simulated effect of losing the component. None if it has not been simulated yet.
@@ -22,7 +22,7 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     let worst_loss = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
     let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst_loss) else {
         return Page {
-            is_incomplete: !view.untried.is_empty(),
+            has_pending_results: !view.untried.is_empty(),
             ..Page::new("What if", "/what-if", html! { h1 { "No loss was tried yet" } })
         };
     };
@@ -31,22 +31,22 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
         _ => format!("Without {}, {}", loss.part, loss.answer),
     };
     let explanation = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
-    let map_view = map_after_loss(ctx.cached_status.overview.map.clone(), loss);
+    let map_view = placement_after_failure(ctx.cached_status.overview.map.clone(), loss);
     let extra_column =
-        Some(ExtraColumn::new("Down for", |row| loss.outages.get(&row.name).copied().map(format_outage)));
-    let map = ServiceMap { view: &map_view, query: ctx.query, ctx: None, extra_column }.html();
+        Some(TrailingTableColumn::new("Down for", |row| loss.outages.get(&row.name).copied().map(format_outage)));
+    let map = PlacementTable { view: &map_view, query: ctx.query, ctx: None, extra_column }.html();
     let blockers =
         loss.homeless.iter().flat_map(|unplaced| unplaced.bars.iter().map(move |blocker| (unplaced, blocker)));
     let main = html! {
         .two.rev {
-            (loss_list(view, loss))
+            (simulated_failure_list(view, loss))
             div {
-                (verdict_header(if loss.is_survived() { "well" } else { "warn" }, &title, explanation))
+                (page_header_with_icon(if loss.is_survived() { "well" } else { "warn" }, &title, explanation))
                 .notes {
-                    @for (unplaced, blocker) in blockers.take(MAX_ITEMS_SHOWN) {
+                    @for (unplaced, blocker) in blockers.take(MAX_LIST_ITEMS_SHOWN) {
                         p {
-                            b { (unplaced.resource) @if let Some(node) = &blocker.node { " on " (node) } } ": " (with_code_spans(&blocker.why)) " "
-                            small { (with_code_spans(blocker.hint.as_deref().unwrap_or_default())) " " (ctx.location_link(blocker.at.as_deref())) }
+                            b { (unplaced.resource) @if let Some(node) = &blocker.node { " on " (node) } } ": " (render_backticks_as_code(&blocker.why)) " "
+                            small { (render_backticks_as_code(blocker.hint.as_deref().unwrap_or_default())) " " (ctx.manifest_line_link(blocker.at.as_deref())) }
                         }
                     }
                 }
@@ -54,11 +54,11 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
             }
         }
     };
-    Page { is_incomplete: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
+    Page { has_pending_results: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
 }
 
 /// The components whose loss can be simulated, grouped by kind, each group with its heading.
-fn entries_by_heading(view: &LossesView) -> [(&'static str, Vec<LossEntry<'_>>); 4] {
+fn failures_by_component_kind(view: &LossesView) -> [(&'static str, Vec<SimulatedFailureEntry<'_>>); 4] {
     let mut nodes = Vec::new();
     let mut racks = Vec::new();
     let mut links = Vec::new();
@@ -66,28 +66,32 @@ fn entries_by_heading(view: &LossesView) -> [(&'static str, Vec<LossEntry<'_>>);
     let simulated_losses = view.losses.iter().map(|loss| (&loss.part, Some(loss)));
     for (part, loss) in simulated_losses.chain(view.untried.iter().map(|part| (part, None))) {
         match parse_component(part) {
-            Some(ClusterComponent::Node(node)) => nodes.push(LossEntry { part, name: node.to_string(), loss }),
-            Some(ClusterComponent::Rack(rack)) => racks.push(LossEntry { part, name: rack, loss }),
-            Some(ClusterComponent::Link(_)) => links.push(LossEntry { part, name: part.clone(), loss }),
-            Some(ClusterComponent::Device(device)) => devices.push(LossEntry { part, name: device.to_string(), loss }),
+            Some(ClusterComponent::Node(node)) => {
+                nodes.push(SimulatedFailureEntry { part, name: node.to_string(), loss })
+            }
+            Some(ClusterComponent::Rack(rack)) => racks.push(SimulatedFailureEntry { part, name: rack, loss }),
+            Some(ClusterComponent::Link(_)) => links.push(SimulatedFailureEntry { part, name: part.clone(), loss }),
+            Some(ClusterComponent::Device(device)) => {
+                devices.push(SimulatedFailureEntry { part, name: device.to_string(), loss })
+            }
             None => {}
         }
     }
     [("a node", nodes), ("a rack", racks), ("a network", links), ("a fencing device", devices)]
 }
 
-fn loss_list(view: &LossesView, selected_loss: &LossAnswer) -> Markup {
+fn simulated_failure_list(view: &LossesView, selected_loss: &LossAnswer) -> Markup {
     html! {
         nav.losses aria-label="What could be lost" {
             .head { h2 { "What if you lose…" } small { "longest outage" } }
-            @for (heading, entries) in entries_by_heading(view).into_iter().filter(|(_, entries)| !entries.is_empty()) {
+            @for (heading, entries) in failures_by_component_kind(view).into_iter().filter(|(_, entries)| !entries.is_empty()) {
                 div {
                     h3 { (heading) }
                     ul {
-                        @for LossEntry { part, name, loss } in entries {
+                        @for SimulatedFailureEntry { part, name, loss } in entries {
                             li { a href=(link("/what-if", &[("lost", part)])) aria-current=[(*part == selected_loss.part).then_some("true")] {
                                 b { (name) }
-                                span { (result_text(loss)) }
+                                span { (simulation_result_text(loss)) }
                             } }
                         }
                     }
@@ -99,7 +103,7 @@ fn loss_list(view: &LossesView, selected_loss: &LossAnswer) -> Markup {
 }
 
 /// The effect of losing a component, in a few words. `loss` is None if that failure has not been simulated yet.
-fn result_text(loss: Option<&LossAnswer>) -> Markup {
+fn simulation_result_text(loss: Option<&LossAnswer>) -> Markup {
     match loss {
         None => html! { "not tried yet" },
         Some(loss) if !loss.is_survived() => html! { (icon("warn")) " " (loss.answer) },
@@ -112,7 +116,7 @@ fn format_outage(duration: Option<EstimateView>) -> String {
     duration.map_or("a while".to_owned(), format_estimate)
 }
 
-fn map_after_loss(mut map: MapView, loss: &LossAnswer) -> MapView {
+fn placement_after_failure(mut map: MapView, loss: &LossAnswer) -> MapView {
     for node in &mut map.nodes {
         node.lost |= loss.nodes.contains(&node.name);
         node.capacity = None;

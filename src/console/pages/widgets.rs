@@ -3,16 +3,18 @@
 use super::actions::ConsoleAction;
 use super::edit::EditQuery;
 use hafen_api::ApiError;
-use hafen_api::report::text::{describe_impact, format_duration, label_and_command, parse_location, timed_actions};
+use hafen_api::report::text::{
+    actions_with_time_estimates, button_label_and_cli_command, describe_impact, format_duration, parse_file_and_line,
+};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{Operation, PlanView};
 use maud::{Markup, html};
 use serde::{Deserialize, Serialize};
 
 /// How many items a list shows. The others are only counted.
-pub const MAX_ITEMS_SHOWN: usize = 12;
+pub const MAX_LIST_ITEMS_SHOWN: usize = 12;
 /// Times that are this recent are shown without a date.
-const RECENT_MS: u64 = 12 * 3_600_000;
+const MAX_AGE_WITHOUT_DATE_MS: u64 = 12 * 3_600_000;
 
 /// The URL query of the pages that show the live state of the cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -42,7 +44,7 @@ pub struct PageContext<'a> {
 impl PageContext<'_> {
     /// A link to the form of an operation. A read-only session sees the equivalent shell command instead.
     pub fn operation_link(self, class: &str, operation: Operation) -> Markup {
-        let (label, command) = label_and_command(&operation);
+        let (label, command) = button_label_and_cli_command(&operation);
         html! {
             @if self.may_act {
                 a class=(class) href=(ConsoleAction::Operate(operation).link()) { (label) "…" }
@@ -53,9 +55,9 @@ impl PageContext<'_> {
     }
 
     /// Renders a position in the manifests as `file:line`. It links to the editor if the session may edit.
-    pub fn location_link(self, location: Option<&str>) -> Markup {
-        let Some((file, line)) = location.and_then(parse_location) else { return html! {} };
-        let href = if self.may_act { location.map(edit_link) } else { None };
+    pub fn manifest_line_link(self, location: Option<&str>) -> Markup {
+        let Some((file, line)) = location.and_then(parse_file_and_line) else { return html! {} };
+        let href = if self.may_act { location.map(editor_url) } else { None };
         html! { a href=[href] { (file) ":" (line) } }
     }
 
@@ -74,8 +76,8 @@ pub fn operation_button(label: &str, operation: Operation) -> Markup {
 }
 
 /// The URL of the editor for a `file:line:column`.
-pub fn edit_link(location: &str) -> String {
-    let Some((file, line)) = parse_location(location) else { return "/edit".to_owned() };
+pub fn editor_url(location: &str) -> String {
+    let Some((file, line)) = parse_file_and_line(location) else { return "/edit".to_owned() };
     EditQuery { at: Some(line), ..EditQuery::default() }.link(file)
 }
 
@@ -85,7 +87,7 @@ pub fn icon(name: &str) -> Markup {
 }
 
 /// Renders a string as HTML, with the parts between backticks as `<code>`.
-pub fn with_code_spans(text: &str) -> Markup {
+pub fn render_backticks_as_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
     }
@@ -101,7 +103,7 @@ fn local_time(ms: u64) -> jiff::Zoned {
 }
 
 pub fn format_time(ms: u64, now_ms: u64) -> String {
-    local_time(ms).strftime(if ms.abs_diff(now_ms) < RECENT_MS { "%T" } else { "%-d %b %R" }).to_string()
+    local_time(ms).strftime(if ms.abs_diff(now_ms) < MAX_AGE_WITHOUT_DATE_MS { "%T" } else { "%-d %b %R" }).to_string()
 }
 
 pub fn time_element(ms: u64, now_ms: u64) -> Markup {
@@ -113,19 +115,19 @@ pub fn section(title: &str, subtitle: Markup, body: Markup) -> Markup {
 }
 
 /// Renders the heading of a page: an icon, a title that states the main result, and details below it.
-pub fn verdict_header(icon_name: &str, title: &str, details: Markup) -> Markup {
+pub fn page_header_with_icon(icon_name: &str, title: &str, details: Markup) -> Markup {
     html! { header.verdict { (icon(icon_name)) h1 { (title) } (details) } }
 }
 
 /// Says how many items of a list are not shown.
-pub fn overflow_note(count: usize, shown: usize) -> Markup {
+pub fn hidden_item_count_note(count: usize, shown: usize) -> Markup {
     html! { @if count > shown { p.hint { "and " (count - shown) " more" } } }
 }
 
 pub fn error_box(error: &ApiError) -> Markup {
     html! {
         .refused {
-            p { b { (with_code_spans(&error.message)) } } @for hint in &error.hints { p { (with_code_spans(hint)) } }
+            p { b { (render_backticks_as_code(&error.message)) } } @for hint in &error.hints { p { (render_backticks_as_code(hint)) } }
         }
     }
 }
@@ -136,7 +138,7 @@ pub fn plan(plan: &PlanView) -> Markup {
         p.sum { (describe_impact(plan)) }
         @if !plan.actions.is_empty() {
             ol {
-                @for action in timed_actions(plan).iter().take(MAX_ITEMS_SHOWN) {
+                @for action in actions_with_time_estimates(plan).iter().take(MAX_LIST_ITEMS_SHOWN) {
                     li {
                         (icon("wait"))
                         span { b { (action.object) } " " (action.does) }
@@ -145,14 +147,14 @@ pub fn plan(plan: &PlanView) -> Markup {
                 }
             }
         }
-        (overflow_note(plan.actions.len(), MAX_ITEMS_SHOWN))
-        @for unplaced in plan.unplaced.iter().take(MAX_ITEMS_SHOWN) { p.hint { (with_code_spans(&unplaced.words())) } }
-        @for text in plan.dangers.iter().chain(&plan.warnings) { p.hint { (icon("warn")) " " (with_code_spans(text)) } }
-        @for file in plan.files.iter().take(MAX_ITEMS_SHOWN) {
+        (hidden_item_count_note(plan.actions.len(), MAX_LIST_ITEMS_SHOWN))
+        @for unplaced in plan.unplaced.iter().take(MAX_LIST_ITEMS_SHOWN) { p.hint { (render_backticks_as_code(&unplaced.words())) } }
+        @for text in plan.dangers.iter().chain(&plan.warnings) { p.hint { (icon("warn")) " " (render_backticks_as_code(text)) } }
+        @for file in plan.files.iter().take(MAX_LIST_ITEMS_SHOWN) {
             details.hint {
                 summary { (file.path) " changes on " (file.nodes.join(", ")) } pre.words { (file.lines.join("\n")) }
             }
         }
-        (overflow_note(plan.files.len(), MAX_ITEMS_SHOWN))
+        (hidden_item_count_note(plan.files.len(), MAX_LIST_ITEMS_SHOWN))
     }
 }

@@ -12,7 +12,7 @@ use hafen_api::report::planned::{plan_id, plan_view};
 use hafen_api::types::{CheckView, PlanView, PushRequest};
 use hafen_api::{ApiError, ErrorCode};
 use hafen_manifest::codes::Code;
-use hafen_manifest::{self as manifest, Loaded, SourceTree};
+use hafen_manifest::{self as manifest, LoadedManifests, SourceTree};
 use hafen_model::{Diagnostic, Kind, Revision, Spec};
 use hafen_plan::{TargetProposal, WaivedChecks, check_target};
 use hafen_source::receive::PushOptions;
@@ -40,14 +40,14 @@ pub(crate) struct CheckedRevision {
     pub options: PushOptions,
     /// The commit that was the target when the check began. The pushed revision was checked against the rules of that
     /// commit.
-    pub checked_against: Option<Revision>,
+    pub target_at_check: Option<Revision>,
 }
 
 /// The manifests of a revision.
 struct RevisionContent {
     tree: SourceTree,
     /// Whether the push rewrites history, that is, the current target is not an ancestor of the pushed revision.
-    is_rewind: bool,
+    rewrites_history: bool,
 }
 
 impl CheckedManifests {
@@ -62,10 +62,10 @@ impl CheckedManifests {
 }
 
 /// Checks manifests as if they were pushed now.
-pub(crate) async fn check_tree(daemon: &Daemon, tree: SourceTree, options: &PushOptions) -> CheckedManifests {
+pub(crate) async fn check_manifest_tree(daemon: &Daemon, tree: SourceTree, options: &PushOptions) -> CheckedManifests {
     let agent_names = manifest::referenced_agents(&tree.files);
     let catalogue = daemon.runner().catalogue().read(&agent_names).await;
-    let loaded = check_promises(manifest::load_tree(&tree, &catalogue)).await;
+    let loaded = check_availability_requirements(manifest::load_source_tree(&tree, &catalogue)).await;
     let Some(spec) = loaded.spec else {
         return CheckedManifests { diagnostics: loaded.diagnostics, ..CheckedManifests::default() };
     };
@@ -75,29 +75,30 @@ pub(crate) async fn check_tree(daemon: &Daemon, tree: SourceTree, options: &Push
         Ok(diff) => plan.changes = diff.changes,
         Err(error) => plan.warnings.push(format!("what is written differently is not known: {error}")),
     }
-    let refusal = plan_mismatch(&spec, &state, options).or_else(|| target_refusal(daemon, &spec, &state, options));
+    let refusal =
+        changed_plan_refusal(&spec, &state, options).or_else(|| planner_refusal(daemon, &spec, &state, options));
     CheckedManifests { diagnostics: loaded.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
 }
 
 /// Reads the manifests of a pushed revision from git, and checks them.
-pub(crate) async fn check_revision(daemon: &Daemon, request: &PushRequest) -> Result<CheckedRevision, ApiError> {
+pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest) -> Result<CheckedRevision, ApiError> {
     let revision = Revision::from(request.revision.as_str());
     let options = PushOptions::parse(request.options.iter().map(String::as_str))
         .map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
     let state = daemon.log().state();
-    let checked_against = target_revision(&state);
-    let dir = dir_to_read(&state, &options)?;
+    let target_at_check = target_revision(&state);
+    let dir = manifest_dir_for_push(&state, &options)?;
     let repo = match &request.quarantine {
         Some(path) => daemon.repo().with_quarantine(Path::new(path)),
         None => daemon.repo().clone(),
     };
-    let content = match read_revision(&repo, revision.clone(), dir, checked_against.clone()).await {
+    let content = match read_revision(&repo, revision.clone(), dir, target_at_check.clone()).await {
         Ok(content) => content,
         Err(GitError::Source(SourceError::Unusable { problems, .. })) => {
             let code = Code::UnusableFile.to_string();
             let diagnostics = problems.iter().map(|problem| problem.to_diagnostic(&code)).collect();
             let manifests = CheckedManifests { diagnostics, ..CheckedManifests::default() };
-            return Ok(CheckedRevision { manifests, revision, options, checked_against });
+            return Ok(CheckedRevision { manifests, revision, options, target_at_check });
         }
         Err(GitError::Source(error)) if error.is_refusal() => {
             return Err(ApiError::new(ErrorCode::Usage, error.to_string()));
@@ -106,13 +107,13 @@ pub(crate) async fn check_revision(daemon: &Daemon, request: &PushRequest) -> Re
         Err(GitError::Aborted(error)) => return Err(ApiError::internal(error)),
     };
 
-    let mut manifests = check_tree(daemon, content.tree, &options).await;
+    let mut manifests = check_manifest_tree(daemon, content.tree, &options).await;
     if manifests.refusal.is_none()
         && let Some(spec) = &manifests.spec
     {
-        manifests.refusal = directory_mismatch(spec, &options);
+        manifests.refusal = manifest_dir_refusal(spec, &options);
     }
-    if manifests.refusal.is_none() && content.is_rewind && !options.allow_rewind {
+    if manifests.refusal.is_none() && content.rewrites_history && !options.allow_rewind {
         manifests.refusal = Some(PushRefusal::Rewind);
     }
     // A missing signature takes precedence over all other refusals.
@@ -121,7 +122,7 @@ pub(crate) async fn check_revision(daemon: &Daemon, request: &PushRequest) -> Re
     {
         manifests.refusal = Some(refusal);
     }
-    Ok(CheckedRevision { manifests, revision, options, checked_against })
+    Ok(CheckedRevision { manifests, revision, options, target_at_check })
 }
 
 /// Checks the commit signatures of a push. Returns the refusal, or `None` if the signature rules accept the push.
@@ -165,19 +166,20 @@ pub(crate) fn target_revision(state: &State) -> Option<Revision> {
 
 /// Simulates failures to check the availability requirements in the manifests (`survive`, `maxOutage`). This runs the
 /// planner many times, so it uses a blocking thread.
-async fn check_promises(mut loaded: Loaded) -> Loaded {
+async fn check_availability_requirements(mut loaded: LoadedManifests) -> LoadedManifests {
     let task = tokio::task::spawn_blocking(move || {
-        whatif::check_promises(&mut loaded, &whatif::run_sequentially);
+        whatif::check_availability_requirements(&mut loaded, &whatif::run_sequentially);
         loaded
     });
-    // The task fails only if it panics. The default `Loaded` then looks like invalid manifests, so the push is refused.
+    // The task fails only if it panics. The default `LoadedManifests` then looks like invalid manifests, so the push is
+    // refused.
     task.await.unwrap_or_default()
 }
 
 /// Refuses a push if its plan is no longer the plan that the user approved with `-o plan=ID`. The inputs of the plan
 /// may still change after this check. Only a change of the target commit is caught later, when the log applies
 /// `SetTarget`.
-fn plan_mismatch(spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
+fn changed_plan_refusal(spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
     let agreed_plan = options.plan?;
     let changed_input = agreed_plan.first_changed_input(&plan_id(spec, state))?;
     Some(PushRefusal::PlanChanged { agreed_plan: Box::new(agreed_plan), changed_input })
@@ -185,7 +187,7 @@ fn plan_mismatch(spec: &Spec, state: &State, options: &PushOptions) -> Option<Pu
 
 /// Returns a refusal if the planner forbids `spec` as the new target, for example because too many services would stop.
 /// Push options such as `-o allow-removals` switch individual checks off.
-fn target_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
+fn planner_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
     let waived = WaivedChecks {
         removals: options.allow_removals,
         abandon: options.abandon,
@@ -198,7 +200,7 @@ fn target_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOpt
 }
 
 /// Refuses manifests that declare another directory than the one that `-o path` names.
-fn directory_mismatch(spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
+fn manifest_dir_refusal(spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
     let requested = options.path.clone()?;
     let declared = manifest_dir(spec);
     if declared == requested {
@@ -209,7 +211,7 @@ fn directory_mismatch(spec: &Spec, options: &PushOptions) -> Option<PushRefusal>
 
 /// The directory in the repository that holds the manifests of a push. Only the first push may choose it, with `-o
 /// path`.
-fn dir_to_read(state: &State, options: &PushOptions) -> Result<String, ApiError> {
+fn manifest_dir_for_push(state: &State, options: &PushOptions) -> Result<String, ApiError> {
     let Some(spec) = state.spec() else { return Ok(options.path.clone().unwrap_or_default()) };
     let followed_dir = manifest_dir(spec);
     if options.path.as_ref().is_some_and(|requested_dir| *requested_dir != followed_dir) {
@@ -237,14 +239,14 @@ async fn read_revision(
 ) -> Result<RevisionContent, GitError> {
     run_git(repo, move |repo| {
         let tree = read_manifests(repo, &revision, &dir)?;
-        let is_rewind = match &target {
+        let rewrites_history = match &target {
             Some(target) if repo.has_commit(target)? => !repo.is_ancestor(target, &revision)?,
             // This node's repository lacks the target commit, so it cannot check the ancestry. Assume that the push
             // rewrites history.
             Some(_) => true,
             None => false,
         };
-        Ok(RevisionContent { tree, is_rewind })
+        Ok(RevisionContent { tree, rewrites_history })
     })
     .await
 }

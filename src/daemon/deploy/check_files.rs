@@ -8,25 +8,25 @@
 use crate::shared::Daemon;
 use futures_util::future::join_all;
 use hafen_api::report::planned::file_changes::planned_placements;
-use hafen_files::{FileSetProblem, sample_placements};
+use hafen_files::{FileSetProblem, placements_for_test_rendering};
 use hafen_model::{FileSetId, FileSets, NodeId, ServicePlacements, Spec};
-use hafen_net::{NetError, RequestRetry};
+use hafen_net::{NetError, RequestRetryPolicy};
 use hafen_state::{Membership, State};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) const TRY_FILES_ROUTE: &str = "/node/files/try";
+pub(crate) const CHECK_FILE_SETS_ROUTE: &str = "/node/files/try";
 /// How long a node may spend on checking file sets. After this time it finishes the current check and starts no other.
-const CHECK_TIME_BUDGET: Duration = Duration::from_secs(15);
-/// How long to wait for a node's result. It is longer than [`CHECK_TIME_BUDGET`], so that the node can finish its last
-/// check. The user's `git push` waits even longer.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const FILE_CHECK_TIME_BUDGET: Duration = Duration::from_secs(15);
+/// How long to wait for a node's result. It is longer than [`FILE_CHECK_TIME_BUDGET`], so that the node can finish its
+/// last check. The user's `git push` waits even longer.
+const FILE_CHECK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Asks a node to render and check file sets without installing them.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct TryFilesRequest {
+pub(crate) struct CheckFileSetsRequest {
     /// The file sets to check.
     sets: Arc<FileSets>,
     /// The nodes on which each service will run. Rendering needs this, because a template may contain the node of a
@@ -45,7 +45,7 @@ pub(crate) struct UnusableFiles {
 
 /// Why a node has not checked the files.
 #[derive(Debug, thiserror::Error)]
-enum NodeCheckError {
+enum NodeFileCheckError {
     #[error("it is away")]
     Offline,
     #[error("the checks take too long")]
@@ -57,13 +57,13 @@ enum NodeCheckError {
 }
 
 /// Renders and checks the requested file sets on this node. Returns the problems, or `None` if the check timed out.
-pub(crate) async fn check_locally(daemon: &Daemon, request: TryFilesRequest) -> Option<Vec<FileSetProblem>> {
-    daemon.runner().check_file_sets(request.sets, request.places, CHECK_TIME_BUDGET).await
+pub(crate) async fn check_files_locally(daemon: &Daemon, request: CheckFileSetsRequest) -> Option<Vec<FileSetProblem>> {
+    daemon.runner().check_file_sets(request.sets, request.places, FILE_CHECK_TIME_BUDGET).await
 }
 
 /// Checks the changed file sets on every eligible node. Fails if a file set is unusable on a node that will need it, or
 /// if its paths conflict. Other problems are returned as warnings.
-pub(crate) async fn check_on_all_nodes(
+pub(crate) async fn check_files_on_all_nodes(
     daemon: &Daemon,
     spec: &Spec,
     state: &State,
@@ -72,10 +72,13 @@ pub(crate) async fn check_on_all_nodes(
         return Ok(Vec::new());
     }
     let new_placements = planned_placements(spec, state);
-    let sets = sets_to_check(spec, state, &new_placements);
-    let request = TryFilesRequest { places: sample_placements(&sets, new_placements.clone()), sets: Arc::new(sets) };
+    let sets = file_sets_to_check(spec, state, &new_placements);
+    let request = CheckFileSetsRequest {
+        places: placements_for_test_rendering(&sets, new_placements.clone()),
+        sets: Arc::new(sets),
+    };
     let nodes: BTreeSet<&NodeId> = request.sets.sets.values().flat_map(|set| set.eligible_nodes.keys()).collect();
-    let results = join_all(nodes.iter().map(|node| check_on_node(daemon, state, node, &request))).await;
+    let results = join_all(nodes.iter().map(|node| check_files_on_node(daemon, state, node, &request))).await;
 
     let mut warnings = Vec::new();
     for (node, result) in nodes.into_iter().zip(results) {
@@ -102,7 +105,7 @@ pub(crate) async fn check_on_all_nodes(
 }
 
 /// The file sets that are new or changed, or whose resource will move.
-fn sets_to_check(spec: &Spec, state: &State, new_placements: &ServicePlacements) -> FileSets {
+fn file_sets_to_check(spec: &Spec, state: &State, new_placements: &ServicePlacements) -> FileSets {
     let current_placements = state.resource_placements();
     let mut file_sets = FileSets::clone(&spec.files);
     file_sets.sets.retain(|id, file_set| {
@@ -115,21 +118,25 @@ fn sets_to_check(spec: &Spec, state: &State, new_placements: &ServicePlacements)
     file_sets
 }
 
-async fn check_on_node(
+async fn check_files_on_node(
     daemon: &Daemon,
     state: &State,
     node: &NodeId,
-    request: &TryFilesRequest,
-) -> Result<Vec<FileSetProblem>, NodeCheckError> {
+    request: &CheckFileSetsRequest,
+) -> Result<Vec<FileSetProblem>, NodeFileCheckError> {
     let result = if *node == daemon.node_config().name {
-        tokio::time::timeout(RESPONSE_TIMEOUT, check_locally(daemon, request.clone())).await.unwrap_or(None)
+        tokio::time::timeout(FILE_CHECK_RESPONSE_TIMEOUT, check_files_locally(daemon, request.clone()))
+            .await
+            .unwrap_or(None)
     } else if state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online) {
         let body = serde_json::to_vec(request)?;
-        let response =
-            daemon.peers().post(node, TRY_FILES_ROUTE, body.into(), RESPONSE_TIMEOUT, RequestRetry::Never).await?;
+        let response = daemon
+            .peers()
+            .post(node, CHECK_FILE_SETS_ROUTE, body.into(), FILE_CHECK_RESPONSE_TIMEOUT, RequestRetryPolicy::Never)
+            .await?;
         serde_json::from_slice(&response)?
     } else {
-        return Err(NodeCheckError::Offline);
+        return Err(NodeFileCheckError::Offline);
     };
-    result.ok_or(NodeCheckError::TimedOut)
+    result.ok_or(NodeFileCheckError::TimedOut)
 }

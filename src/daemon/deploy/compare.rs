@@ -13,7 +13,7 @@ use hafen_state::State;
 use hafen_state::port::Log;
 
 /// The revision and the manifests of the target. None before the first push.
-pub(crate) async fn target_listing(
+pub(crate) async fn read_target_manifests(
     daemon: &Daemon,
     state: &State,
 ) -> Result<Option<(Revision, ManifestListing)>, GitError> {
@@ -31,7 +31,7 @@ pub(crate) async fn target_listing(
 /// The changes from the target to these files.
 pub(crate) async fn diff_with_target(daemon: &Daemon, files: &[SourceFile]) -> Result<DiffView, GitError> {
     let state = daemon.log().state();
-    let (from, old_listing) = match target_listing(daemon, &state).await? {
+    let (from, old_listing) = match read_target_manifests(daemon, &state).await? {
         Some((revision, listing)) => (Some(revision.to_string()), listing),
         None => (None, ManifestListing::default()),
     };

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The timeout of a DNS lookup. It is short, because fencing waits for the lookup. A host name that is not resolved in
 /// time is compared as a string.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds the fencing devices that are configured for different nodes but switch the same machine. Returns an
 /// explanation for each.
@@ -21,12 +21,12 @@ pub(crate) async fn shared_devices(spec: Option<&Spec>) -> BTreeMap<DeviceId, St
     if names.is_empty() {
         return BTreeMap::new();
     }
-    let resolved = futures_util::future::join_all(names.into_iter().map(resolve)).await;
-    spec.shared_devices_with(&resolved.into_iter().collect())
+    let resolved = futures_util::future::join_all(names.into_iter().map(resolve_host_name)).await;
+    spec.shared_devices_after_dns_lookup(&resolved.into_iter().collect())
 }
 
-async fn resolve(name: String) -> (String, Vec<IpAddr>) {
-    let addresses = match tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((name.clone(), 0))).await {
+async fn resolve_host_name(name: String) -> (String, Vec<IpAddr>) {
+    let addresses = match tokio::time::timeout(DNS_LOOKUP_TIMEOUT, tokio::net::lookup_host((name.clone(), 0))).await {
         Ok(Ok(resolved)) => resolved.map(|address| address.ip()).collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
     };

@@ -4,13 +4,13 @@
 //! itself. If the commit needs a signature, or if the remote repository refuses it, the user gets the commit as a patch
 //! or on a separate branch. hafen never signs commits.
 
-use super::check::{check_revision, signature_refusal};
-use super::check_files::check_on_all_nodes;
+use super::check::{check_pushed_revision, signature_refusal};
+use super::check_files::check_files_on_all_nodes;
 use super::git::{GitError, run_git};
 use super::push::{PushOutcome, push_revision};
 use super::refusal::PushRefusal;
 use crate::shared::Daemon;
-use hafen_api::transport::backend::{ClusterBackend, EditOutcome, PushWaiver};
+use hafen_api::transport::backend::{ClusterBackend, EditOutcome, PushCheckWaiver};
 use hafen_api::transport::sessions;
 use hafen_api::types::{EditRequest, EditView, PushRequest, TextView};
 use hafen_api::{ApiError, Caller, ErrorCode};
@@ -20,7 +20,7 @@ use hafen_state::port::ProposeError;
 use std::time::Duration;
 
 /// The size limit for a file that is opened in the editor. It equals the size limit for all manifests together.
-const MAX_FILE_BYTES: u64 = hafen_model::git::files::MAX_TOTAL_BYTES;
+const MAX_EDITED_FILE_BYTES: u64 = hafen_model::git::files::MAX_TOTAL_BYTES;
 /// The timeout of a push to the forge. It is shorter than the timeout of a fetch, because a user is waiting in the
 /// browser.
 const FORGE_PUSH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,7 +28,7 @@ const FORGE_PUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Reads a text file of a revision.
 pub(crate) async fn read_file(daemon: &Daemon, revision: Revision, path: String) -> Result<TextView, ApiError> {
     let view = TextView { path: path.clone(), revision: revision.to_string(), ..TextView::default() };
-    let bytes = run_git(daemon.repo(), move |repo| repo.file_reader(&revision, MAX_FILE_BYTES)?(&path))
+    let bytes = run_git(daemon.repo(), move |repo| repo.file_reader(&revision, MAX_EDITED_FILE_BYTES)?(&path))
         .await
         .map_err(ApiError::refused)?;
     let Some(Ok(text)) = bytes.map(String::from_utf8) else {
@@ -49,7 +49,7 @@ pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Ca
     let tip = state.git_tip().ok_or_else(ApiError::no_manifests)?;
     let revision = create_commit(daemon, &request, tip).await?;
     let push_request = push_request_for(&request, &revision, tip);
-    let checked_manifests = check_revision(daemon, &push_request).await?.manifests;
+    let checked_manifests = check_pushed_revision(daemon, &push_request).await?.manifests;
     let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
     let mut view = EditView {
         revision: revision.to_string(),
@@ -59,9 +59,10 @@ pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Ca
     };
 
     let mut refusal = checked_manifests.refusal;
-    let allows_rolled_back_commit = request.options.iter().any(|option| option == PushWaiver::AllowHeld.option_name());
+    let allows_rolled_back_commit =
+        request.options.iter().any(|option| option == PushCheckWaiver::AllowRolledBackCommit.option_name());
     if refusal.is_none() && state.rollout.git_tip.is_some() && !allows_rolled_back_commit {
-        refusal = Some(PushRefusal::IncludesRolledBack { tip: tip.clone() });
+        refusal = Some(PushRefusal::BuildsOnRolledBackCommit { tip: tip.clone() });
     }
     let Some(spec) = checked_manifests.spec else { return Ok(edit_outcome(view, refusal)) };
     view.needs_signature = signature_refusal(daemon.repo(), &state, &revision, &spec).await?.is_some();
@@ -102,7 +103,7 @@ fn push_request_for(request: &EditRequest, revision: &Revision, tip: &Revision) 
 /// Creates the commit on top of `tip`. Fails if the file has changed since the editor opened it.
 async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -> Result<Revision, ApiError> {
     let path = &request.path;
-    sessions::check_author(&request.author)?;
+    sessions::validate_git_author(&request.author)?;
     if !request.new {
         let opened_file = read_file(daemon, request.base.as_str().into(), path.clone()).await?;
         let current_file = read_file(daemon, tip.clone(), path.clone()).await?;
@@ -156,7 +157,7 @@ async fn deliver_to_forge(
     spec: &Spec,
     branch: &str,
 ) -> Result<Option<PushRefusal>, ApiError> {
-    match check_on_all_nodes(daemon, spec, &daemon.state()).await {
+    match check_files_on_all_nodes(daemon, spec, &daemon.state()).await {
         Ok(warnings) => view.warnings = warnings,
         Err(error) => return Ok(Some(error.into())),
     }

@@ -24,22 +24,23 @@ use tokio::sync::watch;
 /// The total time for verifying signatures in one request. It must stay below the client's timeout of 10 s.
 const SIGNATURE_TIME_BUDGET: Duration = Duration::from_secs(5);
 /// The maximum number of commits that `hafen history` returns.
-const MAX_COMMITS: usize = 500;
+const MAX_HISTORY_COMMITS: usize = 500;
 
 /// The target and the commits before it, newest first.
 pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<HistoryView, ApiError> {
     let state = daemon.log().state();
     let mut view = HistoryView::default();
     let Some(target) = target_revision(&state) else { return Ok(view) };
-    let commits: Vec<CommitInfo> = run_git(daemon.repo(), move |repo| repo.log(&target, limit.min(MAX_COMMITS)))
-        .await
-        .map_err(|error| ApiError::internal(format!("the history cannot be read here: {error}")))?;
+    let commits: Vec<CommitInfo> =
+        run_git(daemon.repo(), move |repo| repo.log(&target, limit.min(MAX_HISTORY_COMMITS)))
+            .await
+            .map_err(|error| ApiError::internal(format!("the history cannot be read here: {error}")))?;
     verify_signatures(daemon, &state, commits.iter().map(|commit| commit.revision.clone()).collect()).await;
-    let accepted_times = accepted_times(daemon);
+    let commit_acceptance_times = commit_acceptance_times(daemon);
     for commit in commits {
         view.commits.push(HistoryCommit {
-            standing: commit_standing(&state, &commit.revision),
-            accepted_ms: accepted_times.get(commit.revision.short()).copied(),
+            standing: commit_deployment_status(&state, &commit.revision),
+            accepted_ms: commit_acceptance_times.get(commit.revision.short()).copied(),
             signature: daemon.signatures().get(&commit.revision),
             revision: commit.revision.to_string(),
             author: commit.author,
@@ -52,7 +53,7 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
 
 /// Maps abbreviated commit ids to the time at which each commit last became the target. It covers only the events that
 /// this node still stores.
-fn accepted_times(daemon: &Daemon) -> BTreeMap<String, u64> {
+fn commit_acceptance_times(daemon: &Daemon) -> BTreeMap<String, u64> {
     let mut times = BTreeMap::new();
     for event in daemon.event_store.newest(usize::MAX) {
         if event.kind == EventKind::Target
@@ -65,7 +66,7 @@ fn accepted_times(daemon: &Daemon) -> BTreeMap<String, u64> {
 }
 
 /// Whether a commit is the target, the last good commit, or any other earlier commit.
-fn commit_standing(state: &State, revision: &Revision) -> Standing {
+fn commit_deployment_status(state: &State, revision: &Revision) -> Standing {
     if state.target.as_ref().is_some_and(|target| target.revision == *revision) {
         Standing::Target
     } else if state.last_good.as_ref().is_some_and(|target| target.revision == *revision) {
@@ -105,7 +106,7 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
     }
     let verification = run_git(daemon.repo(), move |repo| {
         let deadline = Instant::now() + SIGNATURE_TIME_BUDGET;
-        let policy = repo.load_policy(&target.revision, signature_rules(&spec))?;
+        let policy = repo.load_signature_policy(&target.revision, signature_rules(&spec))?;
         let mut verified_signatures = BTreeMap::new();
         for revision in revisions {
             let time_left = deadline.saturating_duration_since(Instant::now());

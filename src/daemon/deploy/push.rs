@@ -4,11 +4,11 @@
 //! objects. If the outcome of the proposal is unknown, the daemon waits briefly for the commit to become the target
 //! before it tells the user that the outcome is unknown.
 
-use super::check::{CheckedRevision, check_revision, target_revision};
-use super::check_files::check_on_all_nodes;
+use super::check::{CheckedRevision, check_pushed_revision, target_revision};
+use super::check_files::check_files_on_all_nodes;
 use super::git::{GitError, run_git};
 use super::refusal::PushRefusal;
-use super::sync::store_on_quorum;
+use super::sync::store_commit_on_quorum;
 use crate::shared::Daemon;
 use hafen_api::types::{CheckView, PushAnswer, PushRequest, PushView};
 use hafen_api::{ApiError, Caller};
@@ -83,12 +83,12 @@ pub(crate) async fn push_revision(
     caller: Caller,
 ) -> Result<PushReport, ApiError> {
     let push_guard = daemon.push_lock().lock().await;
-    let checked = check_revision(daemon, &request).await?;
+    let checked = check_pushed_revision(daemon, &request).await?;
     let revision = checked.revision.clone();
     let check = checked.manifests.view();
     let expected_tip = request.parent.as_deref().map(Revision::from);
     let mut warnings = Vec::new();
-    let outcome = push_checked(daemon, checked, expected_tip, &caller.name, &mut warnings).await?;
+    let outcome = propose_checked_revision(daemon, checked, expected_tip, &caller.name, &mut warnings).await?;
     drop(push_guard);
     if matches!(outcome, PushOutcome::Accepted) {
         advance_main_branch(daemon, revision.clone()).await;
@@ -98,14 +98,14 @@ pub(crate) async fn push_revision(
 
 /// Stores a checked revision on a quorum of voters, and proposes it as the new target. `expected_tip` is the commit at
 /// which the pushing user saw `main`.
-async fn push_checked(
+async fn propose_checked_revision(
     daemon: &Daemon,
     checked: CheckedRevision,
     expected_tip: Option<Revision>,
     by: &str,
     warnings: &mut Vec<String>,
 ) -> Result<PushOutcome, ApiError> {
-    let CheckedRevision { manifests, revision, options, checked_against } = checked;
+    let CheckedRevision { manifests, revision, options, target_at_check } = checked;
     let Some(spec) = manifests.spec else { return Ok(PushOutcome::Refused(PushRefusal::InvalidManifests)) };
     if let Some(refusal) = manifests.refusal {
         return Ok(PushOutcome::Refused(refusal));
@@ -118,7 +118,7 @@ async fn push_checked(
     if parent.as_ref() == Some(&revision) && tip == parent {
         return Ok(PushOutcome::Accepted);
     }
-    if checked_against != parent {
+    if target_at_check != parent {
         // Another push has changed the target since the check. The new target may have other rules, so the check is no
         // longer valid.
         return Ok(PushOutcome::Refused(PushRefusal::TargetMoved { current: parent }));
@@ -130,18 +130,18 @@ async fn push_checked(
         return Ok(PushOutcome::Refused(PushRefusal::DryRun));
     }
 
-    match check_on_all_nodes(daemon, &spec, &state).await {
+    match check_files_on_all_nodes(daemon, &spec, &state).await {
         Ok(file_warnings) => *warnings = file_warnings,
         Err(error) => return Ok(PushOutcome::Refused(error.into())),
     }
     protect_from_gc(daemon, revision.clone()).await?;
-    if let Err(error) = store_on_quorum(daemon, &revision, parent.as_ref()).await {
+    if let Err(error) = store_commit_on_quorum(daemon, &revision, parent.as_ref()).await {
         return Ok(PushOutcome::Refused(error.into()));
     }
 
     let mut commands = Vec::new();
     if options.allow_held
-        && let Some(hold) = state.rollout.matching_held_revision(&spec)
+        && let Some(hold) = state.rollout.matching_rolled_back_revision(&spec)
     {
         commands.push(Command::ReleaseHold { revision: hold.revision.clone(), by: by.to_owned() });
     }
@@ -170,7 +170,7 @@ async fn write_spec_to_log(daemon: &Daemon, mut spec: Spec) -> Result<Digest, Pu
         let command = Command::SpecChunk { digest, number: chunk_index, total, bytes };
         // A chunk of the spec has no effect until a `SetTarget` command follows, and none is sent after an error. So it
         // is safe to report the push as refused, even if this chunk was committed after all.
-        let applied = daemon.log().propose(vec![command]).await.map_err(PushRefusal::UploadFailed)?;
+        let applied = daemon.log().propose(vec![command]).await.map_err(PushRefusal::SpecUploadFailed)?;
         if let Some(Err(refusal)) = applied.answers.into_iter().next() {
             return Err(PushRefusal::Command(refusal));
         }
@@ -189,7 +189,7 @@ async fn propose_target(daemon: &Daemon, revision: &Revision, commands: Vec<Comm
             PushOutcome::Refused(PushRefusal::NotProposed(error))
         }
         Err(ProposeError::Unknown(reason)) => {
-            if wait_until_target(daemon, revision).await {
+            if wait_until_revision_is_target(daemon, revision).await {
                 return PushOutcome::Accepted;
             }
             PushOutcome::Unknown { reason }
@@ -199,7 +199,7 @@ async fn propose_target(daemon: &Daemon, revision: &Revision, commands: Vec<Comm
 
 /// Waits briefly for the revision to become the target, and returns whether it did. Used when the outcome of a proposal
 /// is unknown.
-async fn wait_until_target(daemon: &Daemon, revision: &Revision) -> bool {
+async fn wait_until_revision_is_target(daemon: &Daemon, revision: &Revision) -> bool {
     let mut states = daemon.log().watch_state();
     let becomes_target =
         states.wait_for(|state| state.target.as_ref().is_some_and(|target| &target.revision == revision));
@@ -209,7 +209,7 @@ async fn wait_until_target(daemon: &Daemon, revision: &Revision) -> bool {
 /// Moves the local branch `main` to the new commit at once, so that the pushing user's git shows the new tip. Otherwise
 /// the background task in the module `sync` would move it a little later.
 async fn advance_main_branch(daemon: &Daemon, revision: Revision) {
-    if let Err(GitError::Source(error)) = run_git(daemon.repo(), move |repo| repo.set_main(&revision)).await {
+    if let Err(GitError::Source(error)) = run_git(daemon.repo(), move |repo| repo.set_main_branch(&revision)).await {
         tracing::warn!(%error, "main could not be moved yet");
     }
 }

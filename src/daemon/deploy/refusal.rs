@@ -1,8 +1,8 @@
 //! The reasons for which a revision does not become the target.
 
 use super::check_files::UnusableFiles;
-use super::sync::TooFewCopies;
-use hafen_api::transport::backend::PushWaiver;
+use super::sync::CommitReplicationError;
+use hafen_api::transport::backend::PushCheckWaiver;
 use hafen_model::{ChangedPlanInput, PlanId, Revision};
 use hafen_plan::TargetRefusal;
 use hafen_state::Refusal;
@@ -17,7 +17,7 @@ pub(crate) enum PushRefusal {
     #[error("it is not the plan {agreed_plan} any more: {changed_input}; look at it again: hafen plan")]
     PlanChanged { agreed_plan: Box<PlanId>, changed_input: ChangedPlanInput },
     /// The manifests are valid, but the planner's checks forbid the change.
-    #[error("{}{}", .0, waiver_for(.0).map_or("", waiver_advice))]
+    #[error("{}{}", .0, push_option_overriding(.0).map_or("", push_option_advice))]
     Target(TargetRefusal),
     /// The Cluster document declares another manifest directory than `-o path` requests. The next push would then be
     /// read from the wrong directory.
@@ -35,7 +35,7 @@ pub(crate) enum PushRefusal {
     Signature(String),
     /// An edit in the web console builds on a commit that was rolled back, so it would apply that commit again.
     #[error("this also applies {}, from which the cluster has returned; if that is meant: -o allow-held", tip.short())]
-    IncludesRolledBack { tip: Revision },
+    BuildsOnRolledBackCommit { tip: Revision },
     /// Another push has changed the target in the meantime.
     #[error("{}; pull and push again", Refusal::TargetMoved { current: current.clone() })]
     TargetMoved { current: Option<Revision> },
@@ -44,10 +44,10 @@ pub(crate) enum PushRefusal {
     #[error(transparent)]
     UnusableFiles(#[from] UnusableFiles),
     #[error(transparent)]
-    TooFewCopies(#[from] TooFewCopies),
+    CommitReplicationError(#[from] CommitReplicationError),
     /// A chunk of the spec was not committed.
     #[error("no quorum: {0}")]
-    UploadFailed(ProposeError),
+    SpecUploadFailed(ProposeError),
     /// The command that sets the target did not reach the log.
     #[error(transparent)]
     NotProposed(ProposeError),
@@ -58,10 +58,10 @@ pub(crate) enum PushRefusal {
 
 impl PushRefusal {
     /// The push option that overrides this refusal, if the web console offers one.
-    pub fn waiver(&self) -> Option<PushWaiver> {
+    pub fn waiver(&self) -> Option<PushCheckWaiver> {
         match self {
-            Self::Target(refusal) => waiver_for(refusal),
-            Self::IncludesRolledBack { .. } => Some(PushWaiver::AllowHeld),
+            Self::Target(refusal) => push_option_overriding(refusal),
+            Self::BuildsOnRolledBackCommit { .. } => Some(PushCheckWaiver::AllowRolledBackCommit),
             Self::InvalidManifests
             | Self::PlanChanged { .. }
             | Self::DirectoryMismatch { .. }
@@ -70,8 +70,8 @@ impl PushRefusal {
             | Self::TargetMoved { .. }
             | Self::DryRun
             | Self::UnusableFiles(_)
-            | Self::TooFewCopies(_)
-            | Self::UploadFailed(_)
+            | Self::CommitReplicationError(_)
+            | Self::SpecUploadFailed(_)
             | Self::NotProposed(_)
             | Self::Command(_) => None,
         }
@@ -80,8 +80,8 @@ impl PushRefusal {
     /// Whether the cause is temporary, so that the same push may succeed later without any action by an operator.
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::TooFewCopies(_) | Self::TargetMoved { .. } => true,
-            Self::UploadFailed(error) | Self::NotProposed(error) => match error {
+            Self::CommitReplicationError(_) | Self::TargetMoved { .. } => true,
+            Self::SpecUploadFailed(error) | Self::NotProposed(error) => match error {
                 ProposeError::NoLeader | ProposeError::Unknown(_) => true,
                 ProposeError::TooLarge { .. } => false,
             },
@@ -92,7 +92,7 @@ impl PushRefusal {
             | Self::DirectoryMismatch { .. }
             | Self::Rewind
             | Self::Signature(_)
-            | Self::IncludesRolledBack { .. }
+            | Self::BuildsOnRolledBackCommit { .. }
             | Self::DryRun
             | Self::UnusableFiles(_) => false,
         }
@@ -108,32 +108,34 @@ impl From<Refusal> for PushRefusal {
     }
 }
 
-fn waiver_for(refusal: &TargetRefusal) -> Option<PushWaiver> {
+fn push_option_overriding(refusal: &TargetRefusal) -> Option<PushCheckWaiver> {
     match refusal {
-        TargetRefusal::Held { .. } => Some(PushWaiver::AllowHeld),
-        TargetRefusal::OutsideWindow { .. } => Some(PushWaiver::OutsideWindow),
-        TargetRefusal::StopsTooMany(_) | TargetRefusal::StopsTakenOver(_) | TargetRefusal::LeavesNoPrimary(_) => {
-            Some(PushWaiver::AllowRemovals)
-        }
-        TargetRefusal::RemovesUnmanaged(_) => Some(PushWaiver::Abandon),
+        TargetRefusal::Held { .. } => Some(PushCheckWaiver::AllowRolledBackCommit),
+        TargetRefusal::OutsideWindow { .. } => Some(PushCheckWaiver::OutsideWindow),
+        TargetRefusal::StopsTooManyResources(_)
+        | TargetRefusal::StopsPreexistingServices(_)
+        | TargetRefusal::LeavesNoPrimary(_) => Some(PushCheckWaiver::AllowRemovals),
+        TargetRefusal::RemovesUnmanaged(_) => Some(PushCheckWaiver::AbandonUnmanagedServices),
         TargetRefusal::Suspended(_)
-        | TargetRefusal::FilesNeedNewerNodes
-        | TargetRefusal::RenamesAmongOlderNodes(_)
+        | TargetRefusal::FileSetsNeedUpgradedNodes
+        | TargetRefusal::RenameNeedsUpgradedNodes(_)
         | TargetRefusal::ForgetsDivergedReplica { .. }
         | TargetRefusal::RefusedByState(_)
         | TargetRefusal::NoVoter
         | TargetRefusal::NoQuorum { .. }
-        | TargetRefusal::NoMember => None,
+        | TargetRefusal::NoJoinedNode => None,
     }
 }
 
 /// The suffix for a refusal message that tells the user which push option overrides the refusal.
-fn waiver_advice(waiver: PushWaiver) -> &'static str {
+fn push_option_advice(waiver: PushCheckWaiver) -> &'static str {
     match waiver {
-        PushWaiver::AllowHeld => "; fix or revert it, or if the fault was elsewhere: git push -o allow-held",
-        PushWaiver::OutsideWindow => "; if it cannot wait: git push -o outside-window",
-        PushWaiver::AllowRemovals => "; if that is meant: git push -o allow-removals",
-        PushWaiver::Abandon => "; to let go of it: -o abandon",
+        PushCheckWaiver::AllowRolledBackCommit => {
+            "; fix or revert it, or if the fault was elsewhere: git push -o allow-held"
+        }
+        PushCheckWaiver::OutsideWindow => "; if it cannot wait: git push -o outside-window",
+        PushCheckWaiver::AllowRemovals => "; if that is meant: git push -o allow-removals",
+        PushCheckWaiver::AbandonUnmanagedServices => "; to let go of it: -o abandon",
     }
 }
 
@@ -148,7 +150,7 @@ mod tests {
             PushRefusal::Target(TargetRefusal::Held { revision: tip.clone(), why: "db failed".into() }),
             PushRefusal::Target(TargetRefusal::OutsideWindow { disturbed: vec!["db".into()], opens: None }),
             PushRefusal::Target(TargetRefusal::LeavesNoPrimary("db".into())),
-            PushRefusal::IncludesRolledBack { tip },
+            PushRefusal::BuildsOnRolledBackCommit { tip },
         ];
         for refusal in refusals {
             let option = refusal.waiver().unwrap().option_name();

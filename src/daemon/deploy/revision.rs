@@ -6,15 +6,15 @@
 
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Revision;
-use hafen_source::{ReadLimits, Repo, SourceError};
+use hafen_source::{ManifestReadLimits, Repo, SourceError};
 
 /// Reads the manifests below `subdir` of a revision, with the overlay bases and templates that they use. The limits on
 /// the number and size of manifests apply to all directories together.
 pub fn read_manifests(repo: &Repo, revision: &Revision, subdir: &str) -> Result<SourceTree, SourceError> {
     let mut tree_reader =
-        TreeReader { repo, revision, remaining_limits: ReadLimits::default(), tree: SourceTree::default() };
+        TreeReader { repo, revision, remaining_limits: ManifestReadLimits::default(), tree: SourceTree::default() };
     let own_files = tree_reader.read_dir(subdir)?;
-    let files = manifest::add_base_files(own_files, |dir| tree_reader.read_base(dir))?;
+    let files = manifest::add_overlay_base_files(own_files, |dir| tree_reader.read_overlay_base(dir))?;
     let read_template = repo.file_reader(revision, hafen_files::MAX_TEMPLATE_BYTES as u64)?;
     let mut tree = tree_reader.tree;
     tree.files = manifest::add_template_files(files, read_template)?;
@@ -28,7 +28,7 @@ pub fn read_manifests(repo: &Repo, revision: &Revision, subdir: &str) -> Result<
 struct TreeReader<'a> {
     repo: &'a Repo,
     revision: &'a Revision,
-    remaining_limits: ReadLimits,
+    remaining_limits: ManifestReadLimits,
     /// The source tree under construction. The reader fills in only its list of skipped files.
     tree: SourceTree,
 }
@@ -47,7 +47,7 @@ impl TreeReader<'_> {
     }
 
     /// Reads the base of an overlay. A base that is missing or outside the repository has no files.
-    fn read_base(&mut self, dir: &str) -> Result<Vec<SourceFile>, SourceError> {
+    fn read_overlay_base(&mut self, dir: &str) -> Result<Vec<SourceFile>, SourceError> {
         if dir.split('/').any(|part| part == "..") {
             return Ok(Vec::new());
         }

@@ -16,38 +16,38 @@ use hafen_api::types::PushRequest;
 use hafen_api::{Access, Caller};
 use hafen_model::text::redact::redact;
 use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
-use hafen_net::RequestRetry;
+use hafen_net::RequestRetryPolicy;
 use hafen_source::{LocalRepoWatcher, watch_local_repo};
 use hafen_state::port::Log;
-use hafen_state::{Command, OUTBOX_LEVEL, State};
+use hafen_state::{COMMIT_STATUS_FEATURE_LEVEL, Command, State};
 use hyper::body::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The key under which `hafen status` shows a problem with `source.url`. See [`Daemon::set_condition`].
-pub(crate) const SOURCE_CONDITION: &str = "source";
+/// The key under which `hafen status` shows a problem with `source.url`. See [`Daemon::set_status_problem`].
+pub(crate) const GIT_SOURCE_PROBLEM_KEY: &str = "source";
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum time between two fetches. It limits the rate, because anybody can request a fetch through the webhook.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A source that cannot be read is tried again after this time, or after its interval if that is shorter.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// The timeout for sending a fetch request or a status message to another node. A lost status message does no harm,
 /// because it is sent again after the next fetch.
-const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of polling the remote git repository (`source.url`). It is reset when the `source` settings change.
 #[derive(Default)]
-struct SourceFollower {
+struct GitSourcePoller {
     source: Option<GitSource>,
     /// Watches the source repository for changes, if it is a local path.
     watch: Option<LocalRepoWatcher>,
-    rejected: Option<RejectedRevision>,
+    rejected_commit: Option<RejectedRevision>,
     /// A fetched commit that cannot become the target yet, and that was already reported to the forge as pending.
     pending_revision: Option<Revision>,
-    unreadable_since: Option<jiff::Timestamp>,
+    fetch_failing_since: Option<jiff::Timestamp>,
 }
 
 /// A fetched commit that was refused. `tip` is the commit at which the cluster's `main` was at that time. The refused
@@ -59,23 +59,23 @@ struct RejectedRevision {
     condition: String,
 }
 
-impl SourceFollower {
+impl GitSourcePoller {
     /// The time until the next regular fetch.
     fn poll_interval(&self, source: &GitSource) -> Duration {
         let mut interval = source.interval;
-        if self.unreadable_since.is_some() {
-            interval = interval.min(RETRY_INTERVAL);
+        if self.fetch_failing_since.is_some() {
+            interval = interval.min(FETCH_RETRY_INTERVAL);
         }
         interval.max(MIN_FETCH_INTERVAL)
     }
 
     /// The status message for a commit that was refused and must not be tried again. `None` if the commit may be tried.
-    fn rejection(&self, state: &State, revision: &Revision) -> Option<&str> {
-        let rejected = self.rejected.as_ref()?;
-        if rejected.revision != *revision || rejected.tip.as_ref() != state.git_tip() {
+    fn rejection_message(&self, state: &State, revision: &Revision) -> Option<&str> {
+        let rejected_commit = self.rejected_commit.as_ref()?;
+        if rejected_commit.revision != *revision || rejected_commit.tip.as_ref() != state.git_tip() {
             return None;
         }
-        Some(&rejected.condition)
+        Some(&rejected_commit.condition)
     }
 
     /// Records that a fetched commit was refused, either for good or only for now. Returns the commit status to report
@@ -89,7 +89,8 @@ impl SourceFollower {
     ) -> Option<CommitState> {
         if accepts_changes_now(state) && !refusal.is_transient() {
             let tip = state.git_tip().cloned();
-            self.rejected = Some(RejectedRevision { revision: revision.clone(), tip, condition: condition.to_owned() });
+            self.rejected_commit =
+                Some(RejectedRevision { revision: revision.clone(), tip, condition: condition.to_owned() });
             return Some(CommitState::Failure);
         }
         if self.pending_revision.as_ref() == Some(revision) {
@@ -101,22 +102,22 @@ impl SourceFollower {
 }
 
 /// Polls the remote git repository (`source.url`) and applies its new commits, for as long as the daemon runs.
-pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
+pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
     let (hint_sender, mut hints) = mpsc::channel(1);
     daemon.set_fetch_request_sender(hint_sender.clone());
-    let mut follower = SourceFollower::default();
+    let mut follower = GitSourcePoller::default();
     let mut states = daemon.log().watch_state();
     let mut raft_status = daemon.log().watch_view();
     let mut last_fetch_at: Option<Instant> = None;
     let mut is_fetch_requested = false;
     loop {
-        let source = followed_source(&states.borrow_and_update());
+        let source = remote_git_source(&states.borrow_and_update());
         let is_leader = raft_status.borrow_and_update().leadership.is_self;
         if follower.source != source {
             if source.is_none() {
-                daemon.set_condition(SOURCE_CONDITION, None);
+                daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, None);
             }
-            follower = SourceFollower { source: source.clone(), ..SourceFollower::default() };
+            follower = GitSourcePoller { source: source.clone(), ..GitSourcePoller::default() };
         }
         let mut next_poll_delay = None;
         if let Some(source) = &source
@@ -127,15 +128,15 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
                 follower.watch = watch_local_repo(url, hint_sender.clone()).unwrap_or(None);
             }
             if is_leader {
-                poll_source(&daemon, url, &source.branch, &mut follower).await;
+                fetch_and_apply_commit(&daemon, url, &source.branch, &mut follower).await;
                 last_fetch_at = Some(Instant::now());
                 next_poll_delay = Some(follower.poll_interval(source));
-                if follower.unreadable_since.is_some() {
+                if follower.fetch_failing_since.is_some() {
                     // The watched directory may have been moved away, so create a new watch.
                     follower.watch = None;
                 }
             } else if is_fetch_requested {
-                forward_hint_to_leader(&daemon).await;
+                ask_leader_to_fetch(&daemon).await;
                 last_fetch_at = Some(Instant::now());
             }
         }
@@ -143,7 +144,7 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
             hint = hints.recv() => is_fetch_requested = hint.is_some(),
-            changed = states.wait_for(|state| followed_source(state) != source) => if changed.is_err() { return },
+            changed = states.wait_for(|state| remote_git_source(state) != source) => if changed.is_err() { return },
             changed = raft_status.wait_for(|status| status.leadership.is_self != is_leader) => if changed.is_err() { return },
             () = tokio::time::sleep(next_poll_delay.unwrap_or(Duration::MAX)), if next_poll_delay.is_some() => {}
         }
@@ -154,7 +155,7 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
 }
 
 /// The `source` settings of the target, if they have a URL to fetch from.
-fn followed_source(state: &State) -> Option<GitSource> {
+fn remote_git_source(state: &State) -> Option<GitSource> {
     state.spec()?.cluster.source.clone().filter(|source| source.url.is_some())
 }
 
@@ -163,28 +164,28 @@ fn accepts_changes_now(state: &State) -> bool {
     let now = jiff::Timestamp::now();
     let is_window_open =
         state.spec().is_none_or(|spec| ChangeWindow::check_any_open(&spec.cluster.change_windows, now).is_ok());
-    is_window_open && state.suspension_reason().is_none()
+    is_window_open && state.deploy_suspension_reason().is_none()
 }
 
 /// Fetches the remote branch. If it has a new commit, tries to make that commit the target.
-async fn poll_source(daemon: &Daemon, url: &str, branch: &str, follower: &mut SourceFollower) {
+async fn fetch_and_apply_commit(daemon: &Daemon, url: &str, branch: &str, follower: &mut GitSourcePoller) {
     let revision = match fetch(daemon, url.to_owned(), branch.to_owned()).await {
         Ok(revision) => revision,
         Err(error) => {
-            let since = follower.unreadable_since.get_or_insert_with(jiff::Timestamp::now);
+            let since = follower.fetch_failing_since.get_or_insert_with(jiff::Timestamp::now);
             let since = since.strftime("%Y-%m-%dT%H:%M:%SZ");
             broadcast_source_problem(daemon, Some(format!("the source {url} cannot be read since {since}: {error}")));
             return;
         }
     };
-    follower.unreadable_since = None;
+    follower.fetch_failing_since = None;
     let state = daemon.log().state();
     if state.git_tip() == Some(&revision) {
         broadcast_source_problem(daemon, rollback_message(&state, &revision, url));
-    } else if let Some(condition) = follower.rejection(&state, &revision) {
+    } else if let Some(condition) = follower.rejection_message(&state, &revision) {
         broadcast_source_problem(daemon, Some(condition.to_owned()));
     } else {
-        push_fetched(daemon, &state, &revision, url, follower).await;
+        propose_fetched_commit(daemon, &state, &revision, url, follower).await;
     }
 }
 
@@ -206,7 +207,13 @@ fn rollback_message(state: &State, revision: &Revision, url: &str) -> Option<Str
 }
 
 /// Tries to make a fetched commit the target. A refusal is shown in `hafen status` and reported to the forge.
-async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: &str, follower: &mut SourceFollower) {
+async fn propose_fetched_commit(
+    daemon: &Daemon,
+    state: &State,
+    revision: &Revision,
+    url: &str,
+    follower: &mut GitSourcePoller,
+) {
     let request = PushRequest {
         revision: revision.to_string(),
         parent: state.git_tip().map(ToString::to_string),
@@ -240,21 +247,28 @@ async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: 
 /// of them.
 fn broadcast_source_problem(daemon: &Daemon, condition: Option<String>) {
     let body = Bytes::from(serde_json::to_vec(&condition).unwrap_or_else(|_| b"null".to_vec()));
-    daemon.set_condition(SOURCE_CONDITION, condition);
+    daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, condition);
     for peer in daemon.peers().addresses().into_keys() {
         let peers = daemon.peers().clone();
         let body = body.clone();
         tokio::spawn(async move {
             // A node that misses this message gets it after the next fetch.
-            let _ = peers.post(&peer, "/node/source/condition", body, PEER_TIMEOUT, RequestRetry::Idempotent).await;
+            let _ = peers
+                .post(&peer, "/node/source/condition", body, PEER_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent)
+                .await;
         });
     }
 }
 
-async fn forward_hint_to_leader(daemon: &Daemon) {
+async fn ask_leader_to_fetch(daemon: &Daemon) {
     if let Some(leader) = daemon.log().leadership().leader {
-        let request =
-            daemon.peers().post(&leader, "/node/source/hint", Bytes::new(), PEER_TIMEOUT, RequestRetry::Idempotent);
+        let request = daemon.peers().post(
+            &leader,
+            "/node/source/hint",
+            Bytes::new(),
+            PEER_REQUEST_TIMEOUT,
+            RequestRetryPolicy::Idempotent,
+        );
         if let Err(error) = request.await {
             tracing::info!(%leader, %error, "the leader was not told of a change of the source");
         }
@@ -268,7 +282,9 @@ async fn forward_hint_to_leader(daemon: &Daemon) {
 async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state: CommitState, reason: &str) {
     let state = daemon.log().state();
     let Some(leader) = &state.leader else { return };
-    if leader.node != daemon.node_config().name || state.forge_config().is_none() || state.feature_level < OUTBOX_LEVEL
+    if leader.node != daemon.node_config().name
+        || state.git_hosting_config().is_none()
+        || state.feature_level < COMMIT_STATUS_FEATURE_LEVEL
     {
         return;
     }
@@ -286,7 +302,7 @@ async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::deploy::sync::TooFewCopies;
+    use crate::deploy::sync::CommitReplicationError;
     use hafen_plan::TargetRefusal;
     use hafen_state::port::ProposeError;
 
@@ -295,14 +311,18 @@ mod tests {
         let state = State::default();
         let revision = Revision::new("a".repeat(40));
         for refusal in [
-            PushRefusal::TooFewCopies(TooFewCopies::VotersFailed { stored: 1, quorum: 2, failures: Vec::new() }),
-            PushRefusal::UploadFailed(ProposeError::NoLeader),
+            PushRefusal::CommitReplicationError(CommitReplicationError::TooFewVotersStored {
+                stored: 1,
+                quorum: 2,
+                failures: Vec::new(),
+            }),
+            PushRefusal::SpecUploadFailed(ProposeError::NoLeader),
             PushRefusal::NotProposed(ProposeError::NoLeader),
             PushRefusal::Target(TargetRefusal::NoQuorum { reachable: 1, voters: 3 }),
         ] {
-            let mut follower = SourceFollower::default();
+            let mut follower = GitSourcePoller::default();
             let first_status = follower.record_refusal(&state, &revision, &refusal, "refused");
-            assert_eq!(follower.rejection(&state, &revision), None, "{refusal:?}");
+            assert_eq!(follower.rejection_message(&state, &revision), None, "{refusal:?}");
             assert_eq!(first_status, Some(CommitState::Pending));
             assert_eq!(follower.record_refusal(&state, &revision, &refusal, "refused"), None, "the forge knows");
         }
@@ -312,10 +332,10 @@ mod tests {
     fn a_revision_with_invalid_manifests_is_not_tried_again() {
         let state = State::default();
         let revision = Revision::new("a".repeat(40));
-        let mut follower = SourceFollower::default();
+        let mut follower = GitSourcePoller::default();
         let status = follower.record_refusal(&state, &revision, &PushRefusal::InvalidManifests, "refused");
         assert_eq!(status, Some(CommitState::Failure));
-        assert_eq!(follower.rejection(&state, &revision), Some("refused"));
-        assert_eq!(follower.rejection(&state, &Revision::new("b".repeat(40))), None);
+        assert_eq!(follower.rejection_message(&state, &revision), Some("refused"));
+        assert_eq!(follower.rejection_message(&state, &Revision::new("b".repeat(40))), None);
     }
 }

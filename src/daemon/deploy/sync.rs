@@ -9,8 +9,8 @@ use crate::shared::Daemon;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hafen_model::{NodeId, Revision};
-use hafen_net::{NetError, RequestRetry};
-use hafen_source::PackProgress;
+use hafen_net::{NetError, RequestRetryPolicy};
+use hafen_source::PackDownloadProgress;
 use hafen_state::port::Log;
 use hyper::body::Bytes;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The pause between two attempts to fetch missing git objects from other nodes.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const FETCH_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout of one request for a git packfile. If building the packfile takes longer, the other node continues to
 /// build it, so that a later request can download it.
-const PACK_TIMEOUT: Duration = Duration::from_secs(60);
+const PACKFILE_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a voter has not stored a revision, or why a peer has not delivered one.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TransferError {
+pub(crate) enum GitTransferError {
     #[error(transparent)]
     Git(#[from] GitError),
     #[error(transparent)]
@@ -36,37 +36,37 @@ pub(crate) enum TransferError {
 
 /// Why a pushed revision is not stored on a quorum of voters.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TooFewCopies {
+pub(crate) enum CommitReplicationError {
     #[error(transparent)]
     PackFailed(#[from] GitError),
     #[error("only {stored} of {quorum} voters could store it ({})", describe_failures(failures))]
-    VotersFailed { stored: usize, quorum: usize, failures: Vec<(NodeId, TransferError)> },
+    TooFewVotersStored { stored: usize, quorum: usize, failures: Vec<(NodeId, GitTransferError)> },
 }
 
 /// Why `main` could not be moved to a revision.
 #[derive(Debug, thiserror::Error)]
-enum UpdateError {
+enum MainBranchUpdateError {
     #[error(transparent)]
     Git(#[from] GitError),
     #[error("{}", describe_failures(.0))]
-    PeersFailed(Vec<(NodeId, TransferError)>),
+    PeersFailed(Vec<(NodeId, GitTransferError)>),
 }
 
 /// Keeps the local branch `main` at the commit that the log names, for as long as the daemon runs. Sends each commit id
 /// to `local_revision` once the local repository has its objects.
-pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Sender<Option<Revision>>) {
+pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::Sender<Option<Revision>>) {
     let mut states = daemon.log().watch_state();
     let mut last_published_revision = None;
     loop {
         let state = states.borrow_and_update().clone();
         let target = state.git_tip().cloned();
         if let Some(revision) = &target
-            && let Err(error) = update_main(&daemon, revision).await
+            && let Err(error) = update_main_branch(&daemon, revision).await
         {
             tracing::warn!(revision = %revision.short(), %error, "the target's objects are not here yet");
             tokio::select! {
                 () = daemon.shutdown_token().cancelled() => return,
-                () = tokio::time::sleep(RETRY_PAUSE) => {}
+                () = tokio::time::sleep(FETCH_RETRY_PAUSE) => {}
             }
             continue;
         }
@@ -83,18 +83,18 @@ pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Se
 }
 
 /// Sets `main` to this revision. Gets missing objects from any peer that has them.
-async fn update_main(daemon: &Daemon, revision: &Revision) -> Result<(), UpdateError> {
+async fn update_main_branch(daemon: &Daemon, revision: &Revision) -> Result<(), MainBranchUpdateError> {
     let main_tip_revision = run_git(daemon.repo(), |repo| repo.main_tip()).await?;
     if main_tip_revision.as_ref() == Some(revision) {
         return Ok(());
     }
-    if !try_protect_objects(daemon, revision.clone()).await? {
+    if !protect_commit_if_complete(daemon, revision.clone()).await? {
         fetch_from_any_peer(daemon, revision, main_tip_revision.as_ref()).await?;
     }
     let revision = revision.clone();
     run_git(daemon.repo(), move |repo| {
         if repo.main_tip()?.as_ref() != Some(&revision) {
-            repo.set_main(&revision)?;
+            repo.set_main_branch(&revision)?;
         }
         Ok(())
     })
@@ -104,12 +104,16 @@ async fn update_main(daemon: &Daemon, revision: &Revision) -> Result<(), UpdateE
 
 /// Protects the git objects of a commit from garbage collection. Returns false if some of them are missing from the
 /// local repository.
-async fn try_protect_objects(daemon: &Daemon, revision: Revision) -> Result<bool, GitError> {
+async fn protect_commit_if_complete(daemon: &Daemon, revision: Revision) -> Result<bool, GitError> {
     run_git(daemon.repo(), move |repo| Ok(repo.has_commit(&revision)? && repo.protect_from_gc(&revision).is_ok())).await
 }
 
 /// Asks one peer after another for the objects of a revision. `base` is a revision that this node already has.
-async fn fetch_from_any_peer(daemon: &Daemon, revision: &Revision, base: Option<&Revision>) -> Result<(), UpdateError> {
+async fn fetch_from_any_peer(
+    daemon: &Daemon,
+    revision: &Revision,
+    base: Option<&Revision>,
+) -> Result<(), MainBranchUpdateError> {
     let base_revision = base.map(ToString::to_string).unwrap_or_default();
     let mut failures = Vec::new();
     for peer in daemon.peers().addresses().into_keys() {
@@ -118,7 +122,7 @@ async fn fetch_from_any_peer(daemon: &Daemon, revision: &Revision, base: Option<
             Err(error) => failures.push((peer, error)),
         }
     }
-    Err(UpdateError::PeersFailed(failures))
+    Err(MainBranchUpdateError::PeersFailed(failures))
 }
 
 /// Downloads the git objects of a commit from one peer, as a packfile in several parts. After an error, the received
@@ -128,27 +132,28 @@ async fn fetch_from_peer(
     peer: &NodeId,
     revision: &Revision,
     base_revision: &str,
-) -> Result<(), TransferError> {
+) -> Result<(), GitTransferError> {
     while !daemon.shutdown_token().is_cancelled() {
-        let PackProgress { pack, bytes } = run_git(daemon.repo(), |repo| Ok(repo.pack_progress())).await?;
+        let PackDownloadProgress { pack, bytes } =
+            run_git(daemon.repo(), |repo| Ok(repo.pack_download_progress())).await?;
         // Nodes of release 0.1 ignore `pack` and `from`, and send the whole pack.
         let path = format!("/node/git/pack?revision={revision}&have={base_revision}&pack={pack}&from={bytes}");
-        let part = daemon.peers().get(peer, &path, PACK_TIMEOUT).await?;
+        let part = daemon.peers().get(peer, &path, PACKFILE_REQUEST_TIMEOUT).await?;
         let revision = revision.clone();
-        let is_complete = run_git(daemon.repo(), move |repo| repo.receive_part(&part, &revision)).await?;
+        let is_complete = run_git(daemon.repo(), move |repo| repo.store_received_pack_part(&part, &revision)).await?;
         if is_complete {
             return Ok(());
         }
     }
-    Err(TransferError::ShuttingDown)
+    Err(GitTransferError::ShuttingDown)
 }
 
 /// Stores a pushed revision on enough voters for a quorum. This node counts if it is a voter.
-pub(crate) async fn store_on_quorum(
+pub(crate) async fn store_commit_on_quorum(
     daemon: &Daemon,
     revision: &Revision,
     base: Option<&Revision>,
-) -> Result<(), TooFewCopies> {
+) -> Result<(), CommitReplicationError> {
     let voters = daemon.log().leadership().voters;
     let this_node = &daemon.node_config().name;
     let quorum = voters.len() / 2 + 1;
@@ -173,17 +178,20 @@ pub(crate) async fn store_on_quorum(
             return Ok(());
         }
     }
-    Err(TooFewCopies::VotersFailed { stored, quorum, failures })
+    Err(CommitReplicationError::TooFewVotersStored { stored, quorum, failures })
 }
 
-async fn send_pack(daemon: &Daemon, voter: &NodeId, pack: Bytes, revision: &Revision) -> Result<(), TransferError> {
+async fn send_pack(daemon: &Daemon, voter: &NodeId, pack: Bytes, revision: &Revision) -> Result<(), GitTransferError> {
     let path = format!("/node/git/pack?revision={revision}");
-    match daemon.peers().post(voter, &path, pack, PACK_TIMEOUT, RequestRetry::Idempotent).await {
+    match daemon.peers().post(voter, &path, pack, PACKFILE_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent).await {
         Ok(_) => Ok(()),
         // The voter lacks the base commit of this incremental packfile, so send a complete packfile.
         Err(NetError::Status { .. }) => {
             let full_pack = build_pack(daemon, revision.clone(), None).await?;
-            daemon.peers().post(voter, &path, full_pack, PACK_TIMEOUT, RequestRetry::Idempotent).await?;
+            daemon
+                .peers()
+                .post(voter, &path, full_pack, PACKFILE_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent)
+                .await?;
             Ok(())
         }
         Err(error) => Err(error.into()),
@@ -195,7 +203,7 @@ async fn build_pack(daemon: &Daemon, revision: Revision, base: Option<Revision>)
     run_git(daemon.repo(), move |repo| repo.pack(&revision, base.as_slice())).await.map(Bytes::from)
 }
 
-fn describe_failures(failures: &[(NodeId, TransferError)]) -> String {
+fn describe_failures(failures: &[(NodeId, GitTransferError)]) -> String {
     let descriptions: Vec<String> = failures.iter().map(|(node, error)| format!("{node}: {error}")).collect();
     descriptions.join("; ")
 }

@@ -29,9 +29,9 @@ pub type RenumberedAddresses = BTreeMap<NodeId, Vec<IpAddr>>;
 const LISTEN_BACKLOG: u32 = 1024;
 /// The key under which `hafen status` shows an address problem: the machine lacks a configured address, or git has
 /// outdated addresses.
-const ADDRESS_CONDITION: &str = "addresses";
+const ADDRESS_PROBLEM_KEY: &str = "addresses";
 /// The pause between two attempts to listen on a configured address that the machine does not have yet.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const LISTEN_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
 pub struct RenumberOptions {
@@ -108,7 +108,7 @@ fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
 
 /// Opens a listener on each new address that git assigns to this node, and passes it to `serve`. `bound_addresses` are
 /// the addresses that already have a listener. Runs until the daemon ends.
-pub(crate) async fn follow_addresses(
+pub(crate) async fn listen_on_new_addresses(
     daemon: Arc<Daemon>,
     dir: PathBuf,
     mut bound_addresses: BTreeSet<IpAddr>,
@@ -132,7 +132,8 @@ pub(crate) async fn follow_addresses(
                 Err(error) => missing_addresses.push(format!("{address} ({error})")),
             }
         }
-        if let Some(next_config) = updated_config(&config, &state, desired, missing_addresses.is_empty()) {
+        if let Some(next_config) = config_with_updated_addresses(&config, &state, desired, missing_addresses.is_empty())
+        {
             if next_config.addresses != config.addresses {
                 switch_addresses(&daemon, &next_config);
             }
@@ -141,11 +142,11 @@ pub(crate) async fn follow_addresses(
                 Err(error) => tracing::warn!(%error, "failed to store the addresses of this node"),
             }
         }
-        daemon.set_condition(ADDRESS_CONDITION, address_condition(&config, &state, &missing_addresses));
+        daemon.set_status_problem(ADDRESS_PROBLEM_KEY, address_problem_message(&config, &state, &missing_addresses));
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_PAUSE), if !missing_addresses.is_empty() => {}
+            () = tokio::time::sleep(LISTEN_RETRY_PAUSE), if !missing_addresses.is_empty() => {}
         }
     }
 }
@@ -160,7 +161,7 @@ fn switch_addresses(daemon: &Daemon, config: &LocalNodeConfig) {
 }
 
 /// The addresses of a node according to the cluster: those in git, or else those that the node had when it joined.
-fn agreed_addresses<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
+fn cluster_known_addresses<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
     let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
     addresses_in_git.filter(|addresses| !addresses.is_empty()).or_else(|| Some(&state.admitted.get(name)?.addresses))
 }
@@ -173,10 +174,10 @@ fn desired_addresses(config: &LocalNodeConfig, state: &State) -> Vec<IpAddr> {
 }
 
 /// The nodes whose addresses from `hafen renumber` are not in git yet.
-fn renumbered_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -> Vec<&'a str> {
+fn renumbered_nodes_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -> Vec<&'a str> {
     let mut names = Vec::new();
     for (name, addresses) in &config.renumbered {
-        if agreed_addresses(state, name).is_some_and(|agreed| agreed != addresses) {
+        if cluster_known_addresses(state, name).is_some_and(|agreed| agreed != addresses) {
             names.push(name.as_str());
         }
     }
@@ -184,7 +185,7 @@ fn renumbered_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -> Vec<
 }
 
 /// The node's configuration with updated addresses. `None` if nothing has changed.
-fn updated_config(
+fn config_with_updated_addresses(
     config: &LocalNodeConfig,
     state: &State,
     desired: Vec<IpAddr>,
@@ -199,14 +200,14 @@ fn updated_config(
     }
     // If the state lists no admitted node, this node has not received the cluster's state yet, and does not know the
     // addresses in git.
-    if !state.admitted.is_empty() && renumbered_not_in_git(config, state).is_empty() {
+    if !state.admitted.is_empty() && renumbered_nodes_not_in_git(config, state).is_empty() {
         new_config.renumbered.clear();
     }
     if new_config == *config { None } else { Some(new_config) }
 }
 
 /// The message for `hafen status` if the machine lacks a configured address, or if git has outdated addresses.
-fn address_condition(config: &LocalNodeConfig, state: &State, missing_addresses: &[String]) -> Option<String> {
+fn address_problem_message(config: &LocalNodeConfig, state: &State, missing_addresses: &[String]) -> Option<String> {
     let this_node = &config.name;
     if !missing_addresses.is_empty() {
         let current_addresses: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
@@ -217,7 +218,7 @@ fn address_condition(config: &LocalNodeConfig, state: &State, missing_addresses:
             current_addresses.join(", ")
         ));
     }
-    let outdated_nodes = renumbered_not_in_git(config, state);
+    let outdated_nodes = renumbered_nodes_not_in_git(config, state);
     if outdated_nodes.is_empty() {
         return None;
     }
@@ -270,13 +271,13 @@ mod tests {
         let (old, state) = (config(), state(11, 2));
         let desired = desired_addresses(&old, &state);
         assert_eq!(desired, ip(11));
-        let waiting =
-            updated_config(&old, &state, desired.clone(), false).expect("it remembers them for its next start");
+        let waiting = config_with_updated_addresses(&old, &state, desired.clone(), false)
+            .expect("it remembers them for its next start");
         assert_eq!((&waiting.addresses, &waiting.pending_addresses), (&ip(1), &ip(11)));
-        assert_eq!(updated_config(&waiting, &state, desired.clone(), false), None, "once");
-        let condition = address_condition(&waiting, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
+        assert_eq!(config_with_updated_addresses(&waiting, &state, desired.clone(), false), None, "once");
+        let condition = address_problem_message(&waiting, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
         assert!(condition.starts_with("n1 waits for its address 192.0.2.11"), "{condition}");
-        let moved = updated_config(&waiting, &state, desired, true).expect("it moves");
+        let moved = config_with_updated_addresses(&waiting, &state, desired, true).expect("it moves");
         assert_eq!((&moved.addresses, moved.pending_addresses.is_empty()), (&ip(11), true));
     }
 
@@ -286,11 +287,11 @@ mod tests {
         let renumbered = LocalNodeConfig { addresses: ip(11), renumbered: moved, ..config() };
         let old = state(1, 2);
         assert_eq!(desired_addresses(&renumbered, &old), ip(11));
-        assert_eq!(updated_config(&renumbered, &old, ip(11), true), None);
-        assert!(address_condition(&renumbered, &old, &[]).expect("git is behind").contains("for n1, n2"));
+        assert_eq!(config_with_updated_addresses(&renumbered, &old, ip(11), true), None);
+        assert!(address_problem_message(&renumbered, &old, &[]).expect("git is behind").contains("for n1, n2"));
         let pushed = state(11, 12);
-        let settled = updated_config(&renumbered, &pushed, ip(11), true).expect("it forgets them");
-        assert!(settled.renumbered.is_empty() && address_condition(&settled, &pushed, &[]).is_none());
+        let settled = config_with_updated_addresses(&renumbered, &pushed, ip(11), true).expect("it forgets them");
+        assert!(settled.renumbered.is_empty() && address_problem_message(&settled, &pushed, &[]).is_none());
     }
 
     #[test]

@@ -16,12 +16,12 @@ use hafen_api::{ApiError, ErrorCode};
 use hafen_model::NodeId;
 use hafen_net::JoinRequest;
 use hafen_state::port::Log;
-use hafen_state::{Command, Membership, SECTIONS_LEVEL, State};
+use hafen_state::{Command, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::time::Duration;
 
 /// How long to wait until the leader has removed the previous member with the same name. The joining machine's own
 /// timeout is longer.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+const OLD_MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The result of admitting a new machine to the cluster.
 pub(crate) struct MachineAdmission {
@@ -36,19 +36,19 @@ pub(crate) struct MachineAdmission {
 pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<MachineAdmission, ApiError> {
     let JoinRequest { token, name, addresses, port, .. } = request;
     let state = daemon.log().state();
-    let supports_machine_numbers = state.feature_level >= SECTIONS_LEVEL;
+    let supports_machine_numbers = state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
     let mut predecessor_note = None;
     if supports_machine_numbers && state.admitted.contains_key(name) {
         if !state.is_node_name_vacant(name) {
             return Err(name_taken_error(&state, name, &daemon.node_config().name));
         }
-        predecessor_note = Some(describe_predecessor(&state, name));
+        predecessor_note = Some(describe_replaced_machine(&state, name));
         daemon.commit(vec![Command::Vacate { node: name.clone() }]).await?;
     }
     if supports_machine_numbers {
         let mut raft_status = daemon.log().watch_view();
         let member_removal = raft_status.wait_for(|status| !status.members.contains_key(name));
-        if !matches!(tokio::time::timeout(REMOVAL_TIMEOUT, member_removal).await, Ok(Ok(_))) {
+        if !matches!(tokio::time::timeout(OLD_MEMBER_REMOVAL_TIMEOUT, member_removal).await, Ok(Ok(_))) {
             let message = format!("the earlier {name} could not be removed from the voters in time");
             return Err(ApiError::new(ErrorCode::TimedOut, message).hint(
                 "`hafen status` on a node of the cluster shows whether it has a quorum; then repeat this command",
@@ -64,7 +64,7 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
 }
 
 /// A note for the user who joins a machine under a name that was in use. It says why the name is free again.
-fn describe_predecessor(state: &State, name: &NodeId) -> String {
+fn describe_replaced_machine(state: &State, name: &NodeId) -> String {
     match state.nodes.get(name).map(|node| node.membership) {
         None => format!("an earlier join as {name} did not end: this one begins anew"),
         Some(Membership::Left) => format!("this machine takes the place of {name}, which had left"),
@@ -80,7 +80,7 @@ fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiErro
     let message =
         format!("there is a node {name} already{membership_suffix}, and nothing proves that its machine is off");
     let mut error = ApiError::new(ErrorCode::Unsafe, message);
-    if let Some((_, attempt)) = state.open_attempt(name) {
+    if let Some((_, attempt)) = state.open_fence_attempt(name) {
         let executor = &attempt.executor_node;
         return error.hint(format!(
             "{executor} is switching it off now: repeat this command as soon as `hafen status` on {this_node} shows it as Fenced"
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
     use hafen_model::{AttemptId, FencingAction, Incarnation};
     use hafen_state::testing::TestCluster;
-    use hafen_state::{FenceAttempt, NodeState, SwitchOnState};
+    use hafen_state::{FenceAttempt, NodeState, PowerOnAfterFenceState};
 
     fn state_with_n3(membership: Membership) -> State {
         let mut state = TestCluster::new(&["n1", "n2", "n3"]).state;
@@ -143,7 +143,7 @@ mod tests {
             reason: String::new(),
             outcome: None,
             ended_ms: 0,
-            switch_on: SwitchOnState::NotWanted,
+            switch_on: PowerOnAfterFenceState::NotWanted,
         };
         state.attempts.insert(AttemptId(1), attempt);
         let being_fenced = name_taken_error(&state, &"n3".into(), &"n1".into());
@@ -156,8 +156,8 @@ mod tests {
     #[test]
     fn an_unfinished_join_and_a_fenced_machine_get_different_notes() {
         let mut state = state_with_n3(Membership::Fenced);
-        assert!(describe_predecessor(&state, &"n3".into()).contains("proven off"));
+        assert!(describe_replaced_machine(&state, &"n3".into()).contains("proven off"));
         state.nodes.remove("n3");
-        assert!(describe_predecessor(&state, &"n3".into()).contains("begins anew"));
+        assert!(describe_replaced_machine(&state, &"n3".into()).contains("begins anew"));
     }
 }

@@ -18,10 +18,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// The pause between two attempts to change the members of the Raft log.
-const CHANGE_PAUSE: Duration = Duration::from_millis(500);
+const MEMBERSHIP_CHANGE_PAUSE: Duration = Duration::from_millis(500);
 /// The maximum number of alternative address lists per peer. The limit exists because heartbeats are sent to all of
 /// them.
-const MAX_ADDRESS_LISTS: usize = 6;
+const MAX_ALTERNATE_ADDRESS_LISTS: usize = 6;
 
 /// The addresses of all other members. For each member, the order is: addresses from `hafen renumber`, from its Node
 /// document, and from the time it joined. All are included, because during an address change the member may listen on
@@ -56,7 +56,7 @@ fn with_previous_addresses(
         let Some(previous_peer) = previous.get(name) else { continue };
         let lists = std::iter::once(&previous_peer.addresses).chain(&previous_peer.alternate_addresses);
         for list in lists.filter(|list| !list.is_empty()) {
-            if peer.alternate_addresses.len() < MAX_ADDRESS_LISTS
+            if peer.alternate_addresses.len() < MAX_ALTERNATE_ADDRESS_LISTS
                 && peer.addresses != *list
                 && !peer.alternate_addresses.contains(list)
             {
@@ -106,26 +106,27 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
         }
         let mut should_repeat = false;
         if log_view.leadership.is_self {
-            should_repeat = match apply_next_change(log, &state, &log_view.members, &log_view.leadership.voters).await {
-                Ok(changed) => changed,
-                Err(error) => {
-                    tracing::info!(%error, "the log's members could not be changed yet");
-                    true
-                }
-            };
+            should_repeat =
+                match apply_next_membership_change(log, &state, &log_view.members, &log_view.leadership.voters).await {
+                    Ok(changed) => changed,
+                    Err(error) => {
+                        tracing::info!(%error, "the log's members could not be changed yet");
+                        true
+                    }
+                };
         }
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
             changed = raft_status.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(CHANGE_PAUSE), if should_repeat => {}
+            () = tokio::time::sleep(MEMBERSHIP_CHANGE_PAUSE), if should_repeat => {}
         }
     }
 }
 
 /// Makes the next necessary change to the members of the Raft log: adds a learner, changes the voters, or removes a
 /// member. Returns whether it made a change.
-async fn apply_next_change(
+async fn apply_next_membership_change(
     log: &RaftLog<PeerTransport>,
     state: &State,
     members: &BTreeMap<NodeId, RaftNode>,

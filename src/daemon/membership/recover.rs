@@ -12,7 +12,7 @@
 
 use super::setup::{LocalNodeConfig, log_identity};
 use crate::DaemonError;
-use crate::run::transport::LeftBehindNotice;
+use crate::run::transport::RecoveryExclusionNotice;
 use crate::shared::Daemon;
 use hafen_log::{self as log, RaftNode};
 use hafen_model::NodeId;
@@ -27,15 +27,15 @@ use tokio::sync::watch;
 
 /// The file in the data directory that holds the arguments of `hafen recover`. It is removed once they are committed to
 /// the log.
-const STATEMENT_FILE: &str = "recover.json";
+const RECOVERY_REQUEST_FILE: &str = "recover.json";
 /// The pause between two attempts to commit the operator's `hafen recover` statement.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const RECOVERY_COMMIT_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long no heartbeat may arrive from a node that the operator has declared off. A running machine sends many
 /// heartbeats in this time.
-const REQUIRED_SILENCE: Duration = Duration::from_secs(2);
+const REQUIRED_HEARTBEAT_SILENCE: Duration = Duration::from_secs(2);
 /// The key under which `hafen status` shows a problem with `hafen recover`: this node was excluded, or a node that was
 /// declared off still runs.
-pub(crate) const RECOVERY_CONDITION: &str = "recover";
+pub(crate) const RECOVERY_PROBLEM_KEY: &str = "recover";
 
 /// The arguments of `hafen recover`, with which an operator declares that the other nodes are off.
 #[derive(Debug, Clone)]
@@ -48,10 +48,10 @@ pub struct RecoverOptions {
     pub reason: String,
 }
 
-/// The operator's declaration in `hafen recover` that other nodes are off. It is stored in [`STATEMENT_FILE`].
+/// The operator's declaration in `hafen recover` that other nodes are off. It is stored in [`RECOVERY_REQUEST_FILE`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(crate) struct RecoveryStatement {
+pub(crate) struct RecoveryRequest {
     /// The generation of the log that this recovery starts. Each recovery increments the generation.
     pub generation: u64,
     /// The nodes that the operator has declared off.
@@ -69,24 +69,24 @@ pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     let config = LocalNodeConfig::load(dir)?;
     let off: Vec<NodeId> = options.off_nodes.iter().map(|name| NodeId::new(name.as_str())).collect();
     if off.contains(&config.name) {
-        return Err(DaemonError::OwnNodeStatedOff { node: config.name });
+        return Err(DaemonError::OwnNodeDeclaredOff { node: config.name });
     }
-    let old_identity = log_identity(&identity, log::read_generation(dir)?.unwrap_or(config.generation));
+    let old_identity = log_identity(&identity, log::read_recovery_generation(dir)?.unwrap_or(config.generation));
     let generation = old_identity.generation.saturating_add(1);
-    let statement = RecoveryStatement { generation, off, by: options.by.clone(), reason: options.reason.clone() };
+    let statement = RecoveryRequest { generation, off, by: options.by.clone(), reason: options.reason.clone() };
     let node = RaftNode { name: config.name, addresses: config.addresses, port: config.port };
     let recovery = log::SingleNodeRecovery::prepare(dir, &old_identity, node)?;
     let text = serde_json::to_vec_pretty(&statement).expect("plain data always serialises");
-    super::setup::write_durably(&dir.join(STATEMENT_FILE), &text)?;
+    super::setup::write_durably(&dir.join(RECOVERY_REQUEST_FILE), &text)?;
     Ok(recovery.commit()?.generation)
 }
 
 /// Reads the statement of a `hafen recover` that is not committed yet. A statement for another generation of the log is
 /// ignored.
-pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<RecoveryStatement> {
-    let path = dir.join(STATEMENT_FILE);
+pub(crate) fn read_pending_recovery(dir: &Path, generation: u64) -> Option<RecoveryRequest> {
+    let path = dir.join(RECOVERY_REQUEST_FILE);
     let text = std::fs::read(&path).ok()?;
-    match serde_json::from_slice::<RecoveryStatement>(&text) {
+    match serde_json::from_slice::<RecoveryRequest>(&text) {
         Ok(statement) if statement.generation == generation => return Some(statement),
         Ok(statement) => tracing::warn!(
             generation = statement.generation,
@@ -98,11 +98,11 @@ pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<RecoveryS
 }
 
 /// Proposes the operator's `hafen recover` statement until the log has committed it, and then removes its file.
-pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: RecoveryStatement) {
+pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, statement: RecoveryRequest) {
     let log = daemon.log();
-    tokio::time::sleep(REQUIRED_SILENCE).await;
+    tokio::time::sleep(REQUIRED_HEARTBEAT_SILENCE).await;
     while log.state().generation < statement.generation {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(RECOVERY_COMMIT_RETRY_INTERVAL).await;
         if !log.leadership().is_self {
             continue;
         }
@@ -122,39 +122,42 @@ pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: Rec
             let text = format!(
                 "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
             );
-            daemon.set_condition(RECOVERY_CONDITION, Some(text));
+            daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(text));
             continue;
         }
-        daemon.set_condition(RECOVERY_CONDITION, None);
-        let RecoveryStatement { generation, off, by, reason } = statement.clone();
+        daemon.set_status_problem(RECOVERY_PROBLEM_KEY, None);
+        let RecoveryRequest { generation, off, by, reason } = statement.clone();
         let node = log.identity().node.clone();
         let command = Command::Recover { node, generation, nodes_off: off, by, reason };
         if let Err(error) = log.propose(vec![command]).await {
             tracing::info!(%error, "the recovery could not be committed yet");
         }
     }
-    if let Err(error) = std::fs::remove_file(dir.join(STATEMENT_FILE)) {
+    if let Err(error) = std::fs::remove_file(dir.join(RECOVERY_REQUEST_FILE)) {
         tracing::warn!(%error, "the statement of the recovery stays behind");
     }
 }
 
-/// Whether a heartbeat from the node's last known boot has arrived within [`REQUIRED_SILENCE`].
+/// Whether a heartbeat from the node's last known boot has arrived within [`REQUIRED_HEARTBEAT_SILENCE`].
 fn has_recent_heartbeat(state: &State, contacts: &HeartbeatContacts, name: &NodeId) -> bool {
     let Some(node) = state.nodes.get(name) else { return false };
     let contact = contacts.peers.get(name).and_then(|contact| contact.boot(&node.incarnation.boot));
-    contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_SILENCE)
+    contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_HEARTBEAT_SILENCE)
 }
 
 /// Shows in `hafen status` when a peer reports that a `hafen recover` has excluded this node. Each report has a
 /// generation, a counter of recoveries. It is shown only if that equals the generation of this node's log. If it is
 /// newer, the log halts and reports the exclusion itself. If it is older, the peer is the excluded node.
-pub(crate) async fn report_left_behind(daemon: Arc<Daemon>, mut notices: watch::Receiver<Option<LeftBehindNotice>>) {
+pub(crate) async fn report_exclusion_by_recovery(
+    daemon: Arc<Daemon>,
+    mut notices: watch::Receiver<Option<RecoveryExclusionNotice>>,
+) {
     while notices.changed().await.is_ok() {
         let notice = notices.borrow_and_update().clone();
         if let Some(notice) = notice
             && notice.generation == daemon.log().identity().generation
         {
-            daemon.set_condition(RECOVERY_CONDITION, Some(notice.message));
+            daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(notice.message));
         }
     }
 }

@@ -5,9 +5,9 @@
 //! node reports this to the others, which fence it, and its daemon exits with the reason. If `hafen recover` has
 //! excluded the node, its daemon keeps running, so that `hafen status` can explain how to join again.
 
-use super::recover::RECOVERY_CONDITION;
+use super::recover::RECOVERY_PROBLEM_KEY;
 use crate::shared::Daemon;
-use hafen_log::{AwaitedMembers, LogError, RevertReport};
+use hafen_log::{AwaitedMembers, DiskRollbackReport, LogError};
 use hafen_model::{BootId, NodeId, duration};
 use hafen_net::HeartbeatService;
 use hafen_reconcile::{NodeEvent, RetirementReason};
@@ -17,19 +17,19 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// The key under which `hafen status` lists the nodes that this node waits for after its start.
-const STARTUP_CONDITION: &str = "start";
+const STARTUP_PROBLEM_KEY: &str = "start";
 /// The key under which `hafen status` shows that this node is no longer a member. The reason is shown under
-/// [`RECOVERY_CONDITION`].
-const RETIRED_CONDITION: &str = "out";
+/// [`RECOVERY_PROBLEM_KEY`].
+const EXCLUSION_PROBLEM_KEY: &str = "out";
 /// How long after its start a daemon waits before it reports unresponsive nodes. If all nodes respond, the start takes
 /// less time.
-const STARTUP_GRACE: Duration = Duration::from_millis(500);
+const STARTUP_WARNING_DELAY: Duration = Duration::from_millis(500);
 /// The retry interval of a node that is no longer a member. For example, the node reports again that its disk was
 /// restored to an older state, because a new leader may have missed the last report.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+const EXCLUDED_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long an exiting daemon tries to tell the other nodes that its disk was restored to an older state. If that
 /// fails, the next daemon reports it.
-const FINAL_NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
+const DISK_ROLLBACK_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until the Raft log halts, and returns the error that must end the daemon. If the log halts because this node
 /// is no longer a member, this notifies the reconciler and never returns.
@@ -45,38 +45,39 @@ pub(crate) async fn wait_for_log_halt(
     };
     let reason = reason.unwrap_or(LogError::Closed);
     let retirement = match &reason {
-        LogError::Reverted { .. } => RetirementReason::OldDisk,
+        LogError::Reverted { .. } => RetirementReason::DiskRestored,
         LogError::LeftBehind { .. } => RetirementReason::LeftBehind,
         _ => return reason,
     };
-    daemon.set_condition(STARTUP_CONDITION, None);
-    daemon.set_condition(
-        RETIRED_CONDITION,
+    daemon.set_status_problem(STARTUP_PROBLEM_KEY, None);
+    daemon.set_status_problem(
+        EXCLUSION_PROBLEM_KEY,
         Some(format!("{} is no longer a member of the cluster", daemon.node_config().name)),
     );
-    daemon.set_condition(RECOVERY_CONDITION, Some(reason.to_string()));
+    daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(reason.to_string()));
     // Sending fails only if the event loop has already ended.
     let _ = events.send(NodeEvent::Retired(retirement));
     match retirement {
         RetirementReason::LeftBehind => std::future::pending().await,
-        RetirementReason::OldDisk => loop {
-            announce_disk_reverted(&daemon, &boot, &reason).await;
-            tokio::time::sleep(REPEAT_INTERVAL).await;
+        RetirementReason::DiskRestored => loop {
+            report_disk_rollback_to_peers(&daemon, &boot, &reason).await;
+            tokio::time::sleep(EXCLUDED_NODE_RETRY_INTERVAL).await;
         },
     }
 }
 
 /// If this node's disk was restored to an older state, reports that to the other nodes and returns the error. Call this
 /// after the event loop has ended.
-pub(crate) async fn fail_if_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId) -> Result<(), LogError> {
+pub(crate) async fn fail_if_disk_rolled_back(daemon: &Arc<Daemon>, boot: &BootId) -> Result<(), LogError> {
     let reason = daemon.log().watch_halt().borrow().clone();
     let Some(reason @ LogError::Reverted { .. }) = reason else { return Ok(()) };
-    let _ = tokio::time::timeout(FINAL_NOTICE_TIMEOUT, announce_disk_reverted(daemon, boot, &reason)).await;
+    let _ =
+        tokio::time::timeout(DISK_ROLLBACK_REPORT_TIMEOUT, report_disk_rollback_to_peers(daemon, boot, &reason)).await;
     Err(reason)
 }
 
 /// Whether a `hafen recover` on another node has excluded this node from the cluster.
-pub(crate) fn is_left_behind(daemon: &Daemon) -> bool {
+pub(crate) fn is_excluded_by_recovery(daemon: &Daemon) -> bool {
     matches!(&*daemon.log().watch_halt().borrow(), Some(LogError::LeftBehind { .. }))
 }
 
@@ -88,21 +89,21 @@ pub(crate) async fn serve_status_only(daemon: &Arc<Daemon>, heartbeats: &Heartbe
     // Clear the peers repeatedly, because `reconcile_members` may set them again.
     while !daemon.shutdown_token().is_cancelled() {
         heartbeats.set_peers(Default::default());
-        let _ = tokio::time::timeout(REPEAT_INTERVAL, daemon.shutdown_token().cancelled()).await;
+        let _ = tokio::time::timeout(EXCLUDED_NODE_RETRY_INTERVAL, daemon.shutdown_token().cancelled()).await;
     }
 }
 
 /// Sends every peer one report that this node's disk was restored to an older state.
-async fn announce_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId, reason: &LogError) {
+async fn report_disk_rollback_to_peers(daemon: &Arc<Daemon>, boot: &BootId, reason: &LogError) {
     let LogError::Reverted { what: details, .. } = reason else { return };
     let explanation = format!("its disk went back in time: {details}");
-    let notice = RevertReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
+    let notice = DiskRollbackReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
     let mut pending_reports = JoinSet::new();
     for peer in daemon.peers().addresses().into_keys() {
         let log = daemon.log().clone();
         let notice = notice.clone();
         pending_reports.spawn(async move {
-            if let Err(error) = log.send_revert_report(&peer, &notice).await {
+            if let Err(error) = log.send_disk_rollback_report(&peer, &notice).await {
                 tracing::info!(%peer, %error, "was not told that the disk of this node went back in time");
             }
         });
@@ -111,11 +112,11 @@ async fn announce_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId, reason: &Lo
 }
 
 /// Forwards to the reconciler the reports of other nodes whose disks were restored to an older state.
-pub(crate) async fn forward_reverted_notices(daemon: Arc<Daemon>, events: mpsc::UnboundedSender<NodeEvent>) {
-    let mut notices = daemon.log().watch_revert_reports();
+pub(crate) async fn forward_disk_rollback_reports(daemon: Arc<Daemon>, events: mpsc::UnboundedSender<NodeEvent>) {
+    let mut notices = daemon.log().watch_disk_rollback_reports();
     while notices.changed().await.is_ok() {
         let latest_reports = notices.borrow_and_update().clone();
-        for RevertReport { node, boot, why: reason } in latest_reports.into_values() {
+        for DiskRollbackReport { node, boot, why: reason } in latest_reports.into_values() {
             if events.send(NodeEvent::DiskReverted { node, boot, reason }).is_err() {
                 return;
             }
@@ -124,19 +125,19 @@ pub(crate) async fn forward_reverted_notices(daemon: Arc<Daemon>, events: mpsc::
 }
 
 /// Shows in `hafen status` which nodes must respond before this newly started node takes part in the cluster.
-pub(crate) async fn report_awaited_nodes(daemon: Arc<Daemon>) {
-    let mut awaited = daemon.log().watch_awaited();
-    tokio::time::sleep(STARTUP_GRACE).await;
+pub(crate) async fn show_nodes_awaited_at_startup(daemon: Arc<Daemon>) {
+    let mut awaited = daemon.log().watch_awaited_members();
+    tokio::time::sleep(STARTUP_WARNING_DELAY).await;
     loop {
         let current = awaited.borrow_and_update().clone();
-        daemon.set_condition(STARTUP_CONDITION, startup_condition(&daemon.node_config().name, &current));
+        daemon.set_status_problem(STARTUP_PROBLEM_KEY, startup_wait_message(&daemon.node_config().name, &current));
         if awaited.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn startup_condition(this_node: &NodeId, awaited: &AwaitedMembers) -> Option<String> {
+fn startup_wait_message(this_node: &NodeId, awaited: &AwaitedMembers) -> Option<String> {
     match awaited {
         AwaitedMembers::Nobody => None,
         AwaitedMembers::Majority(unresponsive_nodes) => Some(format!(
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn the_startup_condition_names_the_awaited_nodes() {
-        let condition_for = |awaited| startup_condition(&"n1".into(), &awaited);
+        let condition_for = |awaited| startup_wait_message(&"n1".into(), &awaited);
         assert_eq!(condition_for(AwaitedMembers::Nobody), None);
         let majority = condition_for(AwaitedMembers::Majority(vec!["n2".into(), "n3".into()])).expect("is told");
         assert!(majority.ends_with("no answer yet from n2, n3"), "{majority}");

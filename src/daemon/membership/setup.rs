@@ -6,7 +6,7 @@ use hafen_fs::FileMode;
 use hafen_log::{self as log, RaftLog, RaftNode};
 use hafen_model::NodeId;
 use hafen_net::identity;
-use hafen_net::{JoinGrant, JoinKey, JoinRequest, JoinToken, NodeIdentity, PeerAddr, PinnedClient, clock};
+use hafen_net::{CaPinnedClient, JoinGrant, JoinRequest, JoinToken, JoiningNodeKey, NodeIdentity, PeerAddr, clock};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -91,7 +91,7 @@ pub(crate) async fn init(options: &InitOptions) -> Result<(), DaemonError> {
     let log_identity = log_identity(&identity, 0);
     let log = RaftLog::start(log::LogConfig::DEFAULT, &options.data_dir, log_identity, NoPeersTransport).await?;
     let node = RaftNode { name, addresses: options.addresses.clone(), port: options.port };
-    let init_result = log.initialize_single(node).await;
+    let init_result = log.initialize_single_node_cluster(node).await;
     log.shutdown().await;
     init_result?;
     // Write this file last, because a daemon can start as soon as it exists.
@@ -124,13 +124,13 @@ fn has_earlier_join(data_dir: &Path, name: &NodeId, token: &JoinToken) -> Result
     let Err(error) = identity::ensure_no_identity(data_dir) else { return Ok(false) };
     let Ok(stored_identity) = NodeIdentity::load(data_dir) else { return Err(error.into()) };
     let is_same_cluster = stored_identity.ca_fingerprint().is_ok_and(|fingerprint| fingerprint == token.ca_fingerprint);
-    let is_same_node = is_same_cluster && (stored_identity.node == *name || has_never_run(data_dir));
+    let is_same_node = is_same_cluster && (stored_identity.node == *name || has_daemon_never_run(data_dir));
     if is_same_node && !log::is_open(data_dir) { Ok(true) } else { Err(error.into()) }
 }
 
 /// Whether no daemon has created a log in this directory yet.
-fn has_never_run(data_dir: &Path) -> bool {
-    matches!(log::read_generation(data_dir), Ok(None))
+fn has_daemon_never_run(data_dir: &Path) -> bool {
+    matches!(log::read_recovery_generation(data_dir), Ok(None))
 }
 
 async fn request_join(
@@ -139,7 +139,7 @@ async fn request_join(
     token: &JoinToken,
     has_joined_before: bool,
 ) -> Result<JoinOutcome, DaemonError> {
-    let key = JoinKey::generate()?;
+    let key = JoiningNodeKey::generate()?;
     let request = JoinRequest {
         token: token.id,
         secret: token.secret,
@@ -148,11 +148,11 @@ async fn request_join(
         port: options.port,
         csr: key.csr_pem.clone(),
     };
-    let client = PinnedClient::new(token)?;
+    let client = CaPinnedClient::new(token)?;
     let join_grant: JoinGrant = client.post_json("/v1/join", &request, JOIN_TIMEOUT).await?;
     let archive_dir =
         if has_joined_before { Some(archive_data_dir(&options.data_dir, clock::wall_ms())?) } else { None };
-    NodeIdentity::store_joined(&options.data_dir, &name, &key, &join_grant)?;
+    NodeIdentity::store_after_join(&options.data_dir, &name, &key, &join_grant)?;
     let JoinGrant { generation, machine, predecessor_note, peers, .. } = join_grant;
     let config = LocalNodeConfig {
         name,
@@ -169,17 +169,17 @@ async fn request_join(
 }
 
 /// The name prefix of the archive directories, which hold a machine's data from an earlier cluster membership.
-const ARCHIVE_PREFIX: &str = "left-";
+const ARCHIVE_DIR_PREFIX: &str = "left-";
 
 /// Moves the node's data into an archive subdirectory, and returns its path. The machine can then join again, which it
 /// must not do with its old log. The directory that tracks rendered configuration files is not moved. Those files stay
 /// on this machine, and the directory holds backups of the original files that they have replaced.
 pub(crate) fn archive_data_dir(data_dir: &Path, wall_ms: u64) -> Result<PathBuf, DaemonError> {
-    let archive_dir = data_dir.join(format!("{ARCHIVE_PREFIX}{wall_ms}"));
+    let archive_dir = data_dir.join(format!("{ARCHIVE_DIR_PREFIX}{wall_ms}"));
     std::fs::create_dir(&archive_dir).map_err(DaemonError::file(&archive_dir))?;
     for entry in std::fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))? {
         let name = entry.map_err(DaemonError::file(data_dir))?.file_name();
-        if !name.to_string_lossy().starts_with(ARCHIVE_PREFIX) && name != hafen_agent::FILES_DIRECTORY {
+        if !name.to_string_lossy().starts_with(ARCHIVE_DIR_PREFIX) && name != hafen_agent::FILE_SET_DIRECTORY {
             let from = data_dir.join(&name);
             std::fs::rename(&from, archive_dir.join(&name)).map_err(DaemonError::file(&from))?;
         }

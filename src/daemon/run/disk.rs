@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The interval of the check for free disk space. It can be long, because the Raft log grows by at most a few KiB per
 /// second.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// The free disk space below which the node warns. The Raft log and two snapshots need at most a few tens of MiB, and a
 /// push needs space for its git objects.
 const MIN_FREE_BYTES: u64 = 64 << 20;
@@ -22,10 +22,10 @@ pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::P
     loop {
         let path = data_dir.clone();
         let space = tokio::task::spawn_blocking(move || FreeSpace::measure(&path)).await.ok().flatten();
-        daemon.set_condition("disk", space.and_then(|space| space.warning(&daemon.node_config().name, &data_dir)));
+        daemon.set_status_problem("disk", space.and_then(|space| space.warning(&daemon.node_config().name, &data_dir)));
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(FREE_SPACE_CHECK_INTERVAL) => {}
         }
     }
 }

@@ -70,7 +70,7 @@ impl EffectExecutor {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    let is_in_sync = runner.run_promote_if(&resource, &command, timeout).await;
+                    let is_in_sync = runner.run_promote_if_command(&resource, &command, timeout).await;
                     let _ = events.send(NodeEvent::SyncChecked { resource, in_sync: is_in_sync });
                 });
             }
@@ -159,7 +159,7 @@ impl EffectExecutor {
             Effect::SendCommitStatus { number, status, destination } => {
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    let (delivery, retry_after) = commit_status::report_status(destination, &status).await;
+                    let (delivery, retry_after) = commit_status::report_commit_status(destination, &status).await;
                     tracing::info!(revision = status.revision.short(), state = %status.state, ?delivery, "told the forge");
                     let _ = events.send(NodeEvent::CommitStatusSent { number, status, delivery, retry_after });
                 });

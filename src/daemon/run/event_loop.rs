@@ -13,8 +13,8 @@ use hafen_model::{DeviceId, FailureDetection};
 use hafen_net::{HeartbeatService, PeerClients, clock};
 use hafen_plan::Graph;
 use hafen_reconcile::{
-    ContactSnapshot, DeviceAnswers, DeviceCheckResult, Effect, Lag, MAX_POLL_INTERVAL, Node, NodeEvent,
-    ProgressSnapshot, ReconcilerConfig, UncommittedPhase,
+    ContactSnapshot, DeviceCheckResult, Effect, LogLag, MAX_HEARTBEAT_POLL_INTERVAL, Node, NodeEvent,
+    PowerQueryResults, ProgressSnapshot, ReconcilerConfig, UncommittedInstancePhase,
 };
 use hafen_state::ClaimKey;
 use hafen_state::port::Log;
@@ -30,11 +30,11 @@ const MAX_EVENTS_PER_STEP: usize = 256;
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_millis(100);
 /// How often the heartbeat table is polled per `suspectAfter` while no node is silent. This is often enough to notice a
 /// silent node long before it must become suspect.
-const POLLS_PER_SUSPECT_AFTER: u32 = 6;
+const POLLS_PER_SUSPECT_TIMEOUT: u32 = 6;
 
 /// The state of the reconciler that the event loop publishes after every step, for `hafen status`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CoreStatus {
+pub(crate) struct ReconcilerStatus {
     /// Whether this node is without a quorum.
     pub is_isolated: bool,
     /// Whether this node has had no leader, or has led without a majority, for longer than an election takes. The
@@ -42,9 +42,9 @@ pub(crate) struct CoreStatus {
     pub is_leaderless: bool,
     /// The time (measured since boot) from which on this node has received nothing new from the Raft log. `None` while
     /// the log works normally.
-    pub log_silent_since: Option<Duration>,
+    pub state_stale_since: Option<Duration>,
     /// Phase changes of local instances, such as a completed stop, that could not be committed to the log yet.
-    pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
+    pub uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
     /// The graph of planned actions.
     pub graph: Arc<Graph>,
     /// Messages about problems that only this node knows of. See [`Node::problem_messages`].
@@ -52,9 +52,9 @@ pub(crate) struct CoreStatus {
     /// The results of this node's last checks of fencing devices.
     pub device_checks: Arc<BTreeMap<DeviceId, DeviceCheckResult>>,
     /// The response of each fencing device to this node's last check.
-    pub device_answers: Arc<DeviceAnswers>,
+    pub device_answers: Arc<PowerQueryResults>,
     /// Nodes that send heartbeats but have fallen behind in the Raft log.
-    pub lagging_nodes: Vec<Lag>,
+    pub lagging_nodes: Vec<LogLag>,
     /// Warnings about nodes whose wall clock is far off.
     pub clock_warnings: Vec<String>,
     /// The cluster-wide time from the log in ms, and the time since boot at which this node first saw that value. The
@@ -62,14 +62,14 @@ pub(crate) struct CoreStatus {
     pub agreed_time: (u64, Duration),
 }
 
-impl CoreStatus {
+impl ReconcilerStatus {
     /// Whether the two statuses differ, ignoring the action graph and the checks of fencing devices.
     fn differs_from(&self, other: &Self) -> bool {
         self.is_isolated != other.is_isolated
             || self.is_leaderless != other.is_leaderless
             || self.agreed_time != other.agreed_time
             || self.problems != other.problems
-            || self.log_silent_since != other.log_silent_since
+            || self.state_stale_since != other.state_stale_since
             || self.uncommitted != other.uncommitted
             || self.lagging_nodes != other.lagging_nodes
             || self.clock_warnings != other.clock_warnings
@@ -98,7 +98,7 @@ pub(crate) async fn run(
     log: RaftLog<PeerTransport>,
     mut inputs: EventLoopInputs,
     executor: EffectExecutor,
-    core_status: watch::Sender<CoreStatus>,
+    reconciler_status: watch::Sender<ReconcilerStatus>,
     shutdown: CancellationToken,
 ) -> LoopExit {
     let mut node = Node::new(config, clock::time_since_boot());
@@ -108,14 +108,14 @@ pub(crate) async fn run(
     let mut contact_changes = inputs.heartbeats.changes();
     states.mark_changed();
     raft_status.mark_changed();
-    let mut snapshot_times = inputs.heartbeats.snapshot_times();
+    let mut contact_update_times = inputs.heartbeats.contact_update_times();
     let mut detection = FailureDetection::DEFAULT;
-    let mut idle_poll = idle_poll_interval(&detection);
+    let mut idle_poll = idle_heartbeat_poll_timer(&detection);
     let mut are_heartbeats_settled = false;
     let mut was_fenced = false;
     let mut target = None;
-    let mut finished_device_checks = 0;
-    let mut lease_start = None;
+    let mut finished_device_check_count = 0;
+    let mut watchdog_lease_start = None;
     let mut log_progress = None;
     let mut agreed_time = (log.state().now_ms, clock::time_since_boot());
     loop {
@@ -140,16 +140,16 @@ pub(crate) async fn run(
                     contact_changes.borrow_and_update();
                     inputs.peers.update_link_states(&inputs.heartbeats.contacts());
                 }
-                contacts_event(&inputs.heartbeats)
+                heartbeat_contacts_event(&inputs.heartbeats)
             }
-            _ = idle_poll.tick() => contacts_event(&inputs.heartbeats),
-            Ok(()) = snapshot_times.changed(), if !are_heartbeats_settled => contacts_event(&inputs.heartbeats),
+            _ = idle_poll.tick() => heartbeat_contacts_event(&inputs.heartbeats),
+            Ok(()) = contact_update_times.changed(), if !are_heartbeats_settled => heartbeat_contacts_event(&inputs.heartbeats),
             () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => NodeEvent::Tick,
         };
         if let NodeEvent::Contacts(contacts) = &first_event {
-            are_heartbeats_settled =
-                !node.is_leased() && contacts.is_settled(detection.heartbeat, detection.suspect_after);
-            snapshot_times.mark_unchanged();
+            are_heartbeats_settled = !node.is_watchdog_armed()
+                && contacts.has_no_pending_suspicion(detection.heartbeat, detection.suspect_after);
+            contact_update_times.mark_unchanged();
             idle_poll.reset();
         }
         let has_contacts_event = matches!(first_event, NodeEvent::Contacts(_));
@@ -161,10 +161,10 @@ pub(crate) async fn run(
                 quorum_ack_age,
             )));
         }
-        if let Some(sent_at) = inputs.heartbeats.contacts().lease_start
-            && lease_start != Some(sent_at)
+        if let Some(sent_at) = inputs.heartbeats.contacts().watchdog_lease_start
+            && watchdog_lease_start != Some(sent_at)
         {
-            lease_start = Some(sent_at);
+            watchdog_lease_start = Some(sent_at);
             events.push(NodeEvent::LeaseRenewed { sent_at });
         }
         let has_new_state = events.iter().any(|event| matches!(event, NodeEvent::Committed(_)));
@@ -184,7 +184,7 @@ pub(crate) async fn run(
             {
                 detection = timing;
                 inputs.heartbeats.set_timing(timing.heartbeat, timing.suspect_after / 2);
-                idle_poll = idle_poll_interval(&timing);
+                idle_poll = idle_heartbeat_poll_timer(&timing);
                 are_heartbeats_settled = false;
             }
         }
@@ -212,33 +212,33 @@ pub(crate) async fn run(
             // A fenced boot may not decide anything, so it must not become leader.
             log.allow_elections(if is_fenced { Candidacy::Forbidden } else { Candidacy::Allowed });
         }
-        let has_new_device_checks = finished_device_checks != node.finished_device_checks();
-        finished_device_checks = node.finished_device_checks();
-        let mut status = read_status(&node, &core_status.borrow(), agreed_time);
-        log_new_problems(&core_status.borrow(), &status);
-        if has_new_state || has_new_device_checks || status.differs_from(&core_status.borrow()) {
+        let has_new_device_checks = finished_device_check_count != node.finished_device_check_count();
+        finished_device_check_count = node.finished_device_check_count();
+        let mut status = read_reconciler_status(&node, &reconciler_status.borrow(), agreed_time);
+        log_new_problems(&reconciler_status.borrow(), &status);
+        if has_new_state || has_new_device_checks || status.differs_from(&reconciler_status.borrow()) {
             status.device_checks = Arc::new(node.device_check_results());
             status.device_answers = Arc::new(node.device_answers());
             status.graph = Arc::new(node.graph().clone());
-            core_status.send_replace(status);
+            reconciler_status.send_replace(status);
         }
     }
 }
 
-fn contacts_event(heartbeats: &HeartbeatService) -> NodeEvent {
+fn heartbeat_contacts_event(heartbeats: &HeartbeatService) -> NodeEvent {
     NodeEvent::Contacts(ContactSnapshot::from_table(&heartbeats.contacts()))
 }
 
-/// Builds a [`CoreStatus`] from the reconciler. The action graph and the device checks are reused from `previous`,
-/// because cloning them after every step would be too slow.
-fn read_status(node: &Node, previous: &CoreStatus, agreed_time: (u64, Duration)) -> CoreStatus {
-    CoreStatus {
+/// Builds a [`ReconcilerStatus`] from the reconciler. The action graph and the device checks are reused from
+/// `previous`, because cloning them after every step would be too slow.
+fn read_reconciler_status(node: &Node, previous: &ReconcilerStatus, agreed_time: (u64, Duration)) -> ReconcilerStatus {
+    ReconcilerStatus {
         is_isolated: node.is_isolated(),
         is_leaderless: node.is_leaderless(),
-        log_silent_since: node.log_silent_since(),
+        state_stale_since: node.state_stale_since(),
         uncommitted: node.uncommitted(),
         problems: node.problem_messages(),
-        lagging_nodes: keep_lag_start_times(&previous.lagging_nodes, node.laggards()),
+        lagging_nodes: keep_lag_start_times(&previous.lagging_nodes, node.nodes_lagging_behind_log()),
         clock_warnings: node.clock_skew_messages(),
         agreed_time,
         graph: Arc::clone(&previous.graph),
@@ -248,7 +248,7 @@ fn read_status(node: &Node, previous: &CoreStatus, agreed_time: (u64, Duration))
 }
 
 /// Logs each problem once, when it first appears.
-fn log_new_problems(previous: &CoreStatus, current: &CoreStatus) {
+fn log_new_problems(previous: &ReconcilerStatus, current: &ReconcilerStatus) {
     for problem in current.problems.iter().filter(|problem| !previous.problems.contains(problem)) {
         tracing::error!("{problem}");
     }
@@ -259,14 +259,14 @@ fn log_new_problems(previous: &CoreStatus, current: &CoreStatus) {
 
 /// Returns the `new` list of lagging nodes, but keeps the start times of lags that are already in `old`. Each heartbeat
 /// gives a slightly different estimate of the start time, which would look like a change.
-fn keep_lag_start_times(old: &[Lag], new: Vec<Lag>) -> Vec<Lag> {
+fn keep_lag_start_times(old: &[LogLag], new: Vec<LogLag>) -> Vec<LogLag> {
     new.into_iter().map(|lag| old.iter().find(|old| old.eq_ignoring_time(&lag)).cloned().unwrap_or(lag)).collect()
 }
 
 /// The timer for polling the heartbeat table while no node is silent.
-fn idle_poll_interval(detection: &FailureDetection) -> tokio::time::Interval {
-    let poll_interval =
-        (detection.suspect_after / POLLS_PER_SUSPECT_AFTER).clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
+fn idle_heartbeat_poll_timer(detection: &FailureDetection) -> tokio::time::Interval {
+    let poll_interval = (detection.suspect_after / POLLS_PER_SUSPECT_TIMEOUT)
+        .clamp(Duration::from_millis(1), MAX_HEARTBEAT_POLL_INTERVAL);
     let mut ticks = tokio::time::interval(poll_interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     ticks

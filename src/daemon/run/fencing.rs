@@ -5,7 +5,7 @@
 //! device reported "off" after the last of these commands. A time-out of one device or of the whole attempt is a
 //! failure. Nothing is kept between attempts.
 
-use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
+use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
 use hafen_model::{DeviceId, FencingDevice, NodeId, duration};
 use hafen_reconcile::PowerReading;
 use hafen_state::FenceOutcome;
@@ -62,22 +62,22 @@ async fn switch_off_and_verify(
     if devices.is_empty() {
         return FenceOutcome::Failed("the level has no devices".into());
     }
-    for (name, reading) in send_to_all(driver, target, devices, FenceAgentAction::Off, timeout).await {
+    for (name, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::Off, timeout).await {
         match reading {
-            FenceReading::PoweredOff => {}
+            FenceDeviceResult::PoweredOff => {}
             // A successful `off` command does not prove that the node is off. The device must also report the power
             // state "off".
-            FenceReading::Done => return FenceOutcome::Failed(format!("{name}: nothing read it after `off`")),
-            FenceReading::PoweredOn => return FenceOutcome::Failed(format!("{name}: still reads on after `off`")),
-            FenceReading::Failed(error) => return FenceOutcome::Failed(format!("{name}: {error}")),
-            FenceReading::TimedOut => return FenceOutcome::Failed(format!("{name}: timed out")),
+            FenceDeviceResult::Done => return FenceOutcome::Failed(format!("{name}: nothing read it after `off`")),
+            FenceDeviceResult::PoweredOn => return FenceOutcome::Failed(format!("{name}: still reads on after `off`")),
+            FenceDeviceResult::Failed(error) => return FenceOutcome::Failed(format!("{name}: {error}")),
+            FenceDeviceResult::TimedOut => return FenceOutcome::Failed(format!("{name}: timed out")),
         }
     }
     // The `off` action has already read the power state of each device. With several devices, read them all again,
     // because one may have come back on before the last one went off.
     if devices.len() > 1 {
-        for (name, reading) in send_to_all(driver, target, devices, FenceAgentAction::Status, timeout).await {
-            if reading != FenceReading::PoweredOff {
+        for (name, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::Status, timeout).await {
+            if reading != FenceDeviceResult::PoweredOff {
                 return FenceOutcome::Failed(format!("{name}: reads {reading:?} after all were switched off"));
             }
         }
@@ -94,12 +94,12 @@ pub(crate) async fn switch_on(
     timeout: Duration,
 ) -> Result<(), SwitchOnError> {
     let mut failures = Vec::new();
-    for (name, reading) in send_to_all(driver, target, devices, FenceAgentAction::On, timeout).await {
+    for (name, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::On, timeout).await {
         let failure = match reading {
-            FenceReading::PoweredOn | FenceReading::Done => continue,
-            FenceReading::PoweredOff => SwitchOnFailure::StillOff,
-            FenceReading::Failed(error) => SwitchOnFailure::AgentFailed(error),
-            FenceReading::TimedOut => SwitchOnFailure::TimedOut,
+            FenceDeviceResult::PoweredOn | FenceDeviceResult::Done => continue,
+            FenceDeviceResult::PoweredOff => SwitchOnFailure::StillOff,
+            FenceDeviceResult::Failed(error) => SwitchOnFailure::AgentFailed(error),
+            FenceDeviceResult::TimedOut => SwitchOnFailure::TimedOut,
         };
         failures.push((name, failure));
     }
@@ -126,10 +126,10 @@ pub(crate) async fn check_device(
     let mut last_error = String::new();
     for _ in 0..max_attempts {
         match driver.fence(request.clone()).await.reading {
-            FenceReading::Done | FenceReading::PoweredOn => return PowerReading::On,
-            FenceReading::PoweredOff => return PowerReading::Off,
-            FenceReading::Failed(error) => last_error = error,
-            FenceReading::TimedOut => {
+            FenceDeviceResult::Done | FenceDeviceResult::PoweredOn => return PowerReading::On,
+            FenceDeviceResult::PoweredOff => return PowerReading::Off,
+            FenceDeviceResult::Failed(error) => last_error = error,
+            FenceDeviceResult::TimedOut => {
                 return PowerReading::Failed(format!("no answer within {}", duration::format(timeout)));
             }
         }
@@ -138,13 +138,13 @@ pub(crate) async fn check_device(
 }
 
 /// Sends one action to all devices at the same time, and waits for all readings.
-async fn send_to_all(
+async fn send_to_all_devices(
     driver: &impl FenceDriver,
     target: &NodeId,
     devices: &[(DeviceId, FencingDevice)],
     action: FenceAgentAction,
     timeout: Duration,
-) -> Vec<(DeviceId, FenceReading)> {
+) -> Vec<(DeviceId, FenceDeviceResult)> {
     let requests = devices.iter().map(|(name, device)| {
         let request = FenceAgentRequest {
             device_id: name.clone(),
@@ -165,7 +165,7 @@ mod tests {
 
     const SLOW_DELAY: Duration = Duration::from_millis(80);
 
-    type DeviceScript = fn(&str, FenceAgentAction) -> FenceReading;
+    type DeviceScript = fn(&str, FenceAgentAction) -> FenceDeviceResult;
 
     /// Simulated devices that follow the script. Records the requests in the order of their answers.
     struct FakeFenceDevices {
@@ -198,11 +198,11 @@ mod tests {
         switch_off(devices, &"n2".into(), &level(names), Duration::from_secs(30)).await
     }
 
-    fn working_device(_: &str, action: FenceAgentAction) -> FenceReading {
+    fn working_device(_: &str, action: FenceAgentAction) -> FenceDeviceResult {
         match action {
-            FenceAgentAction::Off | FenceAgentAction::Status => FenceReading::PoweredOff,
-            FenceAgentAction::On => FenceReading::PoweredOn,
-            FenceAgentAction::Monitor => FenceReading::Done,
+            FenceAgentAction::Off | FenceAgentAction::Status => FenceDeviceResult::PoweredOff,
+            FenceAgentAction::On => FenceDeviceResult::PoweredOn,
+            FenceAgentAction::Monitor => FenceDeviceResult::Done,
         }
     }
 
@@ -217,7 +217,7 @@ mod tests {
     #[tokio::test]
     async fn a_device_that_came_on_again_meanwhile_proves_nothing() {
         let devices = fake_devices(|name, action| match (name, action) {
-            ("b", FenceAgentAction::Status) => FenceReading::PoweredOn,
+            ("b", FenceAgentAction::Status) => FenceDeviceResult::PoweredOn,
             (name, action) => working_device(name, action),
         });
         let FenceOutcome::Failed(error) = switch_off_level(&devices, &["a", "b"]).await else { panic!("it reads on") };
@@ -226,20 +226,20 @@ mod tests {
 
     #[tokio::test]
     async fn one_device_that_fails_fails_the_level() {
-        use FenceReading::{Done, Failed, PoweredOn, TimedOut};
+        use FenceDeviceResult::{Done, Failed, PoweredOn, TimedOut};
         for reading in [Failed("no".into()), TimedOut, PoweredOn, Done] {
             let script: DeviceScript = match reading {
-                FenceReading::TimedOut => {
-                    |name, action| if name == "b" { FenceReading::TimedOut } else { working_device(name, action) }
+                FenceDeviceResult::TimedOut => {
+                    |name, action| if name == "b" { FenceDeviceResult::TimedOut } else { working_device(name, action) }
                 }
-                FenceReading::Done => {
-                    |name, action| if name == "b" { FenceReading::Done } else { working_device(name, action) }
+                FenceDeviceResult::Done => {
+                    |name, action| if name == "b" { FenceDeviceResult::Done } else { working_device(name, action) }
                 }
-                FenceReading::PoweredOn => {
-                    |name, action| if name == "b" { FenceReading::PoweredOn } else { working_device(name, action) }
+                FenceDeviceResult::PoweredOn => {
+                    |name, action| if name == "b" { FenceDeviceResult::PoweredOn } else { working_device(name, action) }
                 }
                 _ => |name, action| {
-                    if name == "b" { FenceReading::Failed("no".into()) } else { working_device(name, action) }
+                    if name == "b" { FenceDeviceResult::Failed("no".into()) } else { working_device(name, action) }
                 },
             };
             let outcome = switch_off_level(&fake_devices(script), &["a", "b", "c"]).await;
@@ -269,15 +269,15 @@ mod tests {
             let result = super::check_device(&devices, &name, device, "n2".into()).await;
             (result, devices.requests.into_inner().unwrap().len())
         };
-        assert_eq!(check(|_, _| FenceReading::PoweredOn).await, (PowerReading::On, 1));
+        assert_eq!(check(|_, _| FenceDeviceResult::PoweredOn).await, (PowerReading::On, 1));
         assert_eq!(check(working_device).await, (PowerReading::Off, 1), "`monitor` would have called it fine");
-        assert_eq!(check(|_, _| FenceReading::Failed("no".into())).await, (PowerReading::Failed("no".into()), 2));
+        assert_eq!(check(|_, _| FenceDeviceResult::Failed("no".into())).await, (PowerReading::Failed("no".into()), 2));
     }
 
     #[tokio::test]
     async fn every_device_is_switched_on_even_if_one_fails() {
         let devices = fake_devices(|name, action| match (name, action) {
-            ("a", FenceAgentAction::On) => FenceReading::Failed("fuse".into()),
+            ("a", FenceAgentAction::On) => FenceDeviceResult::Failed("fuse".into()),
             (name, action) => working_device(name, action),
         });
         let result = switch_on(&devices, &"n2".into(), &level(&["a", "b"]), Duration::from_secs(60)).await;

@@ -17,16 +17,16 @@ use tokio::sync::mpsc;
 
 /// The interval at which the leader confirms its leadership. It is much shorter than `selfStopAfter`, so one failed
 /// confirmation does not let a lease expire.
-const ROUND_INTERVAL: Duration = Duration::from_millis(250);
+const LEADERSHIP_CONFIRMATION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// While this node leads, regularly asks a majority to confirm that, and passes each confirmation to the reconciler.
 /// Runs until the event loop has ended.
-pub(crate) async fn run_leadership_rounds(
+pub(crate) async fn confirm_leadership_periodically(
     log: RaftLog<PeerTransport>,
     heartbeats: Arc<HeartbeatService>,
     events: mpsc::UnboundedSender<NodeEvent>,
 ) {
-    let mut ticks = tokio::time::interval(ROUND_INTERVAL);
+    let mut ticks = tokio::time::interval(LEADERSHIP_CONFIRMATION_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -35,12 +35,12 @@ pub(crate) async fn run_leadership_rounds(
         if !leadership.is_self || !state.nodes.keys().any(|node| state.watchdog_of(node).is_some()) {
             continue;
         }
-        let newest_beats = heartbeats.contacts().newest_beats();
+        let newest_heartbeats = heartbeats.contacts().newest_heartbeats();
         let started_at = clock::time_since_boot();
         if !log.confirm_leadership().await {
             continue;
         }
-        let event = NodeEvent::LeadershipConfirmed { term: leadership.term, started_at, heartbeats: newest_beats };
+        let event = NodeEvent::LeadershipConfirmed { term: leadership.term, started_at, heartbeats: newest_heartbeats };
         if events.send(event).is_err() {
             return;
         }

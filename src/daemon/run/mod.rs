@@ -16,7 +16,7 @@ use crate::serve::{backend, changes, guests, history_file, routes};
 use crate::shared::{self, Daemon, DaemonParts};
 use crate::{DaemonError, DaemonExit, RunOptions};
 use effects::EffectExecutor;
-use event_loop::{CoreStatus, EventLoopInputs, LoopExit};
+use event_loop::{EventLoopInputs, LoopExit, ReconcilerStatus};
 use hafen_agent::{self as agent, AgentRunner, Watchdog, install_shims};
 use hafen_log::{self as log, RaftLog};
 use hafen_model::{FailureDetection, Incarnation, LogIndex};
@@ -24,21 +24,21 @@ use hafen_net::{self as net, HeartbeatConfig, HeartbeatService, NodeIdentity, Pe
 use hafen_reconcile as reconcile;
 use hafen_source::Repo;
 use hafen_state::port::Log;
-use hafen_state::{FEATURE_LEVEL, JoinInfo};
+use hafen_state::{FEATURE_LEVEL, NodeJoinInfo};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use transport::{LeftBehindNotice, PeerTransport};
+use transport::{PeerTransport, RecoveryExclusionNotice};
 
 /// How many notifications about exited service processes may be queued for the event loop. The sender waits while the
 /// queue is full.
-const MAX_QUEUED_EXITS: usize = 256;
+const MAX_QUEUED_PROCESS_EXITS: usize = 256;
 /// How long to wait for the reconciler to exit after SIGTERM or SIGINT. The reconciler's own timeouts are shorter, so
 /// this timeout expires only if the reconciler hangs.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
+const RECONCILER_EXIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long open requests and tasks may continue when the daemon shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
@@ -59,7 +59,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     // Starting the log takes the lock that allows one daemon per data directory. Do this before anything else is
     // changed.
     let transport = PeerTransport::new(peers.clone(), node_config.machine);
-    let left_behind = transport.left_behind.subscribe();
+    let exclusion_notice = transport.exclusion_notice.subscribe();
     let log = start_log(&data_dir, &identity, &node_config, transport).await?;
     let incarnation = clock::next_incarnation(&data_dir, boot.clone())?;
     tracing::info!(node = %node_config.name, %incarnation, version = env!("CARGO_PKG_VERSION"), "starting");
@@ -77,7 +77,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         ..agent::RunnerConfig::new(data_dir.clone(), run_dir, node_config.name.clone())
     };
     install_shims(&agent_config.shim_dir, &executable_path)?;
-    let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_EXITS);
+    let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_PROCESS_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
     for entry in runner.clean_up_interrupted_ops().await {
         tracing::warn!(op = ?entry.op, fate = ?entry.fate, "an operation of an earlier daemon was settled");
@@ -96,7 +96,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         heartbeats: heartbeats.clone(),
         watchdog: watchdog.clone(),
     };
-    let (core_status_sender, core_status) = watch::channel(CoreStatus::default());
+    let (reconciler_status_sender, reconciler_status) = watch::channel(ReconcilerStatus::default());
     let daemon = Arc::new(Daemon::new(DaemonParts {
         node_config,
         boot,
@@ -107,22 +107,24 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         runner: runner.clone(),
         repo,
         outputs,
-        core_status,
+        reconciler_status,
         events: event_sender.clone(),
         shutdown: shutdown.clone(),
     }));
-    runner
-        .attach_cluster(Arc::new(guests::DaemonClusterHandle::new(&daemon)), daemon.parts.identity.cluster_id.clone());
+    runner.set_cluster_view(
+        Arc::new(guests::DaemonClusterHandle::new(&daemon)),
+        daemon.parts.identity.cluster_id.clone(),
+    );
 
     serve_network(&daemon, &data_dir, listeners)?;
     backend::serve_socket(daemon.clone(), &socket, shutdown.clone()).await?;
-    spawn_background_tasks(&daemon, &data_dir, left_behind);
+    spawn_background_tasks(&daemon, &data_dir, exclusion_notice);
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 
     let config = reconciler_config(daemon.node_config(), incarnation);
     let inputs = EventLoopInputs { events, process_exits, heartbeats, peers };
     let loop_exit = tokio::select! {
-        loop_exit = event_loop::run(config, log, inputs, executor, core_status_sender, shutdown.clone()) => loop_exit,
+        loop_exit = event_loop::run(config, log, inputs, executor, reconciler_status_sender, shutdown.clone()) => loop_exit,
         reason = retired::wait_for_log_halt(daemon.clone(), daemon.parts.boot.clone(), event_sender) => {
             shutdown.cancel();
             return Err(reason.into());
@@ -137,7 +139,7 @@ async fn start_log(
     node_config: &LocalNodeConfig,
     transport: PeerTransport,
 ) -> Result<RaftLog<PeerTransport>, DaemonError> {
-    let generation = log::read_generation(data_dir)?.unwrap_or(node_config.generation);
+    let generation = log::read_recovery_generation(data_dir)?.unwrap_or(node_config.generation);
     // The machine number is the index of the log entry that admitted this machine. After `hafen recover` the log may be
     // shorter and lack that entry. So use the index only if no recovery has happened since, that is, if the log's
     // generation is unchanged.
@@ -160,7 +162,7 @@ fn start_heartbeats(
         links: node_config.addresses.clone(),
         port: node_config.port,
         interval: FailureDetection::DEFAULT.heartbeat,
-        stall_after: FailureDetection::DEFAULT.suspect_after / 2,
+        thread_stall_threshold: FailureDetection::DEFAULT.suspect_after / 2,
         peers: if admitted_peers.is_empty() { node_config.peers.clone() } else { admitted_peers },
     };
     Ok(HeartbeatService::start(identity, config)?)
@@ -178,7 +180,7 @@ fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListen
     for listener in listeners {
         serve(listener);
     }
-    tokio::spawn(addresses::follow_addresses(daemon.clone(), data_dir.to_owned(), bound_addresses, serve));
+    tokio::spawn(addresses::listen_on_new_addresses(daemon.clone(), data_dir.to_owned(), bound_addresses, serve));
     Ok(())
 }
 
@@ -186,7 +188,7 @@ fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListen
 fn spawn_background_tasks(
     daemon: &Arc<Daemon>,
     data_dir: &Path,
-    left_behind_notices: watch::Receiver<Option<LeftBehindNotice>>,
+    left_behind_notices: watch::Receiver<Option<RecoveryExclusionNotice>>,
 ) {
     let DaemonParts { log, heartbeats, events, shutdown, .. } = &daemon.parts;
     tokio::spawn(shared::collect_events(daemon.clone()));
@@ -194,28 +196,28 @@ fn spawn_background_tasks(
     tokio::spawn(changes::invalidate_status_on_change(daemon.clone()));
 
     // The reconciler must know of an uncommitted `hafen recover` before its first step.
-    let statement = recover::pending_statement(data_dir, log.identity().generation);
+    let statement = recover::read_pending_recovery(data_dir, log.identity().generation);
     if let Some(statement) = &statement {
         let _ = events.send(reconcile::NodeEvent::Recovering { generation: statement.generation });
     }
-    tokio::spawn(manage_members(daemon.clone(), data_dir.to_owned(), statement));
-    tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind_notices));
-    tokio::spawn(retired::report_awaited_nodes(daemon.clone()));
-    tokio::spawn(retired::forward_reverted_notices(daemon.clone(), events.clone()));
-    tokio::spawn(lease_rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), events.clone()));
+    tokio::spawn(manage_raft_members(daemon.clone(), data_dir.to_owned(), statement));
+    tokio::spawn(recover::report_exclusion_by_recovery(daemon.clone(), left_behind_notices));
+    tokio::spawn(retired::show_nodes_awaited_at_startup(daemon.clone()));
+    tokio::spawn(retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
+    tokio::spawn(lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()));
     tokio::spawn(disk::watch_free_space(daemon.clone(), data_dir.to_owned()));
 
     let (local_revision_sender, local_revision) = watch::channel(None);
-    tokio::spawn(sync::follow_target(daemon.clone(), local_revision_sender));
+    tokio::spawn(sync::sync_local_repo(daemon.clone(), local_revision_sender));
     tokio::spawn(history::verify_target_signatures(daemon.clone(), local_revision));
-    tokio::spawn(source_poller::follow_source(daemon.clone()));
+    tokio::spawn(source_poller::poll_git_source_forever(daemon.clone()));
     tokio::spawn(shut_down_on_signal(events.clone(), shutdown.clone()));
 }
 
 /// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.
-async fn manage_members(daemon: Arc<Daemon>, data_dir: PathBuf, recovery: Option<recover::RecoveryStatement>) {
+async fn manage_raft_members(daemon: Arc<Daemon>, data_dir: PathBuf, recovery: Option<recover::RecoveryRequest>) {
     if let Some(statement) = recovery {
-        recover::commit_statement(&daemon, &data_dir, statement).await;
+        recover::commit_recovery_request(&daemon, &data_dir, statement).await;
     }
     members::reconcile_members(&daemon).await;
 }
@@ -224,12 +226,12 @@ fn reconciler_config(node_config: &LocalNodeConfig, incarnation: Incarnation) ->
     reconcile::ReconcilerConfig {
         node: node_config.name.clone(),
         incarnation,
-        facts: JoinInfo {
+        facts: NodeJoinInfo {
             addresses: node_config.addresses.clone(),
             port: node_config.port,
             version: env!("CARGO_PKG_VERSION").into(),
             feature_level: FEATURE_LEVEL,
-            recipient: secrets_recipient(),
+            recipient: secrets_public_key(),
         },
         cores: std::thread::available_parallelism().map_or(1, usize::from),
     }
@@ -243,7 +245,7 @@ async fn shut_down(
     data_dir: &Path,
     socket: &Path,
 ) -> Result<DaemonExit, DaemonError> {
-    if let Err(reason) = retired::fail_if_disk_reverted(daemon, &daemon.parts.boot).await {
+    if let Err(reason) = retired::fail_if_disk_rolled_back(daemon, &daemon.parts.boot).await {
         daemon.shutdown_token().cancel();
         return Err(reason.into());
     }
@@ -253,8 +255,8 @@ async fn shut_down(
         watchdog.disarm();
         guests::take_down_disk_replicas(daemon).await;
     }
-    let is_left_behind = retired::is_left_behind(daemon);
-    if are_services_stopped && is_left_behind {
+    let is_excluded_by_recovery = retired::is_excluded_by_recovery(daemon);
+    if are_services_stopped && is_excluded_by_recovery {
         retired::serve_status_only(daemon, &daemon.parts.heartbeats).await;
     }
     daemon.shutdown_token().cancel();
@@ -269,7 +271,7 @@ async fn shut_down(
     tracing::info!(clean = are_services_stopped, "ended");
     // A node that `hafen recover` has excluded did not leave on request. Report `Terminated`, so that its daemon is
     // started again and keeps showing the exclusion in `hafen status`.
-    Ok(if are_services_stopped && !is_left_behind { DaemonExit::Left } else { DaemonExit::Terminated })
+    Ok(if are_services_stopped && !is_excluded_by_recovery { DaemonExit::Left } else { DaemonExit::Terminated })
 }
 
 /// The directory for runtime data. It is `/run/hafen` by default, and a subdirectory of the data directory if that is
@@ -280,7 +282,7 @@ fn run_dir(data_dir: &Path) -> PathBuf {
 }
 
 /// The public key for which this node's secrets are encrypted. Nodes that need no secrets have no key.
-fn secrets_recipient() -> Option<String> {
+fn secrets_public_key() -> Option<String> {
     use hafen_agent::secrets::{AgeKeys, KeyError, key_file};
     match AgeKeys::read(&key_file()) {
         Ok(keys) => keys.recipients().into_iter().next(),
@@ -306,7 +308,7 @@ async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::NodeEvent>
     // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
     if events.send(reconcile::NodeEvent::Restart).is_ok() {
         tokio::select! {
-            () = tokio::time::sleep(RESTART_TIMEOUT) => {}
+            () = tokio::time::sleep(RECONCILER_EXIT_TIMEOUT) => {}
             _ = sigterm.recv() => {}
             _ = sigint.recv() => {}
             () = shutdown.cancelled() => {}

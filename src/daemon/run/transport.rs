@@ -1,16 +1,16 @@
 //! Sends the Raft log's requests to other nodes, using any of the network links to each node.
 
-use crate::compat::Exclusion;
+use crate::compat::NodeExclusionReason;
 use hafen_log::{RpcKind, Transport, TransportError};
 use hafen_model::NodeId;
-use hafen_net::{NetError, PeerClients, RequestRetry};
+use hafen_net::{NetError, PeerClients, RequestRetryPolicy};
 use hyper::body::Bytes;
 use std::time::Duration;
 use tokio::sync::watch;
 
 /// A peer's response that a `hafen recover` has excluded this node from the cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct LeftBehindNotice {
+pub(crate) struct RecoveryExclusionNotice {
     /// The generation (the count of recoveries) in which the cluster continues.
     pub generation: u64,
     /// The peer's message, for `status`.
@@ -25,19 +25,19 @@ pub(crate) struct PeerTransport {
     machine_number: u64,
     /// Publishes a peer's response that `hafen recover` has excluded this node. It holds the response with the highest
     /// generation.
-    pub left_behind: watch::Sender<Option<LeftBehindNotice>>,
+    pub exclusion_notice: watch::Sender<Option<RecoveryExclusionNotice>>,
 }
 
 impl PeerTransport {
     pub fn new(peers: PeerClients, machine_number: u64) -> Self {
-        Self { peers, machine_number, left_behind: watch::Sender::new(None) }
+        Self { peers, machine_number, exclusion_notice: watch::Sender::new(None) }
     }
 
-    fn record_left_behind(&self, generation: u64, message: &str) {
-        self.left_behind.send_if_modified(|current| {
+    fn record_exclusion_by_recovery(&self, generation: u64, message: &str) {
+        self.exclusion_notice.send_if_modified(|current| {
             let is_newer = current.as_ref().is_none_or(|notice| generation > notice.generation);
             if is_newer {
-                *current = Some(LeftBehindNotice { generation, message: message.to_owned() });
+                *current = Some(RecoveryExclusionNotice { generation, message: message.to_owned() });
             }
             is_newer
         });
@@ -50,10 +50,10 @@ impl PeerTransport {
         }
         let NetError::Status { body, .. } = &error else { return TransportError::Unknown(error.to_string()) };
         let message = String::from_utf8_lossy(body);
-        match Exclusion::parse(&message) {
-            Some(Exclusion::Replaced) => TransportError::Replaced,
-            Some(Exclusion::LeftBehind { generation }) => {
-                self.record_left_behind(generation, &message);
+        match NodeExclusionReason::parse(&message) {
+            Some(NodeExclusionReason::Replaced) => TransportError::Replaced,
+            Some(NodeExclusionReason::LeftBehind { generation }) => {
+                self.record_exclusion_by_recovery(generation, &message);
                 TransportError::LeftBehind { generation }
             }
             None => TransportError::Unknown(error.to_string()),
@@ -72,10 +72,10 @@ impl Transport for PeerTransport {
         // Raft's own requests are idempotent, so they may be retried. A forwarded proposal must not be retried, because
         // it could create two log entries.
         let retry = match kind {
-            RpcKind::Append | RpcKind::Vote | RpcKind::Snapshot | RpcKind::FloorQuery | RpcKind::Reverted => {
-                RequestRetry::Idempotent
+            RpcKind::Append | RpcKind::Vote | RpcKind::Snapshot | RpcKind::AckedPositionQuery | RpcKind::Reverted => {
+                RequestRetryPolicy::Idempotent
             }
-            RpcKind::Forward => RequestRetry::Never,
+            RpcKind::Forward => RequestRetryPolicy::Never,
         };
         let path = format!("/node/raft/{}?machine={}", kind.as_str(), self.machine_number);
         self.peers.post(peer, &path, body, timeout, retry).await.map_err(|error| self.classify_error(error))

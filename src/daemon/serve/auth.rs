@@ -24,7 +24,7 @@ impl AuthBackend for Daemon {
             TokenRoleName::Operator => StoredTokenRole::Operator,
         };
         let ttl_ms = request.ttl_ms.min(MAX_TOKEN_TTL_MS);
-        let expires_ms = self.agreed_ms().saturating_add(ttl_ms);
+        let expires_ms = self.log_clock_ms().saturating_add(ttl_ms);
         let mut addresses = Vec::new();
         for member in member_addresses(self) {
             for (_, address) in member.link_addresses() {
@@ -54,9 +54,9 @@ impl AuthBackend for Daemon {
         let state = self.state();
         let stored_token = state.tokens.get(&token.id.0).ok_or(TokenError::Unknown)?;
         let record = token_record(token.id, stored_token);
-        token::check(Some(&record), &token.secret, record.role, self.agreed_ms())?;
+        token::check(Some(&record), &token.secret, record.role, self.log_clock_ms())?;
         let access = match record.role {
-            TokenRole::Node => return Err(AuthError::JoinOnly),
+            TokenRole::Node => return Err(AuthError::TokenOnlyForJoining),
             TokenRole::Viewer => Access::Viewer,
             TokenRole::Operator => Access::Operator,
         };
@@ -103,7 +103,7 @@ fn check_join_token(daemon: &Daemon, request: &JoinRequest) -> Result<(), TokenE
     let stored_token = state.tokens.get(&request.token.0).ok_or(TokenError::Unknown)?;
     let mut record = token_record(request.token, stored_token);
     record.used = stored_token.used_by.is_some() && !members::may_reuse_token(&state, stored_token, &request.name);
-    token::check(Some(&record), &request.secret, TokenRole::Node, daemon.agreed_ms())
+    token::check(Some(&record), &request.secret, TokenRole::Node, daemon.log_clock_ms())
 }
 
 /// The addresses of all members. This node is always the first.

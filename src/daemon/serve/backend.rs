@@ -8,7 +8,7 @@ use hafen_api::transport::backend::{
     ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
     OperateBackend, StatusBackend, WebhookBackend,
 };
-use hafen_api::transport::secrets::{self, ForgeSecretError};
+use hafen_api::transport::secrets::{self, GitServerSecretError};
 
 use crate::DaemonError;
 use crate::shared::{Daemon, lock};
@@ -25,7 +25,7 @@ use hafen_api::types::{
     FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall, ShimView,
     ShutdownKind, SignatureView, TextView, VerdictView, WhyView,
 };
-use hafen_api::{ApiError, ApiListener, Caller, ErrorCode, LocalKnowledge, Webhooks, router};
+use hafen_api::{ApiError, ApiListener, Caller, ErrorCode, UnreplicatedLocalState, Webhooks, router};
 use hafen_manifest::{SourceFile, SourceTree};
 use hafen_model::{DeviceId, InstanceId, LogIndex, NodeId, ResourceId, Revision};
 use hafen_net::{self as net};
@@ -80,7 +80,7 @@ impl ClusterBackend for Daemon {
         let mut leadership = self.log().leadership();
         // Hide the leader if Raft's information is outdated. Raft may still name a leader that this node can no longer
         // reach, or name this node after all its followers are gone.
-        if self.is_isolated() || self.parts.core_status.borrow().is_leaderless {
+        if self.is_isolated() || self.parts.reconciler_status.borrow().is_leaderless {
             leadership.leader = None;
         }
         leadership
@@ -94,8 +94,8 @@ impl ClusterBackend for Daemon {
         net::clock::wall_ms()
     }
 
-    fn agreed_ms(&self) -> u64 {
-        Daemon::agreed_ms(self)
+    fn log_clock_ms(&self) -> u64 {
+        Daemon::log_clock_ms(self)
     }
 
     fn cache(&self) -> &ApiCache {
@@ -107,7 +107,7 @@ impl ClusterBackend for Daemon {
     }
 
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
-        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
+        let commands = operate::convert_expiries_to_log_clock(commands, self.log_clock_ms(), self.wall_ms());
         self.log().propose(commands).await
     }
 }
@@ -135,37 +135,38 @@ impl StatusBackend for Daemon {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         let state = self.log().state();
         let Some(spec) = state.spec() else { return BTreeMap::new() };
-        verdicts::verdict_views(spec, &state, &self.parts.core_status.borrow().graph)
+        verdicts::verdict_views(spec, &state, &self.parts.reconciler_status.borrow().graph)
     }
 
     fn conditions(&self) -> Vec<String> {
         let mut conditions: Vec<String> = lock(&self.conditions).values().cloned().collect();
         let now_ms = {
-            let core_status = self.parts.core_status.borrow();
-            conditions.extend(core_status.problems.iter().cloned());
-            conditions
-                .extend(core_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())));
-            conditions.extend(core_status.clock_warnings.iter().cloned());
-            let (agreed_ms, seen_at) = core_status.agreed_time;
-            hafen_api::operate::advance_agreed_time(agreed_ms, net::clock::time_since_boot().saturating_sub(seen_at))
+            let reconciler_status = self.parts.reconciler_status.borrow();
+            conditions.extend(reconciler_status.problems.iter().cloned());
+            conditions.extend(
+                reconciler_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())),
+            );
+            conditions.extend(reconciler_status.clock_warnings.iter().cloned());
+            let (log_clock_ms, seen_at) = reconciler_status.agreed_time;
+            hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
         };
-        conditions.extend(verdicts::degrading_conditions(&self.log().state(), now_ms));
+        conditions.extend(verdicts::degraded_health_messages(&self.log().state(), now_ms));
         conditions.extend(self.parts.outputs.warnings());
         conditions
     }
 
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, reconcile::DeviceCheckResult>> {
-        self.parts.core_status.borrow().device_checks.clone()
+        self.parts.reconciler_status.borrow().device_checks.clone()
     }
 
-    fn local_knowledge(&self) -> LocalKnowledge {
-        let core_status = self.parts.core_status.borrow();
-        let silent_ms = core_status
-            .log_silent_since
+    fn unreplicated_state(&self) -> UnreplicatedLocalState {
+        let reconciler_status = self.parts.reconciler_status.borrow();
+        let silent_ms = reconciler_status
+            .state_stale_since
             .map(|since| net::clock::time_since_boot().saturating_sub(since).as_millis() as u64);
-        LocalKnowledge {
-            log_silent_since_ms: silent_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
-            uncommitted: core_status.uncommitted.clone(),
+        UnreplicatedLocalState {
+            log_stalled_since_ms: silent_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
+            uncommitted: reconciler_status.uncommitted.clone(),
         }
     }
 
@@ -175,8 +176,8 @@ impl StatusBackend for Daemon {
 }
 
 impl InspectBackend for Daemon {
-    async fn why(&self, resource: ResourceId, not_on_node: Option<NodeId>) -> BackendResult<WhyView> {
-        super::why::why(self, resource, not_on_node).await
+    async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> BackendResult<WhyView> {
+        super::why::why(self, resource, why_not_node).await
     }
 
     async fn why_event(&self, index: LogIndex) -> BackendResult<EventWhyView> {
@@ -189,14 +190,14 @@ impl InspectBackend for Daemon {
 
     async fn output(&self, instance: InstanceId, node: Option<NodeId>) -> BackendResult<OutputView> {
         match node.filter(|node| *node != self.node_config().name) {
-            Some(node) => outputs::remote_output(self, &instance, &node).await,
-            None => outputs::local_output(self, instance),
+            Some(node) => outputs::fetch_remote_agent_output(self, &instance, &node).await,
+            None => outputs::local_agent_output(self, instance),
         }
     }
 
     async fn export(&self) -> BackendResult<Vec<u8>> {
         let state = self.log().state();
-        let target = compare::target_listing(self, &state).await.map_err(unreadable_target_error)?;
+        let target = compare::read_target_manifests(self, &state).await.map_err(unreadable_target_error)?;
         let documents = target.map(|(_, documents)| documents).unwrap_or_default();
         let document = StateDocument::export(&state, &documents).map_err(ApiError::internal)?;
         Ok(document.to_json().into_bytes())
@@ -205,7 +206,7 @@ impl InspectBackend for Daemon {
 
 impl OperateBackend for Daemon {
     async fn predict(&self, commands: Vec<Command>) -> BackendResult<PlanView> {
-        let commands = operate::convert_to_agreed_time(commands, self.agreed_ms(), self.wall_ms());
+        let commands = operate::convert_expiries_to_log_clock(commands, self.log_clock_ms(), self.wall_ms());
         Ok(predict(&self.log().state(), commands, self.wall_ms())?)
     }
 
@@ -225,20 +226,20 @@ impl OperateBackend for Daemon {
     async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView> {
         let this_node = self.node();
         let since_ms = self.wall_ms();
-        let collect_device_answers = |answers: &reconcile::DeviceAnswers| {
-            fence_check::collect_answers(&self.log().state(), &this_node, &request, answers, since_ms)
+        let collect_device_answers = |answers: &reconcile::PowerQueryResults| {
+            fence_check::collect_device_check_results(&self.log().state(), &this_node, &request, answers, since_ms)
         };
         // Refuse an invalid request before any device is queried.
-        collect_device_answers(&reconcile::DeviceAnswers::new())?;
+        collect_device_answers(&reconcile::PowerQueryResults::new())?;
         let node = request.node.as_deref().map(NodeId::new);
         let _ = self.parts.events.send(reconcile::NodeEvent::CheckDevicesNow { node });
-        let mut core_status = self.parts.core_status.clone();
-        let all_answered = core_status.wait_for(|status| {
+        let mut reconciler_status = self.parts.reconciler_status.clone();
+        let all_answered = reconciler_status.wait_for(|status| {
             collect_device_answers(&status.device_answers).is_ok_and(|progress| !progress.is_pending)
         });
         // Devices that do not respond before the timeout are reported as unknown.
         let _ = tokio::time::timeout(FENCE_CHECK_TIMEOUT, all_answered).await;
-        let answers = self.parts.core_status.borrow().device_answers.clone();
+        let answers = self.parts.reconciler_status.borrow().device_answers.clone();
         let devices = collect_device_answers(&answers)?.devices;
         Ok(FenceCheckView {
             api_version: Default::default(),
@@ -252,7 +253,7 @@ impl OperateBackend for Daemon {
 impl DeployBackend for Daemon {
     async fn check(&self, request: CheckRequest) -> BackendResult<CheckView> {
         let tree = SourceTree { files: source_files(request), ..SourceTree::default() };
-        Ok(check::check_tree(self, tree, &PushOptions::default()).await.view())
+        Ok(check::check_manifest_tree(self, tree, &PushOptions::default()).await.view())
     }
 
     async fn diff(&self, request: CheckRequest) -> BackendResult<DiffView> {
@@ -260,7 +261,7 @@ impl DeployBackend for Daemon {
     }
 
     async fn check_push(&self, request: PushRequest) -> BackendResult<CheckView> {
-        Ok(check::check_revision(self, &request).await?.manifests.view())
+        Ok(check::check_pushed_revision(self, &request).await?.manifests.view())
     }
 
     async fn push(&self, request: PushRequest, caller: Caller) -> BackendResult<PushView> {
@@ -281,7 +282,7 @@ impl DeployBackend for Daemon {
 }
 
 impl WebhookBackend for Daemon {
-    fn source_changed(&self) {
+    fn notify_git_source_changed(&self) {
         self.request_fetch();
     }
 
@@ -289,7 +290,7 @@ impl WebhookBackend for Daemon {
         &self.webhooks
     }
 
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, ForgeSecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
         let state = self.log().state();
         let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
         let Some(secret) = source.and_then(|source| source.webhook.as_ref()) else { return Ok(None) };

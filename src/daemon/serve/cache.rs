@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// The maximum number of cached signatures. It is twice the number of commits that `hafen history` can return. Each
 /// entry needs a few hundred bytes.
-const MAX_SIGNATURES: usize = 1_000;
+const MAX_CACHED_SIGNATURES: usize = 1_000;
 
 /// Cached results of `git blame` for one revision, the one that was queried last.
 #[derive(Default)]
@@ -35,7 +35,7 @@ impl SignatureCache {
     }
 
     pub fn insert_all(&mut self, spec: Digest, verified_signatures: BTreeMap<Revision, SignatureView>) {
-        if self.spec != Some(spec) || self.by_revision.len() + verified_signatures.len() > MAX_SIGNATURES {
+        if self.spec != Some(spec) || self.by_revision.len() + verified_signatures.len() > MAX_CACHED_SIGNATURES {
             self.by_revision.clear();
         }
         self.spec = Some(spec);

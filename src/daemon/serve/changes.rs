@@ -5,7 +5,7 @@
 use crate::shared::Daemon;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
 use hafen_model::{LogIndex, NodeId};
-use hafen_reconcile::UncommittedPhase;
+use hafen_reconcile::UncommittedInstancePhase;
 use hafen_state::ClaimKey;
 use hafen_state::port::Log;
 use std::collections::BTreeMap;
@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often to poll the network links and the status messages, because nothing signals their changes.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Changes within this time are combined into one notification.
-const DEBOUNCE: Duration = Duration::from_millis(25);
+const STATUS_CHANGE_DEBOUNCE: Duration = Duration::from_millis(25);
 
 /// The inputs of the status, in a form that is cheap to read and to compare.
 #[derive(PartialEq)]
@@ -25,10 +25,10 @@ struct StatusInputs {
     state_index: LogIndex,
     /// The memory address of the action graph. The event loop allocates a new graph whenever it publishes one, so
     /// comparing addresses is enough to detect a change.
-    graph_address: usize,
+    action_graph_pointer: usize,
     leader: Option<NodeId>,
     conditions: Vec<String>,
-    uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
+    uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
 }
 
 impl StatusInputs {
@@ -37,10 +37,10 @@ impl StatusInputs {
             links_up: daemon.links().iter().map(|link| link.up).collect(),
             event_index: daemon.event_store.applied_index(),
             state_index: daemon.log().state().index,
-            graph_address: Arc::as_ptr(&daemon.graph()).addr(),
+            action_graph_pointer: Arc::as_ptr(&daemon.graph()).addr(),
             leader: daemon.leadership().leader,
             conditions: daemon.conditions(),
-            uncommitted: daemon.local_knowledge().uncommitted,
+            uncommitted: daemon.unreplicated_state().uncommitted,
         }
     }
 }
@@ -48,16 +48,16 @@ impl StatusInputs {
 /// Invalidates the cached status whenever its inputs change, until the daemon ends.
 pub(crate) async fn invalidate_status_on_change(daemon: Arc<Daemon>) {
     let mut states = daemon.log().watch_state();
-    let mut core_status = daemon.parts.core_status.clone();
+    let mut reconciler_status = daemon.parts.reconciler_status.clone();
     let mut previous_inputs = None;
     loop {
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
             Ok(()) = states.changed() => {}
-            Ok(()) = core_status.changed() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            Ok(()) = reconciler_status.changed() => {}
+            () = tokio::time::sleep(STATUS_POLL_INTERVAL) => {}
         }
-        tokio::time::sleep(DEBOUNCE).await;
+        tokio::time::sleep(STATUS_CHANGE_DEBOUNCE).await;
         if !daemon.api_cache.has_subscribers() {
             // Without subscribers, invalidating the cache is cheaper than checking whether the status has changed.
             daemon.api_cache.invalidate();

@@ -7,13 +7,13 @@ use crate::shared::{Daemon, lock};
 use axum::body::{Body, Bytes};
 use futures_util::StreamExt;
 use hafen_agent::guest::GuestConsole;
-use hafen_api::report::guests::host_of;
+use hafen_api::report::guests::node_running_guest;
 use hafen_api::transport::backend::GuestConsoleKind;
-use hafen_api::transport::guest_console::{CONSOLE_HEADER, OpenConsole};
+use hafen_api::transport::guest_console::{CONSOLE_ID_HEADER, OpenConsole};
 use hafen_api::types::compat::ConsoleId;
 use hafen_api::{ApiError, Caller, ErrorCode};
 use hafen_model::{Digest, NodeId, ResourceId};
-use hafen_net::{NetError, RequestRetry};
+use hafen_net::{NetError, RequestRetryPolicy};
 use hafen_state::Command;
 use hafen_state::port::Log;
 use nix::fcntl::{Flock, FlockArg, OFlag};
@@ -28,8 +28,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::unix::pipe;
 
-pub(crate) const OPEN_ROUTE: &str = "/node/guests/{guest}/console/{screen}";
-pub(crate) const KEYS_ROUTE: &str = "/node/consoles/{id}";
+pub(crate) const OPEN_CONSOLE_ROUTE: &str = "/node/guests/{guest}/console/{screen}";
+pub(crate) const CONSOLE_INPUT_ROUTE: &str = "/node/consoles/{id}";
 /// The timeout for opening a guest's console on another node, and for sending input to a console.
 const CONSOLE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -61,7 +61,7 @@ impl Drop for ConsoleGuard {
 }
 
 /// Converts a failed request to the guest's host into an API error, and keeps the host's error message.
-fn host_refusal(error: NetError) -> ApiError {
+fn guest_host_error(error: NetError) -> ApiError {
     match error {
         NetError::Status { body, .. } => ApiError::refused(String::from_utf8_lossy(&body)),
         other => ApiError::refused(other),
@@ -76,7 +76,7 @@ pub(crate) async fn open_console(
     kind: GuestConsoleKind,
     caller: Caller,
 ) -> Result<OpenConsole, ApiError> {
-    let node = host_of(&daemon.log().state(), &guest)?;
+    let node = node_running_guest(&daemon.log().state(), &guest)?;
     daemon
         .commit(vec![Command::ConsoleOpened { guest: guest.clone(), is_screen: kind.is_screen(), by: caller.name }])
         .await?;
@@ -84,8 +84,8 @@ pub(crate) async fn open_console(
         return open_local_console(daemon, &guest, kind).await;
     }
     let path = format!("/node/guests/{guest}/console/{}", kind.is_screen());
-    let response = daemon.peers().stream(&node, &path, CONSOLE_TIMEOUT).await.map_err(host_refusal)?;
-    let id = response.headers().get(CONSOLE_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
+    let response = daemon.peers().stream(&node, &path, CONSOLE_TIMEOUT).await.map_err(guest_host_error)?;
+    let id = response.headers().get(CONSOLE_ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     Ok(OpenConsole { id, output: Body::from_stream(response.bytes_stream()) })
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn open_local_console(
     name: &ResourceId,
     kind: GuestConsoleKind,
 ) -> Result<OpenConsole, ApiError> {
-    let Some(guest) = daemon.log().state().effective_guest(name).cloned() else {
+    let Some(guest) = daemon.log().state().effective_guest_settings(name).cloned() else {
         return Err(ApiError::refused(format!("there is no guest `{name}`")));
     };
     let ConsoleStreams { output, input, terminal_lock } =
@@ -143,21 +143,21 @@ fn open_terminal(path: &Path) -> Result<File, ApiError> {
 
 /// Sends keyboard input to an open console. The console's id ends with the name of the node on which it is open.
 pub(crate) async fn send_keys(daemon: &Daemon, id: &str, keys: Bytes) -> Result<(), ApiError> {
-    let ConsoleId { node, .. } = ConsoleId::parse(id).ok_or_else(closed_error)?;
+    let ConsoleId { node, .. } = ConsoleId::parse(id).ok_or_else(console_closed_error)?;
     if node != daemon.node_config().name.as_str() {
         let path = format!("/node/consoles/{id}");
         return daemon
             .peers()
-            .post(&NodeId::from(node), &path, keys, CONSOLE_TIMEOUT, RequestRetry::Never)
+            .post(&NodeId::from(node), &path, keys, CONSOLE_TIMEOUT, RequestRetryPolicy::Never)
             .await
             .map(drop)
-            .map_err(host_refusal);
+            .map_err(guest_host_error);
     }
-    let input = lock(&daemon.consoles.0).get(id).cloned().ok_or_else(closed_error)?;
+    let input = lock(&daemon.consoles.0).get(id).cloned().ok_or_else(console_closed_error)?;
     let result = tokio::time::timeout(CONSOLE_TIMEOUT, async { input.lock().await.write_all(&keys).await }).await;
-    result.map_err(|_| ApiError::refused("the guest takes no input"))?.map_err(|_| closed_error())
+    result.map_err(|_| ApiError::refused("the guest takes no input"))?.map_err(|_| console_closed_error())
 }
 
-fn closed_error() -> ApiError {
+fn console_closed_error() -> ApiError {
     ApiError::new(ErrorCode::NoSuchObject, "this console is closed")
 }

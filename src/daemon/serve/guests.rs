@@ -1,16 +1,17 @@
 //! Gives the code that manages guests access to the cluster: its state, its log and the other nodes.
 
-use crate::run::event_loop::CoreStatus;
+use crate::run::event_loop::ReconcilerStatus;
 use crate::run::transport::PeerTransport;
 use crate::shared::Daemon;
 use hafen_agent::guest::fence_peer_exit_code;
 use hafen_api::types::ShimView;
 use hafen_guest::{
-    DiskReportError, FencePeerVerdict, GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult,
+    DiskReportError, DrbdFencePeerVerdict, GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse,
+    GuestResult,
 };
 use hafen_log::RaftLog;
 use hafen_model::{BootId, DiskId, NodeId, ResourceId};
-use hafen_net::{PeerClients, RequestRetry};
+use hafen_net::{PeerClients, RequestRetryPolicy};
 use hafen_state::port::Log;
 use hafen_state::{Command, DiskCommand, DiskReport, State};
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,7 @@ pub(crate) const GUEST_QUERY_ROUTE: &str = "/node/guests/ask";
 /// there.
 const GUEST_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until this node has applied a log entry that the leader has already applied.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCAL_LOG_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GuestQueryRequest {
@@ -38,7 +39,7 @@ pub(crate) struct GuestQueryRequest {
 pub(crate) struct DaemonClusterHandle {
     log: RaftLog<PeerTransport>,
     peers: PeerClients,
-    core_status: watch::Receiver<CoreStatus>,
+    reconciler_status: watch::Receiver<ReconcilerStatus>,
     node: NodeId,
     boot: BootId,
 }
@@ -49,7 +50,7 @@ impl DaemonClusterHandle {
         Self {
             log: parts.log.clone(),
             peers: parts.peers.clone(),
-            core_status: parts.core_status.clone(),
+            reconciler_status: parts.reconciler_status.clone(),
             node: parts.node_config.name.clone(),
             boot: parts.boot.clone(),
         }
@@ -62,7 +63,7 @@ impl GuestClusterView for DaemonClusterHandle {
     }
 
     fn is_isolated(&self) -> bool {
-        self.core_status.borrow().is_isolated
+        self.reconciler_status.borrow().is_isolated
     }
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {
@@ -72,7 +73,7 @@ impl GuestClusterView for DaemonClusterHandle {
             let mut committed = self.log.subscribe_committed();
             let applied = self.log.propose(vec![Command::Disk(report)]).await.map_err(|_| DiskReportError::NoAnswer)?;
             while self.log.state().index < applied.index {
-                tokio::time::timeout(APPLY_TIMEOUT, committed.recv())
+                tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, committed.recv())
                     .await
                     .map(drop)
                     .map_err(|_| DiskReportError::NoAnswer)?;
@@ -94,7 +95,7 @@ impl GuestClusterView for DaemonClusterHandle {
             GUEST_QUERY_ROUTE,
             body.into(),
             GUEST_QUERY_TIMEOUT,
-            RequestRetry::Never,
+            RequestRetryPolicy::Never,
         ));
         serde_json::from_slice(&response.map_err(GuestError::host)?).map_err(GuestError::host)
     }
@@ -103,9 +104,10 @@ impl GuestClusterView for DaemonClusterHandle {
 /// Answers a call of DRBD's `fence-peer` handler.
 pub(crate) async fn fence_peer(daemon: &Daemon, disk: DiskId) -> ShimView {
     let cluster = DaemonClusterHandle::new(daemon);
-    let verdict = tokio::task::spawn_blocking(move || FencePeerVerdict::request(&cluster, &cluster.node, &disk)).await;
+    let verdict =
+        tokio::task::spawn_blocking(move || DrbdFencePeerVerdict::request(&cluster, &cluster.node, &disk)).await;
     ShimView {
-        exit: fence_peer_exit_code(verdict.unwrap_or(FencePeerVerdict::AskAgain)),
+        exit: fence_peer_exit_code(verdict.unwrap_or(DrbdFencePeerVerdict::AskAgain)),
         stdout: String::new(),
         stderr: String::new(),
     }

@@ -15,9 +15,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-const FILE_NAME: &str = "past.jsonl";
+const HISTORY_FILE_NAME: &str = "past.jsonl";
 /// Log entries within this time are combined into one line of the history file.
-const DEBOUNCE: Duration = Duration::from_millis(250);
+const HISTORY_WRITE_DEBOUNCE: Duration = Duration::from_millis(250);
 
 struct HistoryFile {
     daemon: Arc<Daemon>,
@@ -29,7 +29,7 @@ struct HistoryFile {
 /// Restores the history from the file, and then records every change until the daemon ends.
 pub(crate) async fn record_history(daemon: Arc<Daemon>, data_dir: PathBuf) {
     let mut applied_index = daemon.event_store.subscribe();
-    let file = HistoryFile { daemon: Arc::clone(&daemon), path: data_dir.join(FILE_NAME), line_count: None };
+    let file = HistoryFile { daemon: Arc::clone(&daemon), path: data_dir.join(HISTORY_FILE_NAME), line_count: None };
     let mut task = tokio::task::spawn_blocking(move || {
         file.daemon.event_store.restore(file.load());
         file
@@ -37,7 +37,7 @@ pub(crate) async fn record_history(daemon: Arc<Daemon>, data_dir: PathBuf) {
     while let Ok(mut file) = task.await {
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            _ = applied_index.changed() => tokio::time::sleep(DEBOUNCE).await,
+            _ = applied_index.changed() => tokio::time::sleep(HISTORY_WRITE_DEBOUNCE).await,
         }
         task = tokio::task::spawn_blocking(move || {
             file.record_changes();
@@ -67,8 +67,8 @@ impl HistoryFile {
     fn record_changes(&mut self) {
         let store = &self.daemon.event_store;
         let index = store.applied_index();
-        let marks = map::current_marks(&self.daemon.log().state());
-        if !store.record_history(index, &marks, self.daemon.agreed_ms()) {
+        let marks = map::resource_statuses_by_node(&self.daemon.log().state());
+        if !store.record_history(index, &marks, self.daemon.log_clock_ms()) {
             return;
         }
         self.daemon.api_cache.invalidate();

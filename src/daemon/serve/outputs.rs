@@ -14,12 +14,12 @@ use hafen_state::port::Log;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-pub(crate) const OUTPUT_ROUTE: &str = "/node/output/{instance}";
+pub(crate) const AGENT_OUTPUT_ROUTE: &str = "/node/output/{instance}";
 /// The timeout for fetching agent output from another node. It is short, because a user is waiting and the other node
 /// may be dead.
-const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
+const REMOTE_OUTPUT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 /// The maximum number of instances whose last agent output is stored.
-const MAX_OUTPUTS: usize = 2_000;
+const MAX_STORED_AGENT_OUTPUTS: usize = 2_000;
 
 /// The most relevant agent output of each instance on this node, with secrets removed. This is the output of the last
 /// action. After a failure, the failed action's output is retained until the instance runs again.
@@ -56,7 +56,7 @@ impl LastAgentRun {
 
     /// Whether this run is a failure whose output should be retained instead of the output of `next`. Every failure is
     /// followed by a stop and a probe, whose output would otherwise replace it.
-    fn is_more_relevant_than(&self, next: &Self) -> bool {
+    fn should_be_kept_over(&self, next: &Self) -> bool {
         self.has_failed() && !next.has_failed() && matches!(next.request.kind, ActionKind::Stop | ActionKind::Probe)
     }
 }
@@ -88,18 +88,18 @@ impl AgentOutputs {
     /// Stores the output of an agent action. A stop or a probe that succeeds does not replace the output of a failure.
     pub fn record(&self, request: AgentRequest, outcome: &AgentOutcome) {
         let mut runs = lock(&self.0);
-        if runs.len() >= MAX_OUTPUTS && !runs.contains_key(&request.instance) {
+        if runs.len() >= MAX_STORED_AGENT_OUTPUTS && !runs.contains_key(&request.instance) {
             return;
         }
         let run = LastAgentRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
-        if !runs.get(&run.request.instance).is_some_and(|last| last.is_more_relevant_than(&run)) {
+        if !runs.get(&run.request.instance).is_some_and(|last| last.should_be_kept_over(&run)) {
             runs.insert(run.request.instance.clone(), run);
         }
     }
 }
 
 /// The last output of an instance's agent on this node.
-pub(crate) fn local_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
+pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
     let state = daemon.log().state();
     let members = match state.spec() {
         Some(spec) => spec.primitives_of(&instance.resource),
@@ -130,13 +130,13 @@ pub(crate) fn local_output(daemon: &Daemon, instance: InstanceId) -> Result<Outp
 }
 
 /// Asks another node for the output of an agent.
-pub(crate) async fn remote_output(
+pub(crate) async fn fetch_remote_agent_output(
     daemon: &Daemon,
     instance: &InstanceId,
     node: &NodeId,
 ) -> Result<OutputView, ApiError> {
-    let path = OUTPUT_ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
-    let response = daemon.peers().get(node, &path, REQUEST_TIMEOUT).await;
+    let path = AGENT_OUTPUT_ROUTE.replace("{instance}", &hafen_api::client::escape(&instance.to_string()));
+    let response = daemon.peers().get(node, &path, REMOTE_OUTPUT_TIMEOUT).await;
     let response =
         response.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
     // The other node sends an error as a plain message, without an error code.

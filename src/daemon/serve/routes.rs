@@ -17,14 +17,14 @@ use axum::routing::{get, post};
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_log::{RaftRequestError, RpcKind};
 use hafen_model::{NodeId, Revision};
-use hafen_net::{PeerCert, belongs_to};
-use hafen_source::{PART_BYTES, PackProgress, SourceError};
+use hafen_net::{PeerCert, certificate_belongs_to_node};
+use hafen_source::{MAX_PACK_PART_BYTES, PackDownloadProgress, SourceError};
 use hafen_state::port::Log;
 use serde::Deserialize;
 use std::sync::Arc;
 
 /// The size limit for the leader's status message about `source.url`.
-const MAX_CONDITION_BYTES: usize = 64 * 1024;
+const MAX_SOURCE_PROBLEM_BYTES: usize = 64 * 1024;
 
 pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
     Router::new()
@@ -34,15 +34,18 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
             get(serve_pack).post(receive_pack.layer(DefaultBodyLimit::max(hafen_source::MAX_PACK_BYTES as usize))),
         )
         .route(
-            check_files::TRY_FILES_ROUTE,
+            check_files::CHECK_FILE_SETS_ROUTE,
             post(check_file_sets.layer(DefaultBodyLimit::max(hafen_model::git::files::MAX_TOTAL_BYTES as usize))),
         )
         .route(guests::GUEST_QUERY_ROUTE, post(answer_guest_query))
-        .route(consoles::OPEN_ROUTE, post(open_console))
-        .route(consoles::KEYS_ROUTE, post(receive_keys))
-        .route(outputs::OUTPUT_ROUTE, get(serve_output))
-        .route("/node/source/hint", post(receive_hint))
-        .route("/node/source/condition", post(receive_condition.layer(DefaultBodyLimit::max(MAX_CONDITION_BYTES))))
+        .route(consoles::OPEN_CONSOLE_ROUTE, post(open_console))
+        .route(consoles::CONSOLE_INPUT_ROUTE, post(receive_console_input))
+        .route(outputs::AGENT_OUTPUT_ROUTE, get(serve_agent_output))
+        .route("/node/source/hint", post(receive_fetch_request))
+        .route(
+            "/node/source/condition",
+            post(receive_source_problem.layer(DefaultBodyLimit::max(MAX_SOURCE_PROBLEM_BYTES))),
+        )
         // Check the client certificate before any request body is read, so that unauthenticated clients cannot exhaust
         // the memory.
         .layer(middleware::from_fn_with_state(daemon.clone(), require_member))
@@ -54,7 +57,7 @@ async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, nex
         Some(certificate) if is_member(&daemon, certificate) => return next.run(request).await,
         // The certificate belongs to this cluster, but its node is not a member any more.
         Some(PeerCert(Some(_))) if daemon.log().identity().generation > 0 => {
-            return left_behind_response(daemon.log().identity().generation);
+            return excluded_by_recovery_response(daemon.log().identity().generation);
         }
         Some(PeerCert(Some(_))) => {
             "only members of the cluster may ask this, and this certificate is of none (any more)"
@@ -69,7 +72,7 @@ async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, nex
 fn is_member(daemon: &Daemon, certificate: &PeerCert) -> bool {
     let Some(certificate_names) = &certificate.0 else { return false };
     let state = daemon.log().state();
-    state.admitted.is_empty() || state.admitted.keys().any(|node| belongs_to(certificate_names, node))
+    state.admitted.is_empty() || state.admitted.keys().any(|node| certificate_belongs_to_node(certificate_names, node))
 }
 
 #[derive(Deserialize)]
@@ -88,9 +91,9 @@ async fn handle_raft_rpc(
 ) -> Response {
     let generation = daemon.log().identity().generation;
     if let Some(PeerCert(Some(certificate_names))) = request.extensions().get::<PeerCert>()
-        && let Some(node) = replaced_node(&daemon.log().state(), certificate_names, query.machine)
+        && let Some(node) = sender_name_if_replaced(&daemon.log().state(), certificate_names, query.machine)
     {
-        return (StatusCode::GONE, compat::replaced_body(&node)).into_response();
+        return (StatusCode::GONE, compat::machine_replaced_body(&node)).into_response();
     }
     let Some(kind) = RpcKind::ALL.into_iter().find(|candidate| candidate.as_str() == kind) else {
         return (StatusCode::NOT_FOUND, "no such request").into_response();
@@ -104,9 +107,9 @@ async fn handle_raft_rpc(
         Ok(response) => response.into_response(),
         // The sender belongs to this cluster, but its log has another generation. The generation counts `hafen recover`
         // runs, so one of the two nodes has missed a recovery and is excluded.
-        Err(RaftRequestError::ForeignCluster) if generation > 0 => left_behind_response(generation),
+        Err(RaftRequestError::ForeignCluster) if generation > 0 => excluded_by_recovery_response(generation),
         Err(RaftRequestError::LeftBehind { generation }) => {
-            (StatusCode::SERVICE_UNAVAILABLE, compat::short_left_behind_body(generation)).into_response()
+            (StatusCode::SERVICE_UNAVAILABLE, compat::short_excluded_by_recovery_body(generation)).into_response()
         }
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.to_string()).into_response(),
     }
@@ -114,18 +117,17 @@ async fn handle_raft_rpc(
 
 /// Returns the sender's node name if the sender was replaced, that is, a newer machine has joined under that name.
 /// Returns `None` otherwise, also if this node has not applied the new machine's join yet.
-fn replaced_node(state: &hafen_state::State, certificate_names: &[String], machine: u64) -> Option<NodeId> {
-    let (name, _) = state
-        .nodes
-        .iter()
-        .find(|(name, node)| node.incarnation.boot.machine_number() > machine && belongs_to(certificate_names, name))?;
+fn sender_name_if_replaced(state: &hafen_state::State, certificate_names: &[String], machine: u64) -> Option<NodeId> {
+    let (name, _) = state.nodes.iter().find(|(name, node)| {
+        node.incarnation.boot.machine_number() > machine && certificate_belongs_to_node(certificate_names, name)
+    })?;
     Some(name.clone())
 }
 
 /// The response to a node that `hafen recover` has excluded. The node still has a valid certificate, but its log
 /// belongs to an earlier generation.
-fn left_behind_response(generation: u64) -> Response {
-    (StatusCode::GONE, compat::left_behind_body(generation)).into_response()
+fn excluded_by_recovery_response(generation: u64) -> Response {
+    (StatusCode::GONE, compat::excluded_by_recovery_body(generation)).into_response()
 }
 
 #[derive(Deserialize)]
@@ -144,7 +146,12 @@ struct PackQuery {
 async fn serve_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>) -> Response {
     let have: Vec<Revision> = query.have.split(',').filter(|text| !text.is_empty()).map(Revision::from).collect();
     let pack = run_git(daemon.repo(), move |repo| match query.from {
-        Some(bytes) => repo.pack_part(&query.revision, &have, &PackProgress { pack: query.pack, bytes }, PART_BYTES),
+        Some(bytes) => repo.build_pack_part_response(
+            &query.revision,
+            &have,
+            &PackDownloadProgress { pack: query.pack, bytes },
+            MAX_PACK_PART_BYTES,
+        ),
         None => repo.pack(&query.revision, &have),
     });
     match pack.await {
@@ -162,7 +169,7 @@ async fn receive_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<Pac
 
 /// Handles another node's notification that the repository at `source.url` has changed. A node that is not the leader
 /// ignores it, so that notifications are not forwarded in a loop.
-async fn receive_hint(State(daemon): State<Arc<Daemon>>) -> Response {
+async fn receive_fetch_request(State(daemon): State<Arc<Daemon>>) -> Response {
     if daemon.log().leadership().is_self {
         daemon.request_fetch();
     }
@@ -170,17 +177,17 @@ async fn receive_hint(State(daemon): State<Arc<Daemon>>) -> Response {
 }
 
 /// Sets or clears the status message about a problem with `source.url`, as the leader requests.
-async fn receive_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
+async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     let Ok(condition) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "not a condition").into_response();
     };
-    daemon.set_condition(crate::deploy::source_poller::SOURCE_CONDITION, condition);
+    daemon.set_status_problem(crate::deploy::source_poller::GIT_SOURCE_PROBLEM_KEY, condition);
     StatusCode::NO_CONTENT.into_response()
 }
 
 async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     match serde_json::from_slice(&body) {
-        Ok(request) => axum::Json(check_files::check_locally(&daemon, request).await).into_response(),
+        Ok(request) => axum::Json(check_files::check_files_locally(&daemon, request).await).into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }
@@ -199,13 +206,13 @@ async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): 
     opened_console.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
-async fn receive_keys(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
+async fn receive_console_input(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {
     consoles::send_keys(&daemon, &id, keys).await.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
-async fn serve_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
+async fn serve_agent_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
     let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
-    axum::Json(outputs::local_output(&daemon, instance).map_err(|error| error.message)).into_response()
+    axum::Json(outputs::local_agent_output(&daemon, instance).map_err(|error| error.message)).into_response()
 }
 
 fn git_error_response(error: GitError) -> Response {

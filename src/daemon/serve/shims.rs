@@ -3,8 +3,8 @@
 use crate::run::transport::PeerTransport;
 use crate::shared::{Daemon, lock};
 use hafen_agent::shim::{
-    self, AttributeFormat, AttributeLifetime, AttributeOwner, DampenedWrite, ShimClusterStatus, ShimInstance, ShimNode,
-    ShimRequest, ShimResponse,
+    self, AttributeFormat, AttributeLifetime, AttributeOwner, AttributeWriteTiming, ShimClusterStatus, ShimInstance,
+    ShimNode, ShimRequest, ShimResponse,
 };
 use hafen_api::types::{ShimCall, ShimView};
 use hafen_log::RaftLog;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// How long a tool call that changes the state waits until this node has applied the change. That usually takes
 /// milliseconds.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCAL_LOG_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why an emulated Pacemaker tool has failed. The message is printed to the tool's standard error.
 #[derive(Debug, thiserror::Error)]
@@ -66,7 +66,7 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
     Ok(match call {
         // Agents set the same values at every monitor. Only changes are committed.
         ShimRequest::SetAttribute { owner: AttributeOwner::Cluster, name, value, .. } => {
-            state.check_cluster_attributes()?;
+            state.check_cluster_attributes_supported()?;
             if cluster_option(&state, &name).is_some() {
                 return Err(ShimError::ReadOnlyOption { name });
             }
@@ -90,8 +90,11 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
         ShimRequest::GetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, style, .. } => {
             let key = (node.unwrap_or_else(|| this_node.clone()), name);
             // Like Pacemaker's attribute daemon, `attrd_updater` also sees a value whose write is still delayed.
-            let pending_value =
-                if style == AttributeFormat::Attrd { lock(&daemon.dampening).pending_value(&key) } else { None };
+            let pending_value = if style == AttributeFormat::AttrdUpdaterOutput {
+                lock(&daemon.dampening).pending_value(&key)
+            } else {
+                None
+            };
             let value = match pending_value {
                 Some(value) => value,
                 None => state.nodes.get(&key.0).and_then(|node| attribute(node, lifetime, &key.1)).map(str::to_owned),
@@ -100,7 +103,7 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
         }
         ShimRequest::NodeName => ShimResponse::Name(this_node.clone()),
         ShimRequest::NodeNumber => ShimResponse::Number(state.node_number(this_node).ok_or(ShimError::NotJoined)?),
-        ShimRequest::NodeNameOf { number } => {
+        ShimRequest::NodeNameForId { number } => {
             let name = state.nodes.keys().find(|name| state.node_number(name) == Some(number));
             ShimResponse::Name(name.ok_or(ShimError::UnknownNodeNumber(number.into()))?.clone())
         }
@@ -217,17 +220,17 @@ async fn set_attribute(
     let write_decision =
         lock(&daemon.dampening).on_change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
     match write_decision {
-        DampenedWrite::Skip => {}
-        DampenedWrite::Now => {
+        AttributeWriteTiming::Skip => {}
+        AttributeWriteTiming::Now => {
             let (node, name) = key;
             commit(daemon.log(), Command::SetAttribute { node, boot, name, value }).await?;
         }
-        DampenedWrite::Later(write_number) => {
+        AttributeWriteTiming::Later(write_number) => {
             let log = daemon.log().clone();
             let dampening = daemon.dampening.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
-                let Some(value) = lock(&dampening).take_due(&key, write_number) else { return };
+                let Some(value) = lock(&dampening).take_value_after_delay(&key, write_number) else { return };
                 let (node, name) = key;
                 let command = Command::SetAttribute { node, boot, name: name.clone(), value };
                 if let Err(error) = commit(&log, command).await {
@@ -251,6 +254,7 @@ async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), Sh
         return Err(refusal.clone().into());
     }
     // Ignore a timeout: the change is committed, even if this node has not applied it yet.
-    _ = tokio::time::timeout(APPLY_TIMEOUT, log.watch_state().wait_for(|state| state.index >= applied.index)).await;
+    _ = tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, log.watch_state().wait_for(|state| state.index >= applied.index))
+        .await;
     Ok(())
 }

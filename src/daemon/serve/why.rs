@@ -14,7 +14,7 @@ use super::cache::BlameCache;
 use crate::deploy::check::target_revision;
 use crate::deploy::git::run_git;
 use crate::shared::Daemon;
-use hafen_api::report::text::parse_location;
+use hafen_api::report::text::parse_file_and_line;
 use hafen_api::report::verdicts;
 use hafen_api::report::why::chain;
 use hafen_api::types::{ChainLink, EventWhyView, LineCommit, WhyView};
@@ -28,28 +28,28 @@ use std::time::{Duration, Instant};
 
 /// The total time for computing the hypothetical plans that show what would make a service run on another node. One
 /// plan can take 15 ms, and the client's timeout is 10 s.
-const PLAN_TIME_BUDGET: Duration = Duration::from_secs(4);
+const WHAT_IF_PLANNING_BUDGET: Duration = Duration::from_secs(4);
 /// The total time for `git blame` in one request. A blame over a thousand commits takes about 50 ms.
 const BLAME_TIME_BUDGET: Duration = Duration::from_secs(2);
 /// How long a `hafen why` request waits for an earlier one to finish.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
+const BLAME_CACHE_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of files on which one request runs `git blame`.
 const MAX_BLAMED_FILES: usize = 16;
 
 type WhyResult<T> = Result<T, ApiError>;
 
 /// All reasons for the placement of a resource.
-pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Option<NodeId>) -> WhyResult<WhyView> {
+pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, why_not_node: Option<NodeId>) -> WhyResult<WhyView> {
     let mut cache = lock_blame_cache(daemon).await?;
     let state = daemon.log().state();
     let graph = daemon.graph();
     let events = daemon.event_store.newest(usize::MAX);
     let task = tokio::task::spawn_blocking(move || {
         let spec = state.spec().ok_or_else(ApiError::no_manifests)?;
-        let deadline = Instant::now() + PLAN_TIME_BUDGET;
+        let deadline = Instant::now() + WHAT_IF_PLANNING_BUDGET;
 
         let mut view =
-            verdicts::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &|| Instant::now() < deadline)?;
+            verdicts::why_view(spec, &state, &graph, &resource, why_not_node.as_ref(), &|| Instant::now() < deadline)?;
         for instance in &mut view.instances {
             let latest_position = chain::latest_event_position(&events, &instance.instance);
             instance.story =
@@ -58,7 +58,7 @@ pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Opti
         Ok::<_, ApiError>(view)
     });
     let mut view = task.await.map_err(ApiError::internal)??;
-    view.commits = find_commits(daemon, &mut cache, referenced_locations(&view)).await;
+    view.commits = find_commits_for_lines(daemon, &mut cache, referenced_manifest_locations(&view)).await;
     Ok(view)
 }
 
@@ -74,12 +74,12 @@ pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<Eve
     if stories.is_empty() {
         return Err(unknown_event_error(&events, index, state.index, &daemon.node_config().name));
     }
-    let locations = stories.iter().flatten().flat_map(link_locations).collect();
+    let locations = stories.iter().flatten().flat_map(manifest_locations_of_cause).collect();
     Ok(EventWhyView {
         api_version: Default::default(),
         kind: Default::default(),
         index: index.0,
-        commits: find_commits(daemon, &mut cache, locations).await,
+        commits: find_commits_for_lines(daemon, &mut cache, locations).await,
         stories,
         manifests_changed_since: events.iter().any(|event| event.kind == EventKind::Target && event.index > index),
     })
@@ -98,14 +98,14 @@ fn unknown_event_error(events: &[Event], index: LogIndex, newest_index: LogIndex
     }
 }
 
-/// Like [`find_commits`], but returns an empty list if other requests hold the blame cache for too long.
+/// Like [`find_commits_for_lines`], but returns an empty list if other requests hold the blame cache for too long.
 pub(crate) async fn blame_lines(daemon: &Daemon, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let Ok(mut cache) = lock_blame_cache(daemon).await else { return Vec::new() };
-    find_commits(daemon, &mut cache, locations).await
+    find_commits_for_lines(daemon, &mut cache, locations).await
 }
 
 async fn lock_blame_cache(daemon: &Daemon) -> WhyResult<tokio::sync::MutexGuard<'_, BlameCache>> {
-    let result = tokio::time::timeout(QUEUE_TIMEOUT, daemon.blame_cache().lock()).await;
+    let result = tokio::time::timeout(BLAME_CACHE_LOCK_TIMEOUT, daemon.blame_cache().lock()).await;
     result.map_err(|_| {
         ApiError::new(ErrorCode::TimedOut, "this node is answering other questions of this kind")
             .hint("ask again, or another node")
@@ -113,14 +113,14 @@ async fn lock_blame_cache(daemon: &Daemon) -> WhyResult<tokio::sync::MutexGuard<
 }
 
 /// All manifest locations and revisions that an answer refers to.
-fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
+fn referenced_manifest_locations(view: &WhyView) -> BTreeSet<String> {
     let mut locations = BTreeSet::new();
     for instance in &view.instances {
         locations.extend(instance.verdict.at.clone());
         locations.extend(
             instance.contributions.iter().chain(&instance.promotion).filter_map(|contribution| contribution.at.clone()),
         );
-        locations.extend(instance.story.iter().flat_map(link_locations));
+        locations.extend(instance.story.iter().flat_map(manifest_locations_of_cause));
     }
     locations.extend(
         view.otherwise.iter().flat_map(|alternative| &alternative.changes).filter_map(|change| change.at.clone()),
@@ -129,13 +129,17 @@ fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
 }
 
 /// The manifest location and the commit that one step in the explanation of an event refers to.
-fn link_locations(link: &ChainLink) -> impl Iterator<Item = String> {
+fn manifest_locations_of_cause(link: &ChainLink) -> impl Iterator<Item = String> {
     link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone())
 }
 
 /// Finds a commit for each location. For `file:line:column` it is the commit that last changed that line of the target.
 /// For an abbreviated commit id it is that commit. Commits that are not found in time are left out.
-async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeSet<String>) -> Vec<LineCommit> {
+async fn find_commits_for_lines(
+    daemon: &Daemon,
+    cache: &mut BlameCache,
+    locations: BTreeSet<String>,
+) -> Vec<LineCommit> {
     let state = daemon.log().state();
     let Some(target) = target_revision(&state) else { return Vec::new() };
     if cache.revision.as_ref() != Some(&target) {
@@ -146,9 +150,9 @@ async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeS
         blame_uncached_lines(repo, &target, &locations, &mut lines);
         let mut commits = Vec::new();
         for location in &locations {
-            let commit = match parse_location(location) {
+            let commit = match parse_file_and_line(location) {
                 Some((file, line)) => lines.get(&(file.to_owned(), line)).cloned().flatten(),
-                None => repo.find_by_prefix(location).unwrap_or_default(),
+                None => repo.find_commit_by_id_prefix(location).unwrap_or_default(),
             };
             if let Some(commit) = commit {
                 commits.push(line_commit(location, commit));
@@ -170,7 +174,7 @@ fn blame_uncached_lines(
 ) {
     let deadline = Instant::now() + BLAME_TIME_BUDGET;
     let mut uncached_lines_by_file: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
-    for (file, line) in locations.iter().filter_map(|location| parse_location(location)) {
+    for (file, line) in locations.iter().filter_map(|location| parse_file_and_line(location)) {
         if !cached_lines.contains_key(&(file.to_owned(), line)) {
             uncached_lines_by_file.entry(file).or_default().insert(line);
         }

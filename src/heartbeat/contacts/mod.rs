@@ -3,7 +3,8 @@
 //!
 //! The module receives verified heartbeats with their arrival times. From them it builds [`HeartbeatContacts`], on
 //! which the daemon bases its decisions, and the list that this node sends to the others
-//! ([`HeartbeatTable::heard_entries`]). The module has no clock: every time is an argument, read from the boot clock.
+//! ([`HeartbeatTable::last_heard_entries`]). The module has no clock: every time is an argument, read from the boot
+//! clock.
 //!
 //! Invariants: a heartbeat counts once per link, and never after a later one from the same start of the peer's daemon
 //! (an incarnation). Heartbeats from an earlier start of that daemon in the same boot are refused. Several boots with
@@ -13,7 +14,7 @@
 //! node's own last stall: while this node was suspended, it could not hear anybody. This module only reports which node
 //! misses the heartbeats of which other node. The crate `state` and the leader decide whether a node becomes suspect.
 
-use super::datagram::{HeardEntry, Heartbeat, HeartbeatRefusal, ReportedLogProgress};
+use super::datagram::{Heartbeat, HeartbeatRefusal, LastHeardEntry, ReportedLogProgress};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 use std::collections::{BTreeMap, VecDeque};
@@ -23,7 +24,7 @@ use std::time::Duration;
 mod tests;
 
 /// A link is down after this many missed beats in a row, plus [`SCHEDULING_TOLERANCE`].
-const MAX_MISSED_BEATS: u32 = 3;
+const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
@@ -31,7 +32,7 @@ const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
 const MAX_BOOTS_PER_PEER: usize = 4;
 /// For how many of the most recent heartbeats the sending time is stored. The watchdog lease counts from the sending
 /// time of an acknowledged heartbeat, so a lease based on an older heartbeat would already have expired.
-const MAX_SEND_TIMES: usize = 256;
+const MAX_STORED_SEND_TIMES: usize = 256;
 
 /// A snapshot of the heartbeats that this node has received from the others, taken at the time `as_of`.
 #[derive(Debug, Clone)]
@@ -49,9 +50,9 @@ pub struct HeartbeatContacts {
     pub interval: Duration,
     pub peers: BTreeMap<NodeId, HeartbeatContact>,
     /// When this node's watchdog lease began: the sending time of its newest heartbeat that a leader has acknowledged.
-    pub lease_start: Option<Duration>,
+    pub watchdog_lease_start: Option<Duration>,
     /// How many datagrams were ignored, by reason.
-    pub refused_counts: BTreeMap<HeartbeatRefusal, u64>,
+    pub refused_datagram_counts: BTreeMap<HeartbeatRefusal, u64>,
 }
 
 /// What this node knows about one peer.
@@ -60,16 +61,16 @@ pub struct HeartbeatContact {
     /// When this node began to listen for the peer.
     pub listening_since: Duration,
     /// The boots of the peer from which heartbeats have arrived, the most recent first. There are at most four.
-    pub boots: Vec<BootContact>,
+    pub boots: Vec<PeerBootHeartbeats>,
     /// The state of each network link to the peer, indexed by the number of the link.
-    pub links: Vec<LinkContact>,
+    pub links: Vec<PeerLinkStatus>,
     /// The peer's last report about each other node, including this one.
     pub reports: BTreeMap<NodeId, PeerHeartbeatReport>,
 }
 
 /// The heartbeats that this node has received from one boot of a peer.
 #[derive(Debug, Clone)]
-pub struct BootContact {
+pub struct PeerBootHeartbeats {
     pub incarnation: Incarnation,
     pub first_heard: Duration,
     pub last_heard: Duration,
@@ -91,7 +92,7 @@ pub enum LinkState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LinkContact {
+pub struct PeerLinkStatus {
     /// When the last heartbeat arrived over this link. `None` if none ever has.
     pub last_heard: Option<Duration>,
     pub state: LinkState,
@@ -111,11 +112,11 @@ pub struct PeerHeartbeatReport {
 impl HeartbeatContact {
     /// The peer's current boot: the one that echoed this node's newest heartbeat. If several boots echoed the same
     /// number, it is the one whose heartbeat arrived last.
-    pub fn current_boot(&self) -> Option<&BootContact> {
+    pub fn current_boot(&self) -> Option<&PeerBootHeartbeats> {
         self.boots.iter().max_by_key(|boot| (boot.echoed_seq, boot.last_heard))
     }
 
-    pub fn boot(&self, boot: &BootId) -> Option<&BootContact> {
+    pub fn boot(&self, boot: &BootId) -> Option<&PeerBootHeartbeats> {
         self.boots.iter().find(|contact| &contact.incarnation.boot == boot)
     }
 }
@@ -135,7 +136,7 @@ impl HeartbeatContacts {
 
     /// The boot, daemon start and sequence number of the newest heartbeat from each peer. A leader acknowledges these
     /// heartbeats once a majority has confirmed its leadership.
-    pub fn newest_beats(&self) -> BTreeMap<NodeId, (Incarnation, u64)> {
+    pub fn newest_heartbeats(&self) -> BTreeMap<NodeId, (Incarnation, u64)> {
         let mut beats = BTreeMap::new();
         for (name, contact) in &self.peers {
             if let Some(current) = contact.current_boot() {
@@ -147,7 +148,7 @@ impl HeartbeatContacts {
 
     /// The current boot of this node, and of every peer from which a heartbeat has arrived.
     pub fn current_boots(&self) -> BTreeMap<NodeId, BootId> {
-        let peers = self.newest_beats().into_iter().map(|(node, (incarnation, _))| (node, incarnation.boot));
+        let peers = self.newest_heartbeats().into_iter().map(|(node, (incarnation, _))| (node, incarnation.boot));
         peers.chain([(self.local_node.clone(), self.incarnation.boot.clone())]).collect()
     }
 
@@ -160,7 +161,7 @@ impl HeartbeatContacts {
 
     /// How long a link may be silent before it counts as down.
     fn link_timeout(&self) -> Duration {
-        self.interval * MAX_MISSED_BEATS + SCHEDULING_TOLERANCE
+        self.interval * MAX_MISSED_HEARTBEATS + SCHEDULING_TOLERANCE
     }
 }
 
@@ -215,10 +216,10 @@ pub struct HeartbeatTable {
     contacts: HeartbeatContacts,
     /// A gap of this length between two wake-ups means that this node was suspended.
     stall_threshold: Duration,
-    was_stalled: bool,
-    /// The peer with which the next heartbeat begins its list of peers ([`HeartbeatTable::heard_entries`]). The list
-    /// may not fit into one datagram, so its start rotates, and every peer is reported eventually.
-    rotation_offset: usize,
+    was_process_suspended: bool,
+    /// The peer with which the next heartbeat begins its list of peers ([`HeartbeatTable::last_heard_entries`]). The
+    /// list may not fit into one datagram, so its start rotates, and every peer is reported eventually.
+    peer_list_offset: usize,
     change_count: u64,
     /// The sequence numbers and sending times of the newest heartbeats.
     sent_at: VecDeque<(u64, Duration)>,
@@ -245,14 +246,14 @@ impl HeartbeatTable {
             last_sent_seq: 0,
             interval,
             peers: BTreeMap::new(),
-            lease_start: None,
-            refused_counts: BTreeMap::new(),
+            watchdog_lease_start: None,
+            refused_datagram_counts: BTreeMap::new(),
         };
         Self {
             contacts,
             stall_threshold,
-            was_stalled: false,
-            rotation_offset: 0,
+            was_process_suspended: false,
+            peer_list_offset: 0,
             change_count: 0,
             sent_at: VecDeque::new(),
             acks: BTreeMap::new(),
@@ -278,7 +279,7 @@ impl HeartbeatTable {
             let contact = contacts_by_peer
                 .entry(node.clone())
                 .or_insert_with(|| HeartbeatContact { listening_since: now, ..HeartbeatContact::default() });
-            contact.links.resize(*link_count, LinkContact { last_heard: None, state: LinkState::Up });
+            contact.links.resize(*link_count, PeerLinkStatus { last_heard: None, state: LinkState::Up });
             let local_node = &self.contacts.local_node;
             contact.reports.retain(|node, _| node == local_node || peers.contains_key(node));
         }
@@ -290,36 +291,37 @@ impl HeartbeatTable {
     }
 
     /// Call this when the thread wakes up, before it reads any datagram. Detects that this node was suspended.
-    pub fn begin_receive(&mut self, now: Duration) {
+    pub fn begin_receive_batch(&mut self, now: Duration) {
         // The thread wakes up at least once per interval, so a gap below two intervals is not a stall.
         let stall_threshold = self.stall_threshold.max(self.contacts.interval * 2);
-        self.was_stalled |= now.saturating_sub(self.contacts.as_of) >= stall_threshold;
+        self.was_process_suspended |= now.saturating_sub(self.contacts.as_of) >= stall_threshold;
     }
 
-    /// Processes a verified heartbeat that arrived at `now`. Call it between [`Self::begin_receive`] and
-    /// [`Self::finish_receive`].
+    /// Processes a verified heartbeat that arrived at `now`. Call it between [`Self::begin_receive_batch`] and
+    /// [`Self::finish_receive_batch`].
     pub fn accept(&mut self, beat: &Heartbeat, now: Duration) -> Result<(), HeartbeatRefusal> {
-        let HeartbeatContacts { local_node, incarnation, last_sent_seq, peers, lease_start, .. } = &mut self.contacts;
+        let HeartbeatContacts { local_node, incarnation, last_sent_seq, peers, watchdog_lease_start, .. } =
+            &mut self.contacts;
         if beat.from == *local_node {
-            return Err(HeartbeatRefusal::OwnName);
+            return Err(HeartbeatRefusal::SenderHasOwnName);
         }
         let mut peer_reports = Vec::new();
-        for heard_entry in &beat.heard {
+        for last_heard_entry in &beat.heard {
             // Store what the peer reports about known nodes. That includes this node, because it matters whether the
             // peer receives this node's heartbeats.
-            if heard_entry.node != beat.from
-                && (heard_entry.node == *local_node || peers.contains_key(&heard_entry.node))
+            if last_heard_entry.node != beat.from
+                && (last_heard_entry.node == *local_node || peers.contains_key(&last_heard_entry.node))
             {
-                peer_reports.push(heard_entry);
+                peer_reports.push(last_heard_entry);
             }
         }
         let contact = peers.get_mut(&beat.from).ok_or(HeartbeatRefusal::UnknownSender)?;
-        let freshness = contact.record_beat(beat, now)?;
+        let freshness = contact.record_received_heartbeat(beat, now)?;
         let boot = &mut contact.boots[0];
         let had_echoed = boot.echoed_seq.is_some();
         // The peer echoes the sequence number of the last heartbeat that it received from this node. Ignore a number
         // that this node has not sent yet: it would later count as proof that the peer is alive.
-        if let Some(echo) = beat.heard.iter().find(|heard_entry| heard_entry.node == *local_node)
+        if let Some(echo) = beat.heard.iter().find(|last_heard_entry| last_heard_entry.node == *local_node)
             && echo.incarnation.as_ref() == Some(incarnation)
             && echo.seq <= *last_sent_seq
         {
@@ -330,29 +332,29 @@ impl HeartbeatTable {
                 && let Some((_, sent_at)) = self.sent_at.iter().find(|(seq, _)| *seq == acknowledged)
             {
                 let new_lease_start = if planted(Planted::LeaseFromReceipt) { now } else { *sent_at };
-                *lease_start = Option::max(*lease_start, Some(new_lease_start));
+                *watchdog_lease_start = Option::max(*watchdog_lease_start, Some(new_lease_start));
             }
         }
         let is_first_echo = !had_echoed && boot.echoed_seq.is_some();
-        if freshness == BeatFreshness::NewIncarnation || is_first_echo {
+        if freshness == HeartbeatFreshness::NewIncarnation || is_first_echo {
             self.change_count += 1;
         }
         let is_current_boot = contact.current_boot().is_some_and(|current| current.incarnation == beat.incarnation);
-        if is_current_boot && freshness != BeatFreshness::Overtaken {
-            contact.record_reports(&peer_reports, now);
+        if is_current_boot && freshness != HeartbeatFreshness::AlreadySuperseded {
+            contact.record_peer_reports(&peer_reports, now);
         }
         Ok(())
     }
 
-    pub fn count_refused(&mut self, reason: HeartbeatRefusal) {
-        let count = self.contacts.refused_counts.entry(reason).or_default();
+    pub fn count_refused_datagram(&mut self, reason: HeartbeatRefusal) {
+        let count = self.contacts.refused_datagram_counts.entry(reason).or_default();
         *count = count.saturating_add(1);
     }
 
     /// Call this after all waiting datagrams were read. Sets `as_of` to `now`.
-    pub fn finish_receive(&mut self, now: Duration) {
+    pub fn finish_receive_batch(&mut self, now: Duration) {
         self.contacts.as_of = now;
-        if std::mem::take(&mut self.was_stalled) {
+        if std::mem::take(&mut self.was_process_suspended) {
             self.contacts.listening_since = now;
             self.change_count += 1;
         }
@@ -377,7 +379,7 @@ impl HeartbeatTable {
     /// Returns the sequence number for the next heartbeat. A peer that echoes this number was alive after this call.
     pub fn next_seq(&mut self, now: Duration) -> u64 {
         self.contacts.last_sent_seq += 1;
-        if self.sent_at.len() >= MAX_SEND_TIMES {
+        if self.sent_at.len() >= MAX_STORED_SEND_TIMES {
             self.sent_at.pop_front();
         }
         self.sent_at.push_back((self.contacts.last_sent_seq, now));
@@ -402,39 +404,39 @@ impl HeartbeatTable {
 
     /// What the next heartbeat reports about each peer. Silent peers come first, because they matter most. The order
     /// rotates, so that all peers are reported even if the list is truncated.
-    pub fn heard_entries(&self) -> Vec<HeardEntry> {
+    pub fn last_heard_entries(&self) -> Vec<LastHeardEntry> {
         let contacts = &self.contacts;
-        let all_entries = contacts.peers.iter().map(|(node, contact)| self.heard_entry(node, contact));
+        let all_entries = contacts.peers.iter().map(|(node, contact)| self.last_heard_entry(node, contact));
         let silent_after_ms = (contacts.interval * 2).as_millis();
-        let (mut entries, mut recently_heard): (Vec<HeardEntry>, Vec<HeardEntry>) =
+        let (mut entries, mut recently_heard): (Vec<LastHeardEntry>, Vec<LastHeardEntry>) =
             all_entries.partition(|heard| u128::from(heard.age_ms) > silent_after_ms);
         for entry_group in [&mut entries, &mut recently_heard] {
-            let offset = self.rotation_offset.checked_rem(entry_group.len()).unwrap_or(0);
+            let offset = self.peer_list_offset.checked_rem(entry_group.len()).unwrap_or(0);
             entry_group.rotate_left(offset);
         }
         entries.append(&mut recently_heard);
         entries
     }
 
-    fn heard_entry(&self, node: &NodeId, contact: &HeartbeatContact) -> HeardEntry {
+    fn last_heard_entry(&self, node: &NodeId, contact: &HeartbeatContact) -> LastHeardEntry {
         let node = node.clone();
         let Some(boot) = contact.current_boot() else {
             let age_ms = saturating_ms(self.contacts.silence_since(contact.listening_since));
-            return HeardEntry { node, incarnation: None, seq: 0, age_ms, acknowledged: None };
+            return LastHeardEntry { node, incarnation: None, seq: 0, age_ms, acknowledged: None };
         };
         let acknowledged = match self.acks.get(&node) {
             Some((incarnation, seq)) if *incarnation == boot.incarnation => Some(*seq),
             Some(_) | None => None,
         };
         let age_ms = saturating_ms(self.contacts.silence_since(boot.last_heard));
-        HeardEntry { node, incarnation: Some(boot.incarnation.clone()), seq: boot.seq, age_ms, acknowledged }
+        LastHeardEntry { node, incarnation: Some(boot.incarnation.clone()), seq: boot.seq, age_ms, acknowledged }
     }
 
-    /// Records how many entries of [`Self::heard_entries`] fitted into the last heartbeat. The next list begins after
-    /// them.
-    pub fn advance_rotation(&mut self, entries_written: usize) {
-        self.rotation_offset = if entries_written < self.contacts.peers.len() {
-            self.rotation_offset.wrapping_add(entries_written)
+    /// Records how many entries of [`Self::last_heard_entries`] fitted into the last heartbeat. The next list begins
+    /// after them.
+    pub fn advance_peer_list_rotation(&mut self, entries_written: usize) {
+        self.peer_list_offset = if entries_written < self.contacts.peers.len() {
+            self.peer_list_offset.wrapping_add(entries_written)
         } else {
             0
         };
@@ -442,24 +444,28 @@ impl HeartbeatTable {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum BeatFreshness {
+enum HeartbeatFreshness {
     NewIncarnation,
     Newer,
     /// A later heartbeat has already arrived over another link.
-    Overtaken,
+    AlreadySuperseded,
 }
 
 impl HeartbeatContact {
     /// Records a heartbeat of this peer, and moves the sender's boot to the front of `boots`.
-    fn record_beat(&mut self, beat: &Heartbeat, now: Duration) -> Result<BeatFreshness, HeartbeatRefusal> {
+    fn record_received_heartbeat(
+        &mut self,
+        beat: &Heartbeat,
+        now: Duration,
+    ) -> Result<HeartbeatFreshness, HeartbeatRefusal> {
         let index = self.boots.iter().position(|boot| boot.incarnation.boot == beat.incarnation.boot);
         let known_boot = index.map(|index| &self.boots[index]);
         let freshness = match known_boot {
-            None => BeatFreshness::NewIncarnation,
+            None => HeartbeatFreshness::NewIncarnation,
             Some(boot) if beat.incarnation.counter < boot.incarnation.counter => {
                 return Err(HeartbeatRefusal::Replayed);
             }
-            Some(boot) if beat.incarnation.counter > boot.incarnation.counter => BeatFreshness::NewIncarnation,
+            Some(boot) if beat.incarnation.counter > boot.incarnation.counter => HeartbeatFreshness::NewIncarnation,
             Some(boot) if boot.seq_by_link.get(&beat.link).is_some_and(|seq| beat.seq <= *seq) => {
                 return Err(HeartbeatRefusal::Replayed);
             }
@@ -468,12 +474,12 @@ impl HeartbeatContact {
             Some(boot) if beat.seq <= boot.seq && usize::from(beat.link) >= self.links.len() => {
                 return Err(HeartbeatRefusal::Replayed);
             }
-            Some(boot) if beat.seq <= boot.seq => BeatFreshness::Overtaken,
-            Some(_) => BeatFreshness::Newer,
+            Some(boot) if beat.seq <= boot.seq => HeartbeatFreshness::AlreadySuperseded,
+            Some(_) => HeartbeatFreshness::Newer,
         };
         let mut boot = match index.map(|index| self.boots.remove(index)) {
-            Some(known_contact) if freshness != BeatFreshness::NewIncarnation => known_contact,
-            Some(_) | None => BootContact {
+            Some(known_contact) if freshness != HeartbeatFreshness::NewIncarnation => known_contact,
+            Some(_) | None => PeerBootHeartbeats {
                 incarnation: beat.incarnation.clone(),
                 first_heard: now,
                 last_heard: now,
@@ -483,7 +489,7 @@ impl HeartbeatContact {
                 seq_by_link: BTreeMap::new(),
             },
         };
-        if freshness != BeatFreshness::Overtaken {
+        if freshness != HeartbeatFreshness::AlreadySuperseded {
             boot.log_progress = beat.log_progress.map(|progress| (progress, now));
         }
         boot.seq = boot.seq.max(beat.seq);
@@ -504,12 +510,12 @@ impl HeartbeatContact {
         Ok(freshness)
     }
 
-    fn record_reports(&mut self, peer_reports: &[&HeardEntry], now: Duration) {
-        for heard_entry in peer_reports {
-            let heard_at = now.saturating_sub(Duration::from_millis(u64::from(heard_entry.age_ms)));
+    fn record_peer_reports(&mut self, peer_reports: &[&LastHeardEntry], now: Duration) {
+        for last_heard_entry in peer_reports {
+            let heard_at = now.saturating_sub(Duration::from_millis(u64::from(last_heard_entry.age_ms)));
             let report =
-                PeerHeartbeatReport { incarnation: heard_entry.incarnation.clone(), heard_at, reported_at: now };
-            self.reports.insert(heard_entry.node.clone(), report);
+                PeerHeartbeatReport { incarnation: last_heard_entry.incarnation.clone(), heard_at, reported_at: now };
+            self.reports.insert(last_heard_entry.node.clone(), report);
         }
     }
 }

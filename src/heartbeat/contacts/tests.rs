@@ -24,14 +24,14 @@ fn beat(from: &str, boot: &str, seq: u64, link: u8) -> Heartbeat {
     Heartbeat { from: from.into(), incarnation: incarnation(boot, 1), seq, link, log_progress: None, heard: Vec::new() }
 }
 
-fn heard(node: &str, boot: &str, seq: u64, age_ms: u32) -> HeardEntry {
-    HeardEntry { node: node.into(), incarnation: Some(incarnation(boot, 1)), seq, age_ms, acknowledged: None }
+fn heard(node: &str, boot: &str, seq: u64, age_ms: u32) -> LastHeardEntry {
+    LastHeardEntry { node: node.into(), incarnation: Some(incarnation(boot, 1)), seq, age_ms, acknowledged: None }
 }
 
 fn deliver(table: &mut HeartbeatTable, at_ms: u64, beat: &Heartbeat) -> Result<(), HeartbeatRefusal> {
-    table.begin_receive(ms(at_ms));
+    table.begin_receive_batch(ms(at_ms));
     let result = table.accept(beat, ms(at_ms));
-    table.finish_receive(ms(at_ms));
+    table.finish_receive_batch(ms(at_ms));
     result
 }
 
@@ -72,12 +72,12 @@ fn a_report_about_this_node_is_kept_like_reports_about_others() {
 #[test]
 fn a_beat_that_is_read_later_may_have_arrived_earlier() {
     let mut table = table();
-    table.begin_receive(ms(1300));
+    table.begin_receive_batch(ms(1300));
     // Both links are read at 1300, one after the other. `at` is the kernel's timestamp of each beat.
     for (at_ms, seq, link) in [(1210, 5, 0), (1290, 6, 0), (1205, 5, 1), (1285, 6, 1)] {
         assert_eq!(table.accept(&beat("n2", "b", seq, link), ms(at_ms)), Ok(()));
     }
-    table.finish_receive(ms(1300));
+    table.finish_receive_batch(ms(1300));
     let contact = &table.contacts().peers["n2"];
     assert_eq!(contact.current_boot().unwrap().last_heard, ms(1290));
     assert_eq!(
@@ -99,7 +99,7 @@ fn beats_of_an_older_incarnation_are_refused() {
 fn beats_from_unknown_nodes_or_with_the_own_name_are_refused() {
     let mut table = table();
     assert_eq!(deliver(&mut table, 1010, &beat("n9", "b", 1, 0)), Err(HeartbeatRefusal::UnknownSender));
-    assert_eq!(deliver(&mut table, 1010, &beat("me", "b", 1, 0)), Err(HeartbeatRefusal::OwnName));
+    assert_eq!(deliver(&mut table, 1010, &beat("me", "b", 1, 0)), Err(HeartbeatRefusal::SenderHasOwnName));
 }
 
 #[test]
@@ -117,13 +117,13 @@ fn a_stalled_node_does_not_report_others_as_silent() {
     let mut table = table();
     deliver(&mut table, 1100, &beat("n2", "b", 1, 0)).unwrap();
     let change_count = table.change_count();
-    table.begin_receive(ms(6000));
-    table.finish_receive(ms(6000));
+    table.begin_receive_batch(ms(6000));
+    table.finish_receive_batch(ms(6000));
     let contacts = table.contacts();
     assert_eq!(contacts.silent_for(&"n2".into(), &"b".into()), Some(ms(0)));
     assert_eq!((contacts.listening_since, table.change_count()), (ms(6000), change_count + 1));
     assert!(contacts.peers["n2"].links.iter().all(|link| link.state == LinkState::Up));
-    assert!(table.heard_entries().iter().all(|heard| heard.age_ms == 0), "nor does it tell the others so");
+    assert!(table.last_heard_entries().iter().all(|heard| heard.age_ms == 0), "nor does it tell the others so");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn only_an_echo_of_a_number_that_was_sent_proves_a_boot_alive() {
     let nonce = table.next_seq(ms(1000));
     let has_echoed = |table: &HeartbeatTable, seq| table.contacts().has_echoed(&"n2".into(), &"b".into(), seq);
     let mut seq = 0;
-    let mut send_report = |table: &mut HeartbeatTable, entry: HeardEntry| {
+    let mut send_report = |table: &mut HeartbeatTable, entry: LastHeardEntry| {
         seq += 1;
         deliver(table, 1000 + seq, &Heartbeat { heard: vec![entry], ..beat("n2", "b", seq, 0) }).unwrap();
     };
@@ -149,11 +149,11 @@ fn a_lease_runs_from_when_the_acknowledged_beat_was_sent() {
     let mut table = table();
     let (first, second) = (table.next_seq(ms(1000)), table.next_seq(ms(1100)));
     let mut number = 0;
-    let mut send_report = |table: &mut HeartbeatTable, at_ms: u64, acknowledged, entry: HeardEntry| {
+    let mut send_report = |table: &mut HeartbeatTable, at_ms: u64, acknowledged, entry: LastHeardEntry| {
         number += 1;
-        let entry = HeardEntry { acknowledged, ..entry };
+        let entry = LastHeardEntry { acknowledged, ..entry };
         deliver(table, at_ms, &Heartbeat { heard: vec![entry], ..beat("n2", "b", number, 0) }).unwrap();
-        table.contacts().lease_start
+        table.contacts().watchdog_lease_start
     };
     assert_eq!(
         send_report(&mut table, 1200, None, heard("me", "mine", second, 0)),
@@ -180,13 +180,13 @@ fn only_the_incarnation_that_was_heard_is_acknowledged() {
     let mut table = table();
     deliver(&mut table, 1100, &beat("n2", "b", 7, 0)).unwrap();
     let acknowledged_seq = |table: &HeartbeatTable| {
-        table.heard_entries().into_iter().find(|entry| entry.node == "n2".into()).unwrap().acknowledged
+        table.last_heard_entries().into_iter().find(|entry| entry.node == "n2".into()).unwrap().acknowledged
     };
     assert_eq!(acknowledged_seq(&table), None);
     table.acknowledge([("n2".into(), (incarnation("b", 1), 6))].into());
     assert_eq!(acknowledged_seq(&table), Some(6));
     deliver(&mut table, 1200, &beat("n2", "c", 1, 0)).unwrap();
-    table.finish_receive(ms(1200));
+    table.finish_receive_batch(ms(1200));
     assert_eq!(acknowledged_seq(&table), None, "another boot is current now");
 }
 
@@ -230,12 +230,12 @@ fn silent_peers_are_reported_first_and_the_others_in_rotation() {
         }
     }
     let reported_order = |table: &HeartbeatTable| {
-        table.heard_entries().iter().map(|heard| heard.node.to_string()).collect::<Vec<_>>().join(" ")
+        table.last_heard_entries().iter().map(|heard| heard.node.to_string()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(reported_order(&table), "n3 n0 n1 n2 n4");
-    table.advance_rotation(3);
+    table.advance_peer_list_rotation(3);
     assert_eq!(reported_order(&table), "n3 n4 n0 n1 n2");
-    table.advance_rotation(5);
+    table.advance_peer_list_rotation(5);
     assert_eq!(reported_order(&table), "n3 n0 n1 n2 n4");
 }
 

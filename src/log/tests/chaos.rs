@@ -113,7 +113,7 @@ async fn indexes_by_text(log: &RaftLog<InMemoryTransport>) -> BTreeMap<String, V
 #[tokio::test(flavor = "multi_thread")]
 async fn proposal_results_match_the_log_under_random_faults() {
     let config =
-        LogConfig { snapshot_entries: 1_000_000, propose_timeout: Duration::from_secs(1), ..super::TEST_CONFIG };
+        LogConfig { snapshot_after_entries: 1_000_000, propose_timeout: Duration::from_secs(1), ..super::TEST_CONFIG };
     let cluster = Arc::new(LogTestCluster::with_voters(&NODE_NAMES, config).await);
     let stop = Arc::new(AtomicBool::new(false));
     let clients: Vec<_> =

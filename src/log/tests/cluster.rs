@@ -106,7 +106,7 @@ async fn a_minority_commits_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_away_catches_up_by_snapshot_and_the_log_stays_small() {
-    let config = super::LogConfig { snapshot_entries: 50, keep_entries: 10, ..TEST_CONFIG };
+    let config = super::LogConfig { snapshot_after_entries: 50, entries_kept_after_snapshot: 10, ..TEST_CONFIG };
     let cluster = LogTestCluster::with_voters(&THREE_NODES, config).await;
     let absent = find_follower(&cluster).await;
     cluster.stop(absent).await;
@@ -137,7 +137,7 @@ async fn a_node_that_was_away_catches_up_by_snapshot_and_the_log_stays_small() {
 /// whether the snapshot can be written.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_cannot_be_written_stops_the_node_and_costs_it_nothing() {
-    let config = super::LogConfig { snapshot_entries: 50, keep_entries: 10, ..TEST_CONFIG };
+    let config = super::LogConfig { snapshot_after_entries: 50, entries_kept_after_snapshot: 10, ..TEST_CONFIG };
     let cluster = LogTestCluster::with_voters(&THREE_NODES, config).await;
     let absent = find_follower(&cluster).await;
     cluster.stop(absent).await;
@@ -164,7 +164,7 @@ async fn a_snapshot_that_cannot_be_written_stops_the_node_and_costs_it_nothing()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_of_large_entries_is_bounded_by_its_bytes() {
-    let config = super::LogConfig { snapshot_bytes: 200_000, ..TEST_CONFIG };
+    let config = super::LogConfig { snapshot_after_bytes: 200_000, ..TEST_CONFIG };
     let cluster = LogTestCluster::with_voters(&["n1"], config).await;
     let n1 = cluster.node("n1");
     let large = || vec![Command::Drop { node: NodeId::new("x".repeat(50_000)) }];
@@ -218,7 +218,10 @@ async fn members_can_be_added_changed_and_removed() {
     eventually("its leader", || cluster.view(other).leadership.leader.as_ref() == Some(&leader_name)).await;
     let on_follower = cluster.node(other).remove(&leader_name).await;
     assert_eq!(on_follower, Err(MembershipError::NotLeader { leader: Some(leader_name.clone()) }));
-    assert_eq!(leader.initialize_single(node(leader_name.as_str())).await, Err(MembershipError::AlreadyInitialised));
+    assert_eq!(
+        leader.initialize_single_node_cluster(node(leader_name.as_str())).await,
+        Err(MembershipError::AlreadyInitialised)
+    );
     let unknown = leader.set_voters(names(&["n1", "n9"])).await;
     assert_eq!(unknown, Err(MembershipError::UnknownMember { name: NodeId::from("n9") }));
     assert_eq!(leader.set_voters(names(&[])).await, Err(MembershipError::NoVoters));
@@ -300,7 +303,7 @@ async fn a_recovered_node_keeps_all_entries_and_refuses_the_older_generation() {
     let recovered = SingleNodeRecovery::prepare(&cluster.path("n2"), &identity("n2"), node("n2")).expect("can go on");
     let recovered = recovered.commit().expect("recovers");
     assert_eq!(recovered, LogIdentity { generation: 2, ..identity("n2") });
-    assert!(matches!(cluster.try_start("n2").await.err(), Some(LogError::OtherIdentity { .. })));
+    assert!(matches!(cluster.try_start("n2").await.err(), Some(LogError::IdentityMismatch { .. })));
     // The other two nodes still run and can reach the recovered node.
     let wire = InMemoryTransport { from: NodeId::from("n2"), net: cluster.net.clone() };
     let survivor = RaftLog::start(TEST_CONFIG, &cluster.path("n2"), recovered, wire).await.expect("starts");

@@ -8,7 +8,7 @@ use super::super::error::LogError;
 use super::super::raft::LogIdentity;
 use super::super::types::{LogProposal, RaftEntry, Vote};
 use super::identity;
-use crate::floors::{LogFloor, LogFloors};
+use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::log_file::{EncodedEntry, LOG_FILE, LoadedLog, LogFile};
 use openraft::RaftLogId as _;
 use openraft::entry::FromAppData as _;
@@ -180,7 +180,7 @@ struct LogContent {
     vote: Option<Vote>,
     purged: Option<openraft::LogId<u64>>,
     entries: Vec<Vec<u8>>,
-    floors: LogFloors,
+    floors: AckedLogPositions,
 }
 
 fn content_of_image(dir: &Path, image: Vec<u8>) -> Result<LogContent, LogError> {
@@ -190,14 +190,14 @@ fn content_of_image(dir: &Path, image: Vec<u8>) -> Result<LogContent, LogError> 
 fn content_of_backend(dir: &Path, backend: &MemoryBackend) -> Result<LogContent, LogError> {
     let mut identity = identity("n1");
     let opened = match open_as(dir, backend, &identity) {
-        Err(LogError::OtherIdentity { .. }) => {
+        Err(LogError::IdentityMismatch { .. }) => {
             identity = recovered_identity();
             open_as(dir, backend, &identity)
         }
         other => other,
     };
     let (disk, loaded) = opened?;
-    if loaded.retirement_reason.is_some() {
+    if loaded.permanent_halt_reason.is_some() {
         return Ok(LogContent { is_retired: true, ..LogContent::default() });
     }
     let entries = disk.read(0..=u64::MAX)?;
@@ -226,7 +226,7 @@ const WRITE_STEPS: [WriteStep; 12] = [
     |disk| disk.append(&[record(1, 0, "zero"), record(1, 1, "one"), record(1, 2, &"two".repeat(500))]),
     |disk| {
         disk.set_committed(Some(log_id(1, 0, 1)));
-        disk.floors().raise(9, &LogFloor::of_voter(&Vote::new(1, 9)));
+        disk.floors().raise(9, &AckedLogPosition::of_voter(&Vote::new(1, 9)));
         disk.append(&[record(1, 3, "three")])
     },
     |disk| disk.save_vote(&Vote::new_committed(2, 8)),
@@ -253,7 +253,7 @@ fn reverted_error() -> LogError {
 
 /// The same steps, followed by the record that the log went back in time.
 fn steps_then_retire() -> Vec<WriteStep> {
-    WRITE_STEPS.into_iter().chain([(|disk| disk.retire(&reverted_error())) as WriteStep]).collect()
+    WRITE_STEPS.into_iter().chain([(|disk| disk.halt_permanently(&reverted_error())) as WriteStep]).collect()
 }
 
 /// Runs these steps. Returns all writes, and after each step the number of writes so far and the content of the log.

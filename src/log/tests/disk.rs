@@ -5,7 +5,7 @@ use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::store::{HaltSignal, RaftLogStore};
 use super::super::types::{LogProposal, RaftEntry, SerdeBytes, SnapshotMeta, StorageError, TypeConfig};
 use super::{LogTestCluster, TEST_CONFIG, eventually, identity, marker_command};
-use crate::log_file::{COPY_FILE, LOG_FILE, LogFile};
+use crate::log_file::{LOG_FILE, LogFile, TEMP_LOG_COPY_FILE};
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::LogIndex;
 use hafen_state::Refusal;
@@ -69,10 +69,10 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
     let (before, bytes) = (inode(), std::fs::read(&path).expect("reads"));
     let old_file = std::fs::File::open(&path).expect("opens");
     // An unfinished copy, as a power loss during a start leaves it.
-    std::fs::write(dir.path().join(COPY_FILE), "half of a lo").expect("writes");
+    std::fs::write(dir.path().join(TEMP_LOG_COPY_FILE), "half of a lo").expect("writes");
     fill_log(dir.path(), 4).await;
     assert_ne!(inode(), before);
-    assert!(!dir.path().join(COPY_FILE).exists());
+    assert!(!dir.path().join(TEMP_LOG_COPY_FILE).exists());
     let mut old_bytes = Vec::new();
     (&old_file).read_to_end(&mut old_bytes).expect("reads");
     assert!(old_bytes == bytes, "the old file was written to");
@@ -87,9 +87,9 @@ async fn a_log_that_cannot_be_rewritten_is_not_opened_and_stays_unchanged() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 3).await;
     let bytes = std::fs::read(dir.path().join(LOG_FILE)).expect("reads");
-    std::fs::create_dir(dir.path().join(COPY_FILE)).expect("creates");
+    std::fs::create_dir(dir.path().join(TEMP_LOG_COPY_FILE)).expect("creates");
     let error = open_error(dir.path(), "n1").expect("refused").to_string();
-    assert!(error.contains(COPY_FILE), "{error}");
+    assert!(error.contains(TEMP_LOG_COPY_FILE), "{error}");
     assert!(std::fs::read(dir.path().join(LOG_FILE)).expect("reads") == bytes);
 }
 
@@ -140,7 +140,7 @@ async fn another_identity_and_a_second_daemon_are_refused() {
     let store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
     assert!(matches!(open_error(dir.path(), "n1"), Some(LogError::Locked { .. })));
     store.close().await;
-    assert!(matches!(open_error(dir.path(), "n2"), Some(LogError::OtherIdentity { .. })));
+    assert!(matches!(open_error(dir.path(), "n2"), Some(LogError::IdentityMismatch { .. })));
     assert_eq!(open_error(dir.path(), "n1"), None);
 }
 
@@ -321,14 +321,14 @@ async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
     let halted = n1.watch_halt();
     eventually("the halt", || halted.borrow().is_some()).await;
     let reason = halted.borrow().clone();
-    assert!(matches!(reason, Some(LogError::Undecodable { .. })), "{reason:?}");
+    assert!(matches!(reason, Some(LogError::UndecodableEntry { .. })), "{reason:?}");
     n1.propose(marker_command("after")).await.expect_err("has stopped");
     assert_eq!(n1.state().index, before.index);
     cluster.stop("n1").await;
     drop(n1);
     let again = cluster.try_start("n1").await.err();
     let index = LogIndex(before.index.0 + 1).0;
-    assert!(matches!(again, Some(LogError::Undecodable { index: at, .. }) if at == index), "{again:?}");
+    assert!(matches!(again, Some(LogError::UndecodableEntry { index: at, .. }) if at == index), "{again:?}");
 }
 
 #[tokio::test]

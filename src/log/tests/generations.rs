@@ -78,7 +78,7 @@ async fn a_silent_member_is_named_and_awaited_for_a_limited_time() {
     for name in ["n1", "n2"] {
         cluster.start(name).await;
     }
-    let awaited = cluster.node("n1").watch_awaited();
+    let awaited = cluster.node("n1").watch_awaited_members();
     let silent = AwaitedMembers::Silent(vec!["n3".into()], Duration::from_secs(2));
     eventually("that n3 is waited for", || *awaited.borrow() == silent).await;
     assert_eq!(cluster.view("n1").leadership.leader, None);
@@ -108,6 +108,6 @@ async fn a_daemon_that_restarts_beside_a_living_quorum_waits_for_nobody() {
     cluster.stop(others[1]).await;
     cluster.start(others[1]).await;
     cluster.node(others[1]).propose(marker_command("second")).await.expect("commits with two of three");
-    assert_eq!(*cluster.node(others[1]).watch_awaited().borrow(), AwaitedMembers::Nobody);
+    assert_eq!(*cluster.node(others[1]).watch_awaited_members().borrow(), AwaitedMembers::Nobody);
     cluster.stop_all().await;
 }

@@ -128,9 +128,11 @@ impl Transport for InMemoryTransport {
         }
         let delay = match kind {
             RpcKind::Vote => *self.net.vote_delay.lock().expect("lock"),
-            RpcKind::Append | RpcKind::Snapshot | RpcKind::Forward | RpcKind::FloorQuery | RpcKind::Reverted => {
-                Duration::ZERO
-            }
+            RpcKind::Append
+            | RpcKind::Snapshot
+            | RpcKind::Forward
+            | RpcKind::AckedPositionQuery
+            | RpcKind::Reverted => Duration::ZERO,
         };
         let answer = tokio::time::timeout(timeout, async {
             tokio::time::sleep(delay).await;
@@ -175,7 +177,7 @@ impl LogTestCluster {
         };
         let Some((first, others)) = members.split_first() else { return cluster };
         cluster.start(first).await;
-        cluster.node(first).initialize_single(node(first)).await.expect("initialises");
+        cluster.node(first).initialize_single_node_cluster(node(first)).await.expect("initialises");
         for other in others {
             cluster.start(other).await;
             cluster.node(first).add_learner(node(other)).await.expect("adds a learner");

@@ -2,7 +2,7 @@
 
 use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::types::{SerdeBytes, SnapshotMeta};
-use super::super::{LogError, RaftLog, SingleNodeRecovery, read_generation, store};
+use super::super::{LogError, RaftLog, SingleNodeRecovery, read_recovery_generation, store};
 use super::disk::fill_log;
 use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, node};
 use crate::state_machine;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
-    let config = super::LogConfig { snapshot_entries: 50, keep_entries: 10, ..TEST_CONFIG };
+    let config = super::LogConfig { snapshot_after_entries: 50, entries_kept_after_snapshot: 10, ..TEST_CONFIG };
     let cluster = LogTestCluster::with_voters(&["n1"], config).await;
     let n1 = cluster.node("n1");
     for round in 0..120 {
@@ -32,7 +32,7 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
     assert!(matches!(refused, Some(LogError::Corrupt { .. })), "{refused:?}");
     assert_eq!(refused, cluster.try_start("n1").await.err(), "as a start would say");
     // The failed start may hold the lock of the log for a moment, so retry.
-    eventually("its generation, unchanged", || read_generation(&cluster.path("n1")) == Ok(Some(1))).await;
+    eventually("its generation, unchanged", || read_recovery_generation(&cluster.path("n1")) == Ok(Some(1))).await;
     std::fs::rename(&moved_path, &path).expect("renames");
     let recovery = SingleNodeRecovery::prepare(&cluster.path("n1"), &identity("n1"), node("n1")).expect("can go on");
     assert_eq!(recovery.commit().expect("goes on").generation, 2);

@@ -4,7 +4,7 @@ use super::super::network::{RpcKind, SnapshotRequest};
 use super::super::types::{SerdeBytes, SnapshotMeta, Vote};
 use super::super::{RaftRequestError, raft_id};
 use super::{FaultRng, LogConfig, LogTestCluster, TEST_CONFIG, WAIT_TIMEOUT, eventually, marker_command, names, node};
-use crate::floors::LogFloors;
+use crate::floors::AckedLogPositions;
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::Log as _;
 use openraft::ChangeMembers;
@@ -161,11 +161,12 @@ async fn damaged_proposals_and_snapshots_halt_no_node() {
     let cluster = LogTestCluster::with_voters(&THREE_NODES, TEST_CONFIG).await;
     let leader = cluster.node(cluster.leader().await.as_str());
     let damaged = SerdeBytes(vec![1, 0xff, 0xff].into());
-    let proposal = leader.inner.framing.frame(&LogFloors::new(), &(damaged.clone(), 1_000_u64)).expect("encodes");
+    let proposal =
+        leader.inner.framing.frame(&AckedLogPositions::new(), &(damaged.clone(), 1_000_u64)).expect("encodes");
     leader.handle(RpcKind::Forward, proposal).await.expect("is answered");
     let meta = SnapshotMeta { last_log_id: Some(openraft::testing::log_id(50, 0, 500)), ..SnapshotMeta::default() };
     let request = SnapshotRequest { vote: Vote::new_committed(50, 7), meta, state: damaged };
-    let snapshot = leader.inner.framing.frame(&LogFloors::new(), &request).expect("encodes");
+    let snapshot = leader.inner.framing.frame(&AckedLogPositions::new(), &request).expect("encodes");
     assert!(matches!(leader.handle(RpcKind::Snapshot, snapshot).await, Err(RaftRequestError::Malformed(_))));
     cluster.commit("after").await;
     cluster.wait_for_same_state(&THREE_NODES).await;

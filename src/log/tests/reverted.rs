@@ -208,7 +208,7 @@ async fn a_restarted_leader_neither_leads_nor_replicates_before_admission() {
     assert!(!log.confirm_leadership().await);
     assert_eq!(metrics.borrow().last_log_index, last);
     let sent = cluster.net.sent_requests.lock().expect("lock").clone();
-    assert_eq!(sent, [(leader.as_str().into(), RpcKind::FloorQuery)].into(), "it only asks");
+    assert_eq!(sent, [(leader.as_str().into(), RpcKind::AckedPositionQuery)].into(), "it only asks");
     for name in THREE_NODES.into_iter().filter(|name| *name != leader) {
         cluster.start(name).await;
     }

@@ -43,7 +43,7 @@ pub fn format_file(file: &SourceFile) -> Result<String, FormatFileError> {
     let reparsed = parse_documents(&formatted_file).map_err(|_| FormatFileError::WouldChangeContent)?;
     let has_same_documents = documents.len() == reparsed.len()
         && documents.iter().zip(&reparsed).all(|(a, b)| has_same_content(&a.root, &b.root));
-    let has_same_lines = lines_without_space(&text).eq(lines_without_space(&formatted));
+    let has_same_lines = whitespace_stripped_lines(&text).eq(whitespace_stripped_lines(&formatted));
     let is_idempotent = format_text(&formatted, &reparsed) == formatted;
     if has_same_documents && has_same_lines && is_idempotent {
         Ok(formatted)
@@ -81,22 +81,22 @@ fn has_same_content(a: &YamlNode, b: &YamlNode) -> bool {
 
 /// The non-empty lines of a file, comments included, with all whitespace removed. `---` lines are skipped, because the
 /// number of documents is compared separately.
-fn lines_without_space(text: &str) -> impl Iterator<Item = String> {
+fn whitespace_stripped_lines(text: &str) -> impl Iterator<Item = String> {
     text.lines().map(|line| line.replace(char::is_whitespace, "")).filter(|line| !line.is_empty() && line != "---")
 }
 
 /// How the formatter re-indents one line of the file.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum LineLayout {
+enum LineIndentRule {
     /// The line contains no part of a value: it is empty, a comment or a `---`.
-    NoValue,
+    BlankCommentOrSeparator,
     /// A key, a list item or a value begins on this line. `indent` is the new indentation, `dashes` is the number of
     /// leading list dashes, and `content_column` is the current column of the text after the dashes.
     ValueStart { indent: usize, dashes: usize, content_column: usize },
     /// A continuation line of a flow collection (`[…]` or `{…}`). It moves by `shift` columns.
-    FlowContinuation { shift: isize },
+    FlowCollectionContinuation { shift: isize },
     /// A continuation line of a plain or quoted scalar. It moves by `shift` columns.
-    TextContinuation { shift: isize },
+    ScalarContinuation { shift: isize },
     /// A line of a block scalar (`|` or `>`). It moves by `shift` columns. `old_indent` is the scalar's current
     /// indentation, and `parent_indent` is the new indentation of its key or list dash.
     BlockScalar { shift: isize, old_indent: usize, parent_indent: usize },
@@ -104,9 +104,9 @@ enum LineLayout {
 
 struct YamlFormatter {
     lines: Vec<Vec<char>>,
-    line_layouts: Vec<LineLayout>,
+    line_indent_rules: Vec<LineIndentRule>,
     /// For each line, the column ranges between a key and its value. Each range is rewritten as `: `.
-    colon_ranges: Vec<Vec<(usize, usize)>>,
+    key_value_gaps: Vec<Vec<(usize, usize)>>,
 }
 
 fn format_text(text: &str, documents: &[YamlDocument]) -> String {
@@ -114,14 +114,14 @@ fn format_text(text: &str, documents: &[YamlDocument]) -> String {
     let line_count = lines.len();
     let mut formatter = YamlFormatter {
         lines,
-        line_layouts: vec![LineLayout::NoValue; line_count],
-        colon_ranges: vec![Vec::new(); line_count],
+        line_indent_rules: vec![LineIndentRule::BlankCommentOrSeparator; line_count],
+        key_value_gaps: vec![Vec::new(); line_count],
     };
     for document in documents {
         let root = &document.root;
         match &root.value {
-            YamlValue::Map(entries) if !formatter.is_flow(root) => formatter.plan_map(entries, 0),
-            YamlValue::List(items) if !formatter.is_flow(root) => formatter.plan_list(items, 0),
+            YamlValue::Map(entries) if !formatter.is_flow_style(root) => formatter.record_map_indents(entries, 0),
+            YamlValue::List(items) if !formatter.is_flow_style(root) => formatter.record_list_indents(items, 0),
             YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {}
         }
     }
@@ -146,19 +146,19 @@ fn leading_spaces(line: &[char]) -> usize {
 }
 
 /// Whether this column is the first of its line or follows a space.
-fn begins_word(line: &[char], column: usize) -> bool {
+fn is_word_start(line: &[char], column: usize) -> bool {
     column == 0 || line[column - 1].is_whitespace()
 }
 
 fn without_comment(line: &[char]) -> &[char] {
-    let comment_start = (0..line.len()).find(|column| line[*column] == '#' && begins_word(line, *column));
+    let comment_start = (0..line.len()).find(|column| line[*column] == '#' && is_word_start(line, *column));
     &line[..comment_start.unwrap_or(line.len())]
 }
 
 /// Whether the character at `column` is the dash of a list item. `line` is the text before the item's value. Only
 /// anchors, tags and block scalar indicators (`|`, `>`) may follow the dash.
-fn is_item_dash(line: &[char], column: usize) -> bool {
-    if line[column] != '-' || !begins_word(line, column) {
+fn is_list_item_dash(line: &[char], column: usize) -> bool {
+    if line[column] != '-' || !is_word_start(line, column) {
         return false;
     }
     let rest: String = line[column + 1..].iter().collect();
@@ -166,7 +166,7 @@ fn is_item_dash(line: &[char], column: usize) -> bool {
 }
 
 /// Removes the empty lines at the end, but keeps at least `protected_len` lines.
-fn drop_trailing_blanks(output: &mut Vec<String>, protected_len: usize) {
+fn drop_trailing_blank_lines(output: &mut Vec<String>, protected_len: usize) {
     while output.len() > protected_len && output.last().is_some_and(String::is_empty) {
         output.pop();
     }
@@ -184,7 +184,7 @@ impl YamlFormatter {
     }
 
     /// Skips YAML anchors (`&a`) and tags (`!t`) from the column `from` on, and returns the column after them.
-    fn skip_properties(&self, line: usize, from: usize) -> usize {
+    fn skip_anchors_and_tags(&self, line: usize, from: usize) -> usize {
         let mut column = self.skip_spaces(line, from);
         while matches!(self.line(line).get(column), Some('&' | '!')) {
             let property_len = self.line(line).iter().skip(column).take_while(|c| !matches!(c, ' ' | '\t')).count();
@@ -201,29 +201,29 @@ impl YamlFormatter {
     /// Whether a node is written in YAML flow style: a scalar, an alias, or a collection in brackets. The span of a
     /// block collection begins at its first item. So if that item begins with a bracket, the bracket does not make the
     /// collection flow style.
-    fn is_flow(&self, node: &YamlNode) -> bool {
+    fn is_flow_style(&self, node: &YamlNode) -> bool {
         let (line, column) = start_position(node.span);
         let first_item_position = match &node.value {
             YamlValue::Scalar(_) => return true,
             YamlValue::List(items) => items.first().map(|item| start_position(item.span)),
             YamlValue::Map(entries) => entries.first().map(|entry| start_position(entry.key_span)),
         };
-        let column = self.skip_properties(line, column);
+        let column = self.skip_anchors_and_tags(line, column);
         let has_bracket = matches!(self.line(line).get(column), Some('{' | '['));
         (has_bracket && first_item_position != Some((line, column))) || self.is_alias(node)
     }
 
-    fn plan_line_start(&mut self, line: usize, indent: usize) {
+    fn record_line_indent(&mut self, line: usize, indent: usize) {
         let content_column = self.skip_spaces(line, 0);
-        if let Some(layout @ LineLayout::NoValue) = self.line_layouts.get_mut(line) {
-            *layout = LineLayout::ValueStart { indent, dashes: 0, content_column };
+        if let Some(layout @ LineIndentRule::BlankCommentOrSeparator) = self.line_indent_rules.get_mut(line) {
+            *layout = LineIndentRule::ValueStart { indent, dashes: 0, content_column };
         }
     }
 
-    fn plan_map(&mut self, entries: &[YamlEntry], indent: usize) {
+    fn record_map_indents(&mut self, entries: &[YamlEntry], indent: usize) {
         for entry in entries {
             let (line, column) = start_position(entry.key_span);
-            self.plan_line_start(line, indent);
+            self.record_line_indent(line, indent);
             let key_end = (entry.key_span.end_column as usize).saturating_sub(1);
             let colon = self.skip_spaces(line, key_end);
             if self.line(line).get(colon) != Some(&':') {
@@ -234,45 +234,46 @@ impl YamlFormatter {
             let value_column = self.skip_spaces(line, colon + 1);
             let has_value = value_column < self.line(line).len() && self.line(line).get(value_column) != Some(&'#');
             if has_value && value_column > colon + 1 {
-                self.colon_ranges[line].push((key_end, value_column));
+                self.key_value_gaps[line].push((key_end, value_column));
             }
-            self.plan_value(&entry.value, line, colon + 1, column, indent);
+            self.record_value_indents(&entry.value, line, colon + 1, column, indent);
         }
     }
 
-    fn plan_list(&mut self, items: &[YamlNode], indent: usize) {
+    fn record_list_indents(&mut self, items: &[YamlNode], indent: usize) {
         for item in items {
-            let Some((line, dash_column)) = self.find_dash(item) else { continue };
+            let Some((line, dash_column)) = self.find_list_item_dash(item) else { continue };
             let content_column = self.skip_spaces(line, dash_column + 1);
-            match self.line_layouts.get_mut(line) {
-                Some(LineLayout::ValueStart { dashes, content_column: dash_content_column, .. }) => {
+            match self.line_indent_rules.get_mut(line) {
+                Some(LineIndentRule::ValueStart { dashes, content_column: dash_content_column, .. }) => {
                     *dashes += 1;
                     *dash_content_column = content_column;
                 }
-                Some(layout @ LineLayout::NoValue) => {
-                    *layout = LineLayout::ValueStart { indent, dashes: 1, content_column }
+                Some(layout @ LineIndentRule::BlankCommentOrSeparator) => {
+                    *layout = LineIndentRule::ValueStart { indent, dashes: 1, content_column }
                 }
                 Some(
-                    LineLayout::FlowContinuation { .. }
-                    | LineLayout::TextContinuation { .. }
-                    | LineLayout::BlockScalar { .. },
+                    LineIndentRule::FlowCollectionContinuation { .. }
+                    | LineIndentRule::ScalarContinuation { .. }
+                    | LineIndentRule::BlockScalar { .. },
                 )
                 | None => continue,
             }
-            self.plan_value(item, line, dash_column + 1, dash_column, indent);
+            self.record_value_indents(item, line, dash_column + 1, dash_column, indent);
         }
     }
 
     /// Finds the line and column of the `-` that introduces a list item. The dash is on the item's line or on a line
     /// above.
-    fn find_dash(&self, item: &YamlNode) -> Option<(usize, usize)> {
+    fn find_list_item_dash(&self, item: &YamlNode) -> Option<(usize, usize)> {
         let (mut line, column) = start_position(item.span);
         let mut end_column = column.min(self.line(line).len());
         loop {
             let line_prefix = &self.line(line)[..end_column];
             let line_prefix = without_comment(line_prefix);
             if !is_blank(line_prefix) {
-                let dash_column = (0..line_prefix.len()).rev().find(|column| is_item_dash(line_prefix, *column))?;
+                let dash_column =
+                    (0..line_prefix.len()).rev().find(|column| is_list_item_dash(line_prefix, *column))?;
                 return Some((line, dash_column));
             }
             line = line.checked_sub(1)?;
@@ -282,51 +283,51 @@ impl YamlFormatter {
 
     /// Decides how to re-indent the lines of the value after a key or a list dash. `parent_column` is the current
     /// column of that key or dash, and `indent` is its new column.
-    fn plan_value(&mut self, node: &YamlNode, line: usize, from: usize, parent_column: usize, indent: usize) {
-        let column = self.skip_properties(line, from);
+    fn record_value_indents(&mut self, node: &YamlNode, line: usize, from: usize, parent_column: usize, indent: usize) {
+        let column = self.skip_anchors_and_tags(line, from);
         if matches!(self.line(line).get(column), Some('|' | '>')) {
-            return self.plan_block_scalar(line, column, parent_column, indent);
+            return self.record_block_scalar_indents(line, column, parent_column, indent);
         }
         if matches!(&node.value, YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.is_empty()) {
             // The value is empty.
             return;
         }
-        if self.is_flow(node) {
+        if self.is_flow_style(node) {
             let (first_line, _) = start_position(node.span);
             if first_line != line {
-                self.plan_line_start(first_line, indent + INDENT_WIDTH);
+                self.record_line_indent(first_line, indent + INDENT_WIDTH);
             }
-            return self.plan_continuation(node, first_line);
+            return self.record_continuation_indents(node, first_line);
         }
         match &node.value {
-            YamlValue::Map(entries) => self.plan_map(entries, indent + INDENT_WIDTH),
-            YamlValue::List(items) => self.plan_list(items, indent + INDENT_WIDTH),
+            YamlValue::Map(entries) => self.record_map_indents(entries, indent + INDENT_WIDTH),
+            YamlValue::List(items) => self.record_list_indents(items, indent + INDENT_WIDTH),
             YamlValue::Scalar(_) => {}
         }
     }
 
     /// Decides how to re-indent the continuation lines of a multi-line scalar or flow collection.
-    fn plan_continuation(&mut self, node: &YamlNode, first_line: usize) {
+    fn record_continuation_indents(&mut self, node: &YamlNode, first_line: usize) {
         let span = node.span;
         let last_line = if span.end_column <= 1 { span.end_line.saturating_sub(1) } else { span.end_line } as usize;
-        let Some(LineLayout::ValueStart { indent, dashes, content_column }) =
-            self.line_layouts.get(first_line).copied()
+        let Some(LineIndentRule::ValueStart { indent, dashes, content_column }) =
+            self.line_indent_rules.get(first_line).copied()
         else {
             return;
         };
         let shift = (indent + dashes * INDENT_WIDTH) as isize - content_column as isize;
         let layout = match &node.value {
             _ if self.is_alias(node) => return,
-            YamlValue::Scalar(_) => LineLayout::TextContinuation { shift },
-            YamlValue::List(_) | YamlValue::Map(_) => LineLayout::FlowContinuation { shift },
+            YamlValue::Scalar(_) => LineIndentRule::ScalarContinuation { shift },
+            YamlValue::List(_) | YamlValue::Map(_) => LineIndentRule::FlowCollectionContinuation { shift },
         };
-        for line in first_line + 1..last_line.min(self.line_layouts.len()) {
-            self.line_layouts[line] = layout;
+        for line in first_line + 1..last_line.min(self.line_indent_rules.len()) {
+            self.line_indent_rules[line] = layout;
         }
     }
 
     /// Decides how to re-indent the lines of a block scalar, which begins with `|` or `>` (YAML 1.2.2, section 8.1).
-    fn plan_block_scalar(&mut self, header_line: usize, column: usize, parent_column: usize, indent: usize) {
+    fn record_block_scalar_indents(&mut self, header_line: usize, column: usize, parent_column: usize, indent: usize) {
         let indicators: Vec<char> =
             self.line(header_line)[column + 1..].iter().take_while(|c| !c.is_whitespace()).copied().collect();
         let explicit_indent =
@@ -362,7 +363,7 @@ impl YamlFormatter {
             }
         }
         for line in lines {
-            self.line_layouts[line] = LineLayout::BlockScalar { shift, old_indent, parent_indent: indent };
+            self.line_indent_rules[line] = LineIndentRule::BlockScalar { shift, old_indent, parent_indent: indent };
         }
     }
 
@@ -371,20 +372,20 @@ impl YamlFormatter {
         // The number of output lines up to the end of the last multi-line scalar. Empty lines before this point may be
         // part of a scalar, so they must not be removed.
         let mut protected_len = 0;
-        let value_line_above = self.nearest_value_lines(0..self.lines.len());
-        let value_line_below = self.nearest_value_lines((0..self.lines.len()).rev());
+        let value_line_above = self.nearest_lines_with_yaml_value(0..self.lines.len());
+        let value_line_below = self.nearest_lines_with_yaml_value((0..self.lines.len()).rev());
         for (line_index, line) in self.lines.iter().enumerate() {
-            match self.line_layouts[line_index] {
-                LineLayout::BlockScalar { shift, old_indent, .. } => {
+            match self.line_indent_rules[line_index] {
+                LineIndentRule::BlockScalar { shift, old_indent, .. } => {
                     output.push(if is_blank(line) && line.len() <= old_indent {
                         String::new()
                     } else {
-                        shift_line(line, shift)
+                        shift_line_indent(line, shift)
                     });
                     protected_len = output.len();
                 }
-                LineLayout::TextContinuation { shift } => {
-                    output.push(if is_blank(line) { String::new() } else { shift_line(line, shift) });
+                LineIndentRule::ScalarContinuation { shift } => {
+                    output.push(if is_blank(line) { String::new() } else { shift_line_indent(line, shift) });
                     protected_len = output.len();
                 }
                 _ if is_blank(line) => {
@@ -393,13 +394,15 @@ impl YamlFormatter {
                         output.push(String::new());
                     }
                 }
-                LineLayout::FlowContinuation { shift } => output.push(shift_line(line, shift).trim_end().to_owned()),
-                LineLayout::ValueStart { indent, dashes, content_column } => {
-                    let rest = self.normalize_colons(line_index, content_column);
+                LineIndentRule::FlowCollectionContinuation { shift } => {
+                    output.push(shift_line_indent(line, shift).trim_end().to_owned())
+                }
+                LineIndentRule::ValueStart { indent, dashes, content_column } => {
+                    let rest = self.normalize_colon_spacing(line_index, content_column);
                     let text = format!("{}{}{rest}", " ".repeat(indent), "- ".repeat(dashes));
                     output.push(text.trim_end().to_owned());
                 }
-                LineLayout::NoValue => {
+                LineIndentRule::BlankCommentOrSeparator => {
                     let text: String = line.iter().collect();
                     let text = text.trim_end();
                     if text.trim_start().starts_with('#') {
@@ -413,7 +416,7 @@ impl YamlFormatter {
                             text.trim_start()
                         ));
                     } else if is_document_start(text) {
-                        drop_trailing_blanks(&mut output, protected_len);
+                        drop_trailing_blank_lines(&mut output, protected_len);
                         let is_redundant = text == "---" && output.last().is_none_or(|last| last == "---");
                         if !is_redundant {
                             output.push(text.to_owned());
@@ -424,20 +427,20 @@ impl YamlFormatter {
                 }
             }
         }
-        drop_trailing_blanks(&mut output, protected_len);
+        drop_trailing_blank_lines(&mut output, protected_len);
         while output.len() > protected_len && output.last().is_some_and(|last| last == "---") {
             output.pop();
-            drop_trailing_blanks(&mut output, protected_len);
+            drop_trailing_blank_lines(&mut output, protected_len);
         }
         output.iter().map(|line| format!("{line}\n")).collect()
     }
 
     /// The rest of a line from a column on, with exactly `: ` after its keys.
-    fn normalize_colons(&self, line_index: usize, content_column: usize) -> String {
+    fn normalize_colon_spacing(&self, line_index: usize, content_column: usize) -> String {
         let line = &self.lines[line_index];
         let mut text = String::new();
         let mut from = content_column;
-        for (start, end) in &self.colon_ranges[line_index] {
+        for (start, end) in &self.key_value_gaps[line_index] {
             text.extend(line.get(from..*start).unwrap_or_default());
             text.push_str(": ");
             from = *end;
@@ -448,12 +451,12 @@ impl YamlFormatter {
 
     /// For each line, finds the nearest line of the same document that holds part of a value. An ascending `order`
     /// finds the nearest such line above, and a descending `order` the nearest below.
-    fn nearest_value_lines(&self, order: impl Iterator<Item = usize>) -> Vec<Option<usize>> {
+    fn nearest_lines_with_yaml_value(&self, order: impl Iterator<Item = usize>) -> Vec<Option<usize>> {
         let mut nearest_lines = vec![None; self.lines.len()];
         let mut last_value_line = None;
         for line in order {
             nearest_lines[line] = last_value_line;
-            if self.line_layouts[line] != LineLayout::NoValue {
+            if self.line_indent_rules[line] != LineIndentRule::BlankCommentOrSeparator {
                 last_value_line = Some(line);
             } else if self.is_document_boundary(line) {
                 last_value_line = None;
@@ -463,13 +466,13 @@ impl YamlFormatter {
     }
 
     fn is_document_boundary(&self, line: usize) -> bool {
-        self.line_layouts[line] == LineLayout::NoValue
+        self.line_indent_rules[line] == LineIndentRule::BlankCommentOrSeparator
             && is_document_start(&self.lines[line].iter().collect::<String>())
     }
 
     /// The current and the new indentation of a line on which a key, an item or a value begins.
     fn old_and_new_indent(&self, line: usize) -> Option<(usize, usize)> {
-        let LineLayout::ValueStart { indent, .. } = self.line_layouts[line] else { return None };
+        let LineIndentRule::ValueStart { indent, .. } = self.line_indent_rules[line] else { return None };
         Some((leading_whitespace(&self.lines[line]), indent))
     }
 
@@ -491,14 +494,14 @@ impl YamlFormatter {
         {
             return indent;
         }
-        let max_indent = match value_line_above.map(|line| self.line_layouts[line]) {
+        let max_indent = match value_line_above.map(|line| self.line_indent_rules[line]) {
             // If the comment were indented deeper, it would become part of the block scalar above it.
-            Some(LineLayout::BlockScalar { parent_indent, .. }) => parent_indent,
+            Some(LineIndentRule::BlockScalar { parent_indent, .. }) => parent_indent,
             Some(
-                LineLayout::NoValue
-                | LineLayout::ValueStart { .. }
-                | LineLayout::FlowContinuation { .. }
-                | LineLayout::TextContinuation { .. },
+                LineIndentRule::BlankCommentOrSeparator
+                | LineIndentRule::ValueStart { .. }
+                | LineIndentRule::FlowCollectionContinuation { .. }
+                | LineIndentRule::ScalarContinuation { .. },
             )
             | None => usize::MAX,
         };
@@ -519,7 +522,7 @@ impl YamlFormatter {
     }
 }
 
-fn shift_line(line: &[char], shift: isize) -> String {
+fn shift_line_indent(line: &[char], shift: isize) -> String {
     let old_indent = leading_spaces(line);
     let new_indent = old_indent.saturating_add_signed(shift);
     " ".repeat(new_indent).chars().chain(line[old_indent..].iter().copied()).collect()

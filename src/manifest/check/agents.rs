@@ -5,10 +5,10 @@
 //! (`AgentCatalogue::bundled`). Parameters are checked in `params`.
 
 use super::fencing;
-use super::params::{check_depth_param, check_device_params, check_resource_params};
-use crate::document::{Doc, DocumentTree};
+use super::params::{check_device_params, check_resource_params, warn_about_check_level_param};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
-use crate::resolve::SettingsChain;
+use crate::resolve::InheritedSettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
 use hafen_model::agent::known_agents;
@@ -17,28 +17,31 @@ use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, OperationSett
 use std::collections::BTreeMap;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &AgentCatalogue, report: &mut FindingReport) {
-    let mut agent_lookup =
-        AgentLookup { catalogue, agents_of_family: agents_by_family(catalogue), suggestions: BTreeMap::new() };
+    let mut agent_lookup = AgentExistenceChecker {
+        catalogue,
+        agents_by_prefix: agents_by_name_prefix(catalogue),
+        suggestions: BTreeMap::new(),
+    };
     for (doc, resource) in tree.resources() {
         if resource.agent.parse::<AgentRef>().is_ok_and(|agent| !agent.is_runnable()) {
             report_unsupported_agent(doc, &resource.agent, report);
         }
-        if let Some((reason, alternative)) = known_agents::pacemaker_dependency(&resource.agent) {
+        if let Some((reason, alternative)) = known_agents::why_agent_needs_pacemaker(&resource.agent) {
             let message = format!("`{}` works only with Pacemaker: it {reason}", resource.agent);
             report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(alternative.into()));
         }
         agent_lookup.check_installed(doc, &resource.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {
             check_resource_params(doc, resource, metadata, catalogue, report);
-            let settings = SettingsChain::for_resource(tree, topology, &doc.name, resource);
-            let is_migratable = settings.first_configured(|inherited| inherited.migratable).unwrap_or(false);
+            let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource);
+            let is_migratable = settings.first_configured_value(|inherited| inherited.migratable).unwrap_or(false);
             let operations = operations_in_use(topology.is_promotable(&doc.name), is_migratable);
-            check_timeouts(doc, resource, &settings, &operations, metadata, report);
+            check_suggested_timeouts(doc, resource, &settings, &operations, metadata, report);
             if is_migratable {
-                check_migration(doc, &resource.agent, metadata, report);
+                check_agent_can_migrate(doc, &resource.agent, metadata, report);
             }
         } else if resource.agent.starts_with("ocf:") {
-            check_depth_param(doc, resource, report);
+            warn_about_check_level_param(doc, resource, report);
         }
     }
     check_unique_params(tree, catalogue, report);
@@ -50,20 +53,20 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
         if let Some(metadata) = catalogue.metadata.get(&device.agent) {
             check_device_params(doc, device, metadata, catalogue, report);
             if !catalogue.bundled.contains_key(&device.agent) {
-                fencing::check_status_action(doc, device, metadata, report);
+                fencing::check_agent_reads_power_state(doc, device, metadata, report);
             }
         }
     }
 }
 
-fn report_unsupported_agent(doc: &Doc, agent: &str, report: &mut FindingReport) {
+fn report_unsupported_agent(doc: &ManifestDoc, agent: &str, report: &mut FindingReport) {
     let message = format!("`{agent}` is planned for, but not run");
     let help = "write an `ocf:` or `systemd:` agent, or a fence agent".to_owned();
-    report.add(Code::ForeignAgent, doc.file, doc.span(&["agent"]), message, Some(help));
+    report.add(Code::UnsupportedAgentClass, doc.file, doc.span(&["agent"]), message, Some(help));
 }
 
 /// The common prefix of related agents: `ocf:heartbeat:` or `fence_`.
-pub fn agent_family(agent: &str) -> Option<&str> {
+pub fn agent_name_prefix(agent: &str) -> Option<&str> {
     if agent.starts_with("fence_") {
         return Some("fence_");
     }
@@ -72,28 +75,28 @@ pub fn agent_family(agent: &str) -> Option<&str> {
 }
 
 /// Groups the known agents by their name prefix, such as `ocf:heartbeat:`. The listed names have that prefix removed.
-fn agents_by_family(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
-    let mut agents_of_family: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+fn agents_by_name_prefix(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
+    let mut agents_by_prefix: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for agent in catalogue.installed.iter().chain(catalogue.bundled.keys()) {
-        if let Some(family) = agent_family(agent) {
-            agents_of_family.entry(family).or_default().push(&agent[family.len()..]);
+        if let Some(family) = agent_name_prefix(agent) {
+            agents_by_prefix.entry(family).or_default().push(&agent[family.len()..]);
         }
     }
-    agents_of_family
+    agents_by_prefix
 }
 
-struct AgentLookup<'a> {
+struct AgentExistenceChecker<'a> {
     catalogue: &'a AgentCatalogue,
-    agents_of_family: BTreeMap<&'a str, Vec<&'a str>>,
+    agents_by_prefix: BTreeMap<&'a str, Vec<&'a str>>,
     /// A cache of "did you mean" suggestions, by unknown agent name. Computing one compares the name with all known
     /// agents.
     suggestions: BTreeMap<String, Option<String>>,
 }
 
-impl AgentLookup<'_> {
-    fn check_installed(&mut self, doc: &Doc, agent: &str, report: &mut FindingReport) {
-        let Some(family) = agent_family(agent) else { return };
-        let Some(family_agents) = self.agents_of_family.get(family) else { return };
+impl AgentExistenceChecker<'_> {
+    fn check_installed(&mut self, doc: &ManifestDoc, agent: &str, report: &mut FindingReport) {
+        let Some(family) = agent_name_prefix(agent) else { return };
+        let Some(family_agents) = self.agents_by_prefix.get(family) else { return };
         let catalogue = self.catalogue;
         if catalogue.installed.contains(agent)
             || catalogue.metadata.contains_key(agent)
@@ -116,7 +119,7 @@ impl AgentLookup<'_> {
             // The built-in agent snapshot covers one version of the package, and other versions may have more agents.
             // So this is only a warning, unless the name looks like a typo.
             Some(package) if suggestion.is_none() => {
-                (Code::UnpackagedAgent, format!("`{agent}` is not among the agents of {package}"))
+                (Code::AgentNotInDebianPackages, format!("`{agent}` is not among the agents of {package}"))
             }
             Some(package) => (Code::UnknownAgent, format!("there is no agent `{agent}` in {package}")),
             // Fence agents come in many packages, so one that is missing here may still be installed on the nodes. That
@@ -143,10 +146,10 @@ fn operations_in_use(is_promotable: bool, is_migratable: bool) -> Vec<(OpName, &
 }
 
 /// Reports timeouts, written or default, that are shorter than the agent's metadata suggests.
-fn check_timeouts(
-    doc: &Doc,
+fn check_suggested_timeouts(
+    doc: &ManifestDoc,
     resource: &RawResource,
-    settings: &SettingsChain<'_>,
+    settings: &InheritedSettingsChain<'_>,
     operations: &[(OpName, &str)],
     metadata: &AgentMetadata,
     report: &mut FindingReport,
@@ -185,7 +188,7 @@ fn check_timeouts(
 }
 
 /// Warns if the resource is `migratable` but its agent cannot migrate.
-fn check_migration(doc: &Doc, agent: &str, metadata: &AgentMetadata, report: &mut FindingReport) {
+fn check_agent_can_migrate(doc: &ManifestDoc, agent: &str, metadata: &AgentMetadata, report: &mut FindingReport) {
     let missing_actions: Vec<&str> =
         ["migrate_to", "migrate_from"].into_iter().filter(|action| !metadata.actions.contains_key(*action)).collect();
     if !missing_actions.is_empty() {
@@ -198,7 +201,7 @@ fn check_migration(doc: &Doc, agent: &str, metadata: &AgentMetadata, report: &mu
 
 /// Warns if two resources have the same value for a parameter that the agent declares unique.
 fn check_unique_params(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut FindingReport) {
-    let mut first_doc_by_value: BTreeMap<(&str, &str, &str), &Doc> = BTreeMap::new();
+    let mut first_doc_by_value: BTreeMap<(&str, &str, &str), &ManifestDoc> = BTreeMap::new();
     for (doc, resource) in tree.resources() {
         let Some(metadata) = catalogue.metadata.get(&resource.agent) else { continue };
         for (key, value) in resource.params.iter().flatten() {

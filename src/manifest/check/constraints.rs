@@ -6,7 +6,7 @@
 //! Deliberately absent: cycles of orders (`cycles`), and constraints that leave no node (`placement`).
 
 use super::eligibility::selects_node;
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::constraints;
 use crate::resolve::rules;
@@ -31,11 +31,11 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
 fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, order) in tree.orders() {
         let has_end = [order.first.is_some(), order.then.is_some()];
-        check_ends_or_sets(doc, has_end, ["first", "then"], order.sets.as_ref().map(Vec::len), report);
-        check_any_of(doc, order, report);
-        for pair in constraints::order_pairs(order) {
+        check_resource_pair_or_sets(doc, has_end, ["first", "then"], order.sets.as_ref().map(Vec::len), report);
+        check_order_any_of_field(doc, order, report);
+        for pair in constraints::expand_order_to_pairs(order) {
             for first in std::iter::once(&pair.first).chain(&pair.alternatives) {
-                check_self_reference(
+                check_constraint_self_reference(
                     doc,
                     topology,
                     &first.resource,
@@ -46,7 +46,7 @@ fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut F
             }
             for (field, end) in [("first", &pair.first), ("then", &pair.then)] {
                 if matches!(end.action, OrderAction::Promote | OrderAction::Demote) {
-                    check_promotable(doc, tree, topology, &end.resource, &[field, "action"], report);
+                    check_resource_is_promotable(doc, tree, topology, &end.resource, &[field, "action"], report);
                 }
             }
         }
@@ -60,8 +60,8 @@ fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut F
 
 /// Checks that a constraint names either its two resources (such as `first` and `then`) or a non-empty list `sets`, but
 /// not both.
-fn check_ends_or_sets(
-    doc: &Doc,
+fn check_resource_pair_or_sets(
+    doc: &ManifestDoc,
     has_end: [bool; 2],
     end_names: [&str; 2],
     set_count: Option<usize>,
@@ -85,7 +85,7 @@ fn check_ends_or_sets(
 }
 
 /// Checks that the field `first` of an Order has exactly one of `resource` and a non-empty `anyOf`.
-fn check_any_of(doc: &Doc, order: &RawOrder, report: &mut FindingReport) {
+fn check_order_any_of_field(doc: &ManifestDoc, order: &RawOrder, report: &mut FindingReport) {
     let Some(first) = &order.first else { return };
     match (&first.resource, &first.any_of) {
         (Some(_), Some(_)) => {
@@ -105,8 +105,8 @@ fn check_any_of(doc: &Doc, order: &RawOrder, report: &mut FindingReport) {
     }
 }
 
-fn check_self_reference(
-    doc: &Doc,
+fn check_constraint_self_reference(
+    doc: &ManifestDoc,
     topology: &ResourceTopology,
     left: &ResourceId,
     right: &ResourceId,
@@ -128,8 +128,8 @@ fn check_self_reference(
 }
 
 /// Reports a promoted role or a promote action if the resource exists and is not promotable.
-fn check_promotable(
-    doc: &Doc,
+fn check_resource_is_promotable(
+    doc: &ManifestDoc,
     tree: &DocumentTree,
     topology: &ResourceTopology,
     name: &ResourceId,
@@ -141,7 +141,7 @@ fn check_promotable(
     // resource promotable.
     if topology.is_promotable(name)
         || tree.find(Kind::Resource, name).is_none()
-        || tree.broken_kinds.contains(&Kind::Clone)
+        || tree.kinds_with_invalid_docs.contains(&Kind::Clone)
     {
         return;
     }
@@ -153,12 +153,12 @@ fn check_promotable(
     report.add(Code::NotPromotable, doc.file, doc.span(path), message, Some(help));
 }
 
-fn needs_promotable(role: Option<Role>) -> bool {
+fn role_needs_promotable_clone(role: Option<Role>) -> bool {
     matches!(role, Some(Role::Promoted | Role::Unpromoted))
 }
 
 fn check_weight_has_effect(
-    doc: &Doc,
+    doc: &ManifestDoc,
     strength: Option<Strength>,
     weight: Option<RawWeight>,
     report: &mut FindingReport,
@@ -175,9 +175,9 @@ fn check_weight_has_effect(
 fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, colocation) in tree.colocations() {
         let has_end = [colocation.resource.is_some(), colocation.with.is_some()];
-        check_ends_or_sets(doc, has_end, ["resource", "with"], colocation.sets.as_ref().map(Vec::len), report);
-        for pair in constraints::colocation_pairs(colocation, |_| Influence::Always) {
-            check_self_reference(
+        check_resource_pair_or_sets(doc, has_end, ["resource", "with"], colocation.sets.as_ref().map(Vec::len), report);
+        for pair in constraints::expand_colocation_to_pairs(colocation, |_| Influence::Always) {
+            check_constraint_self_reference(
                 doc,
                 topology,
                 &pair.resource.resource,
@@ -185,11 +185,11 @@ fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &
                 &["with", "resource"],
                 report,
             );
-            if needs_promotable(pair.resource.role) {
-                check_promotable(doc, tree, topology, &pair.resource.resource, &["role"], report);
+            if role_needs_promotable_clone(pair.resource.role) {
+                check_resource_is_promotable(doc, tree, topology, &pair.resource.resource, &["role"], report);
             }
-            if needs_promotable(pair.with.role) {
-                check_promotable(doc, tree, topology, &pair.with.resource, &["with", "role"], report);
+            if role_needs_promotable_clone(pair.with.role) {
+                check_resource_is_promotable(doc, tree, topology, &pair.with.resource, &["with", "role"], report);
             }
         }
         check_weight_has_effect(doc, colocation.strength, colocation.weight, report);
@@ -198,23 +198,23 @@ fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &
 
 /// One side of a colocation, as a name and a role. The name is that of the resource, or of the group or clone that
 /// contains it.
-type ColocationUnit<'a> = (&'a str, Option<Role>);
+type ContainerAndRole<'a> = (&'a str, Option<Role>);
 
-fn colocation_unit<'a>(topology: &ResourceTopology<'a>, end: &'a ColocationEnd) -> ColocationUnit<'a> {
+fn outermost_container_and_role<'a>(topology: &ResourceTopology<'a>, end: &'a ColocationEnd) -> ContainerAndRole<'a> {
     (topology.outermost_container(end.resource.as_str()), end.role)
 }
 
 /// Whether this side of a colocation runs on only one node, that is, whether it is not cloned. Only then is colocation
 /// transitive: two resources that are both colocated with the same clone need not share a node.
-fn runs_on_one_node(topology: &ResourceTopology, (name, _): ColocationUnit) -> bool {
+fn runs_on_one_node(topology: &ResourceTopology, (name, _): ContainerAndRole) -> bool {
     topology.enclosing_clone(name).is_none()
 }
 
 /// Reports a `Forbidden` colocation between resources that `Required` colocations keep together.
 fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let mut colocation_pairs_with_doc: Vec<(&Doc, Colocation)> = Vec::new();
+    let mut colocation_pairs_with_doc: Vec<(&ManifestDoc, Colocation)> = Vec::new();
     for (doc, raw) in tree.colocations() {
-        for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
+        for pair in constraints::expand_colocation_to_pairs(raw, |_| Influence::Always) {
             // Skip colocations that have a `nodeLabel`. They do not force two resources onto one node, because several
             // nodes can have the same label.
             if pair.node_label.is_none() {
@@ -224,11 +224,11 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
     }
     let required: Vec<_> =
         colocation_pairs_with_doc.iter().filter(|(_, pair)| pair.strength == Strength::Required).collect();
-    let mut unit_ids: BTreeMap<ColocationUnit, usize> = BTreeMap::new();
-    let mut requiring_doc_by_pair: BTreeMap<_, &Doc> = BTreeMap::new();
+    let mut unit_ids: BTreeMap<ContainerAndRole, usize> = BTreeMap::new();
+    let mut requiring_doc_by_pair: BTreeMap<_, &ManifestDoc> = BTreeMap::new();
     for (doc, colocation) in &required {
-        let left = colocation_unit(topology, &colocation.resource);
-        let right = colocation_unit(topology, &colocation.with);
+        let left = outermost_container_and_role(topology, &colocation.resource);
+        let right = outermost_container_and_role(topology, &colocation.with);
         requiring_doc_by_pair.entry((left.min(right), left.max(right))).or_insert(doc);
         for end in [left, right] {
             let next_id = unit_ids.len();
@@ -238,15 +238,15 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
 
     let mut colocated_units = UnionFind::<usize>::new(unit_ids.len());
     for (_, colocation) in &required {
-        let left = colocation_unit(topology, &colocation.resource);
-        let right = colocation_unit(topology, &colocation.with);
+        let left = outermost_container_and_role(topology, &colocation.resource);
+        let right = outermost_container_and_role(topology, &colocation.with);
         if runs_on_one_node(topology, left) && runs_on_one_node(topology, right) {
             colocated_units.union(unit_ids[&left], unit_ids[&right]);
         }
     }
     for (doc, colocation) in colocation_pairs_with_doc.iter().filter(|(_, pair)| pair.strength == Strength::Forbidden) {
-        let left = colocation_unit(topology, &colocation.resource);
-        let right = colocation_unit(topology, &colocation.with);
+        let left = outermost_container_and_role(topology, &colocation.resource);
+        let right = outermost_container_and_role(topology, &colocation.with);
         let a = &colocation.resource.resource;
         let b = &colocation.with.resource;
         let message = if let Some(first) = requiring_doc_by_pair.get(&(left.min(right), left.max(right))) {
@@ -262,15 +262,22 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
             continue;
         };
         let help = "remove one of the constraints, or weaken this one to `Avoid`".to_owned();
-        report.add(Code::Contradiction, doc.file, doc.name_span(), message, Some(help));
+        report.add(Code::ContradictingConstraints, doc.file, doc.name_span(), message, Some(help));
     }
 }
 
 fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let all_nodes_known = !tree.is_incomplete && !tree.broken_kinds.contains(&Kind::Node);
+    let all_nodes_known = !tree.has_unreadable_documents && !tree.kinds_with_invalid_docs.contains(&Kind::Node);
     for (doc, location) in tree.locations() {
-        if needs_promotable(location.role) {
-            check_promotable(doc, tree, topology, &constraints::resource_id(&location.resource), &["role"], report);
+        if role_needs_promotable_clone(location.role) {
+            check_resource_is_promotable(
+                doc,
+                tree,
+                topology,
+                &constraints::resource_id(&location.resource),
+                &["role"],
+                report,
+            );
         }
         check_weight_has_effect(doc, location.strength, location.weight, report);
         if location.weight_from.is_some() {
@@ -299,8 +306,8 @@ fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
                 report.add(Code::EmptyList, doc.file, span, "no labels are named", None);
             }
             RawSelector::Names(names) => {
-                check_witness_nodes(doc, tree, names, report);
-                check_implicit_strength(doc, tree, location, names, report);
+                warn_about_witness_in_location(doc, tree, names, report);
+                check_implicitly_required_location(doc, tree, location, names, report);
             }
             RawSelector::Nodes(nodes) => {
                 if let Some(rule) = &nodes.rule {
@@ -318,8 +325,8 @@ fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
 
 /// Reports a Location that binds a resource to one node only because it sets no strength. Users who write just `nodes:
 /// [n1]` often mean a preference.
-fn check_implicit_strength(
-    doc: &Doc,
+fn check_implicitly_required_location(
+    doc: &ManifestDoc,
     tree: &DocumentTree,
     location: &RawLocation,
     names: &[RawName],
@@ -336,20 +343,20 @@ fn check_implicit_strength(
     let message = format!("`{resource}` may {verb} only on {node}: without `strength` a Location is `Required`");
     let help =
         format!("`strength: Required` if that is meant; `strength: Preferred` if others may stand in for {node}");
-    report.add(Code::ImplicitStrength, doc.file, doc.span(&["nodes", "0"]), message, Some(help));
+    report.add(Code::ImplicitlyRequiredLocation, doc.file, doc.span(&["nodes", "0"]), message, Some(help));
 }
 
 fn check_tickets(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, ticket) in tree.tickets() {
         let message = format!("the ticket `{}` cannot be granted by this version", ticket.ticket);
         let help = "take the document out; plans alone may have it".to_owned();
-        report.add(Code::PlannedTicket, doc.file, doc.name_span(), message, Some(help));
+        report.add(Code::UnsupportedTicket, doc.file, doc.name_span(), message, Some(help));
         if ticket.resources.is_empty() {
             report.add(Code::EmptyList, doc.file, doc.span(&["resources"]), "no resources are named", None);
         }
-        if needs_promotable(ticket.role) {
+        if role_needs_promotable_clone(ticket.role) {
             for name in &ticket.resources {
-                check_promotable(doc, tree, topology, &constraints::resource_id(name), &["role"], report);
+                check_resource_is_promotable(doc, tree, topology, &constraints::resource_id(name), &["role"], report);
             }
         }
         if ticket.on_loss == Some(OnLoss::Demote) && ticket.role != Some(Role::Promoted) {
@@ -360,7 +367,12 @@ fn check_tickets(tree: &DocumentTree, topology: &ResourceTopology, report: &mut 
     }
 }
 
-fn check_witness_nodes(doc: &Doc, tree: &DocumentTree, names: &[RawName], report: &mut FindingReport) {
+fn warn_about_witness_in_location(
+    doc: &ManifestDoc,
+    tree: &DocumentTree,
+    names: &[RawName],
+    report: &mut FindingReport,
+) {
     for (index, name) in names.iter().enumerate() {
         let Some(crate::document::RawSpec::Node(node)) =
             tree.find(Kind::Node, &name.0).and_then(|doc| doc.spec.as_ref())
@@ -377,13 +389,13 @@ fn check_witness_nodes(doc: &Doc, tree: &DocumentTree, names: &[RawName], report
 
 /// Reports `Required` and `Forbidden` locations for the same resource and node.
 fn check_location_conflicts(tree: &DocumentTree, report: &mut FindingReport) {
-    type DocumentLocations<'a> = Vec<(&'a Doc, &'a RawLocation)>;
-    let mut required: BTreeMap<(&str, Option<Role>), DocumentLocations> = BTreeMap::new();
+    type LocationsWithDocs<'a> = Vec<(&'a ManifestDoc, &'a RawLocation)>;
+    let mut required: BTreeMap<(&str, Option<Role>), LocationsWithDocs> = BTreeMap::new();
 
     for (doc, location) in tree.locations().filter(|(_, location)| location.strength() == Strength::Required) {
         required.entry((&location.resource.0, location.role)).or_default().push((doc, location));
     }
-    let nodes: Vec<&Doc> = tree.nodes().map(|(doc, _)| doc).collect();
+    let nodes: Vec<&ManifestDoc> = tree.nodes().map(|(doc, _)| doc).collect();
     for (doc, location) in tree.locations().filter(|(_, location)| location.strength() == Strength::Forbidden) {
         let required_locations =
             required.get(&(location.resource.0.as_str(), location.role)).map_or(&[][..], Vec::as_slice);
@@ -395,7 +407,13 @@ fn check_location_conflicts(tree: &DocumentTree, report: &mut FindingReport) {
                 "`{}` is forbidden on `{}`, but required there by `{}` ({origin})",
                 location.resource.0, node.name, other.name
             );
-            report.add(Code::Contradiction, doc.file, doc.name_span(), message, Some("remove one of the two".into()));
+            report.add(
+                Code::ContradictingConstraints,
+                doc.file,
+                doc.name_span(),
+                message,
+                Some("remove one of the two".into()),
+            );
             break;
         }
     }

@@ -8,7 +8,7 @@
 //! reverse edge for the opposite actions: "start A, then B" implies "stop B, then A". petgraph's Kosaraju algorithm is
 //! used because it is iterative: the manifests decide how deep the graph is, and recursion could overflow the stack.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
@@ -24,12 +24,18 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
     let has_cycles = report_cycles(tree, topology, &[OrderStrength::Required], Code::OrderCycle, report);
     if !has_cycles {
-        report_cycles(tree, topology, &[OrderStrength::Required, OrderStrength::Advisory], Code::AdvisoryCycle, report);
+        report_cycles(
+            tree,
+            topology,
+            &[OrderStrength::Required, OrderStrength::Advisory],
+            Code::AdvisoryOrderCycle,
+            report,
+        );
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ActionBoundary {
+enum ActionBeginOrEnd {
     Begin,
     End,
 }
@@ -38,46 +44,47 @@ enum ActionBoundary {
 struct OrderVertex<'a> {
     name: &'a str,
     action: OrderAction,
-    boundary: ActionBoundary,
+    boundary: ActionBeginOrEnd,
 }
 
 impl<'a> OrderVertex<'a> {
     fn begin(name: &'a str, action: OrderAction) -> Self {
-        Self { name, action, boundary: ActionBoundary::Begin }
+        Self { name, action, boundary: ActionBeginOrEnd::Begin }
     }
 
     fn end(name: &'a str, action: OrderAction) -> Self {
-        Self { name, action, boundary: ActionBoundary::End }
+        Self { name, action, boundary: ActionBeginOrEnd::End }
     }
 }
 
 /// Why an edge is in the ordering graph.
 #[derive(Clone, Copy)]
-enum OrderEdgeSource<'a> {
+enum OrderEdgeOrigin<'a> {
     /// The edge follows from the structure of a group or clone, or from the rule that an action begins before it ends.
-    Implied,
+    ImpliedByStructure,
     /// An Order, in the written direction.
-    Declared(&'a Doc),
+    Declared(&'a ManifestDoc),
     /// The reverse edge that a symmetric Order implies: "start A, then start B" implies "stop B, then stop A".
-    Mirrored(&'a Doc),
+    SymmetricReverse(&'a ManifestDoc),
 }
 
-impl<'a> OrderEdgeSource<'a> {
-    fn doc(self) -> Option<&'a Doc> {
+impl<'a> OrderEdgeOrigin<'a> {
+    fn doc(self) -> Option<&'a ManifestDoc> {
         match self {
-            Self::Implied => None,
-            Self::Declared(doc) | Self::Mirrored(doc) => Some(doc),
+            Self::ImpliedByStructure => None,
+            Self::Declared(doc) | Self::SymmetricReverse(doc) => Some(doc),
         }
     }
 }
 
 #[derive(Default)]
 struct OrderGraphBuilder<'a> {
-    graph: DiGraph<OrderVertex<'a>, OrderEdgeSource<'a>>,
+    graph: DiGraph<OrderVertex<'a>, OrderEdgeOrigin<'a>>,
     vertices: BTreeMap<OrderVertex<'a>, NodeIndex>,
 }
 
-const ACTIONS: [OrderAction; 4] = [OrderAction::Start, OrderAction::Promote, OrderAction::Demote, OrderAction::Stop];
+const ALL_ORDER_ACTIONS: [OrderAction; 4] =
+    [OrderAction::Start, OrderAction::Promote, OrderAction::Demote, OrderAction::Stop];
 
 impl<'a> OrderGraphBuilder<'a> {
     fn vertex_index(&mut self, vertex: OrderVertex<'a>) -> NodeIndex {
@@ -86,30 +93,38 @@ impl<'a> OrderGraphBuilder<'a> {
         }
         let index = self.graph.add_node(vertex);
         self.vertices.insert(vertex, index);
-        if vertex.boundary == ActionBoundary::End {
+        if vertex.boundary == ActionBeginOrEnd::End {
             // An action begins before it ends.
             let begin = self.vertex_index(OrderVertex::begin(vertex.name, vertex.action));
-            self.graph.add_edge(begin, index, OrderEdgeSource::Implied);
+            self.graph.add_edge(begin, index, OrderEdgeOrigin::ImpliedByStructure);
         }
         index
     }
 
-    fn add_edge(&mut self, from: OrderVertex<'a>, to: OrderVertex<'a>, origin: OrderEdgeSource<'a>) {
+    fn add_edge(&mut self, from: OrderVertex<'a>, to: OrderVertex<'a>, origin: OrderEdgeOrigin<'a>) {
         let from = self.vertex_index(from);
         let to = self.vertex_index(to);
         self.graph.add_edge(from, to, origin);
     }
 
-    fn add_containment(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
-        self.add_edge(OrderVertex::begin(outer, action), OrderVertex::begin(inner, action), OrderEdgeSource::Implied);
-        self.add_edge(OrderVertex::end(inner, action), OrderVertex::end(outer, action), OrderEdgeSource::Implied);
+    fn add_container_member_edges(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
+        self.add_edge(
+            OrderVertex::begin(outer, action),
+            OrderVertex::begin(inner, action),
+            OrderEdgeOrigin::ImpliedByStructure,
+        );
+        self.add_edge(
+            OrderVertex::end(inner, action),
+            OrderVertex::end(outer, action),
+            OrderEdgeOrigin::ImpliedByStructure,
+        );
     }
 
     fn add_groups_and_clones(&mut self, topology: &ResourceTopology<'a>) {
         for (group, members) in topology.groups() {
-            for action in ACTIONS {
+            for action in ALL_ORDER_ACTIONS {
                 for member in members {
-                    self.add_containment(group, member, action);
+                    self.add_container_member_edges(group, member, action);
                 }
                 for pair in members.windows(2) {
                     let (before, after) = match action {
@@ -119,14 +134,14 @@ impl<'a> OrderGraphBuilder<'a> {
                     self.add_edge(
                         OrderVertex::end(before, action),
                         OrderVertex::begin(after, action),
-                        OrderEdgeSource::Implied,
+                        OrderEdgeOrigin::ImpliedByStructure,
                     );
                 }
             }
         }
         for (name, clone) in topology.clones() {
-            for action in ACTIONS {
-                self.add_containment(name, &clone.resource.0, action);
+            for action in ALL_ORDER_ACTIONS {
+                self.add_container_member_edges(name, &clone.resource.0, action);
             }
             for (before, after) in
                 [(OrderAction::Start, OrderAction::Promote), (OrderAction::Demote, OrderAction::Stop)]
@@ -134,7 +149,7 @@ impl<'a> OrderGraphBuilder<'a> {
                 self.add_edge(
                     OrderVertex::end(name, before),
                     OrderVertex::begin(name, after),
-                    OrderEdgeSource::Implied,
+                    OrderEdgeOrigin::ImpliedByStructure,
                 );
             }
         }
@@ -149,9 +164,9 @@ fn report_cycles(
     code: Code,
     report: &mut FindingReport,
 ) -> bool {
-    let mut orders: Vec<(&Doc, Order)> = Vec::new();
+    let mut orders: Vec<(&ManifestDoc, Order)> = Vec::new();
     for (doc, raw) in tree.orders() {
-        orders.extend(constraints::order_pairs(raw).into_iter().map(|pair| (doc, pair)));
+        orders.extend(constraints::expand_order_to_pairs(raw).into_iter().map(|pair| (doc, pair)));
     }
     let mut builder = OrderGraphBuilder::default();
     builder.add_groups_and_clones(topology);
@@ -165,11 +180,11 @@ fn report_cycles(
         }
         let first_ends = OrderVertex::end(first, order.first.action);
         let then_begins = OrderVertex::begin(then, order.then.action);
-        builder.add_edge(first_ends, then_begins, OrderEdgeSource::Declared(doc));
+        builder.add_edge(first_ends, then_begins, OrderEdgeOrigin::Declared(doc));
         if order.symmetric {
             let opposite_of_then_ends = OrderVertex::end(then, order.then.action.opposite());
             let opposite_of_first_begins = OrderVertex::begin(first, order.first.action.opposite());
-            builder.add_edge(opposite_of_then_ends, opposite_of_first_begins, OrderEdgeSource::Mirrored(doc));
+            builder.add_edge(opposite_of_then_ends, opposite_of_first_begins, OrderEdgeOrigin::SymmetricReverse(doc));
         }
     }
     let graph = &builder.graph;
@@ -192,7 +207,7 @@ fn report_cycles(
     }
     // Report declared edges before mirrored ones, because users think of the start order rather than the stop order.
     let mut starting_edges: Vec<_> = starting_edges.into_values().collect();
-    starting_edges.sort_by_key(|edge| matches!(edge.weight(), OrderEdgeSource::Mirrored(_)));
+    starting_edges.sort_by_key(|edge| matches!(edge.weight(), OrderEdgeOrigin::SymmetricReverse(_)));
     for edge in starting_edges {
         let Some(doc) = edge.weight().doc() else { continue };
         let (path, mut docs) = shortest_path(graph, edge.target(), edge.source(), &component_of);
@@ -204,16 +219,16 @@ fn report_cycles(
     !reported_cycles.is_empty()
 }
 
-type OrderDocuments<'a> = BTreeSet<(usize, &'a str)>;
+type OrderDocumentIds<'a> = BTreeSet<(usize, &'a str)>;
 
 /// The shortest path between two vertices of the same strongly connected component, and the Orders along it.
 fn shortest_path<'a>(
-    graph: &DiGraph<OrderVertex<'a>, OrderEdgeSource<'a>>,
+    graph: &DiGraph<OrderVertex<'a>, OrderEdgeOrigin<'a>>,
     from: NodeIndex,
     to: NodeIndex,
     component_of: &[usize],
-) -> (Vec<OrderVertex<'a>>, OrderDocuments<'a>) {
-    let mut predecessors: BTreeMap<NodeIndex, (NodeIndex, OrderEdgeSource)> = BTreeMap::new();
+) -> (Vec<OrderVertex<'a>>, OrderDocumentIds<'a>) {
+    let mut predecessors: BTreeMap<NodeIndex, (NodeIndex, OrderEdgeOrigin)> = BTreeMap::new();
     let mut queue = VecDeque::from([from]);
     while let Some(vertex) = queue.pop_front()
         && vertex != to
@@ -242,15 +257,15 @@ fn shortest_path<'a>(
 }
 
 fn report_cycle(
-    doc: &Doc,
+    doc: &ManifestDoc,
     tree: &DocumentTree,
     path: &[OrderVertex],
-    docs: &OrderDocuments,
+    docs: &OrderDocumentIds,
     code: Code,
     report: &mut FindingReport,
 ) {
     /// The maximum number of steps of a cycle that a message lists. Longer cycles are shortened in the middle.
-    const MAX_STEPS: usize = 12;
+    const MAX_LISTED_CYCLE_STEPS: usize = 12;
     let mut steps: Vec<String> = path.iter().map(|vertex| format!("{:?} `{}`", vertex.action, vertex.name)).collect();
     steps.dedup();
     if let [only_step] = steps.as_slice() {
@@ -258,12 +273,15 @@ fn report_cycle(
     } else if steps.first() != steps.last() {
         steps.extend(steps.first().cloned());
     }
-    if steps.len() > MAX_STEPS {
-        let omitted_count = steps.len() - MAX_STEPS;
-        steps.splice(MAX_STEPS / 2..MAX_STEPS / 2 + omitted_count, [format!("({omitted_count} more)")]);
+    if steps.len() > MAX_LISTED_CYCLE_STEPS {
+        let omitted_count = steps.len() - MAX_LISTED_CYCLE_STEPS;
+        steps.splice(
+            MAX_LISTED_CYCLE_STEPS / 2..MAX_LISTED_CYCLE_STEPS / 2 + omitted_count,
+            [format!("({omitted_count} more)")],
+        );
     }
     let mut order_names: Vec<String> = Vec::new();
-    for (file, name) in docs.iter().take(MAX_STEPS) {
+    for (file, name) in docs.iter().take(MAX_LISTED_CYCLE_STEPS) {
         let order_doc = tree.find(hafen_model::Kind::Order, name).filter(|other| other.file == *file);
         let location = order_doc
             .map_or_else(String::new, |other| format!(" ({})", report.format_location(*file, other.name_span())));

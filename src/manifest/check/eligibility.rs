@@ -5,7 +5,7 @@
 //!
 //! Deliberately absent: colocation, capacity and scores (`plan`).
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawNode, RawSelector};
 use hafen_model::Strength;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 pub struct NodeEligibility<'a> {
     /// The nodes that can run resources.
-    pub nodes: Vec<(&'a Doc, &'a RawNode)>,
+    pub nodes: Vec<(&'a ManifestDoc, &'a RawNode)>,
     locations: BTreeMap<&'a str, Vec<&'a RawLocation>>,
     is_symmetric_cluster: bool,
 }
@@ -31,14 +31,14 @@ impl<'a> NodeEligibility<'a> {
     /// The nodes that may run this resource, as positions in `nodes`.
     pub fn eligible_nodes(&self, topology: &ResourceTopology, resource: &str) -> Vec<usize> {
         let mut locations: Vec<&RawLocation> = Vec::new();
-        for name in topology.self_and_containers(resource) {
+        for name in topology.resource_and_containers(resource) {
             // Skip Locations that have a `role`: they do not forbid the node for the resource's other roles.
             locations.extend(self.locations.get(name).into_iter().flatten().filter(|location| location.role.is_none()));
         }
         (0..self.nodes.len()).filter(|index| self.is_eligible(self.nodes[*index].0, &locations)).collect()
     }
 
-    fn is_eligible(&self, node: &Doc, locations: &[&RawLocation]) -> bool {
+    fn is_eligible(&self, node: &ManifestDoc, locations: &[&RawLocation]) -> bool {
         let mut is_allowed = self.is_symmetric_cluster;
         for location in locations {
             // A Location's `rule` is evaluated at run time, so its result is unknown here. Assume the result that lets
@@ -56,7 +56,7 @@ impl<'a> NodeEligibility<'a> {
 
 /// Whether the `nodes` of a Location select this node. Returns `None` if they are given by a `rule`, which is evaluated
 /// only at run time.
-pub fn selects_node(selector: &RawSelector, node: &Doc) -> Option<bool> {
+pub fn selects_node(selector: &RawSelector, node: &ManifestDoc) -> Option<bool> {
     match selector {
         RawSelector::Names(names) => Some(names.iter().any(|name| name.0 == node.name)),
         RawSelector::Nodes(nodes) => {

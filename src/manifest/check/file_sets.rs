@@ -1,7 +1,7 @@
 //! Checks whole file sets: renders them, and compares them with each other and with the rest of the spec.
 
 use crate::SourceFile;
-use crate::document::Doc;
+use crate::document::ManifestDoc;
 use crate::findings::{Code, FindingReport};
 use crate::resolve::file_sets::CollectedFileSets;
 use crate::templates::file_index_of;
@@ -22,14 +22,14 @@ pub fn check(
         return file_sets;
     }
     let mut checker = FileSetChecker { docs, spec, sources, report };
-    checker.check_mounts(&mut file_sets);
+    checker.check_files_below_mounts(&mut file_sets);
     checker.check_path_conflicts(&file_sets);
     for (id, result) in files::analyze_file_sets(&mut file_sets) {
         match result {
             Ok(analysis) => {
                 checker.check_rendered_files(&id, &file_sets.sets[&id], &analysis);
-                checker.check_roles(&id, &file_sets.sets[&id]);
-                checker.check_signature_coverage(&id, &analysis);
+                checker.check_promotion_setup(&id, &file_sets.sets[&id]);
+                checker.check_templates_need_signatures(&id, &analysis);
             }
             Err(error) => checker.report_render_error(&id, error),
         }
@@ -38,7 +38,7 @@ pub fn check(
 }
 
 struct FileSetChecker<'a, 'r> {
-    docs: BTreeMap<FileSetId, Vec<&'a Doc>>,
+    docs: BTreeMap<FileSetId, Vec<&'a ManifestDoc>>,
     spec: &'a Spec,
     sources: &'a [&'a SourceFile],
     report: &'a mut FindingReport<'r>,
@@ -46,7 +46,7 @@ struct FileSetChecker<'a, 'r> {
 
 impl<'a> FileSetChecker<'a, '_> {
     /// The document that declares the file at `path`. Falls back to the first document of the file set.
-    fn doc_for_path(&self, id: &FileSetId, path: &str) -> &'a Doc {
+    fn doc_declaring_file(&self, id: &FileSetId, path: &str) -> &'a ManifestDoc {
         let docs = &self.docs[id];
         docs.iter().rfind(|doc| doc.root.get_path(&["spec", "files", path]).is_some()).unwrap_or(&docs[0])
     }
@@ -54,31 +54,36 @@ impl<'a> FileSetChecker<'a, '_> {
     /// Adds a finding that points at one file of a file set. With an empty path, it points at the name of the file
     /// set's first document.
     fn add(&mut self, code: Code, (id, path): (&FileSetId, &str), message: String, help: &str) {
-        let doc = self.doc_for_path(id, path);
+        let doc = self.doc_declaring_file(id, path);
         self.report.add(code, doc.file, doc.key_span(&["files", path]), message, Some(help.to_owned()));
     }
 
     fn report_render_error(&mut self, id: &FileSetId, error: TemplateError) {
         let message = format!("{} (in {} of {id})", error.message, error.path);
         if let Some(file) = file_index_of(self.sources, &error.template) {
-            self.report.add(Code::BadTemplate, file, error_span(&error, 0, 0), message, error.help);
+            self.report.add(Code::BadTemplate, file, template_error_span(&error, 0, 0), message, error.help);
             return;
         }
-        let doc = self.doc_for_path(id, &error.path);
+        let doc = self.doc_declaring_file(id, &error.path);
         let key_span = doc.key_span(&["files", &error.path, "text"]);
-        let span = self.span_in_block_scalar(doc, key_span, &error).unwrap_or(key_span);
+        let span = self.inline_template_error_span(doc, key_span, &error).unwrap_or(key_span);
         self.report.add(Code::BadTemplate, doc.file, span, message, error.help);
     }
 
     /// The manifest span of an error in an inline template. This works only for a YAML block scalar, where the
     /// template's lines directly follow the `text` key.
-    fn span_in_block_scalar(&self, doc: &Doc, key_span: SourceSpan, error: &TemplateError) -> Option<SourceSpan> {
+    fn inline_template_error_span(
+        &self,
+        doc: &ManifestDoc,
+        key_span: SourceSpan,
+        error: &TemplateError,
+    ) -> Option<SourceSpan> {
         let template = doc.root.str_at(&["spec", "files", &error.path, "text"])?;
         let template_line = template.lines().nth(error.line as usize - 1)?;
-        let manifest = self.sources.get(key_span.file_or(doc.file))?.text()?;
+        let manifest = self.sources.get(key_span.file_index_or(doc.file))?.text()?;
         let manifest_line = manifest.lines().nth((key_span.line + error.line) as usize - 1)?;
         let indent = manifest_line.strip_suffix(template_line)?.len() as u32;
-        Some(SourceSpan { file: key_span.file, ..error_span(error, key_span.line, indent) })
+        Some(SourceSpan { file: key_span.file, ..template_error_span(error, key_span.line, indent) })
     }
 
     fn check_path_conflicts(&mut self, file_sets: &FileSets) {
@@ -95,7 +100,7 @@ impl<'a> FileSetChecker<'a, '_> {
                     .get(ancestor)
                     .into_iter()
                     .flatten()
-                    .find(|(_, other)| share_a_node(file_set, other))
+                    .find(|(_, other)| share_an_eligible_node(file_set, other))
                 else {
                     continue;
                 };
@@ -125,7 +130,7 @@ impl<'a> FileSetChecker<'a, '_> {
 
     /// Sets `below_mount` on files that are on a file system mounted by a Filesystem resource. Such files can be
     /// written only while it is mounted, so this also reports files whose service may start before the mount.
-    fn check_mounts(&mut self, file_sets: &mut FileSets) {
+    fn check_files_below_mounts(&mut self, file_sets: &mut FileSets) {
         let mounts =
             self.spec.resources.iter().filter(|(_, resource)| resource.agent.to_string() == "ocf:heartbeat:Filesystem");
         let mounts: BTreeMap<&Path, &ResourceId> =
@@ -174,7 +179,7 @@ impl<'a> FileSetChecker<'a, '_> {
         if id.resource().is_some() {
             for path in &analysis.quadlets_started_at_boot {
                 let message = format!("{path} would start at boot, beside the cluster");
-                self.add(Code::StartsAtBoot, (id, path), message, "remove its section `[Install]`");
+                self.add(Code::ContainerStartsAtBoot, (id, path), message, "remove its section `[Install]`");
             }
         }
         if file_set.on_change == OnChange::Restart
@@ -182,7 +187,7 @@ impl<'a> FileSetChecker<'a, '_> {
         {
             let message = format!("each time `{other}` moves, `{}` is restarted", id.name());
             self.add(
-                Code::RestartsOnMove,
+                Code::RestartsWhenOtherMoves,
                 (id, ""),
                 message,
                 "use `.address` or `.homes` in the template, or set `onChange`",
@@ -190,7 +195,7 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    fn check_roles(&mut self, id: &FileSetId, file_set: &FileSet) {
+    fn check_promotion_setup(&mut self, id: &FileSetId, file_set: &FileSet) {
         let Some(name) = id.resource() else { return };
         if !file_set.promotable {
             return;
@@ -200,7 +205,7 @@ impl<'a> FileSetChecker<'a, '_> {
         if is_same_in_both_roles && file_set.unit.is_some() && !file_set.eligible_nodes.is_empty() {
             let message = format!("the files of `{name}` are the same in both roles, so a promotion changes nothing");
             self.add(
-                Code::RolesWithoutEffect,
+                Code::IneffectivePromotionSetup,
                 (id, ""),
                 message,
                 "ask for `promoted` in a template, or remove `promotable`",
@@ -212,13 +217,13 @@ impl<'a> FileSetChecker<'a, '_> {
         {
             let message = format!("nothing says which copy of `{name}` is promoted first");
             let help = "add a Location with `role: Promoted`, `strength: Preferred` and `weight: 10` for the node that has the data";
-            self.add(Code::RolesWithoutEffect, (id, ""), message, help);
+            self.add(Code::IneffectivePromotionSetup, (id, ""), message, help);
         }
     }
 
     /// Reports a signature rule that covers a document but not all its templates. An unsigned change to a template
     /// could otherwise change what the signed document writes.
-    fn check_signature_coverage(&mut self, id: &FileSetId, analysis: &FileSetAnalysis) {
+    fn check_templates_need_signatures(&mut self, id: &FileSetId, analysis: &FileSetAnalysis) {
         for rule in &self.spec.cluster.signatures {
             let signed_paths = rule.path_matcher();
             for (doc, templates) in self.docs[id].iter().zip(&analysis.templates) {
@@ -242,7 +247,7 @@ fn starts_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
     let mut unvisited_resources = vec![then];
     let mut visited = BTreeSet::new();
     while let Some(later) = unvisited_resources.pop() {
-        for earlier in direct_predecessors(spec, later) {
+        for earlier in direct_start_predecessors(spec, later) {
             if earlier == first {
                 return true;
             }
@@ -255,7 +260,7 @@ fn starts_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
 }
 
 /// The earlier members of a resource's group, and the resources that an Order puts before it.
-fn direct_predecessors<'a>(spec: &'a Spec, resource: &ResourceId) -> Vec<&'a ResourceId> {
+fn direct_start_predecessors<'a>(spec: &'a Spec, resource: &ResourceId) -> Vec<&'a ResourceId> {
     let mut predecessors = Vec::new();
     if let Some(group) = spec.group_of(resource) {
         predecessors.extend(spec.primitives_of(group).into_iter().take_while(|member| *member != resource));
@@ -268,13 +273,13 @@ fn direct_predecessors<'a>(spec: &'a Spec, resource: &ResourceId) -> Vec<&'a Res
     predecessors
 }
 
-fn share_a_node(a: &FileSet, b: &FileSet) -> bool {
+fn share_an_eligible_node(a: &FileSet, b: &FileSet) -> bool {
     b.eligible_nodes.keys().any(|node| a.eligible_nodes.contains_key(node))
 }
 
 /// The span of a template error within the enclosing file. The offsets are the position at which the template begins in
 /// that file.
-fn error_span(error: &TemplateError, line_offset: u32, column_offset: u32) -> SourceSpan {
+fn template_error_span(error: &TemplateError, line_offset: u32, column_offset: u32) -> SourceSpan {
     let column = (column_offset + error.column) as usize;
     SourceSpan::in_line((line_offset + error.line) as usize, column..column + error.width.max(1) as usize)
 }

@@ -1,6 +1,6 @@
 //! Checks the fields about files, roles and addresses of each document. The module `file_sets` checks whole file sets.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::file_sets::parse_mode;
 use crate::resolve::topology::ResourceTopology;
@@ -13,10 +13,10 @@ use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TOTAL_TEMPLATE_BYTES};
 use hafen_model::git::files::is_manifest;
 
 /// Directories in which manifests may not write files: those of the kernel, the boot loader and hafen itself.
-const FORBIDDEN_DIRS: [&str; 8] =
+const WRITE_PROTECTED_DIRS: [&str; 8] =
     ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
 /// Path suffixes of hafen's own binary and systemd units. Manifests may not write to them, wherever they are installed.
-const HAFEN_FILES: [&str; 6] = [
+const HAFEN_INSTALLED_FILES: [&str; 6] = [
     "system/hafen-.service.d",
     "system/hafen-shutdown.service.d",
     "bin/hafen",
@@ -48,7 +48,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&Sourc
             continue;
         };
         report.add(
-            Code::NoTemplate,
+            Code::UnreadableTemplate,
             file_index,
             SourceSpan::default(),
             message,
@@ -58,7 +58,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&Sourc
 }
 
 struct FileFieldChecker<'a, 'r> {
-    doc: &'a Doc,
+    doc: &'a ManifestDoc,
     sources: &'a [&'a SourceFile],
     report: &'a mut FindingReport<'r>,
 }
@@ -166,7 +166,7 @@ impl FileFieldChecker<'_, '_> {
 
     fn check_file(&mut self, YamlEntry { key, key_span, value }: &YamlEntry) {
         if let Some(reason) = path_refusal_reason(&key.text) {
-            self.add(Code::RefusedPath, *key_span, reason, "write an absolute path such as `/etc/app/app.conf`");
+            self.add(Code::ForbiddenFilePath, *key_span, reason, "write an absolute path such as `/etc/app/app.conf`");
         }
         if let Some(mode_node) = value.get("mode")
             && mode_node.as_str().and_then(parse_mode).is_none()
@@ -196,7 +196,7 @@ impl FileFieldChecker<'_, '_> {
         match template_source(self.sources, self.doc.file, value) {
             Some((path, _)) if is_manifest(path.as_bytes()) => {
                 self.add(
-                    Code::NoTemplate,
+                    Code::UnreadableTemplate,
                     template_node.span,
                     format!("`{path}` is read as a manifest"),
                     "add `.j2` to its name",
@@ -206,7 +206,7 @@ impl FileFieldChecker<'_, '_> {
             _ => {
                 let message = format!("there is no template `{}`", template_node.as_str().unwrap_or_default());
                 self.add(
-                    Code::NoTemplate,
+                    Code::UnreadableTemplate,
                     template_node.span,
                     message,
                     "commit it as a plain file, and name it relative to this manifest",
@@ -223,11 +223,11 @@ fn path_refusal_reason(path: &str) -> Option<String> {
     }
     if std::path::Path::new(path)
         .ancestors()
-        .any(|ancestor| HAFEN_FILES.iter().any(|hafen_file| ancestor.ends_with(hafen_file)))
+        .any(|ancestor| HAFEN_INSTALLED_FILES.iter().any(|hafen_file| ancestor.ends_with(hafen_file)))
     {
         return Some(format!("{path} belongs to hafen itself"));
     }
-    let dir = FORBIDDEN_DIRS.iter().find(|dir| std::path::Path::new(path).starts_with(dir))?;
+    let dir = WRITE_PROTECTED_DIRS.iter().find(|dir| std::path::Path::new(path).starts_with(dir))?;
     Some(format!("no file is written below {dir}"))
 }
 

@@ -4,7 +4,7 @@
 //! [`FindingReport`](super::findings::FindingReport). No check changes a document.
 //!
 //! A document's fields do not include inherited values. To get a setting that a resource can inherit from its group,
-//! its clone or the Cluster, use `resolve::SettingsChain`.
+//! its clone or the Cluster, use `resolve::InheritedSettingsChain`.
 
 pub mod agents;
 pub mod constraints;

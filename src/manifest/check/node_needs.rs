@@ -12,10 +12,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 /// OCF agents that add an IP address to a node, each with the name of the parameter that holds the address.
-const ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
+const IP_ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
 
 /// The systemd units that a node needs for hafen's daemon or for its network.
-const ESSENTIAL_UNITS: [&str; 17] = [
+const ESSENTIAL_SYSTEMD_UNITS: [&str; 17] = [
     "hafen.service",
     "hafen-shutdown.service",
     "dbus.service",
@@ -39,12 +39,12 @@ const ESSENTIAL_UNITS: [&str; 17] = [
 const HAFEN_DIRS: [&str; 4] = ["/var/lib/hafen", "/run/hafen", "/var/run/hafen", "/etc/hafen"];
 
 /// System paths that hafen needs on every node. No service may mount a file system at or above them.
-const ESSENTIAL_PATHS: [&str; 9] =
+const ESSENTIAL_SYSTEM_PATHS: [&str; 9] =
     ["/usr/bin", "/usr/sbin", "/usr/lib/ocf/resource.d", "/bin", "/sbin", "/lib", "/proc", "/sys/fs/cgroup", "/dev"];
 
 /// A finding about a service that would take over something that a node needs, such as its address. `field_path` is the
 /// offending field below `spec`.
-struct EssentialsConflict {
+struct NodeDisruptionFinding {
     field_path: Vec<&'static str>,
     message: String,
     help: &'static str,
@@ -57,14 +57,14 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
             continue;
         };
         let conflict = match &resource.agent {
-            AgentRef::Systemd { unit } => unit_conflict(unit),
-            AgentRef::Ocf { name, .. } if name == "Filesystem" => directory_conflict(resource),
-            AgentRef::Ocf { name, .. } if name == "portblock" => port_conflict(resource, &owner_by_address),
-            AgentRef::Ocf { name, .. } => address_conflict(name, resource, &owner_by_address),
+            AgentRef::Systemd { unit } => essential_unit_conflict(unit),
+            AgentRef::Ocf { name, .. } if name == "Filesystem" => mount_point_conflict(resource),
+            AgentRef::Ocf { name, .. } if name == "portblock" => cluster_port_conflict(resource, &owner_by_address),
+            AgentRef::Ocf { name, .. } => node_address_conflict(name, resource, &owner_by_address),
             AgentRef::Foreign { .. } => None,
         };
-        if let Some(EssentialsConflict { field_path, message, help }) = conflict {
-            report.add(Code::NeededByNode, doc.file, doc.span(&field_path), message, Some(help.to_owned()));
+        if let Some(NodeDisruptionFinding { field_path, message, help }) = conflict {
+            report.add(Code::TakesWhatNodeNeeds, doc.file, doc.span(&field_path), message, Some(help.to_owned()));
         }
     }
 }
@@ -87,33 +87,33 @@ fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     owner_by_address
 }
 
-fn address_conflict(
+fn node_address_conflict(
     agent: &str,
     resource: &Resource,
     owner_by_address: &BTreeMap<IpAddr, String>,
-) -> Option<EssentialsConflict> {
-    let (_, param) = ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
+) -> Option<NodeDisruptionFinding> {
+    let (_, param) = IP_ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
     let address = parse_host_address(resource.params.get(param)?)?;
     let owner = owner_by_address.get(&address)?;
     if planted(Planted::NodeAddressAccepted) {
         return None;
     }
-    Some(EssentialsConflict {
+    Some(NodeDisruptionFinding {
         field_path: vec!["params", param],
         message: format!("{address} belongs to {owner}, which would lose it"),
         help: "give the service an address that no machine has",
     })
 }
 
-fn unit_conflict(unit: &str) -> Option<EssentialsConflict> {
-    let is_essential = ESSENTIAL_UNITS
+fn essential_unit_conflict(unit: &str) -> Option<NodeDisruptionFinding> {
+    let is_essential = ESSENTIAL_SYSTEMD_UNITS
         .into_iter()
         .any(|essential| essential == unit || essential.strip_suffix(".service") == Some(unit));
     let mount_point = unit.strip_suffix(".mount").map(|escaped| format!("/{}", escaped.replace('-', "/")));
     if !is_essential && mount_point.and_then(|directory| path_hidden_by_mount(&directory)).is_none() {
         return None;
     }
-    Some(EssentialsConflict {
+    Some(NodeDisruptionFinding {
         field_path: vec!["agent"],
         message: format!("every node needs {unit}, and hafen would stop it"),
         help: "leave this unit to systemd; to only watch it, write `managed: false`",
@@ -126,21 +126,25 @@ fn path_hidden_by_mount(directory: &str) -> Option<&'static str> {
     if !directory.is_absolute() {
         return None;
     }
-    let hidden_path = HAFEN_DIRS.into_iter().chain(ESSENTIAL_PATHS).find(|path| Path::new(path).starts_with(directory));
+    let hidden_path =
+        HAFEN_DIRS.into_iter().chain(ESSENTIAL_SYSTEM_PATHS).find(|path| Path::new(path).starts_with(directory));
     hidden_path.or_else(|| HAFEN_DIRS.into_iter().find(|path| directory.starts_with(path)))
 }
 
-fn directory_conflict(resource: &Resource) -> Option<EssentialsConflict> {
+fn mount_point_conflict(resource: &Resource) -> Option<NodeDisruptionFinding> {
     let directory = resource.params.get("directory")?.trim();
     let hidden_path = path_hidden_by_mount(directory)?;
-    Some(EssentialsConflict {
+    Some(NodeDisruptionFinding {
         field_path: vec!["params", "directory"],
         message: format!("a file system at {directory} would hide or take away {hidden_path}, which hafen needs"),
         help: "mount it at a directory of the service alone, such as `/srv/NAME`",
     })
 }
 
-fn port_conflict(resource: &Resource, owner_by_address: &BTreeMap<IpAddr, String>) -> Option<EssentialsConflict> {
+fn cluster_port_conflict(
+    resource: &Resource,
+    owner_by_address: &BTreeMap<IpAddr, String>,
+) -> Option<NodeDisruptionFinding> {
     let address = resource.params.get("ip").and_then(|ip| parse_host_address(ip));
     let is_node_address =
         address.is_none_or(|address| address.is_unspecified() || owner_by_address.contains_key(&address));
@@ -148,7 +152,7 @@ fn port_conflict(resource: &Resource, owner_by_address: &BTreeMap<IpAddr, String
     if !is_node_address || !blocks_hafen {
         return None;
     }
-    Some(EssentialsConflict {
+    Some(NodeDisruptionFinding {
         field_path: vec!["params", "portno"],
         message: format!("the nodes reach each other on port {DEFAULT_PORT}, which this would block"),
         help: "leave this port out, or block it only for the service's own address",

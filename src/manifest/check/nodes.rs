@@ -2,9 +2,9 @@
 //!
 //! The findings are about node addresses, voters, failure detection, and the durations in the Cluster document.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
-use crate::resolve::duration_or;
+use crate::resolve::duration_or_default;
 use crate::schema::raw::{RawCluster, RawDuration};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::{FailureDetection, Kind, NodeRole, duration};
@@ -16,10 +16,10 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     check_remote_nodes(tree, report);
     check_voters(tree, report);
     for (doc, cluster) in tree.clusters() {
-        check_detection(doc, cluster, report);
+        check_failure_detection(doc, cluster, report);
         let fencing = cluster.fencing.as_ref();
-        check_not_zero(doc, &["fencing", "timeout"], fencing.and_then(|fencing| fencing.timeout), report);
-        check_not_zero(doc, &["fencing", "assumeOff"], fencing.and_then(|fencing| fencing.assume_off), report);
+        check_duration_not_zero(doc, &["fencing", "timeout"], fencing.and_then(|fencing| fencing.timeout), report);
+        check_duration_not_zero(doc, &["fencing", "assumeOff"], fencing.and_then(|fencing| fencing.assume_off), report);
         if let Some(watchdog) = &cluster.watchdog {
             let durations = [
                 ("leaseTtl", watchdog.lease_ttl),
@@ -28,10 +28,10 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
                 ("timeout", watchdog.timeout),
             ];
             for (field, configured_duration) in durations {
-                check_not_zero(doc, &["watchdog", field], configured_duration, report);
+                check_duration_not_zero(doc, &["watchdog", field], configured_duration, report);
             }
         }
-        check_not_zero(
+        check_duration_not_zero(
             doc,
             &["source", "interval"],
             cluster.source.as_ref().and_then(|source| source.interval),
@@ -41,7 +41,12 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
 }
 
 /// Reports a duration of zero at this path below `spec`. Use it for fields where zero would make the feature useless.
-pub fn check_not_zero(doc: &Doc, path: &[&str], configured_duration: Option<RawDuration>, report: &mut FindingReport) {
+pub fn check_duration_not_zero(
+    doc: &ManifestDoc,
+    path: &[&str],
+    configured_duration: Option<RawDuration>,
+    report: &mut FindingReport,
+) {
     if configured_duration.is_some_and(|configured_duration| configured_duration.0.is_zero()) {
         let field = path.last().copied().unwrap_or_default();
         let help = Some("remove the line to get the default".into());
@@ -50,7 +55,7 @@ pub fn check_not_zero(doc: &Doc, path: &[&str], configured_duration: Option<RawD
 }
 
 fn check_addresses(tree: &DocumentTree, report: &mut FindingReport) {
-    let mut first_use_by_address: BTreeMap<IpAddr, (&Doc, SourceSpan)> = BTreeMap::new();
+    let mut first_use_by_address: BTreeMap<IpAddr, (&ManifestDoc, SourceSpan)> = BTreeMap::new();
     for (doc, node) in tree.nodes() {
         if node.addresses.as_ref().is_none_or(Vec::is_empty) && node.role != Some(NodeRole::Remote) {
             let message = format!("the node `{}` has no address", doc.name);
@@ -77,7 +82,7 @@ fn check_remote_nodes(tree: &DocumentTree, report: &mut FindingReport) {
         if is_remote {
             let message = format!("`{}` is a remote node: planned for, but nothing runs there", doc.name);
             let help = "run hafen there and write `role: Agent`".to_owned();
-            report.add(Code::PlannedOnly, doc.file, doc.span(&["role"]), message, Some(help));
+            report.add(Code::SupportedOnlyInPlans, doc.file, doc.span(&["role"]), message, Some(help));
         }
         if is_remote && node.connection.is_none() {
             let message = format!("the remote node `{}` has no `connection`", doc.name);
@@ -92,11 +97,11 @@ fn check_remote_nodes(tree: &DocumentTree, report: &mut FindingReport) {
 }
 
 fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
-    if tree.is_incomplete || tree.broken_kinds.contains(&Kind::Node) {
+    if tree.has_unreadable_documents || tree.kinds_with_invalid_docs.contains(&Kind::Node) {
         return;
     }
 
-    let voters: Vec<(&Doc, NodeRole)> =
+    let voters: Vec<(&ManifestDoc, NodeRole)> =
         tree.nodes().map(|(doc, node)| (doc, node.role())).filter(|(_, role)| role.votes()).collect();
     let has_witness = voters.iter().any(|(_, role)| *role == NodeRole::Witness);
     let Some((last_voter, _)) = voters.last() else {
@@ -127,10 +132,10 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
     }
 }
 
-fn check_detection(doc: &Doc, cluster: &RawCluster, report: &mut FindingReport) {
+fn check_failure_detection(doc: &ManifestDoc, cluster: &RawCluster, report: &mut FindingReport) {
     let Some(detection) = &cluster.detection else { return };
-    check_not_zero(doc, &["detection", "heartbeat"], detection.heartbeat, report);
-    check_not_zero(doc, &["detection", "suspectAfter"], detection.suspect_after, report);
+    check_duration_not_zero(doc, &["detection", "heartbeat"], detection.heartbeat, report);
+    check_duration_not_zero(doc, &["detection", "suspectAfter"], detection.suspect_after, report);
     if detection.profile.is_some() && (detection.heartbeat.is_some() || detection.suspect_after.is_some()) {
         let message = "`profile` already sets `heartbeat` and `suspectAfter`";
         let help = "keep the profile or the times".to_owned();
@@ -139,18 +144,24 @@ fn check_detection(doc: &Doc, cluster: &RawCluster, report: &mut FindingReport) 
         return;
     }
 
-    let heartbeat = duration_or(detection.heartbeat, FailureDetection::DEFAULT.heartbeat);
-    let suspect_after = duration_or(detection.suspect_after, FailureDetection::DEFAULT.suspect_after);
+    let heartbeat = duration_or_default(detection.heartbeat, FailureDetection::DEFAULT.heartbeat);
+    let suspect_after = duration_or_default(detection.suspect_after, FailureDetection::DEFAULT.suspect_after);
     let field = if detection.suspect_after.is_some() { "suspectAfter" } else { "heartbeat" };
     let span = doc.span(&["detection", field]);
     let description =
         format!("{} with a heartbeat every {}", duration::format(suspect_after), duration::format(heartbeat));
     if suspect_after <= heartbeat {
-        report.add(Code::BadDetection, doc.file, span, format!("nodes would be suspect after {description}"), None);
+        report.add(
+            Code::SuspectAfterWithinHeartbeat,
+            doc.file,
+            span,
+            format!("nodes would be suspect after {description}"),
+            None,
+        );
     } else if suspect_after < heartbeat * 3 {
         let help = format!("write `suspectAfter: {}` or more", duration::format(heartbeat * 3));
         report.add(
-            Code::DetectionTooTight,
+            Code::SuspectAfterTooShort,
             doc.file,
             span,
             format!("nodes are suspect after {description}"),

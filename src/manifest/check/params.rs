@@ -6,7 +6,7 @@
 //! Deliberately absent: whether a value works. Only the agent itself can check that (`validate-all`), where it is
 //! installed.
 
-use crate::document::Doc;
+use crate::document::ManifestDoc;
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawFencingDevice, RawResource, RawSecret, RawString, has_key};
 use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL_VARIABLE, ParameterKind, ParameterMeta};
@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 
 /// Parameters that every OCF shell agent accepts, because the agents' common shell library (`ocf-shellfuncs`) reads
 /// them.
-const TRACING_PARAMS: [&str; 3] = ["trace_ra", "trace_file", "trace_dir"];
+const OCF_TRACING_PARAMS: [&str; 3] = ["trace_ra", "trace_file", "trace_dir"];
 /// Parameters of fence agents that hafen sets itself when it runs them.
 const PARAMS_SET_BY_HAFEN: [&str; 4] = ["action", "plug", "port", "nodename"];
 /// Parameters of fence agents, each with an older name that the agents still accept.
-const DEPRECATED_NAMES: [(&str, &str); 7] = [
+const DEPRECATED_FENCE_PARAM_NAMES: [(&str, &str); 7] = [
     ("ip", "ipaddr"),
     ("username", "login"),
     ("password", "passwd"),
@@ -30,7 +30,7 @@ const DEPRECATED_NAMES: [(&str, &str); 7] = [
 
 /// The parameters of one resource or device, with the agent's metadata.
 struct AgentParamChecker<'a> {
-    doc: &'a Doc,
+    doc: &'a ManifestDoc,
     agent: &'a str,
     metadata: &'a AgentMetadata,
     /// The Debian package whose metadata was taken from hafen's built-in snapshot. `None` if the metadata comes from an
@@ -46,14 +46,14 @@ impl AgentParamChecker<'_> {
     fn check_configured_params(&self, implicit_params: &[&str], report: &mut FindingReport) {
         for (key, value) in self.params.iter().flatten() {
             match self.metadata.parameters.get(key) {
-                Some(meta) => self.check_value(key, &value.0, meta, report),
+                Some(meta) => self.check_param_value(key, &value.0, meta, report),
                 None if implicit_params.contains(&key.as_str()) => {}
-                None => self.report_unknown("params", key, report),
+                None => self.report_unknown_param("params", key, report),
             }
         }
         for key in self.secrets.iter().flat_map(BTreeMap::keys) {
             if !self.metadata.parameters.contains_key(key) {
-                self.report_unknown("secrets", key, report);
+                self.report_unknown_param("secrets", key, report);
             }
         }
     }
@@ -69,10 +69,10 @@ impl AgentParamChecker<'_> {
         }
     }
 
-    fn report_unknown(&self, section: &str, key: &str, report: &mut FindingReport) {
+    fn report_unknown_param(&self, section: &str, key: &str, report: &mut FindingReport) {
         let names: Vec<&str> = self.metadata.parameters.keys().map(String::as_str).collect();
         let help = if key == CHECK_LEVEL_VARIABLE {
-            DEPTH_HELP.to_owned()
+            MONITOR_DEPTH_HELP.to_owned()
         } else if let Some(suggestion) = did_you_mean(key, names.iter().copied()) {
             suggestion
         } else if self.doc.root.get_path(&["spec", "files"]).is_some() {
@@ -86,7 +86,7 @@ impl AgentParamChecker<'_> {
         report.add(Code::UnknownParameter, self.doc.file, self.doc.key_span(&[section, key]), message, Some(help));
     }
 
-    fn report_missing(&self, key: &str, meta: &ParameterMeta, report: &mut FindingReport) {
+    fn report_missing_required_param(&self, key: &str, meta: &ParameterMeta, report: &mut FindingReport) {
         let description = if meta.shortdesc.is_empty() { String::new() } else { format!(": {}", meta.shortdesc) };
         let message = format!("{} needs the parameter `{key}`{description}", self.describe_agent());
         let help = format!("add it, as in `params: {{ {key}: … }}`");
@@ -94,7 +94,7 @@ impl AgentParamChecker<'_> {
     }
 
     /// Reports a value that the agent would not understand.
-    fn check_value(&self, key: &str, value: &str, meta: &ParameterMeta, report: &mut FindingReport) {
+    fn check_param_value(&self, key: &str, value: &str, meta: &ParameterMeta, report: &mut FindingReport) {
         if meta.kind.accepts(value) {
             return;
         }
@@ -110,20 +110,20 @@ impl AgentParamChecker<'_> {
             }
         };
         let message = format!("`{key}` of {} takes {expected}, not `{value}`", self.describe_agent());
-        report.add(Code::WrongParameter, self.doc.file, self.doc.span(&["params", key]), message, Some(help));
+        report.add(Code::WrongParameterValue, self.doc.file, self.doc.span(&["params", key]), message, Some(help));
     }
 }
 
-const DEPTH_HELP: &str = "write it as `depth` of `monitor`, or of a second monitor: \
+const MONITOR_DEPTH_HELP: &str = "write it as `depth` of `monitor`, or of a second monitor: \
                           `operations: { monitorDeep: { interval: 5m, depth: 20 } }`";
 
 /// Warns if `params` contains `OCF_CHECK_LEVEL`, which belongs in the monitor's `depth`. This is for agents whose
 /// parameters are unknown; for other agents `OCF_CHECK_LEVEL` is reported as an unknown parameter.
-pub fn check_depth_param(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
+pub fn warn_about_check_level_param(doc: &ManifestDoc, resource: &RawResource, report: &mut FindingReport) {
     if has_key(&resource.params, CHECK_LEVEL_VARIABLE) {
         let message = format!("`{CHECK_LEVEL_VARIABLE}` is not a parameter, so it has no effect here");
         let span = doc.key_span(&["params", CHECK_LEVEL_VARIABLE]);
-        report.add(Code::NoEffect, doc.file, span, message, Some(DEPTH_HELP.to_owned()));
+        report.add(Code::NoEffect, doc.file, span, message, Some(MONITOR_DEPTH_HELP.to_owned()));
     }
 }
 
@@ -131,30 +131,30 @@ pub fn check_depth_param(doc: &Doc, resource: &RawResource, report: &mut Finding
 const MAX_LISTED_PARAMS: usize = 12;
 
 pub fn check_resource_params(
-    doc: &Doc,
+    doc: &ManifestDoc,
     resource: &RawResource,
     metadata: &AgentMetadata,
     catalogue: &AgentCatalogue,
     report: &mut FindingReport,
 ) {
     if metadata.parameters.is_empty() {
-        check_depth_param(doc, resource, report);
+        warn_about_check_level_param(doc, resource, report);
         return;
     }
     let agent = resource.agent.as_str();
     let package = catalogue.bundled.get(agent);
     let checker =
         AgentParamChecker { doc, agent, metadata, package, params: &resource.params, secrets: &resource.secrets };
-    checker.check_configured_params(&TRACING_PARAMS, report);
+    checker.check_configured_params(&OCF_TRACING_PARAMS, report);
     for (key, meta) in &metadata.parameters {
         if meta.must_be_set() && !checker.is_set(key) {
-            checker.report_missing(key, meta, report);
+            checker.report_missing_required_param(key, meta, report);
         }
     }
 }
 
 pub fn check_device_params(
-    doc: &Doc,
+    doc: &ManifestDoc,
     device: &RawFencingDevice,
     metadata: &AgentMetadata,
     catalogue: &AgentCatalogue,
@@ -168,11 +168,12 @@ pub fn check_device_params(
     let checker = AgentParamChecker { doc, agent, metadata, package, params: &device.params, secrets: &device.secrets };
     checker.check_configured_params(&[], report);
     for (key, meta) in &metadata.parameters {
-        let is_deprecated = DEPRECATED_NAMES.iter().any(|(_, old)| old == key);
+        let is_deprecated = DEPRECATED_FENCE_PARAM_NAMES.iter().any(|(_, old)| old == key);
         let is_required = meta.must_be_set() && !PARAMS_SET_BY_HAFEN.contains(&key.as_str()) && !is_deprecated;
-        let is_set_under_old_name = DEPRECATED_NAMES.iter().any(|(new, old)| new == key && checker.is_set(old));
+        let is_set_under_old_name =
+            DEPRECATED_FENCE_PARAM_NAMES.iter().any(|(new, old)| new == key && checker.is_set(old));
         if is_required && !checker.is_set(key) && !is_set_under_old_name {
-            checker.report_missing(key, meta, report);
+            checker.report_missing_required_param(key, meta, report);
         }
     }
 }

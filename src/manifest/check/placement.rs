@@ -12,7 +12,7 @@
 //! another resource to an allowed node.
 
 use super::eligibility::selects_node;
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
@@ -24,20 +24,24 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_LISTED_CONSTRAINTS: usize = 4;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let nodes: Vec<(&Doc, &RawNode)> = tree.nodes().filter(|(_, node)| node.role().runs_resources()).collect();
-    if tree.is_incomplete || !tree.broken_kinds.is_empty() || nodes.is_empty() || !tree.is_symmetric() {
+    let nodes: Vec<(&ManifestDoc, &RawNode)> = tree.nodes().filter(|(_, node)| node.role().runs_resources()).collect();
+    if tree.has_unreadable_documents
+        || !tree.kinds_with_invalid_docs.is_empty()
+        || nodes.is_empty()
+        || !tree.is_symmetric()
+    {
         return;
     }
-    let mut locations: BTreeMap<&str, Vec<(&Doc, &RawLocation)>> = BTreeMap::new();
+    let mut locations: BTreeMap<&str, Vec<(&ManifestDoc, &RawLocation)>> = BTreeMap::new();
     for (doc, location) in tree.locations() {
         locations.entry(&location.resource.0).or_default().push((doc, location));
     }
     let checker = PlacementChecker { tree, topology, nodes, locations };
-    let mut units: BTreeMap<&str, ColocatedUnit> = BTreeMap::new();
+    let mut units: BTreeMap<&str, ColocatedResources> = BTreeMap::new();
     for (doc, resource) in tree.resources() {
-        let resource_unit = checker.unit_for_resource(&doc.name, resource);
+        let resource_unit = checker.placement_limits_of_resource(&doc.name, resource);
         if resource_unit.eligible_nodes.is_empty() {
-            let reason = checker.describe_exclusions(&[&resource_unit], report);
+            let reason = checker.describe_excluded_nodes(&[&resource_unit], report);
             let message = format!("`{}` can run nowhere: {reason}", doc.name);
             let help = "remove or weaken one of these constraints".to_owned();
             report.add(Code::RunsNowhere, doc.file, doc.name_span(), message, Some(help));
@@ -58,27 +62,27 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
 struct PlacementChecker<'a> {
     tree: &'a DocumentTree,
     topology: &'a ResourceTopology<'a>,
-    nodes: Vec<(&'a Doc, &'a RawNode)>,
-    locations: BTreeMap<&'a str, Vec<(&'a Doc, &'a RawLocation)>>,
+    nodes: Vec<(&'a ManifestDoc, &'a RawNode)>,
+    locations: BTreeMap<&'a str, Vec<(&'a ManifestDoc, &'a RawLocation)>>,
 }
 
 /// Resources that must run on the same node: a single resource, a group, or resources that colocations bind together.
 /// This module calls such a set a unit.
 #[derive(Clone)]
-struct ColocatedUnit<'a> {
+struct ColocatedResources<'a> {
     eligible_nodes: BTreeSet<usize>,
     /// For each excluded node, the first constraint that excludes it.
-    excluded_by: BTreeMap<usize, &'a Doc>,
+    excluding_location_by_node: BTreeMap<usize, &'a ManifestDoc>,
     /// The summed `utilization` of these resources, by capacity name such as `memory`.
     demand: BTreeMap<&'a str, i64>,
     member_count: usize,
 }
 
-impl<'a> ColocatedUnit<'a> {
-    fn merge(&mut self, other: &ColocatedUnit<'a>) {
+impl<'a> ColocatedResources<'a> {
+    fn merge(&mut self, other: &ColocatedResources<'a>) {
         self.eligible_nodes = self.eligible_nodes.intersection(&other.eligible_nodes).copied().collect();
-        for (node, doc) in &other.excluded_by {
-            self.excluded_by.entry(*node).or_insert(doc);
+        for (node, doc) in &other.excluding_location_by_node {
+            self.excluding_location_by_node.entry(*node).or_insert(doc);
         }
         for (capacity_name, amount) in &other.demand {
             let sum = self.demand.entry(capacity_name).or_default();
@@ -88,19 +92,19 @@ impl<'a> ColocatedUnit<'a> {
     }
 }
 
-/// A union-find structure over [`ColocatedUnit`]s. A `Required` colocation merges two of them.
+/// A union-find structure over [`ColocatedResources`]s. A `Required` colocation merges two of them.
 struct ColocationUnionFind<'a> {
-    by_name: BTreeMap<&'a str, ColocatedUnit<'a>>,
+    by_name: BTreeMap<&'a str, ColocatedResources<'a>>,
     /// Maps the name of each merged set of colocated resources to the name of the set that absorbed it.
-    merged_into: BTreeMap<&'a str, &'a str>,
+    union_find_parents: BTreeMap<&'a str, &'a str>,
 }
 
 impl<'a> ColocationUnionFind<'a> {
-    /// The name of the [`ColocatedUnit`] into which the unit `name` has been merged, or `name` itself if it was not
-    /// merged.
+    /// The name of the [`ColocatedResources`] into which the unit `name` has been merged, or `name` itself if it was
+    /// not merged.
     fn find_root(&self, name: &str) -> Option<&'a str> {
         let (mut root, _) = self.by_name.get_key_value(name)?;
-        while let Some(next) = self.merged_into.get(root) {
+        while let Some(next) = self.union_find_parents.get(root) {
             root = next;
         }
         Some(root)
@@ -108,28 +112,32 @@ impl<'a> ColocationUnionFind<'a> {
 
     /// Records that the set of resources `absorbed_name` was merged into the set `root`, and stores the combined set
     /// under the name `root`.
-    fn replace(&mut self, absorbed_name: &'a str, root: &'a str, merged: ColocatedUnit<'a>) {
-        self.merged_into.insert(absorbed_name, root);
+    fn replace(&mut self, absorbed_name: &'a str, root: &'a str, merged: ColocatedResources<'a>) {
+        self.union_find_parents.insert(absorbed_name, root);
         self.by_name.insert(root, merged);
     }
 }
 
 impl<'a> PlacementChecker<'a> {
-    /// Builds the [`ColocatedUnit`] of one resource. Its eligible nodes follow from the Locations of the resource and
-    /// of its group, clone and bundle.
-    fn unit_for_resource(&self, resource: &'a str, document: &'a RawResource) -> ColocatedUnit<'a> {
-        let mut locations: Vec<(&Doc, &RawLocation)> = Vec::new();
-        for name in self.topology.self_and_containers(resource) {
+    /// Builds the [`ColocatedResources`] of one resource. Its eligible nodes follow from the Locations of the resource
+    /// and of its group, clone and bundle.
+    fn placement_limits_of_resource(&self, resource: &'a str, document: &'a RawResource) -> ColocatedResources<'a> {
+        let mut locations: Vec<(&ManifestDoc, &RawLocation)> = Vec::new();
+        for name in self.topology.resource_and_containers(resource) {
             locations.extend(self.locations.get(name).into_iter().flatten());
         }
         let utilization = document.utilization.iter().flatten();
         let demand =
             utilization.map(|(capacity_name, RawQuantity(amount))| (capacity_name.as_str(), *amount)).collect();
-        let mut unit =
-            ColocatedUnit { eligible_nodes: BTreeSet::new(), excluded_by: BTreeMap::new(), demand, member_count: 1 };
+        let mut unit = ColocatedResources {
+            eligible_nodes: BTreeSet::new(),
+            excluding_location_by_node: BTreeMap::new(),
+            demand,
+            member_count: 1,
+        };
         for (node_index, (node, _)) in self.nodes.iter().enumerate() {
             if let Some((doc, _)) = locations.iter().find(|(_, location)| excludes_node(location, node)) {
-                unit.excluded_by.insert(node_index, doc);
+                unit.excluding_location_by_node.insert(node_index, doc);
             } else {
                 unit.eligible_nodes.insert(node_index);
             }
@@ -139,9 +147,9 @@ impl<'a> PlacementChecker<'a> {
 
     /// Lists the excluded nodes with their constraints: ``not on n1, n2 by `a` (f.yaml:1:2), not on n3 by `b`
     /// (f.yaml:5:2)``.
-    fn describe_exclusions(&self, units: &[&ColocatedUnit<'a>], report: &FindingReport) -> String {
-        let mut nodes_by_constraint: Vec<(&Doc, Vec<&str>)> = Vec::new();
-        for (node_index, doc) in units.iter().flat_map(|unit| &unit.excluded_by) {
+    fn describe_excluded_nodes(&self, units: &[&ColocatedResources<'a>], report: &FindingReport) -> String {
+        let mut nodes_by_constraint: Vec<(&ManifestDoc, Vec<&str>)> = Vec::new();
+        for (node_index, doc) in units.iter().flat_map(|unit| &unit.excluding_location_by_node) {
             let node = self.nodes[*node_index].0.name.as_str();
             match nodes_by_constraint.iter_mut().find(|(other, _)| std::ptr::eq(*other, *doc)) {
                 Some((_, nodes)) if nodes.contains(&node) => {}
@@ -166,7 +174,7 @@ impl<'a> PlacementChecker<'a> {
 
     /// Describes the capacity that the resources need and that no eligible node has. Returns `None` if they fit on at
     /// least one eligible node.
-    fn capacity_shortfall(&self, unit: &ColocatedUnit) -> Option<String> {
+    fn capacity_shortfall(&self, unit: &ColocatedResources) -> Option<String> {
         if unit.eligible_nodes.is_empty()
             || unit.eligible_nodes.iter().any(|node| self.has_enough_capacity(*node, unit))
         {
@@ -186,7 +194,7 @@ impl<'a> PlacementChecker<'a> {
     }
 
     /// Whether these colocated resources fit on the node if nothing else runs there.
-    fn has_enough_capacity(&self, node_index: usize, unit: &ColocatedUnit) -> bool {
+    fn has_enough_capacity(&self, node_index: usize, unit: &ColocatedResources) -> bool {
         unit.demand.iter().all(|(name, amount)| *amount <= self.capacity(node_index, name))
     }
 
@@ -195,7 +203,7 @@ impl<'a> PlacementChecker<'a> {
         node.capacity.as_ref().and_then(|capacity| capacity.get(name)).map_or(0, |RawQuantity(amount)| *amount)
     }
 
-    fn check_capacity(&self, name: &str, unit: &ColocatedUnit, report: &mut FindingReport) {
+    fn check_capacity(&self, name: &str, unit: &ColocatedResources, report: &mut FindingReport) {
         let Some(shortfall) = self.capacity_shortfall(unit) else { return };
         let Some(doc) = self.tree.find(Kind::Resource, name) else { return };
         let message = format!("`{name}` takes {shortfall}");
@@ -203,12 +211,12 @@ impl<'a> PlacementChecker<'a> {
         report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
     }
 
-    /// Checks the `Required` and `Forbidden` colocations in order. Each `Required` one merges two [`ColocatedUnit`]s,
-    /// so later checks see the combined restrictions.
-    fn check_colocations(&self, units: BTreeMap<&'a str, ColocatedUnit<'a>>, report: &mut FindingReport) {
-        let mut units = ColocationUnionFind { by_name: units, merged_into: BTreeMap::new() };
+    /// Checks the `Required` and `Forbidden` colocations in order. Each `Required` one merges two
+    /// [`ColocatedResources`]s, so later checks see the combined restrictions.
+    fn check_colocations(&self, units: BTreeMap<&'a str, ColocatedResources<'a>>, report: &mut FindingReport) {
+        let mut units = ColocationUnionFind { by_name: units, union_find_parents: BTreeMap::new() };
         for (doc, raw) in self.tree.colocations() {
-            for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
+            for pair in constraints::expand_colocation_to_pairs(raw, |_| Influence::Always) {
                 if pair.node_label.is_none() && matches!(pair.strength, Strength::Required | Strength::Forbidden) {
                     self.check_colocation(doc, &pair, &mut units, report);
                 }
@@ -220,15 +228,15 @@ impl<'a> PlacementChecker<'a> {
     /// both sides count as one set that must share a node.
     fn check_colocation(
         &self,
-        doc: &Doc,
+        doc: &ManifestDoc,
         pair: &Colocation,
         units: &mut ColocationUnionFind<'a>,
         report: &mut FindingReport,
     ) {
         let a = &pair.resource.resource;
         let b = &pair.with.resource;
-        let Some(left_name) = units.find_root(self.unit_name(a)) else { return };
-        let Some(right_name) = units.find_root(self.unit_name(b)) else { return };
+        let Some(left_name) = units.find_root(self.group_or_resource_name(a)) else { return };
+        let Some(right_name) = units.find_root(self.group_or_resource_name(b)) else { return };
         let left = &units.by_name[left_name];
         let right = &units.by_name[right_name];
         if left_name == right_name || left.eligible_nodes.is_empty() || right.eligible_nodes.is_empty() {
@@ -239,10 +247,10 @@ impl<'a> PlacementChecker<'a> {
         if pair.strength == Strength::Forbidden {
             if !has_clone && left.eligible_nodes == right.eligible_nodes && left.eligible_nodes.len() == 1 {
                 let node = self.node_names(&left.eligible_nodes);
-                let reason = self.describe_exclusions(&[left, right], report);
+                let reason = self.describe_excluded_nodes(&[left, right], report);
                 let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
                 let message = format!("`{a}` must not be with `{b}`, but both may run only on {node}{reason}");
-                self.report_impossible(doc, message, report);
+                self.report_impossible_colocation(doc, message, report);
             }
             return;
         }
@@ -251,11 +259,11 @@ impl<'a> PlacementChecker<'a> {
         if merged.eligible_nodes.is_empty() {
             let nodes_of_a = self.node_names(&left.eligible_nodes);
             let nodes_of_b = self.node_names(&right.eligible_nodes);
-            let reason = self.describe_exclusions(&[left, right], report);
+            let reason = self.describe_excluded_nodes(&[left, right], report);
             let message = format!(
                 "`{a}` must be with `{b}`, but may run only on {nodes_of_a}, and `{b}` on {nodes_of_b}: {reason}"
             );
-            self.report_impossible(doc, message, report);
+            self.report_impossible_colocation(doc, message, report);
             return;
         }
         if has_clone {
@@ -279,8 +287,9 @@ impl<'a> PlacementChecker<'a> {
         }
     }
 
-    /// The name of the initial [`ColocatedUnit`] of a resource, group or clone, before colocations merge any units.
-    fn unit_name<'n>(&self, id: &'n ResourceId) -> &'n str
+    /// The name of the initial [`ColocatedResources`] of a resource, group or clone, before colocations merge any
+    /// units.
+    fn group_or_resource_name<'n>(&self, id: &'n ResourceId) -> &'n str
     where
         'a: 'n,
     {
@@ -289,14 +298,14 @@ impl<'a> PlacementChecker<'a> {
         self.topology.group_of(name).unwrap_or(name)
     }
 
-    fn report_impossible(&self, doc: &Doc, message: String, report: &mut FindingReport) {
+    fn report_impossible_colocation(&self, doc: &ManifestDoc, message: String, report: &mut FindingReport) {
         let help = "remove or weaken one of these constraints".to_owned();
         report.add(Code::ImpossibleColocation, doc.file, doc.name_span(), message, Some(help));
     }
 }
 
 /// Whether a Location rules out a node in every role.
-fn excludes_node(location: &RawLocation, node: &Doc) -> bool {
+fn excludes_node(location: &RawLocation, node: &ManifestDoc) -> bool {
     if location.role.is_some() {
         return false;
     }

@@ -6,7 +6,7 @@
 //! The field `secrets` is not examined here, because it holds only paths and encrypted values. The module `secret_refs`
 //! checks that field.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawString, has_key};
 
@@ -36,7 +36,7 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, device) in tree.devices() {
         for (key, value) in device.params.iter().flatten().filter(|(key, _)| !has_key(&device.secrets, key)) {
             let help = format!("write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name);
-            check_param(doc, key, value, help, report);
+            check_param_is_not_secret(doc, key, value, help, report);
         }
     }
     for (doc, resource) in tree.resources() {
@@ -45,7 +45,7 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
                 "write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`, or seal it: `{{ age: … }}`",
                 doc.name
             );
-            check_param(doc, key, value, help, report);
+            check_param_is_not_secret(doc, key, value, help, report);
         }
     }
     for (doc, cluster) in tree.clusters() {
@@ -66,7 +66,13 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     }
 }
 
-fn check_param(doc: &Doc, key: &str, RawString(value): &RawString, help: String, report: &mut FindingReport) {
+fn check_param_is_not_secret(
+    doc: &ManifestDoc,
+    key: &str,
+    RawString(value): &RawString,
+    help: String,
+    report: &mut FindingReport,
+) {
     let message = if is_secret_name(key) && may_be_secret(value) {
         format!("`{key}` looks like a secret, and manifests are not a place for one")
     } else if let Some(secret_kind) = detect_secret_kind(value) {

@@ -3,7 +3,7 @@
 //! It reports names that refer to no document or to the wrong kind, and resources that are in two groups or two clones.
 //! It also checks that there is exactly one Cluster document.
 
-use crate::document::{Doc, DocumentTree, NameSpace, name_space};
+use crate::document::{DocumentTree, ManifestDoc, NameSpace, name_space_of_kind};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawExpectation, RawName, RawScenarioStep, RawSelector};
 use crate::yaml::tree::SourceSpan;
@@ -12,22 +12,22 @@ use std::collections::BTreeMap;
 
 /// The maximum number of "did you mean" suggestions per check. Each one compares a name with all known names, which
 /// would be too slow for manifests full of wrong names.
-const MAX_SUGGESTIONS: usize = 50;
+const MAX_NAME_SUGGESTIONS: usize = 50;
 
 pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     let mut checker = ReferenceChecker { tree, report, suggestion_count: 0 };
-    checker.check_cluster_count();
-    checker.check_nodes_and_devices();
-    checker.check_groups();
-    checker.check_clones();
-    checker.check_connections();
-    checker.check_bundles();
-    checker.check_files();
-    checker.check_orders();
-    checker.check_colocations();
-    checker.check_tickets();
-    checker.check_locations();
-    checker.check_scenarios();
+    checker.check_single_cluster_document();
+    checker.check_node_and_device_references();
+    checker.check_group_references();
+    checker.check_clone_references();
+    checker.check_connection_and_inside_fields();
+    checker.check_bundle_references();
+    checker.check_files_document_references();
+    checker.check_order_references();
+    checker.check_colocation_references();
+    checker.check_ticket_references();
+    checker.check_location_references();
+    checker.check_scenario_references();
 }
 
 struct ReferenceChecker<'a, 'r> {
@@ -37,13 +37,17 @@ struct ReferenceChecker<'a, 'r> {
 }
 
 impl<'a> ReferenceChecker<'a, '_> {
-    fn check_cluster_count(&mut self) {
+    fn check_single_cluster_document(&mut self) {
         let mut clusters = self.tree.docs.iter().filter(|doc| doc.kind == Kind::Cluster);
         let Some(first) = clusters.next() else {
-            if !self.tree.is_incomplete {
+            if !self.tree.has_unreadable_documents {
                 let help = "add a document of kind Cluster; its spec may be `{}`".to_owned();
                 let prefix = if self.tree.docs.is_empty() { "there are no manifests here: " } else { "" };
-                self.report.add_global(Code::NoCluster, format!("{prefix}there is no Cluster document"), Some(help));
+                self.report.add_without_location(
+                    Code::NoCluster,
+                    format!("{prefix}there is no Cluster document"),
+                    Some(help),
+                );
             }
             return;
         };
@@ -58,28 +62,28 @@ impl<'a> ReferenceChecker<'a, '_> {
     /// is called only to build that finding.
     fn resolve_reference(
         &mut self,
-        doc: &Doc,
+        doc: &ManifestDoc,
         span: impl Fn() -> SourceSpan,
         kind: Kind,
         name: &str,
-    ) -> Option<&'a Doc> {
+    ) -> Option<&'a ManifestDoc> {
         let tree = self.tree;
         if let Some(referenced_doc) = tree.find(kind, name) {
             return Some(referenced_doc);
         }
         // The referenced document may be in a file that could not be parsed.
-        if tree.is_incomplete {
+        if tree.has_unreadable_documents {
             return None;
         }
         self.suggestion_count += 1;
         let help = if tree.names(kind).next().is_none() {
             Some(format!("there are no documents of kind {kind}"))
-        } else if self.suggestion_count <= MAX_SUGGESTIONS {
+        } else if self.suggestion_count <= MAX_NAME_SUGGESTIONS {
             did_you_mean(name, tree.names(kind))
         } else {
             None
         };
-        let noun = match name_space(kind) {
+        let noun = match name_space_of_kind(kind) {
             NameSpace::Resources => "resource",
             NameSpace::Kind(Kind::Node) => "node",
             NameSpace::Kind(Kind::FencingDevice) => "fencing device",
@@ -90,19 +94,25 @@ impl<'a> ReferenceChecker<'a, '_> {
     }
 
     /// Resolves the name that is written at this path below `spec`.
-    fn resolve_at(&mut self, doc: &Doc, path: &[&str], kind: Kind, name: &RawName) -> Option<&'a Doc> {
+    fn resolve_reference_at(
+        &mut self,
+        doc: &ManifestDoc,
+        path: &[&str],
+        kind: Kind,
+        name: &RawName,
+    ) -> Option<&'a ManifestDoc> {
         self.resolve_reference(doc, || doc.span(path), kind, &name.0)
     }
 
     /// Checks a reference that is a map key: the last element of `path` must name a document of this kind.
-    fn resolve_key(&mut self, doc: &Doc, path: &[&str], kind: Kind) {
+    fn check_reference_in_key(&mut self, doc: &ManifestDoc, path: &[&str], kind: Kind) {
         if let Some(name) = path.last() {
             self.resolve_reference(doc, || doc.key_span(path), kind, name);
         }
     }
 
     /// Resolves each name in the list at this path below `spec`.
-    fn resolve_list(&mut self, doc: &Doc, path: &[&str], kind: Kind, names: &[RawName]) {
+    fn check_references_in_list(&mut self, doc: &ManifestDoc, path: &[&str], kind: Kind, names: &[RawName]) {
         for (index, name) in names.iter().enumerate() {
             self.resolve_reference(doc, || doc.span(&[path, &[&index.to_string()]].concat()), kind, &name.0);
         }
@@ -119,46 +129,48 @@ impl<'a> ReferenceChecker<'a, '_> {
         groups
     }
 
-    fn check_nodes_and_devices(&mut self) {
+    fn check_node_and_device_references(&mut self) {
         for (doc, node) in self.tree.nodes() {
             for (level_index, level) in node.fencing.iter().flatten().enumerate() {
-                self.resolve_list(doc, &["fencing", &level_index.to_string()], Kind::FencingDevice, level);
+                self.check_references_in_list(doc, &["fencing", &level_index.to_string()], Kind::FencingDevice, level);
             }
         }
         for (doc, device) in self.tree.devices() {
             for node in device.targets.iter().flat_map(BTreeMap::keys) {
-                self.resolve_key(doc, &["targets", node], Kind::Node);
+                self.check_reference_in_key(doc, &["targets", node], Kind::Node);
             }
         }
     }
 
-    fn check_files(&mut self) {
+    fn check_files_document_references(&mut self) {
         for (doc, files) in self.tree.files() {
             if let Some(RawSelector::Names(names)) = &files.nodes {
-                self.resolve_list(doc, &["nodes"], Kind::Node, names);
+                self.check_references_in_list(doc, &["nodes"], Kind::Node, names);
             }
             if let Some(name) = &files.resource
-                && let Some(referenced_doc) = self.resolve_at(doc, &["resource"], Kind::Resource, name)
+                && let Some(referenced_doc) = self.resolve_reference_at(doc, &["resource"], Kind::Resource, name)
                 && referenced_doc.kind != Kind::Resource
             {
                 let message =
                     format!("`{}` is a {}; files belong to a Resource", referenced_doc.name, referenced_doc.kind);
                 let help = "name the Resource in it".to_owned();
-                self.report.add(Code::WrongReference, doc.file, doc.span(&["resource"]), message, Some(help));
+                self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&["resource"]), message, Some(help));
             }
         }
     }
 
-    fn check_groups(&mut self) {
-        let mut group_doc_by_member: BTreeMap<&str, &Doc> = BTreeMap::new();
+    fn check_group_references(&mut self) {
+        let mut group_doc_by_member: BTreeMap<&str, &ManifestDoc> = BTreeMap::new();
         for (doc, group) in self.tree.groups() {
             for (member_index, member) in group.members.iter().enumerate() {
                 let path = ["members", &member_index.to_string()];
-                let Some(referenced_doc) = self.resolve_at(doc, &path, Kind::Resource, member) else { continue };
+                let Some(referenced_doc) = self.resolve_reference_at(doc, &path, Kind::Resource, member) else {
+                    continue;
+                };
                 if referenced_doc.kind != Kind::Resource {
                     let message =
                         format!("`{}` is a {}; members of groups are resources", member.0, referenced_doc.kind);
-                    self.report.add(Code::WrongReference, doc.file, doc.span(&path), message, None);
+                    self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&path), message, None);
                 }
                 let Some(first) = group_doc_by_member.insert(&member.0, doc) else { continue };
                 let message = if first.name == doc.name {
@@ -167,7 +179,7 @@ impl<'a> ReferenceChecker<'a, '_> {
                     format!("`{}` is already a member of the group `{}`", member.0, first.name)
                 };
                 self.report.add(
-                    Code::InTwoGroups,
+                    Code::ResourceInTwoGroups,
                     doc.file,
                     doc.span(&path),
                     message,
@@ -177,7 +189,7 @@ impl<'a> ReferenceChecker<'a, '_> {
         }
     }
 
-    fn check_clones(&mut self) {
+    fn check_clone_references(&mut self) {
         let mut clone_by_resource: BTreeMap<&str, &str> = BTreeMap::new();
         let group_by_member = self.group_by_member();
         for (doc, clone) in self.tree.clones() {
@@ -194,20 +206,20 @@ impl<'a> ReferenceChecker<'a, '_> {
             } else {
                 continue;
             };
-            self.report.add(Code::WrongReference, doc.file, span, message, help);
+            self.report.add(Code::WrongReferenceKind, doc.file, span, message, help);
         }
     }
 
     /// Checks the resources that are named in the field `connection` of a remote Node and in the field `inside` of a
     /// Resource.
-    fn check_connections(&mut self) {
-        let mut node_by_connection: BTreeMap<&str, &Doc> = BTreeMap::new();
+    fn check_connection_and_inside_fields(&mut self) {
+        let mut node_by_connection: BTreeMap<&str, &ManifestDoc> = BTreeMap::new();
         for (doc, node) in self.tree.nodes() {
             let Some(name) = &node.connection else { continue };
             self.check_single_resource_reference(doc, &["connection"], &name.0);
             if let Some(other) = node_by_connection.insert(&name.0, doc) {
                 let message = format!("`{}` is already the connection of the node `{}`", name.0, other.name);
-                self.report.add(Code::WrongReference, doc.file, doc.span(&["connection"]), message, None);
+                self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&["connection"]), message, None);
             }
         }
         let container_of: BTreeMap<&str, &str> = self
@@ -229,18 +241,18 @@ impl<'a> ReferenceChecker<'a, '_> {
     }
 
     /// Checks that the name refers to a single resource: no group, no clone and no resource with several replicas.
-    fn check_single_resource_reference(&mut self, doc: &Doc, path: &[&str], name: &str) {
+    fn check_single_resource_reference(&mut self, doc: &ManifestDoc, path: &[&str], name: &str) {
         let Some(referenced_doc) = self.resolve_reference(doc, || doc.span(path), Kind::Resource, name) else { return };
         let is_cloned = self.tree.clones().any(|(_, clone)| clone.resource.0 == name);
         if referenced_doc.kind != Kind::Resource || is_cloned {
             let description =
                 if is_cloned { "copied by a Clone".to_owned() } else { format!("a {}", referenced_doc.kind) };
             let message = format!("`{name}` is {description}; here one resource is meant");
-            self.report.add(Code::WrongReference, doc.file, doc.span(path), message, None);
+            self.report.add(Code::WrongReferenceKind, doc.file, doc.span(path), message, None);
         }
     }
 
-    fn check_bundles(&mut self) {
+    fn check_bundle_references(&mut self) {
         let group_by_member = self.group_by_member();
         let mut bundle_by_resource: BTreeMap<&str, &str> = BTreeMap::new();
         for (doc, bundle) in self.tree.bundles() {
@@ -254,23 +266,23 @@ impl<'a> ReferenceChecker<'a, '_> {
                 continue;
             };
             let message = format!("`{}` is already {description}", name.0);
-            self.report.add(Code::WrongReference, doc.file, doc.span(&["resource"]), message, None);
+            self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&["resource"]), message, None);
         }
     }
 
     /// Whether the name has the form `BUNDLE-N`, which names the node inside one of a bundle's containers.
-    fn is_bundle_node(&self, name: &str) -> bool {
+    fn is_bundle_replica_node(&self, name: &str) -> bool {
         let Some((bundle, replica_index)) = name.rsplit_once('-') else { return false };
         replica_index.parse::<u32>().is_ok() && self.tree.bundles().any(|(doc, _)| doc.name == bundle)
     }
 
-    fn check_orders(&mut self) {
+    fn check_order_references(&mut self) {
         for (doc, order) in self.tree.orders() {
             if let Some(first) = &order.first {
                 if let Some(name) = &first.resource {
-                    self.resolve_at(doc, &["first", "resource"], Kind::Resource, name);
+                    self.resolve_reference_at(doc, &["first", "resource"], Kind::Resource, name);
                 }
-                self.resolve_list(
+                self.check_references_in_list(
                     doc,
                     &["first", "anyOf"],
                     Kind::Resource,
@@ -278,58 +290,68 @@ impl<'a> ReferenceChecker<'a, '_> {
                 );
             }
             if let Some(then) = &order.then {
-                self.resolve_at(doc, &["then", "resource"], Kind::Resource, &then.resource);
+                self.resolve_reference_at(doc, &["then", "resource"], Kind::Resource, &then.resource);
             }
             for (index, set) in order.sets.iter().flatten().enumerate() {
-                self.resolve_list(doc, &["sets", &index.to_string(), "members"], Kind::Resource, &set.members);
+                self.check_references_in_list(
+                    doc,
+                    &["sets", &index.to_string(), "members"],
+                    Kind::Resource,
+                    &set.members,
+                );
             }
         }
     }
 
-    fn check_colocations(&mut self) {
+    fn check_colocation_references(&mut self) {
         for (doc, colocation) in self.tree.colocations() {
             if let Some(name) = &colocation.resource {
-                self.resolve_at(doc, &["resource"], Kind::Resource, name);
+                self.resolve_reference_at(doc, &["resource"], Kind::Resource, name);
             }
             if let Some(with) = &colocation.with {
-                self.resolve_at(doc, &["with", "resource"], Kind::Resource, &with.resource);
+                self.resolve_reference_at(doc, &["with", "resource"], Kind::Resource, &with.resource);
             }
             for (index, set) in colocation.sets.iter().flatten().enumerate() {
-                self.resolve_list(doc, &["sets", &index.to_string(), "members"], Kind::Resource, &set.members);
+                self.check_references_in_list(
+                    doc,
+                    &["sets", &index.to_string(), "members"],
+                    Kind::Resource,
+                    &set.members,
+                );
             }
         }
     }
 
-    fn check_tickets(&mut self) {
+    fn check_ticket_references(&mut self) {
         for (doc, ticket) in self.tree.tickets() {
-            self.resolve_list(doc, &["resources"], Kind::Resource, &ticket.resources);
+            self.check_references_in_list(doc, &["resources"], Kind::Resource, &ticket.resources);
         }
     }
 
-    fn check_locations(&mut self) {
+    fn check_location_references(&mut self) {
         for (doc, location) in self.tree.locations() {
-            self.resolve_at(doc, &["resource"], Kind::Resource, &location.resource);
+            self.resolve_reference_at(doc, &["resource"], Kind::Resource, &location.resource);
             let RawSelector::Names(names) = &location.nodes else { continue };
             for (index, node) in names.iter().enumerate() {
-                if !self.is_bundle_node(&node.0) {
-                    self.resolve_at(doc, &["nodes", &index.to_string()], Kind::Node, node);
+                if !self.is_bundle_replica_node(&node.0) {
+                    self.resolve_reference_at(doc, &["nodes", &index.to_string()], Kind::Node, node);
                 }
             }
         }
     }
 
-    fn check_scenarios(&mut self) {
+    fn check_scenario_references(&mut self) {
         let link_count =
             self.tree.nodes().map(|(_, node)| node.addresses.as_ref().map_or(0, Vec::len)).max().unwrap_or(0);
         for (doc, scenario) in self.tree.scenarios() {
             for (index, step) in scenario.steps.iter().enumerate() {
-                self.check_step(doc, &index.to_string(), step, link_count);
+                self.check_scenario_step(doc, &index.to_string(), step, link_count);
             }
-            self.check_expectation(doc, &scenario.expect);
+            self.check_scenario_expectation(doc, &scenario.expect);
         }
     }
 
-    fn check_step(&mut self, doc: &Doc, step_index: &str, step: &RawScenarioStep, link_count: usize) {
+    fn check_scenario_step(&mut self, doc: &ManifestDoc, step_index: &str, step: &RawScenarioStep, link_count: usize) {
         let name_lists = [
             ("nodeDown", Kind::Node, &step.node_down),
             ("nodeUp", Kind::Node, &step.node_up),
@@ -337,7 +359,12 @@ impl<'a> ReferenceChecker<'a, '_> {
             ("deviceUp", Kind::FencingDevice, &step.device_up),
         ];
         for (field, kind, names) in name_lists {
-            self.resolve_list(doc, &["steps", step_index, field], kind, names.as_deref().unwrap_or_default());
+            self.check_references_in_list(
+                doc,
+                &["steps", step_index, field],
+                kind,
+                names.as_deref().unwrap_or_default(),
+            );
         }
         for (field, links) in [("linkDown", &step.link_down), ("linkUp", &step.link_up)] {
             for (index, link) in links.iter().flatten().enumerate() {
@@ -350,23 +377,38 @@ impl<'a> ReferenceChecker<'a, '_> {
             }
         }
         for node in step.attributes.iter().flat_map(BTreeMap::keys) {
-            self.resolve_key(doc, &["steps", step_index, "attributes", node], Kind::Node);
+            self.check_reference_in_key(doc, &["steps", step_index, "attributes", node], Kind::Node);
         }
         for (index, failing) in step.fail.iter().flatten().enumerate() {
             let index = index.to_string();
-            self.resolve_at(doc, &["steps", step_index, "fail", &index, "resource"], Kind::Resource, &failing.resource);
-            self.resolve_at(doc, &["steps", step_index, "fail", &index, "node"], Kind::Node, &failing.node);
+            self.resolve_reference_at(
+                doc,
+                &["steps", step_index, "fail", &index, "resource"],
+                Kind::Resource,
+                &failing.resource,
+            );
+            self.resolve_reference_at(doc, &["steps", step_index, "fail", &index, "node"], Kind::Node, &failing.node);
         }
     }
 
-    fn check_expectation(&mut self, doc: &Doc, expect: &RawExpectation) {
+    fn check_scenario_expectation(&mut self, doc: &ManifestDoc, expect: &RawExpectation) {
         for (field, placements) in [("placed", &expect.placed), ("promoted", &expect.promoted)] {
             for (resource, nodes) in placements.iter().flatten() {
-                self.resolve_key(doc, &["expect", field, resource], Kind::Resource);
-                self.resolve_list(doc, &["expect", field, resource], Kind::Node, nodes);
+                self.check_reference_in_key(doc, &["expect", field, resource], Kind::Resource);
+                self.check_references_in_list(doc, &["expect", field, resource], Kind::Node, nodes);
             }
         }
-        self.resolve_list(doc, &["expect", "homeless"], Kind::Resource, expect.homeless.as_deref().unwrap_or_default());
-        self.resolve_list(doc, &["expect", "fenced"], Kind::Node, expect.fenced.as_deref().unwrap_or_default());
+        self.check_references_in_list(
+            doc,
+            &["expect", "homeless"],
+            Kind::Resource,
+            expect.homeless.as_deref().unwrap_or_default(),
+        );
+        self.check_references_in_list(
+            doc,
+            &["expect", "fenced"],
+            Kind::Node,
+            expect.fenced.as_deref().unwrap_or_default(),
+        );
     }
 }

@@ -1,28 +1,28 @@
 //! Checks the operations, roles and numbers of replicas of resources, groups and clones.
 
-use super::nodes::check_not_zero;
-use crate::document::{Doc, DocumentTree};
+use super::nodes::check_duration_not_zero;
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{InheritableSettings, RawBundle, RawClone, RawOperations, RawResource};
-use hafen_model::{BundlePart, KNOWN_DEPTHS, Kind, OpName, Requires, ResourceId, TargetRole};
+use hafen_model::{BundlePart, Kind, OCF_CHECK_LEVELS, OpName, Requires, ResourceId, TargetRole};
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
         check_inheritable_fields(doc, &[], &resource.inherited(), report);
-        check_roles(doc, &resource.inherited(), topology, report);
+        check_promotion_settings_apply(doc, &resource.inherited(), topology, report);
         if let Some(container) = &resource.inside {
             let message = format!("`inside: {}` is planned for, but not run", container.0);
-            report.add(Code::PlannedOnly, doc.file, doc.span(&["inside"]), message, None);
+            report.add(Code::SupportedOnlyInPlans, doc.file, doc.span(&["inside"]), message, None);
         }
         if resource.is_systemd_unit() {
             check_systemd_params(doc, resource, report);
-            check_systemd_depth(doc, resource, report);
+            check_systemd_monitor_depth(doc, resource, report);
         }
     }
     for (doc, group) in tree.groups() {
         check_inheritable_fields(doc, &[], &group.inherited(), report);
-        check_roles(doc, &group.inherited(), topology, report);
+        check_promotion_settings_apply(doc, &group.inherited(), topology, report);
         if group.members.is_empty() {
             let message = format!("the group `{}` has no members", doc.name);
             report.add(Code::EmptyList, doc.file, doc.span(&["members"]), message, None);
@@ -30,8 +30,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
     for (doc, clone) in tree.clones() {
         check_inheritable_fields(doc, &[], &clone.inherited(), report);
-        check_roles(doc, &clone.inherited(), topology, report);
-        check_clone_counts(doc, clone, report);
+        check_promotion_settings_apply(doc, &clone.inherited(), topology, report);
+        check_clone_replica_counts(doc, clone, report);
     }
     for (doc, bundle) in tree.bundles() {
         check_inheritable_fields(doc, &[], &bundle.inherited(), report);
@@ -44,11 +44,16 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
 }
 
-fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &InheritableSettings, report: &mut FindingReport) {
+fn check_inheritable_fields(
+    doc: &ManifestDoc,
+    prefix: &[&str],
+    inherited: &InheritableSettings,
+    report: &mut FindingReport,
+) {
     for (name, operation) in inherited.operations.into_iter().flat_map(RawOperations::configured) {
         let name_text = name.to_string();
         let operation_path = [prefix, &["operations", &name_text]].concat();
-        check_not_zero(doc, &child_path(&operation_path, "timeout"), operation.timeout, report);
+        check_duration_not_zero(doc, &child_path(&operation_path, "timeout"), operation.timeout, report);
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         if operation.interval.is_some_and(|interval| !interval.0.is_zero()) && !is_recurring {
             let message = format!("`{name}` is not repeated, so `interval` has no effect");
@@ -65,7 +70,7 @@ fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &InheritableS
     }
     if let Some(deep_monitor) = inherited.operations.and_then(|operations| operations.monitor_deep.as_ref()) {
         let operation_path = [prefix, &["operations", "monitorDeep"]].concat();
-        check_not_zero(doc, &child_path(&operation_path, "timeout"), deep_monitor.timeout, report);
+        check_duration_not_zero(doc, &child_path(&operation_path, "timeout"), deep_monitor.timeout, report);
         check_monitor_depth(doc, &child_path(&operation_path, "depth"), deep_monitor.depth, report);
         if deep_monitor.on_fail.is_some() {
             let message = "a failure of `monitorDeep` counts as one of `monitor`, so its `onFail` has no effect";
@@ -83,7 +88,7 @@ fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &InheritableS
         let span = doc.span(&child_path(prefix, "requires"));
         let message = "`requires: Unfencing` is planned but not run by this version";
         let help = "write `requires: Fencing` and give the nodes a device that cuts power".to_owned();
-        report.add(Code::PlannedUnfencing, doc.file, span, message, Some(help));
+        report.add(Code::UnsupportedUnfencing, doc.file, span, message, Some(help));
     }
 }
 
@@ -92,7 +97,7 @@ fn child_path<'a>(path: &[&'a str], field: &'a str) -> Vec<&'a str> {
 }
 
 /// Reports parameters and secrets of a systemd unit that has no templates to read them.
-fn check_systemd_params(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
+fn check_systemd_params(doc: &ManifestDoc, resource: &RawResource, report: &mut FindingReport) {
     if resource.has_file_set() {
         return;
     }
@@ -107,7 +112,7 @@ fn check_systemd_params(doc: &Doc, resource: &RawResource, report: &mut FindingR
 
 /// Warns if a systemd resource sets a monitor `depth` or `monitorDeep`, which have no effect on systemd units.
 /// Inherited settings are not reported, because they may be meant for other resources.
-fn check_systemd_depth(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
+fn check_systemd_monitor_depth(doc: &ManifestDoc, resource: &RawResource, report: &mut FindingReport) {
     let Some(operations) = &resource.operations else { return };
     let message = "a systemd unit is running or not: there is nothing deeper to look at";
     if operations.monitor.as_ref().is_some_and(|monitor| monitor.depth.is_some()) {
@@ -120,15 +125,20 @@ fn check_systemd_depth(doc: &Doc, resource: &RawResource, report: &mut FindingRe
     }
 }
 
-fn check_monitor_depth(doc: &Doc, path: &[&str], depth: Option<u32>, report: &mut FindingReport) {
-    if let Some(depth) = depth.filter(|depth| !KNOWN_DEPTHS.contains(depth)) {
+fn check_monitor_depth(doc: &ManifestDoc, path: &[&str], depth: Option<u32>, report: &mut FindingReport) {
+    if let Some(depth) = depth.filter(|depth| !OCF_CHECK_LEVELS.contains(depth)) {
         let message = format!("OCF has no depth {depth}");
         let help = "write 0, 10, 20 or 30, or waive this if the agent's manual names the number".to_owned();
         report.add(Code::NonStandardDepth, doc.file, doc.span(path), message, Some(help));
     }
 }
 
-fn check_roles(doc: &Doc, inherited: &InheritableSettings, topology: &ResourceTopology, report: &mut FindingReport) {
+fn check_promotion_settings_apply(
+    doc: &ManifestDoc,
+    inherited: &InheritableSettings,
+    topology: &ResourceTopology,
+    report: &mut FindingReport,
+) {
     if topology.is_promotable(&doc.name) {
         return;
     }
@@ -147,9 +157,9 @@ fn check_roles(doc: &Doc, inherited: &InheritableSettings, topology: &ResourceTo
     }
 }
 
-fn check_bundle(doc: &Doc, bundle: &RawBundle, tree: &DocumentTree, report: &mut FindingReport) {
+fn check_bundle(doc: &ManifestDoc, bundle: &RawBundle, tree: &DocumentTree, report: &mut FindingReport) {
     let message = format!("the bundle `{}` is planned for, but not run", doc.name);
-    report.add(Code::PlannedOnly, doc.file, doc.name_span(), message, None);
+    report.add(Code::SupportedOnlyInPlans, doc.file, doc.name_span(), message, None);
     let network = bundle.network.as_ref();
     let is_reachable = network.is_some_and(|network| network.address.is_some() || network.port.is_some());
     if bundle.resource.is_some() && !is_reachable {
@@ -177,7 +187,7 @@ fn check_bundle(doc: &Doc, bundle: &RawBundle, tree: &DocumentTree, report: &mut
     }
 }
 
-fn check_clone_counts(doc: &Doc, clone: &RawClone, report: &mut FindingReport) {
+fn check_clone_replica_counts(doc: &ManifestDoc, clone: &RawClone, report: &mut FindingReport) {
     let per_node = clone.per_node.unwrap_or(1);
     if per_node > 1 && clone.globally_unique != Some(true) {
         let message = "copies that are all alike run once per node at most";

@@ -7,7 +7,7 @@
 //! Deliberately absent: whether a node's private key can decrypt a secret. Only the nodes have the keys. A node that
 //! cannot decrypt a secret reports that in `status`.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawSecret, RawSops, RawString, has_key};
 use crate::sops::{self, SopsError, SopsFile};
@@ -58,23 +58,25 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
     }
     let mut resolved_secrets = ResolvedSecrets::default();
     for (doc, raw) in tree.resources() {
-        let secrets = resolver.resolve_all(doc, raw.secrets.as_ref(), report);
+        let secrets = resolver.resolve_document_secrets(doc, raw.secrets.as_ref(), report);
         resolved_secrets.resources.insert(ResourceId::new(doc.name.as_str()), secrets);
-        check_params_are_not_secrets(doc, &raw.params, &raw.secrets, report);
+        check_params_secrets_overlap(doc, &raw.params, &raw.secrets, report);
     }
     for (doc, raw) in tree.files() {
-        resolved_secrets.files.insert(doc.name.clone(), resolver.resolve_all(doc, raw.secrets.as_ref(), report));
+        resolved_secrets
+            .files
+            .insert(doc.name.clone(), resolver.resolve_document_secrets(doc, raw.secrets.as_ref(), report));
     }
     for (doc, raw) in tree.devices() {
-        let secrets = resolver.resolve_all(doc, raw.secrets.as_ref(), report);
+        let secrets = resolver.resolve_document_secrets(doc, raw.secrets.as_ref(), report);
         resolved_secrets.devices.insert(DeviceId::new(doc.name.as_str()), secrets);
     }
     resolved_secrets
 }
 
 /// Reports names that are in both `params` and `secrets`.
-pub fn check_params_are_not_secrets(
-    doc: &Doc,
+pub fn check_params_secrets_overlap(
+    doc: &ManifestDoc,
     params: &Option<BTreeMap<String, RawString>>,
     secrets: &Option<BTreeMap<String, RawSecret>>,
     report: &mut FindingReport,
@@ -121,9 +123,9 @@ impl SecretResolver<'_> {
         self.sops_cache.entry(file_index).or_insert_with(|| ParsedSopsFile::parse(file)).clone()
     }
 
-    fn resolve_all(
+    fn resolve_document_secrets(
         &mut self,
-        doc: &Doc,
+        doc: &ManifestDoc,
         raw: Option<&BTreeMap<String, RawSecret>>,
         report: &mut FindingReport,
     ) -> SecretRefs {
@@ -138,15 +140,15 @@ impl SecretResolver<'_> {
 
     fn resolve_secret(
         &mut self,
-        doc: &Doc,
+        doc: &ManifestDoc,
         name: &str,
         raw: &RawSecret,
         report: &mut FindingReport,
     ) -> Option<SecretRef> {
         match (&raw.file, &raw.age, &raw.sops) {
             (Some(file), None, None) => Some(SecretRef::File { file: file.clone() }),
-            (None, Some(text), None) => self.resolve_age(doc, name, text, report),
-            (None, None, Some(raw)) => match self.resolve_sops(doc, name, raw) {
+            (None, Some(text), None) => self.resolve_age_secret(doc, name, text, report),
+            (None, None, Some(raw)) => match self.resolve_sops_secret(doc, name, raw) {
                 Ok(secret) => Some(SecretRef::Sops(secret)),
                 Err(SopsReferenceError { code, field, message, help }) => {
                     report.add(code, doc.file, doc.span(&["secrets", name, "sops", field]), message, Some(help));
@@ -168,7 +170,13 @@ impl SecretResolver<'_> {
         }
     }
 
-    fn resolve_age(&self, doc: &Doc, name: &str, text: &str, report: &mut FindingReport) -> Option<SecretRef> {
+    fn resolve_age_secret(
+        &self,
+        doc: &ManifestDoc,
+        name: &str,
+        text: &str,
+        report: &mut FindingReport,
+    ) -> Option<SecretRef> {
         let span = doc.key_span(&["secrets", name, "age"]);
         match armor::recipient_kinds(text) {
             Ok(recipients) => {
@@ -189,10 +197,16 @@ impl SecretResolver<'_> {
         }
     }
 
-    fn resolve_sops(&mut self, doc: &Doc, name: &str, raw: &RawSops) -> Result<SopsSecret, SopsReferenceError> {
+    fn resolve_sops_secret(
+        &mut self,
+        doc: &ManifestDoc,
+        name: &str,
+        raw: &RawSops,
+    ) -> Result<SopsSecret, SopsReferenceError> {
         let manifest_path = doc.span(&["secrets", name, "sops", "file"]).origin(self.files, doc.file).file;
         let file_index = self.find_sops_file(&manifest_path, &raw.file)?;
-        let parsed_file = self.load_sops_file(file_index).map_err(|error| unusable_file_error(&raw.file, &error))?;
+        let parsed_file =
+            self.load_sops_file(file_index).map_err(|error| unusable_sops_file_error(&raw.file, &error))?;
         let path = &self.files[file_index].path;
         let values = &parsed_file.file.document.values;
         let mut matching_values = values.iter().zip(&parsed_file.file.spans).filter(|(value, _)| value.key == raw.key);
@@ -201,12 +215,12 @@ impl SecretResolver<'_> {
             let message = format!("`{}` has no value `{}`", raw.file, raw.key);
             let help = did_you_mean(&raw.key, keys.iter().copied())
                 .unwrap_or_else(|| format!("its values are {}", abbreviated_list(&keys)));
-            return Err(SopsReferenceError { code: Code::BadSops, field: "key", message, help });
+            return Err(SopsReferenceError { code: Code::BadSopsReference, field: "key", message, help });
         };
         if matching_values.next().is_some() {
             let message = format!("`{}` names two values of `{}`", raw.key, raw.file);
             let help = "give the keys names without dots".to_owned();
-            return Err(SopsReferenceError { code: Code::BadSops, field: "key", message, help });
+            return Err(SopsReferenceError { code: Code::BadSopsReference, field: "key", message, help });
         }
         let SopsText::Sealed(ciphertext) = &value.text else {
             let message = format!("the value `{}` is not encrypted ({path}:{}:{})", raw.key, span.line, span.column);
@@ -224,7 +238,7 @@ impl SecretResolver<'_> {
 
     /// The index of the file that a manifest names by this relative path.
     fn find_sops_file(&self, manifest_path: &str, written_path: &str) -> Result<usize, SopsReferenceError> {
-        if let Some(path) = resolve_relative(manifest_path, written_path)
+        if let Some(path) = resolve_path_from_file(manifest_path, written_path)
             && let Some(file_index) = self.files.iter().position(|file| file.path == path)
         {
             return Ok(file_index);
@@ -239,11 +253,11 @@ impl SecretResolver<'_> {
             "the path is seen from the file that it is written in".to_owned()
         };
         let message = format!("there is no file `{written_path}` here");
-        Err(SopsReferenceError { code: Code::BadSops, field: "file", message, help })
+        Err(SopsReferenceError { code: Code::BadSopsReference, field: "file", message, help })
     }
 }
 
-fn unusable_file_error(path: &str, error: &SopsError) -> SopsReferenceError {
+fn unusable_sops_file_error(path: &str, error: &SopsError) -> SopsReferenceError {
     if *error == SopsError::NotEncrypted {
         let message = format!("nothing in `{path}` is encrypted");
         let help = format!("encrypt it: `sops encrypt --in-place {path}`");
@@ -251,7 +265,7 @@ fn unusable_file_error(path: &str, error: &SopsError) -> SopsReferenceError {
     }
     let message = format!("`{path}` cannot be used: {error}");
     let help = "encrypt it for the nodes: `sops encrypt --age RECIPIENT,…`".to_owned();
-    SopsReferenceError { code: Code::BadSops, field: "file", message, help }
+    SopsReferenceError { code: Code::BadSopsReference, field: "file", message, help }
 }
 
 /// The maximum number of values to list in a message when no value has a similar name.
@@ -267,7 +281,7 @@ fn abbreviated_list(keys: &[&str]) -> String {
 
 /// Resolves a path relative to the directory of `from_file`. Returns `None` if the path is absolute or leaves the
 /// directory of the manifests.
-pub fn resolve_relative(from_file: &str, path: &str) -> Option<String> {
+pub fn resolve_path_from_file(from_file: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = from_file.split('/').collect();
     parts.pop();
     for part in path.split('/') {
@@ -283,7 +297,7 @@ pub fn resolve_relative(from_file: &str, path: &str) -> Option<String> {
     Some(parts.join("/"))
 }
 
-/// The opposite of [`resolve_relative`]: the path of a file, relative to `from_file`.
+/// The opposite of [`resolve_path_from_file`]: the path of a file, relative to `from_file`.
 fn relative_path(from_file: &str, path: &str) -> String {
     let mut dir_parts: Vec<&str> = from_file.split('/').collect();
     dir_parts.pop();
@@ -306,9 +320,12 @@ mod tests {
             ("a.yaml", "../s.enc.yaml", None),
             ("a.yaml", "/etc/s.enc.yaml", None),
         ] {
-            assert_eq!(resolve_relative(from_file, path).as_deref(), expected, "{from_file} {path}");
+            assert_eq!(resolve_path_from_file(from_file, path).as_deref(), expected, "{from_file} {path}");
             if let Some(expected) = expected {
-                assert_eq!(resolve_relative(from_file, &relative_path(from_file, expected)).as_deref(), Some(expected));
+                assert_eq!(
+                    resolve_path_from_file(from_file, &relative_path(from_file, expected)).as_deref(),
+                    Some(expected)
+                );
             }
         }
     }

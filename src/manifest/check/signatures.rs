@@ -6,13 +6,13 @@
 //! Signatures themselves are verified when the cluster receives a push. Whether the files that list signers exist is
 //! checked by the caller, which gets their paths from [`signers_files`].
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::{signature_rule_node, signature_rule_span};
 use crate::schema::raw::{RawCluster, RawSignatureRule};
 use crate::yaml::tree::SourceSpan;
 use crate::{Purpose, SourceFile};
-use hafen_model::git::signing::{MAX_RULES, MAX_SIGNERS, SignedPathMatcher, check_pattern, check_ssh_signer};
+use hafen_model::git::signing::{MAX_SIGNATURE_RULES, MAX_SIGNERS, SignedPathMatcher, check_pattern, check_ssh_signer};
 use hafen_model::{Diagnostic, SignatureKind};
 
 const GPG_PUBLIC_KEY_HEADER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
@@ -20,17 +20,17 @@ const GPG_PUBLIC_KEY_HEADER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingReport) {
     for (doc, cluster) in tree.clusters() {
         let rules = cluster.signatures.as_deref().unwrap_or_default();
-        if rules.len() > MAX_RULES {
-            let message = format!("{} rules about signatures, {MAX_RULES} are the most", rules.len());
+        if rules.len() > MAX_SIGNATURE_RULES {
+            let message = format!("{} rules about signatures, {MAX_SIGNATURE_RULES} are the most", rules.len());
             let help = "give one rule several `paths`".to_owned();
             report.add(Code::BadSignatureRule, doc.file, doc.key_span(&["signatures"]), message, Some(help));
             continue;
         }
         for (rule_index, rule) in rules.iter().enumerate() {
-            check_patterns(doc, rule_index, rule, report);
+            check_signed_path_patterns(doc, rule_index, rule, report);
             check_signers(doc, rule_index, rule, report);
         }
-        check_rules_cover_own_file(doc, cluster, files, report);
+        check_signature_rules_are_protected(doc, cluster, files, report);
     }
 }
 
@@ -40,16 +40,16 @@ pub struct SignersFile {
     /// The path of the file, relative to the root of the repository.
     pub path: String,
     /// The finding to report if the file does not exist.
-    pub if_missing: Diagnostic,
+    pub finding_if_missing: Diagnostic,
 }
 
 /// All files that the Cluster's signature rules name in `signers.files`.
 pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersFile> {
     let mut signer_files = Vec::new();
     for (doc, cluster) in tree.clusters() {
-        for (rule_index, rule) in cluster.signatures.iter().flatten().enumerate().take(MAX_RULES) {
+        for (rule_index, rule) in cluster.signatures.iter().flatten().enumerate().take(MAX_SIGNATURE_RULES) {
             for (index, path) in rule.signers.files.iter().flatten().enumerate().take(MAX_SIGNERS) {
-                let span = rule_item_span(doc, rule_index, &["signers", "files"], index);
+                let span = signature_rule_item_span(doc, rule_index, &["signers", "files"], index);
                 let message = format!("the file of signers `{path}` does not exist, so a push would be refused");
                 let help = format!(
                     "write the signers into `{path}`, from the root of the repository, one in each line \
@@ -58,7 +58,9 @@ pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersF
                 let mut report = FindingReport::new(Purpose::Run, files);
                 report.add(Code::BadSignatureRule, doc.file, span, message, Some(help));
                 let diagnostics = report.finish().0.into_iter();
-                signer_files.extend(diagnostics.map(|if_missing| SignersFile { path: path.clone(), if_missing }));
+                signer_files.extend(
+                    diagnostics.map(|finding_if_missing| SignersFile { path: path.clone(), finding_if_missing }),
+                );
             }
         }
     }
@@ -66,14 +68,19 @@ pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersF
 }
 
 /// The span of one item of the list at `path` in a signature rule. Falls back to the span of the whole rule.
-fn rule_item_span(doc: &Doc, rule_index: usize, path: &[&str], item_index: usize) -> SourceSpan {
+fn signature_rule_item_span(doc: &ManifestDoc, rule_index: usize, path: &[&str], item_index: usize) -> SourceSpan {
     let node = signature_rule_node(doc, rule_index)
         .and_then(|node| node.get_path(path))
         .and_then(|list| list.get_path(&[&item_index.to_string()]));
     node.map_or_else(|| signature_rule_span(doc, rule_index), |node| node.span)
 }
 
-fn check_patterns(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
+fn check_signed_path_patterns(
+    doc: &ManifestDoc,
+    rule_index: usize,
+    rule: &RawSignatureRule,
+    report: &mut FindingReport,
+) {
     if rule.paths.is_empty() {
         let help = "write `paths: [\"**\"]` for all files".to_owned();
         report.add(
@@ -86,13 +93,13 @@ fn check_patterns(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report:
     }
     for (index, pattern) in rule.paths.iter().enumerate() {
         if let Err(error) = check_pattern(pattern) {
-            let span = rule_item_span(doc, rule_index, &["paths"], index);
+            let span = signature_rule_item_span(doc, rule_index, &["paths"], index);
             report.add(Code::BadSignatureRule, doc.file, span, error.to_string(), Some(error.help().to_owned()));
         }
     }
 }
 
-fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
+fn check_signers(doc: &ManifestDoc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
     let ssh_signers = rule.signers.ssh.as_deref().unwrap_or_default();
     let gpg_keys = rule.signers.gpg.as_deref().unwrap_or_default();
     let files = rule.signers.files.as_deref().unwrap_or_default();
@@ -104,26 +111,32 @@ fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: 
     };
     if accepted_count + files.len() == 0 {
         let help = "name them in `signers: { ssh: […], gpg: […], files: […] }`";
-        report_bad_rule(doc, rule_span, "the rule has no signer whose signature would count", help, report);
+        report_bad_signature_rule(doc, rule_span, "the rule has no signer whose signature would count", help, report);
     }
     if ssh_signers.len() + gpg_keys.len() + files.len() > MAX_SIGNERS {
         let help = "list them in a file, and name it in `signers.files`";
-        report_bad_rule(doc, rule_span, &format!("more than {MAX_SIGNERS} signers in one rule"), help, report);
+        report_bad_signature_rule(
+            doc,
+            rule_span,
+            &format!("more than {MAX_SIGNERS} signers in one rule"),
+            help,
+            report,
+        );
     }
     for (index, line) in ssh_signers.iter().enumerate() {
         let Err(error) = check_ssh_signer(line) else { continue };
-        let span = rule_item_span(doc, rule_index, &["signers", "ssh"], index);
+        let span = signature_rule_item_span(doc, rule_index, &["signers", "ssh"], index);
         let help = "a signer is like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
-        report_bad_rule(doc, span, &format!("this is no SSH signer: {error}"), help, report);
+        report_bad_signature_rule(doc, span, &format!("this is no SSH signer: {error}"), help, report);
     }
     for (index, key) in gpg_keys.iter().enumerate() {
-        let span = rule_item_span(doc, rule_index, &["signers", "gpg"], index);
+        let span = signature_rule_item_span(doc, rule_index, &["signers", "gpg"], index);
         if key.contains("PRIVATE KEY BLOCK") {
             let message = "this is a private key: whoever reads the repository can sign with it now";
-            report_bad_rule(doc, span, message, "revoke it, and write the public one", report);
+            report_bad_signature_rule(doc, span, message, "revoke it, and write the public one", report);
         } else if !key.trim_start().starts_with(GPG_PUBLIC_KEY_HEADER) {
             let help = "`gpg --armor --export ada@example.org` prints one";
-            report_bad_rule(doc, span, "this is no armored public key", help, report);
+            report_bad_signature_rule(doc, span, "this is no armored public key", help, report);
         }
     }
     for (index, file) in files.iter().enumerate() {
@@ -132,19 +145,30 @@ fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: 
             Ok(()) if file.contains(['*', '?']) => format!("`{file}` is no file"),
             Ok(()) => continue,
         };
-        let span = rule_item_span(doc, rule_index, &["signers", "files"], index);
+        let span = signature_rule_item_span(doc, rule_index, &["signers", "files"], index);
         let help = "write the file's path from the root of the repository, like `keys/allowed_signers`";
-        report_bad_rule(doc, span, &message, help, report);
+        report_bad_signature_rule(doc, span, &message, help, report);
     }
 }
 
-fn report_bad_rule(doc: &Doc, span: SourceSpan, message: &str, help: &str, report: &mut FindingReport) {
+fn report_bad_signature_rule(
+    doc: &ManifestDoc,
+    span: SourceSpan,
+    message: &str,
+    help: &str,
+    report: &mut FindingReport,
+) {
     report.add(Code::BadSignatureRule, doc.file, span, message, Some(help.to_owned()));
 }
 
 /// Warns if no signature rule covers the manifest that defines the rules, or a file that lists their signers. Anyone
 /// who may push could then change the rules.
-fn check_rules_cover_own_file(doc: &Doc, cluster: &RawCluster, files: &[&SourceFile], report: &mut FindingReport) {
+fn check_signature_rules_are_protected(
+    doc: &ManifestDoc,
+    cluster: &RawCluster,
+    files: &[&SourceFile],
+    report: &mut FindingReport,
+) {
     let rules = cluster.signatures.as_deref().unwrap_or_default();
     if rules.is_empty() {
         return;
@@ -155,6 +179,6 @@ fn check_rules_cover_own_file(doc: &Doc, cluster: &RawCluster, files: &[&SourceF
     if let Some(file) = own_path.into_iter().chain(signer_paths).find(|file| !signed_paths.matches(file.as_bytes())) {
         let message = format!("no rule covers `{file}`: whoever may push could change who must sign");
         let help = format!("add `{file}` to the `paths` of one of them");
-        report.add(Code::UnprotectedRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));
+        report.add(Code::UnprotectedSignatureRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));
     }
 }

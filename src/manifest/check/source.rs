@@ -4,26 +4,26 @@
 //!
 //! Deliberately absent: whether the forge exists and accepts the token. This module does not use the network.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::schema::source::{RawReport, RawSource};
 use hafen_model::Provider;
 
 /// The maximum length of the context (the name) of a commit status. Longer names do not work on all forges.
-const MAX_CONTEXT_LEN: usize = 200;
+const MAX_STATUS_CONTEXT_LEN: usize = 200;
 
 pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, cluster) in tree.clusters() {
         if let Some(source) = &cluster.source {
             check_webhook(doc, source, report);
             if let Some(raw) = &source.report {
-                check_status_report(doc, raw, report);
+                check_forge_report_settings(doc, raw, report);
             }
         }
     }
 }
 
-fn check_webhook(doc: &Doc, source: &RawSource, report: &mut FindingReport) {
+fn check_webhook(doc: &ManifestDoc, source: &RawSource, report: &mut FindingReport) {
     if source.webhook.is_some() && source.url.is_none() {
         let message = "a webhook is a hint to look at `url`, and there is none";
         let help = "write the `url` to follow, or remove `webhook`".to_owned();
@@ -31,14 +31,20 @@ fn check_webhook(doc: &Doc, source: &RawSource, report: &mut FindingReport) {
     }
 }
 
-fn check_status_report(doc: &Doc, raw: &RawReport, report: &mut FindingReport) {
+fn check_forge_report_settings(doc: &ManifestDoc, raw: &RawReport, report: &mut FindingReport) {
     match &raw.url {
         Some(url) => {
             check_url(doc, "url", url, report);
             if url.starts_with("http://") {
                 let message = "the token would travel unencrypted";
                 let help = "write `https://`; with a CA of your own, name its file in `ca`".to_owned();
-                report.add(Code::PlainHttp, doc.file, doc.span(&["source", "report", "url"]), message, Some(help));
+                report.add(
+                    Code::TokenOverPlainHttp,
+                    doc.file,
+                    doc.span(&["source", "report", "url"]),
+                    message,
+                    Some(help),
+                );
             }
         }
         None if raw.provider.default_url().is_none() => {
@@ -61,13 +67,13 @@ fn check_status_report(doc: &Doc, raw: &RawReport, report: &mut FindingReport) {
         report.add(Code::BadProject, doc.file, doc.span(&["source", "report", "project"]), message, help);
     }
 
-    if raw.context.as_deref().is_some_and(|context| !is_valid_context(context)) {
-        let message = format!("the name of a status is one line of 1 to {MAX_CONTEXT_LEN} characters");
+    if raw.context.as_deref().is_some_and(|context| !is_valid_status_context(context)) {
+        let message = format!("the name of a status is one line of 1 to {MAX_STATUS_CONTEXT_LEN} characters");
         report.add(Code::OutOfRange, doc.file, doc.span(&["source", "report", "context"]), message, None);
     }
 }
 
-fn check_url(doc: &Doc, field: &str, url: &str, report: &mut FindingReport) {
+fn check_url(doc: &ManifestDoc, field: &str, url: &str, report: &mut FindingReport) {
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let host = host.and_then(|rest| rest.split('/').next()).unwrap_or_default();
 
@@ -79,8 +85,8 @@ fn check_url(doc: &Doc, field: &str, url: &str, report: &mut FindingReport) {
     }
 }
 
-fn is_valid_context(text: &str) -> bool {
-    !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_CONTEXT_LEN
+fn is_valid_status_context(text: &str) -> bool {
+    !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_STATUS_CONTEXT_LEN
 }
 
 /// Whether a character may appear in the host part of a URL. `@` is allowed, because `plaintext_secrets` reports

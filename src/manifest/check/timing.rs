@@ -4,9 +4,9 @@
 //! Watchdog times are checked in `fencing`, failure detection times in `nodes`, and the timeouts that agents suggest in
 //! `agents`.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
-use crate::resolve::SettingsChain;
+use crate::resolve::InheritedSettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
 use hafen_model::{FailurePolicy, OpName, OperationSettings, duration};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, resource) in tree.resources() {
-        let settings = SettingsChain::for_resource(tree, topology, &doc.name, resource);
+        let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource);
         if !settings.is_in_maintenance() {
             check_monitor_interval(doc, resource, &settings, report);
         }
@@ -22,7 +22,12 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     check_device_timeouts(tree, report);
 }
 
-fn check_monitor_interval(doc: &Doc, resource: &RawResource, settings: &SettingsChain, report: &mut FindingReport) {
+fn check_monitor_interval(
+    doc: &ManifestDoc,
+    resource: &RawResource,
+    settings: &InheritedSettingsChain,
+    report: &mut FindingReport,
+) {
     let interval = settings.operation(OpName::Monitor).and_then(|operation| operation.interval);
     let interval = interval.map_or(OperationSettings::DEFAULT_INTERVAL, |time| time.0);
     if interval.is_zero() && settings.depths().deep.is_some() {
@@ -54,7 +59,7 @@ fn check_monitor_interval(doc: &Doc, resource: &RawResource, settings: &Settings
             (None, Some(_)) => &["operations", "monitor", "interval"],
             (None, None) => &["agent"],
         };
-        report.add(Code::UnreachableThreshold, doc.file, doc.span(path), message, Some(help));
+        report.add(Code::UnreachableFailureThreshold, doc.file, doc.span(path), message, Some(help));
     }
 }
 

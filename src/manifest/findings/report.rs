@@ -32,7 +32,7 @@ pub struct FindingReport<'a> {
     /// to these entries.
     provenances: Vec<Provenance>,
     /// The files that belong to a base of an overlay. Other clusters may use them too.
-    base_files: BTreeSet<usize>,
+    overlay_base_files: BTreeSet<usize>,
 }
 
 impl<'a> FindingReport<'a> {
@@ -46,15 +46,15 @@ impl<'a> FindingReport<'a> {
             waivers: Waivers::default(),
             waived: Vec::new(),
             provenances: Vec::new(),
-            base_files: BTreeSet::new(),
+            overlay_base_files: BTreeSet::new(),
         }
     }
 
     /// Records which values come from overlay variables and patches, and which files belong to bases. Findings use this
     /// to name the origin of a value.
-    pub fn set_overlay_origins(&mut self, provenances: Vec<Provenance>, base_files: BTreeSet<usize>) {
+    pub fn set_overlay_origins(&mut self, provenances: Vec<Provenance>, overlay_base_files: BTreeSet<usize>) {
         self.provenances = provenances;
-        self.base_files = base_files;
+        self.overlay_base_files = overlay_base_files;
     }
 
     /// The overlay variable or patch that produced the value with this span. Returns `None` if the value is written
@@ -70,13 +70,13 @@ impl<'a> FindingReport<'a> {
     }
 
     /// Looks for a waiver of this code that covers this span. If there is one, marks it as used and returns its reason.
-    pub fn use_waiver(&mut self, code: Code, file: usize, span: SourceSpan) -> Option<String> {
-        self.waivers.use_waiver(code, span.file_or(file), span.line)
+    pub fn apply_matching_waiver(&mut self, code: Code, file: usize, span: SourceSpan) -> Option<String> {
+        self.waivers.apply_matching_waiver(code, span.file_index_or(file), span.line)
     }
 
     /// Whether a file belongs to a base of an overlay.
-    pub fn is_base_file(&self, file: usize) -> bool {
-        self.base_files.contains(&file)
+    pub fn is_overlay_base_file(&self, file: usize) -> bool {
+        self.overlay_base_files.contains(&file)
     }
 
     /// Reports waivers that matched no finding. Waivers for findings about agents are reported only if agents were
@@ -88,7 +88,7 @@ impl<'a> FindingReport<'a> {
         for (file, span, code) in self.waivers.unused() {
             // Do not report waivers in an overlay's base directory, because another cluster that shares this directory
             // may need them.
-            if (agents_checked || !code.is_about_agents()) && !self.is_base_file(file) {
+            if (agents_checked || !code.is_about_agents()) && !self.is_overlay_base_file(file) {
                 let message = format!("nothing here has the finding {code}");
                 self.add(Code::UnusedWaiver, file, span, message, Some("remove the waiver".to_owned()));
             }
@@ -102,8 +102,8 @@ impl<'a> FindingReport<'a> {
     /// Adds a finding at a span of a file. The code determines the severity, except that some errors become warnings
     /// under [`Purpose::Plan`].
     pub fn add(&mut self, code: Code, file: usize, span: SourceSpan, message: impl Into<String>, help: Option<String>) {
-        let file = span.file_or(file);
-        let mut waiver_reason = self.use_waiver(code, file, span);
+        let file = span.file_index_or(file);
+        let mut waiver_reason = self.apply_matching_waiver(code, file, span);
         let mut help = help;
         if let Some(provenance) = self.provenance(span).cloned() {
             let note = provenance.describe(|file, span| self.format_location(file, span));
@@ -113,7 +113,7 @@ impl<'a> FindingReport<'a> {
             };
             // The value came from an overlay variable or patch, so also look for a waiver where the value is used.
             waiver_reason = waiver_reason
-                .or_else(|| self.waivers.use_waiver(code, provenance.used_at.0, provenance.used_at.1.line));
+                .or_else(|| self.waivers.apply_matching_waiver(code, provenance.used_at.0, provenance.used_at.1.line));
         }
         let file = self.files.get(file).map_or(String::new(), |file| file.path.clone());
         let diagnostic = Diagnostic {
@@ -142,12 +142,12 @@ impl<'a> FindingReport<'a> {
 
     /// Formats a span as `PATH:LINE:COLUMN`, for messages that mention a second source location.
     pub fn format_location(&self, file: usize, span: SourceSpan) -> String {
-        let path = self.files.get(span.file_or(file)).map_or("?", |file| file.path.as_str());
+        let path = self.files.get(span.file_index_or(file)).map_or("?", |file| file.path.as_str());
         format!("{path}:{}:{}", span.line, span.column)
     }
 
     /// Adds a finding about the manifests as a whole, without a file or line.
-    pub fn add_global(&mut self, code: Code, message: impl Into<String>, help: Option<String>) {
+    pub fn add_without_location(&mut self, code: Code, message: impl Into<String>, help: Option<String>) {
         self.add(code, usize::MAX, SourceSpan::default(), message, help);
     }
 
@@ -187,7 +187,7 @@ impl<'a> FindingReport<'a> {
         }
         if self.omitted_count > 0 {
             let message = format!("{} more findings are not shown", self.omitted_count);
-            let code = if self.has_errors { Code::MoreErrors } else { Code::MoreFindings };
+            let code = if self.has_errors { Code::ErrorListTruncated } else { Code::FindingListTruncated };
             self.diagnostics.push(diagnostic_without_span(code, "", message, "correct these first"));
         }
         (self.diagnostics, self.waived)

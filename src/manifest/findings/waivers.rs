@@ -24,11 +24,11 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 /// The first word of a waiver comment, after `#` and spaces.
-const COMMENT_PREFIX: &str = "hafen:";
+const WAIVER_COMMENT_PREFIX: &str = "hafen:";
 const IGNORE_KEYWORD: &str = "ignore";
-const SYNTAX_HELP: &str = "write `# hafen: ignore[CODE] reason`";
+const WAIVER_SYNTAX_HELP: &str = "write `# hafen: ignore[CODE] reason`";
 /// The maximum number of waivers in one file. Each finding is compared with all waivers of its file.
-const MAX_WAIVERS: usize = 1_000;
+const MAX_WAIVERS_PER_FILE: usize = 1_000;
 
 /// The waivers of all files.
 #[derive(Default)]
@@ -48,7 +48,7 @@ struct Waiver {
 
 impl Waivers {
     /// Looks for a waiver of this code that covers this line. If there is one, marks it as used and returns its reason.
-    pub fn use_waiver(&mut self, code: Code, file: usize, line: u32) -> Option<String> {
+    pub fn apply_matching_waiver(&mut self, code: Code, file: usize, line: u32) -> Option<String> {
         let mut matching_waivers = self
             .by_file
             .get_mut(&file)?
@@ -80,7 +80,7 @@ pub fn parse_waivers(
     let mut waivers = Waivers::default();
     for (file_index, file) in files.iter().enumerate() {
         let Some(text) = file.text() else { continue };
-        if !text.contains(COMMENT_PREFIX) {
+        if !text.contains(WAIVER_COMMENT_PREFIX) {
             continue;
         }
         let roots: Vec<&YamlNode> = documents
@@ -100,7 +100,7 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
     let lines: Vec<&str> = text.lines().collect();
     let mut waivers = Vec::new();
     for (line_index, line) in lines.iter().enumerate() {
-        let Some(comment_offset) = comment_offset_in(line) else { continue };
+        let Some(comment_offset) = waiver_comment_offset(line) else { continue };
         let text_before_comment = &line[..comment_offset];
         let line_number = line_index as u32 + 1;
         let column = text_before_comment.chars().count() as u32 + 1;
@@ -111,15 +111,15 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
         let text_column = column + (line[comment_offset..].chars().count() - rest.chars().count()) as u32;
         let comment = WaiverComment { file, text: rest, line: line_number, column: text_column };
         let waived_lines = if text_before_comment.trim().is_empty() {
-            covered_lines(&lines, line_number, roots)
+            lines_covered_by_waiver(&lines, line_number, roots)
         } else {
             line_number..=line_number
         };
         for waiver in comment.parse(&waived_lines, report) {
-            if waivers.len() < MAX_WAIVERS {
+            if waivers.len() < MAX_WAIVERS_PER_FILE {
                 waivers.push(waiver);
             } else {
-                let message = format!("more than {MAX_WAIVERS} waivers in one file; this one is not read");
+                let message = format!("more than {MAX_WAIVERS_PER_FILE} waivers in one file; this one is not read");
                 report.add(Code::BadWaiver, file, waiver.code_span, message, None);
             }
         }
@@ -128,17 +128,17 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
 }
 
 /// The byte offset at which a `# hafen:` comment begins in this line, if there is one.
-fn comment_offset_in(line: &str) -> Option<usize> {
+fn waiver_comment_offset(line: &str) -> Option<usize> {
     for (offset, _) in line.match_indices('#') {
         let follows_space = offset == 0 || line[..offset].ends_with([' ', '\t']);
-        if follows_space && line[offset + 1..].trim_start().starts_with(COMMENT_PREFIX) {
+        if follows_space && line[offset + 1..].trim_start().starts_with(WAIVER_COMMENT_PREFIX) {
             return Some(offset);
         }
     }
     None
 }
 
-/// A comment whose text begins with [`COMMENT_PREFIX`].
+/// A comment whose text begins with [`WAIVER_COMMENT_PREFIX`].
 struct WaiverComment<'a> {
     file: usize,
     text: &'a str,
@@ -156,7 +156,7 @@ impl WaiverComment<'_> {
 
     /// Reads `hafen: ignore[CODE, CODE] reason` as waivers for these lines, and reports what is wrong with it.
     fn parse(&self, lines: &RangeInclusive<u32>, report: &mut FindingReport) -> Vec<Waiver> {
-        let body = self.text[COMMENT_PREFIX.len()..].trim_start();
+        let body = self.text[WAIVER_COMMENT_PREFIX.len()..].trim_start();
         let body_start = self.text.len() - body.len();
         let keyword_len = body.find(|c: char| !c.is_ascii_alphanumeric() && c != '-').unwrap_or(body.len());
         let (keyword, after_keyword) = body.split_at(keyword_len);
@@ -165,7 +165,7 @@ impl WaiverComment<'_> {
             // Other comments may begin with `hafen:` too. Report the comment only if it looks like a mistyped waiver.
             if after_keyword.starts_with('[') || suggest::closest_match(keyword, [IGNORE_KEYWORD]).is_some() {
                 let message = format!("`# hafen: {keyword}` is not a known comment");
-                let help = format!("did you mean `{IGNORE_KEYWORD}`? {SYNTAX_HELP}");
+                let help = format!("did you mean `{IGNORE_KEYWORD}`? {WAIVER_SYNTAX_HELP}");
                 report.add(Code::BadWaiver, self.file, keyword_span, message, Some(help));
             }
             return Vec::new();
@@ -174,7 +174,7 @@ impl WaiverComment<'_> {
             after_keyword.strip_prefix('[').and_then(|rest| rest.split_once(']')).unwrap_or_default();
         if code_list.trim().is_empty() {
             let message = "the waiver does not name a code in brackets";
-            let help = format!("{SYNTAX_HELP}; `hafen validate` prints the codes");
+            let help = format!("{WAIVER_SYNTAX_HELP}; `hafen validate` prints the codes");
             report.add(Code::BadWaiver, self.file, keyword_span, message, Some(help));
             return Vec::new();
         }
@@ -204,8 +204,8 @@ impl WaiverComment<'_> {
     fn parse_code(&self, text: &str, span: SourceSpan, report: &mut FindingReport) -> Option<Code> {
         let Some(code) = codes::parse_code(text) else {
             let known_codes: Vec<String> = Code::ALL.iter().map(ToString::to_string).collect();
-            let help =
-                did_you_mean(text, known_codes.iter().map(String::as_str)).unwrap_or_else(|| SYNTAX_HELP.to_owned());
+            let help = did_you_mean(text, known_codes.iter().map(String::as_str))
+                .unwrap_or_else(|| WAIVER_SYNTAX_HELP.to_owned());
             report.add(Code::BadWaiver, self.file, span, format!("there is no code `{text}`"), Some(help));
             return None;
         };
@@ -221,7 +221,7 @@ impl WaiverComment<'_> {
 
 /// The lines covered by a waiver that stands on its own line. These are the lines of the field, list item or document
 /// that begins below the waiver.
-fn covered_lines(lines: &[&str], comment_line: u32, roots: &[&YamlNode]) -> RangeInclusive<u32> {
+fn lines_covered_by_waiver(lines: &[&str], comment_line: u32, roots: &[&YamlNode]) -> RangeInclusive<u32> {
     let mut first_line = comment_line + 1;
     for line in lines.iter().skip(comment_line as usize) {
         let text = line.trim();
@@ -230,12 +230,12 @@ fn covered_lines(lines: &[&str], comment_line: u32, roots: &[&YamlNode]) -> Rang
         }
         first_line += 1;
     }
-    let end_line = roots.iter().find_map(|root| end_of_node_starting_at(root, first_line));
+    let end_line = roots.iter().find_map(|root| last_line_of_node_at(root, first_line));
     first_line..=end_line.unwrap_or(first_line)
 }
 
 /// The last line of the outermost field, item or document that begins on this line.
-fn end_of_node_starting_at(node: &YamlNode, line: u32) -> Option<u32> {
+fn last_line_of_node_at(node: &YamlNode, line: u32) -> Option<u32> {
     if !(node.span.line..=last_line(node)).contains(&line) {
         return None;
     }
@@ -245,13 +245,13 @@ fn end_of_node_starting_at(node: &YamlNode, line: u32) -> Option<u32> {
     match &node.value {
         YamlValue::Scalar(_) => None,
         YamlValue::List(items) => items.iter().find_map(|item| {
-            if item.span.line == line { Some(last_line(item)) } else { end_of_node_starting_at(item, line) }
+            if item.span.line == line { Some(last_line(item)) } else { last_line_of_node_at(item, line) }
         }),
         YamlValue::Map(entries) => entries.iter().find_map(|entry| {
             if entry.key_span.line == line {
                 Some(last_line(&entry.value))
             } else {
-                end_of_node_starting_at(&entry.value, line)
+                last_line_of_node_at(&entry.value, line)
             }
         }),
     }

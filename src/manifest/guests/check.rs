@@ -2,7 +2,7 @@
 
 use super::domain::MAX_DISKS;
 use super::{GuestDocument, disk_storage};
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::guest::RawDisk;
@@ -38,12 +38,12 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
     let has_memory_capacity = tree.nodes().any(|(_, raw)| has_key(&raw.capacity, "memory"));
     if !has_memory_capacity
-        && !tree.broken_kinds.contains(&Kind::Node)
+        && !tree.kinds_with_invalid_docs.contains(&Kind::Node)
         && let Some((doc, _)) = tree.guests().next()
     {
         let message = "no node says how much memory it has for guests, so a host can be given too many";
         let help = "add the MiB to each host's Node: `capacity: { memory: 61440 }`".to_owned();
-        report.add(Code::UncountedMemory, doc.file, doc.span(&["memory"]), message, Some(help));
+        report.add(Code::NoMemoryCapacity, doc.file, doc.span(&["memory"]), message, Some(help));
     }
 }
 
@@ -53,7 +53,7 @@ fn is_grouped_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool 
         && text.chars().all(|c| c == separator || c.is_ascii_hexdigit())
 }
 
-fn check_images(doc: &Doc, raw: &RawCluster, report: &mut FindingReport) {
+fn check_images(doc: &ManifestDoc, raw: &RawCluster, report: &mut FindingReport) {
     for (name, image) in raw.images.iter().flatten() {
         if image.url.is_some() == image.file.is_some() {
             let span = doc.span(&["images", name]);
@@ -75,14 +75,14 @@ fn check_images(doc: &Doc, raw: &RawCluster, report: &mut FindingReport) {
 
 /// An identifier that only one guest may have.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum ExclusiveGuestId {
+enum UniqueGuestIdentifier {
     Uuid(String),
     Mac(String),
     Device(String),
     Disk(DiskId),
 }
 
-impl fmt::Display for ExclusiveGuestId {
+impl fmt::Display for UniqueGuestIdentifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Uuid(uuid) => write!(f, "the UUID {uuid}"),
@@ -95,10 +95,10 @@ impl fmt::Display for ExclusiveGuestId {
 
 struct GuestChecker<'a, 'r> {
     tree: &'a DocumentTree,
-    doc: &'a Doc,
+    doc: &'a ManifestDoc,
     guest: GuestDocument<'a>,
     /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
-    first_use_locations: &'a mut BTreeMap<ExclusiveGuestId, String>,
+    first_use_locations: &'a mut BTreeMap<UniqueGuestIdentifier, String>,
     report: &'a mut FindingReport<'r>,
 }
 
@@ -115,12 +115,12 @@ impl GuestChecker<'_, '_> {
         }
         if let Some((clone, _)) = topology.enclosing_clone(&doc.name) {
             let message = format!("the Clone `{clone}` would run this guest more than once");
-            self.add(Code::WrongReference, doc.name_span(), message, "write one VirtualMachine for each copy");
+            self.add(Code::WrongReferenceKind, doc.name_span(), message, "write one VirtualMachine for each copy");
         }
         if !is_grouped_hex(&guest.uuid(), '-', &[8, 4, 4, 4, 12]) {
             self.add(Code::WrongType, doc.span(&["uuid"]), "this is no UUID", "write what `virsh domuuid NAME` prints");
         }
-        self.check_unique(ExclusiveGuestId::Uuid(guest.uuid()), doc.span(&["uuid"]));
+        self.check_identifier_unique(UniqueGuestIdentifier::Uuid(guest.uuid()), doc.span(&["uuid"]));
         for (index, (_, mac)) in guest.networks().enumerate() {
             let span = doc.span(&["networks", &index.to_string(), "mac"]);
             if !is_grouped_hex(&mac, ':', &[2; 6])
@@ -128,12 +128,12 @@ impl GuestChecker<'_, '_> {
             {
                 self.add(Code::WrongType, span, "this is no MAC of a card", "write one such as \"52:54:00:12:34:56\"");
             }
-            self.check_unique(ExclusiveGuestId::Mac(mac), span);
+            self.check_identifier_unique(UniqueGuestIdentifier::Mac(mac), span);
         }
         for (index, name) in guest.raw.cdrom.iter().flatten().enumerate() {
             self.check_image(name, doc.span(&["cdrom", &index.to_string()]));
         }
-        if guest.raw.tpm == Some(true) && guest.first_disk_dir().is_none() {
+        if guest.raw.tpm == Some(true) && guest.first_disk_folder().is_none() {
             let message = "the state of this TPM would stay behind on one host";
             self.add(Code::TpmWithoutSharedDir, doc.span(&["tpm"]), message, "give the guest a disk with `folder`");
         }
@@ -158,14 +158,16 @@ impl GuestChecker<'_, '_> {
         for (name, id, disk) in disks {
             let span = doc.key_span(&["disks", name]);
             match &disk.location {
-                DiskLocation::Device(path) => self.check_unique(ExclusiveGuestId::Device(path.clone()), span),
+                DiskLocation::Device(path) => {
+                    self.check_identifier_unique(UniqueGuestIdentifier::Device(path.clone()), span)
+                }
                 DiskLocation::Folder(_) | DiskLocation::Volume { .. } | DiskLocation::Rbd(_) => {
-                    self.check_unique(ExclusiveGuestId::Disk(id), span)
+                    self.check_identifier_unique(UniqueGuestIdentifier::Disk(id), span)
                 }
             }
             if disk.location.is_drbd_pair() && !fencing_enabled {
                 let message = "a disk on two nodes needs fencing";
-                self.add(Code::PairWithoutFencing, span, message, "remove `fencing.enabled: false` from the Cluster");
+                self.add(Code::DrbdWithoutFencing, span, message, "remove `fencing.enabled: false` from the Cluster");
             }
         }
     }
@@ -182,7 +184,7 @@ impl GuestChecker<'_, '_> {
             self.check_image(image, doc.span(&["disks", name, "image"]));
         }
         for (index, node) in raw.nodes.iter().flatten().enumerate() {
-            if self.tree.find(Kind::Node, &node.0).is_none() && !self.tree.is_incomplete {
+            if self.tree.find(Kind::Node, &node.0).is_none() && !self.tree.has_unreadable_documents {
                 let span = doc.span(&["disks", name, "nodes", &index.to_string()]);
                 self.add(Code::UnknownReference, span, format!("there is no node `{}`", node.0), "name a Node");
             }
@@ -244,7 +246,7 @@ impl GuestChecker<'_, '_> {
         self.add(Code::UnknownImage, span, format!("there is no image `{name}`"), help);
     }
 
-    fn check_unique(&mut self, id: ExclusiveGuestId, span: SourceSpan) {
+    fn check_identifier_unique(&mut self, id: UniqueGuestIdentifier, span: SourceSpan) {
         if let Some(first_location) = self.first_use_locations.get(&id) {
             let message = format!("{id} is used at {first_location} too");
             self.add(Code::DuplicateGuestId, span, message, "change one");

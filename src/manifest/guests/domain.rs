@@ -21,7 +21,7 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
         format!("  <os{}>", if is_uefi { " firmware='efi'" } else { "" }),
         "    <type arch='x86_64' machine='q35'>hvm</type>".into(),
     ];
-    if is_uefi && let Some(dir) = guest.first_disk_dir() {
+    if is_uefi && let Some(dir) = guest.first_disk_folder() {
         lines.push(format!("    <nvram>{}</nvram>", escape(format!("{dir}/{}.nvram", guest.name))));
     }
     let cpu = raw.cpu.as_ref().map_or("Westmere", |cpu| &cpu.0);
@@ -34,7 +34,7 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
         "  <devices>".into(),
     ]);
     lines.extend(
-        drive_elements(guest).into_iter().chain(other_device_elements(guest)).map(|device| format!("    {device}")),
+        drive_elements(guest).into_iter().chain(non_drive_device_elements(guest)).map(|device| format!("    {device}")),
     );
     lines.extend(["  </devices>".into(), "</domain>\n".into()]);
     lines.join("\n")
@@ -77,7 +77,7 @@ fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     drives
 }
 
-fn other_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
+fn non_drive_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let model = if guest.raw.hardware == Some(Hardware::Standard) { "e1000e" } else { "virtio" };
     let interface_elements = guest.networks().map(|(card, mac)| {
         let vlan = card.vlan.map(|id| format!("<vlan><tag id='{id}'/></vlan>")).unwrap_or_default();

@@ -4,7 +4,7 @@
 //! So all findings point into the VirtualMachine document.
 
 use super::{GuestDocument, domain};
-use crate::generated::{new_document, roots_of_kind};
+use crate::generated::{document_roots_of_kind, new_document};
 use crate::schema::guest::RawVirtualMachine;
 use crate::schema::raw::RawCluster;
 use crate::schema::structure::to_json;
@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The fields of a VirtualMachine that are copied unchanged into the generated Resource.
-const COPIED_FIELDS: [&str; 14] = [
+const FIELDS_COPIED_TO_RESOURCE: [&str; 14] = [
     "operations",
     "failure",
     "stickiness",
@@ -45,39 +45,39 @@ struct GuestExpansionContext {
     has_memory_capacity: bool,
     /// Whether guests default to `quorumLoss: Freeze`, and so keep running without quorum. True if the Cluster sets no
     /// `quorumLoss` and there is no watchdog device, which would require guests to stop.
-    freezes_by_default: bool,
+    defaults_to_quorum_loss_freeze: bool,
 }
 
 impl GuestExpansionContext {
     fn new(documents: &[(usize, YamlDocument)], cluster: Option<&RawCluster>) -> Self {
-        let nodes = roots_of_kind(documents, Kind::Node);
-        let devices = roots_of_kind(documents, Kind::FencingDevice);
+        let nodes = document_roots_of_kind(documents, Kind::Node);
+        let devices = document_roots_of_kind(documents, Kind::FencingDevice);
         let has_watchdog = devices.iter().any(|(_, root)| root.str_at(&["spec", "agent"]) == Some(WATCHDOG_AGENT));
         Self {
             nodes: nodes.iter().filter_map(|(_, root)| root.name()).map(str::to_owned).collect(),
             has_memory_capacity: nodes.iter().any(|(_, root)| root.get_path(&["spec", "capacity", "memory"]).is_some()),
-            freezes_by_default: !has_watchdog && !cluster.is_some_and(sets_quorum_loss),
+            defaults_to_quorum_loss_freeze: !has_watchdog && !cluster.is_some_and(has_quorum_loss_setting),
         }
     }
 }
 
-fn sets_quorum_loss(cluster: &RawCluster) -> bool {
+fn has_quorum_loss_setting(cluster: &RawCluster) -> bool {
     cluster.quorum_loss.is_some() || cluster.defaults.as_ref().is_some_and(|defaults| defaults.quorum_loss.is_some())
 }
 
 /// Generates the Resource, and the Location if one is needed, for each VirtualMachine. Documents that already exist, as
 /// in the output of `hafen render`, are not generated again.
 pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)> {
-    let guests = roots_of_kind(documents, Kind::VirtualMachine);
+    let guests = document_roots_of_kind(documents, Kind::VirtualMachine);
     if guests.is_empty() {
         return Vec::new();
     }
-    let cluster_root = roots_of_kind(documents, Kind::Cluster).first().map(|(_, root)| *root);
+    let cluster_root = document_roots_of_kind(documents, Kind::Cluster).first().map(|(_, root)| *root);
     let cluster_name = cluster_root.and_then(YamlNode::name).unwrap_or_default();
     let cluster: Option<RawCluster> = cluster_root.and_then(parse_spec);
     let context = GuestExpansionContext::new(documents, cluster.as_ref());
     let existing_documents: BTreeSet<_> =
-        documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
+        documents.iter().map(|(_, document)| document_dedup_key(&document.root)).collect();
     let mut generated = Vec::new();
     let mut seen_names = BTreeSet::new();
     for (file, root) in guests {
@@ -96,7 +96,7 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
             new_documents.push(new_document(Kind::Resource, name, &json!({ "agent": GUEST_AGENT }), root.name_span()));
         }
         for document in new_documents {
-            if !existing_documents.contains(&document_identity(&document.root)) {
+            if !existing_documents.contains(&document_dedup_key(&document.root)) {
                 generated.push((file, document));
             }
         }
@@ -106,7 +106,7 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
 
 /// The key that decides whether a generated document already exists: kind, name, agent and resource. A document with
 /// the same name but another agent or resource does not match, and is later reported as a duplicate name.
-fn document_identity(root: &YamlNode) -> [Option<&str>; 4] {
+fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 4] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "agent"]), root.str_at(&["spec", "resource"])]
 }
 
@@ -141,7 +141,7 @@ fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &Guest
     if let Some(template) = &raw.cloud_init {
         spec["files"][&user_data] = json!({ "template": template, "mode": "0600" });
     }
-    if context.freezes_by_default && raw.inherited().quorum_loss.is_none() {
+    if context.defaults_to_quorum_loss_freeze && raw.inherited().quorum_loss.is_none() {
         spec["quorumLoss"] = "Freeze".into();
     }
     if context.has_memory_capacity {
@@ -158,8 +158,9 @@ fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &Guest
     if let Some(original) = root.get("spec")
         && let Some(generated) = resource.root.get_path_mut(&["spec"])
     {
-        let copied_fields = original.entries().iter().filter(|entry| COPIED_FIELDS.contains(&entry.key.text.as_str()));
-        merge_overrides(
+        let copied_fields =
+            original.entries().iter().filter(|entry| FIELDS_COPIED_TO_RESOURCE.contains(&entry.key.text.as_str()));
+        merge_explicit_fields(
             generated,
             &YamlNode { span: original.span, value: YamlValue::Map(copied_fields.cloned().collect()) },
         );
@@ -184,13 +185,13 @@ fn location_document(
 
 /// Merges the fields that are written in the VirtualMachine document into the generated Resource. A written value
 /// replaces a generated one.
-fn merge_overrides(generated: &mut YamlNode, overrides: &YamlNode) {
+fn merge_explicit_fields(generated: &mut YamlNode, overrides: &YamlNode) {
     let (YamlValue::Map(fields), YamlValue::Map(override_fields)) = (&mut generated.value, &overrides.value) else {
         return generated.clone_from(overrides);
     };
     for override_field in override_fields {
         match fields.iter_mut().find(|field| field.key.text == override_field.key.text) {
-            Some(field) => merge_overrides(&mut field.value, &override_field.value),
+            Some(field) => merge_explicit_fields(&mut field.value, &override_field.value),
             None => fields.push(override_field.clone()),
         }
     }

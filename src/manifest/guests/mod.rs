@@ -33,13 +33,13 @@ impl<'a> GuestDocument<'a> {
         Self { name, raw, cluster_name, cluster: cluster.map(|(_, raw)| raw) }
     }
 
-    fn derive_digest(&self, purpose: &str) -> String {
+    fn hash_for_generated_id(&self, purpose: &str) -> String {
         Digest::of(format!("{}/{}/{purpose}", self.cluster_name, self.name).as_bytes()).to_string()
     }
 
     fn uuid(&self) -> String {
         self.raw.uuid.as_ref().map(|uuid| uuid.to_ascii_lowercase()).unwrap_or_else(|| {
-            let digest_hex = self.derive_digest("uuid");
+            let digest_hex = self.hash_for_generated_id("uuid");
             format!(
                 "{}-{}-8{}-8{}-{}",
                 &digest_hex[..8],
@@ -57,7 +57,7 @@ impl<'a> GuestDocument<'a> {
         let cards = self.raw.networks.as_deref().unwrap_or_default();
         cards.iter().enumerate().map(|(index, card)| {
             let index_on_bridge = cards[..index].iter().filter(|other| other.bridge == card.bridge).count();
-            let digest_hex = self.derive_digest(&format!("{}/{index_on_bridge}", card.bridge.0));
+            let digest_hex = self.hash_for_generated_id(&format!("{}/{index_on_bridge}", card.bridge.0));
             let derived_mac =
                 format!("52:54:{}:{}:{}:{}", &digest_hex[..2], &digest_hex[2..4], &digest_hex[4..6], &digest_hex[6..8]);
             (card, card.mac.as_ref().map_or(derived_mac, |mac| mac.0.to_ascii_lowercase()))
@@ -87,7 +87,7 @@ impl<'a> GuestDocument<'a> {
     }
 
     /// The `folder` of the first disk that has one. The guest's TPM state and UEFI variables are stored there too.
-    fn first_disk_dir(&self) -> Option<String> {
+    fn first_disk_folder(&self) -> Option<String> {
         self.disks().into_iter().find_map(|(.., disk)| match disk.location {
             DiskLocation::Folder(dir) => Some(dir),
             DiskLocation::Volume { .. } | DiskLocation::Rbd(_) | DiskLocation::Device(_) => None,
@@ -120,7 +120,7 @@ impl<'a> GuestDocument<'a> {
             bridges: self.networks().map(|(card, _)| card.bridge.0.clone()).collect(),
             cdroms: self.cdroms(),
             cloud_init: self.raw.cloud_init.is_some(),
-            tpm: if self.raw.tpm == Some(true) { self.first_disk_dir() } else { None },
+            tpm: if self.raw.tpm == Some(true) { self.first_disk_folder() } else { None },
             has_custom_domain: self.raw.domain.is_some(),
             shutdown_timeout: self.shutdown_timeout(),
             domain: Digest::of(self.domain_template(files).unwrap_or_default().as_bytes()),

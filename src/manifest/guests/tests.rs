@@ -1,6 +1,6 @@
 //! What VirtualMachine documents expand to, and that libvirt takes their domains.
 
-use crate::{Loaded, SourceFile, load, render_manifests};
+use crate::{LoadedManifests, SourceFile, load, render_manifests};
 use hafen_model::spec::guest::domain_path;
 use hafen_model::{AgentCatalogue, OpName, QuorumLoss, Spec};
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn manifest_files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
 
 #[track_caller]
 fn load_spec(files: &[SourceFile]) -> Spec {
-    let Loaded { spec, diagnostics, .. } = load(files, &AgentCatalogue::default());
+    let LoadedManifests { spec, diagnostics, .. } = load(files, &AgentCatalogue::default());
     spec.unwrap_or_else(|| panic!("{diagnostics:#?}"))
 }
 

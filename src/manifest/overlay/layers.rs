@@ -8,7 +8,7 @@
 //! outside all bases belong to the cluster itself. The order of layers and files does not depend on which directory the
 //! paths are relative to.
 //!
-//! Deliberately absent: reading directories. [`add_base_files`] asks its caller for the files of a base.
+//! Deliberately absent: reading directories. [`add_overlay_base_files`] asks its caller for the files of a base.
 
 use super::OverlayDocument;
 use crate::SourceFile;
@@ -19,9 +19,9 @@ use hafen_model::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum nesting depth of overlay bases (a base of a base, and so on). Two or three are enough in practice.
-const MAX_BASE_DEPTH: usize = 8;
+const MAX_OVERLAY_BASE_DEPTH: usize = 8;
 /// The maximum total number of base directories that the overlays of one cluster may use.
-const MAX_BASES: usize = 32;
+const MAX_OVERLAY_BASES: usize = 32;
 
 /// One directory of manifests (a base, or the cluster's own directory), with its Overlay document if it has one.
 #[derive(Default)]
@@ -35,18 +35,18 @@ pub(super) struct OverlayLayer {
 /// Adds the files of all base directories that the Overlays in `files` name, recursively. `read_dir` returns the files
 /// of one directory, or an empty list if it does not exist. Its argument is relative to the same root as the paths in
 /// `files`, and begins with `..` for a base outside that root.
-pub fn add_base_files<E>(
+pub fn add_overlay_base_files<E>(
     mut files: Vec<SourceFile>,
     mut read_dir: impl FnMut(&str) -> Result<Vec<SourceFile>, E>,
 ) -> Result<Vec<SourceFile>, E> {
     let mut requested_dirs = BTreeSet::new();
     let mut scanned_count = 0;
     while scanned_count < files.len() {
-        let base_dirs: Vec<String> = files[scanned_count..].iter().flat_map(base_dirs_in).collect();
+        let base_dirs: Vec<String> = files[scanned_count..].iter().flat_map(overlay_base_dirs_in).collect();
         scanned_count = files.len();
         let mut known_paths: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
         for dir in base_dirs {
-            if requested_dirs.len() < MAX_BASES && requested_dirs.insert(dir.clone()) {
+            if requested_dirs.len() < MAX_OVERLAY_BASES && requested_dirs.insert(dir.clone()) {
                 files.extend(read_dir(&dir)?.into_iter().filter(|file| known_paths.insert(file.path.clone())));
             }
         }
@@ -58,7 +58,7 @@ pub fn add_base_files<E>(
 /// not the base of another Overlay. The result is empty for a single cluster. It is also empty if such directories are
 /// nested, or if some file belongs to no cluster.
 pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
-    let bases: BTreeSet<String> = files.iter().flat_map(base_dirs_in).collect();
+    let bases: BTreeSet<String> = files.iter().flat_map(overlay_base_dirs_in).collect();
     let mut own_files = Vec::new();
     let mut cluster_directories = BTreeSet::new();
     for file in files {
@@ -72,9 +72,9 @@ pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
     }
     let are_dirs_nested = cluster_directories
         .iter()
-        .any(|a| cluster_directories.iter().any(|b| a != b && is_within(a, &format!("{b}/"))));
+        .any(|a| cluster_directories.iter().any(|b| a != b && is_root_or_contains(a, &format!("{b}/"))));
     let are_all_files_used =
-        own_files.iter().all(|file| cluster_directories.iter().any(|dir| is_within(dir, &file.path)));
+        own_files.iter().all(|file| cluster_directories.iter().any(|dir| is_root_or_contains(dir, &file.path)));
     if cluster_directories.len() <= 1 || are_dirs_nested || !are_all_files_used {
         return Vec::new();
     }
@@ -82,7 +82,7 @@ pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
 }
 
 /// Like [`dir_contains`], but the root directory contains every path.
-fn is_within(dir: &str, path: &str) -> bool {
+fn is_root_or_contains(dir: &str, path: &str) -> bool {
     dir.is_empty() || dir_contains(dir, path)
 }
 
@@ -96,7 +96,7 @@ fn overlays_in(file: &SourceFile) -> Vec<YamlNode> {
 }
 
 /// The directories that the overlays in a file use as bases.
-fn base_dirs_in(file: &SourceFile) -> Vec<String> {
+fn overlay_base_dirs_in(file: &SourceFile) -> Vec<String> {
     let overlays = overlays_in(file);
     overlays.iter().flat_map(|root| declared_bases(root, &file.path)).filter_map(|base| base.dir).collect()
 }
@@ -117,7 +117,7 @@ fn declared_bases(root: &YamlNode, path: &str) -> Vec<DeclaredBase> {
     let mut bases = Vec::new();
     for item in root.items_at(&["spec", "bases"]) {
         if let Some(text) = item.as_str() {
-            bases.push(DeclaredBase { dir: resolve_base(parent_dir(path), text), span: item.span });
+            bases.push(DeclaredBase { dir: resolve_base_dir(parent_dir(path), text), span: item.span });
         }
     }
     bases
@@ -130,7 +130,7 @@ fn parent_dir(path: &str) -> &str {
 
 /// Resolves a base relative to a directory, and removes `.` and `..` where possible. Returns `None` if `base` is not a
 /// relative path.
-fn resolve_base(dir: &str, base: &str) -> Option<String> {
+fn resolve_base_dir(dir: &str, base: &str) -> Option<String> {
     if base.is_empty() || base.starts_with('/') || base.contains(['\\', '\0']) {
         return None;
     }
@@ -153,13 +153,13 @@ fn resolve_base(dir: &str, base: &str) -> Option<String> {
 /// most as many `..` components.
 fn dir_contains(dir: &str, path: &str) -> bool {
     if dir.split('/').all(|part| part.is_empty() || part == "..") && !dir.starts_with('/') {
-        return parent_steps(path) <= parent_steps(dir);
+        return leading_dot_dot_count(path) <= leading_dot_dot_count(dir);
     }
     path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
 }
 
 /// The number of `..` at the beginning of a path.
-fn parent_steps(path: &str) -> usize {
+fn leading_dot_dot_count(path: &str) -> usize {
     path.split('/').take_while(|part| *part == "..").count()
 }
 
@@ -176,7 +176,7 @@ pub(super) fn build_layers(
     let base_dirs: BTreeSet<String> = overlay_bases.iter().flatten().filter_map(|base| base.dir.clone()).collect();
     let mut overlay_by_dir: BTreeMap<Option<&String>, usize> = BTreeMap::new();
     for (index, overlay) in overlays.iter().enumerate() {
-        if let Some(first) = overlay_by_dir.insert(innermost_base(&base_dirs, files[overlay.file]), index) {
+        if let Some(first) = overlay_by_dir.insert(innermost_base_dir(&base_dirs, files[overlay.file]), index) {
             let location = report.format_location(overlays[first].file, overlays[first].root.name_span());
             let message = format!("this folder already has an Overlay at {location}");
             let help = "a folder has one Overlay; if these are two clusters, give each a folder of its own and name one: \
@@ -199,13 +199,13 @@ pub(super) fn build_layers(
         // Every overlay is the base of another one, so there is a cycle. Follow the bases from any overlay to report
         // it.
         let first = *overlay_by_dir.values().next()?;
-        walker.visit_overlay(Some(first), innermost_base(&base_dirs, files[overlays[first].file]), None, report);
+        walker.visit_overlay(Some(first), innermost_base_dir(&base_dirs, files[overlays[first].file]), None, report);
         return None;
     };
     walker.visit_overlay(Some(*top_overlay), None, None, report)?;
     let mut layers = walker.layers;
     for (file, document) in documents {
-        let base_dir = innermost_base(&base_dirs, files[file]);
+        let base_dir = innermost_base_dir(&base_dirs, files[file]);
         // Skip documents in directories that only the overlays of other clusters use. Those directories have no layer.
         if let Some(index) = walker.layer_dirs.iter().position(|dir| *dir == base_dir) {
             layers[index].documents.push((file, document));
@@ -215,14 +215,14 @@ pub(super) fn build_layers(
 }
 
 /// The base that a file belongs to. Returns `None` if the file belongs to the cluster itself.
-fn innermost_base<'a>(base_dirs: &'a BTreeSet<String>, file: &SourceFile) -> Option<&'a String> {
+fn innermost_base_dir<'a>(base_dirs: &'a BTreeSet<String>, file: &SourceFile) -> Option<&'a String> {
     base_dirs.iter().filter(|dir| dir_contains(dir, &file.path)).max_by_key(|dir| dir_depth(dir))
 }
 
 fn dir_depth(dir: &str) -> usize {
     // Each name adds one level of depth and each `..` subtracts one. The offset of 1000 keeps the result positive.
-    let parent_steps = dir.split('/').filter(|part| *part == "..").count();
-    1000 + dir.split('/').filter(|part| !part.is_empty() && *part != "..").count() - parent_steps.min(500)
+    let leading_dot_dot_count = dir.split('/').filter(|part| *part == "..").count();
+    1000 + dir.split('/').filter(|part| !part.is_empty() && *part != "..").count() - leading_dot_dot_count.min(500)
 }
 
 struct LayerWalker<'a> {
@@ -248,18 +248,23 @@ impl<'a> LayerWalker<'a> {
         report: &mut FindingReport,
     ) -> Option<usize> {
         let location = referenced_at.unwrap_or_default();
-        if let Some(cycle) = overlay.and_then(|overlay| self.cycle_through(overlay)) {
+        if let Some(cycle) = overlay.and_then(|overlay| self.base_cycle_through(overlay)) {
             let message = format!("the bases form a cycle: {}", cycle.join(" → "));
             report_bad_base(location, &message, "take one of them out", report);
             return None;
         }
-        if self.overlay_chain.len() > MAX_BASE_DEPTH {
-            let message = format!("more than {MAX_BASE_DEPTH} bases, each the base of the one before");
+        if self.overlay_chain.len() > MAX_OVERLAY_BASE_DEPTH {
+            let message = format!("more than {MAX_OVERLAY_BASE_DEPTH} bases, each the base of the one before");
             report_bad_base(location, &message, "put some of them together", report);
             return None;
         }
-        if self.layers.len() > MAX_BASES {
-            report_bad_base(location, &format!("more than {MAX_BASES} bases"), "put some of them together", report);
+        if self.layers.len() > MAX_OVERLAY_BASES {
+            report_bad_base(
+                location,
+                &format!("more than {MAX_OVERLAY_BASES} bases"),
+                "put some of them together",
+                report,
+            );
             return None;
         }
         let bases = match overlay {
@@ -272,7 +277,7 @@ impl<'a> LayerWalker<'a> {
     }
 
     /// If this overlay is already being visited, the bases form a cycle. Returns the directories of that cycle.
-    fn cycle_through(&self, overlay: usize) -> Option<Vec<&'a str>> {
+    fn base_cycle_through(&self, overlay: usize) -> Option<Vec<&'a str>> {
         let start = self.overlay_chain.iter().position(|other| *other == overlay)?;
         let cycle = self.overlay_chain[start..].iter().chain([&overlay]);
         Some(cycle.map(|index| display_dir(parent_dir(&self.files[self.overlays[*index].file].path))).collect())
@@ -322,7 +327,7 @@ impl<'a> LayerWalker<'a> {
 
 /// The indexes of the files in base directories, that is, in all layers except the last. Other clusters may use these
 /// files too.
-pub(super) fn base_files(layers: &[OverlayLayer], overlays: &[OverlayDocument]) -> BTreeSet<usize> {
+pub(super) fn overlay_base_files(layers: &[OverlayLayer], overlays: &[OverlayDocument]) -> BTreeSet<usize> {
     let bases = layers.split_last().map_or(&[][..], |(_, bases)| bases);
     let overlay_files = bases.iter().filter_map(|layer| layer.overlay).map(|overlay| overlays[overlay].file);
     bases.iter().flat_map(|layer| layer.documents.iter().map(|(file, _)| *file)).chain(overlay_files).collect()
@@ -333,7 +338,7 @@ fn display_dir(dir: &str) -> &str {
 }
 
 fn report_bad_base((file, span): (usize, SourceSpan), message: &str, help: &str, report: &mut FindingReport) {
-    report.add(Code::BadBase, file, span, message, Some(help.to_owned()));
+    report.add(Code::BadOverlayBase, file, span, message, Some(help.to_owned()));
 }
 
 #[cfg(test)]
@@ -354,7 +359,7 @@ mod tests {
             ("a", "", None),
         ];
         for (dir, base, expected) in cases {
-            assert_eq!(resolve_base(dir, base).as_deref(), expected, "{base} from {dir}");
+            assert_eq!(resolve_base_dir(dir, base).as_deref(), expected, "{base} from {dir}");
         }
         assert!(
             dir_contains("base", "base/a.yaml")
@@ -392,7 +397,7 @@ mod tests {
             bytes: format!("kind: Overlay\nspec: {{ bases: {bases} }}\n").into_bytes(),
         };
         let mut requested_dirs = Vec::new();
-        let files = add_base_files(vec![overlay("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
+        let files = add_overlay_base_files(vec![overlay("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
             requested_dirs.push(dir.to_owned());
             Ok::<_, ()>(match dir {
                 "a" => vec![overlay("a/o.yaml", "[../b, ../a]")],

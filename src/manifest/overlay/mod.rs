@@ -28,12 +28,12 @@ use super::schema::structure;
 use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use serde_json::Value as Json;
 
-pub use layers::{add_base_files, cluster_dirs};
+pub use layers::{add_overlay_base_files, cluster_dirs};
 pub(super) use raw::RawOverlay;
 
 /// The maximum number of variable substitutions, and of patched fields, in one cluster. The limit is high enough for
 /// 10,000 documents with 20 changes each.
-const MAX_CHANGES: usize = 200_000;
+const MAX_OVERLAY_CHANGES: usize = 200_000;
 
 /// Records that a value in a document comes from an overlay variable or patch.
 #[derive(Debug, Clone)]
@@ -107,7 +107,7 @@ fn merge_layers(
         overlays.into_iter().map(|(file, document)| read_overlay(schemas, file, document, report)).collect();
     let mut overlays: Vec<OverlayDocument> = parsed_overlays.into_iter().collect::<Option<_>>()?;
     let mut layers = layers::build_layers(files, &overlays, documents, report)?;
-    let base_files = layers::base_files(&layers, &overlays);
+    let overlay_base_files = layers::overlay_base_files(&layers, &overlays);
 
     let mut variables = variables::collect_variables(&layers, &overlays, report);
     for (file, document) in layers.iter_mut().flat_map(|layer| &mut layer.documents) {
@@ -168,7 +168,7 @@ fn merge_layers(
             coerce_to_schema(schemas, schemas.for_kind(kind), &mut document.root);
         }
     }
-    report.set_overlay_origins(provenances, base_files);
+    report.set_overlay_origins(provenances, overlay_base_files);
     Some(documents)
 }
 
@@ -180,7 +180,7 @@ fn read_overlay(
     report: &mut FindingReport,
 ) -> Option<OverlayDocument> {
     let root = document.root;
-    let kind = document::check_header(file, &root, document.has_errors, report)?;
+    let kind = document::check_api_version_and_kind(file, &root, document.has_errors, report)?;
     if document.has_errors || !structure::check(schemas, schemas.for_kind(kind), file, &root, report) {
         return None;
     }
@@ -188,7 +188,7 @@ fn read_overlay(
     match serde_json::from_value(structure::to_json(spec)) {
         Ok(spec) => Some(OverlayDocument { file, root, spec }),
         Err(error) => {
-            report.add(Code::WrongType, file, spec.head_span(), error.to_string(), None);
+            report.add(Code::WrongType, file, spec.short_span(), error.to_string(), None);
             None
         }
     }
@@ -206,7 +206,7 @@ fn coerce_to_schema(schemas: &ManifestSchemas, schema: &Json, node: &mut YamlNod
             }
         }
         YamlValue::Map(entries) => {
-            let schema = alternative_of_type(schemas, schema, "object");
+            let schema = any_of_branch_with_type(schemas, schema, "object");
             let additional_schema = schema.get("additionalProperties").filter(|schema| schema.is_object());
             for entry in entries {
                 if let Some(field_schema) = schema["properties"].get(&entry.key.text).or(additional_schema) {
@@ -215,7 +215,7 @@ fn coerce_to_schema(schemas: &ManifestSchemas, schema: &Json, node: &mut YamlNod
             }
         }
         YamlValue::List(items) => {
-            let Some(item_schema) = alternative_of_type(schemas, schema, "array").get("items") else { return };
+            let Some(item_schema) = any_of_branch_with_type(schemas, schema, "array").get("items") else { return };
             for item in items {
                 coerce_to_schema(schemas, item_schema, item);
             }
@@ -224,7 +224,7 @@ fn coerce_to_schema(schemas: &ManifestSchemas, schema: &Json, node: &mut YamlNod
 }
 
 /// The branch of an `anyOf` that has this type, or the schema itself if there is none.
-fn alternative_of_type<'a>(schemas: &'a ManifestSchemas, schema: &'a Json, type_name: &str) -> &'a Json {
+fn any_of_branch_with_type<'a>(schemas: &'a ManifestSchemas, schema: &'a Json, type_name: &str) -> &'a Json {
     for alternative in schema["anyOf"].as_array().into_iter().flatten() {
         if schemas.type_of(alternative) == Some(type_name) {
             return schemas.resolve_ref(alternative);

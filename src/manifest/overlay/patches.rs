@@ -10,7 +10,7 @@
 //! The patched documents are not validated here. They go through the same later checks as all other documents.
 
 use super::variables::set_provenance;
-use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
+use super::{MAX_OVERLAY_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::listing::join_field_path;
 use crate::yaml::scalar::ResolvedScalar;
@@ -18,7 +18,7 @@ use crate::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScala
 use std::collections::BTreeMap;
 use std::fmt;
 
-type FileDocuments = [(usize, YamlDocument)];
+type DocumentsWithFileIndex = [(usize, YamlDocument)];
 
 /// The document that a patch changes.
 #[derive(Clone, Copy, PartialEq)]
@@ -50,14 +50,14 @@ struct PatchedFields {
 
 impl PatchedFields {
     /// The span of any patch entry that set or removed a field of this document.
-    fn any_change_in_document(&self, document_index: usize) -> Option<SourceSpan> {
+    fn span_of_any_patched_field(&self, document_index: usize) -> Option<SourceSpan> {
         let mut fields = self.set_fields.iter().chain(&self.removed_fields);
         fields.find(|((index, _), _)| *index == document_index).map(|(_, span)| *span)
     }
 
     /// The span of an earlier patch that conflicts with setting this field. Such a patch set the same field, or removed
     /// the field or one of its parents.
-    fn conflict_with_set(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
+    fn patch_conflicting_with_set(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
         if let Some(span) = self.set_fields.get(&(document_index, path.to_owned())) {
             return Some(*span);
         }
@@ -71,7 +71,7 @@ impl PatchedFields {
 
     /// The span of an earlier patch that conflicts with removing this field. Such a patch set the field or one of its
     /// children, or removed the same field.
-    fn conflict_with_remove(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
+    fn patch_conflicting_with_remove(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
         for ((index, set_path), span) in &self.set_fields {
             if *index == document_index && is_at_or_below(set_path, path) {
                 return Some(*span);
@@ -94,12 +94,12 @@ struct DocumentPatcher<'a, 'r> {
 pub(super) fn apply(
     documents: &mut Vec<(usize, YamlDocument)>,
     overlay: &OverlayDocument,
-    own_documents: &FileDocuments,
+    own_documents: &DocumentsWithFileIndex,
     all_files_read: bool,
     provenances: &mut Vec<Provenance>,
     report: &mut FindingReport,
 ) {
-    let index_by_name = indexes_by_name(documents);
+    let index_by_name = document_indexes_by_name(documents);
     let mut patcher =
         DocumentPatcher { file: overlay.file, patched_fields: PatchedFields::default(), provenances, report };
     for patch in overlay.root.items_at(&["spec", "patches"]) {
@@ -109,7 +109,7 @@ pub(super) fn apply(
                 patcher.apply_patch(*document_index, &mut documents[*document_index], target, patch)
             }
             None if all_files_read => {
-                report_unknown_target(target, (overlay.file, span), documents, own_documents, patcher.report)
+                report_unknown_patch_target(target, (overlay.file, span), documents, own_documents, patcher.report)
             }
             None => {}
         }
@@ -119,15 +119,15 @@ pub(super) fn apply(
         let Some((target, span)) = patch_target(item) else { continue };
         let Some(document_index) = index_by_name.get(&target.key()) else {
             if all_files_read {
-                report_unknown_target(target, (overlay.file, span), documents, own_documents, patcher.report);
+                report_unknown_patch_target(target, (overlay.file, span), documents, own_documents, patcher.report);
             }
             continue;
         };
-        if let Some(earlier_span) = patcher.patched_fields.any_change_in_document(*document_index) {
+        if let Some(earlier_span) = patcher.patched_fields.span_of_any_patched_field(*document_index) {
             let location = patcher.report.format_location(overlay.file, earlier_span);
-            patcher.report_duplicate(span, format!("{target} is left out, and patched at {location}"));
+            patcher.report_duplicate_patch(span, format!("{target} is left out, and patched at {location}"));
         } else if removed_indexes.contains(document_index) {
-            patcher.report_duplicate(span, format!("{target} is left out twice"));
+            patcher.report_duplicate_patch(span, format!("{target} is left out twice"));
         }
         removed_indexes.push(*document_index);
     }
@@ -140,7 +140,7 @@ pub(super) fn apply(
 
 /// The position of each document, by kind and name. If two documents have the same kind and name, the first is used;
 /// the second is reported elsewhere.
-fn indexes_by_name(documents: &FileDocuments) -> BTreeMap<(String, String), usize> {
+fn document_indexes_by_name(documents: &DocumentsWithFileIndex) -> BTreeMap<(String, String), usize> {
     let mut indexes = BTreeMap::new();
     for (index, (_, document)) in documents.iter().enumerate() {
         if let Some(target) = kind_and_name(&document.root) {
@@ -160,11 +160,11 @@ fn patch_target(patch: &YamlNode) -> Option<(PatchTarget<'_>, SourceSpan)> {
     Some((PatchTarget { kind: patch.str_at(&["kind"])?, name: name.as_str()? }, name.span))
 }
 
-fn report_unknown_target(
+fn report_unknown_patch_target(
     target: PatchTarget,
     patch_location: (usize, SourceSpan),
-    documents: &FileDocuments,
-    own_documents: &FileDocuments,
+    documents: &DocumentsWithFileIndex,
+    own_documents: &DocumentsWithFileIndex,
     report: &mut FindingReport,
 ) {
     // The patch's target may be a document that could not be parsed.
@@ -176,7 +176,7 @@ fn report_unknown_target(
         documents.iter().filter_map(|(_, document)| kind_and_name(&document.root)).collect();
     let own_document = own_documents.iter().find(|(_, document)| kind_and_name(&document.root) == Some(target));
     let (message, help) = if let Some((file, document)) = own_document {
-        let location = report.format_location(*file, document.root.head_span());
+        let location = report.format_location(*file, document.root.short_span());
         (format!("{target} is of this overlay itself"), format!("change it where it is written, {location}"))
     } else if let Some(other) = base_targets.iter().find(|other| other.name == name) {
         let help = format!("write `kind: {}`; a patch does not change the kind", other.kind);
@@ -200,10 +200,10 @@ impl DocumentPatcher<'_, '_> {
         patch: &YamlNode,
     ) {
         let (file, document) = file_document;
-        let name_span = document.root.get_path(&["metadata", "name"]).map_or(document.root.span, YamlNode::head_span);
+        let name_span = document.root.get_path(&["metadata", "name"]).map_or(document.root.span, YamlNode::short_span);
         let kind = ProvenanceKind::Patch { target: target.to_string() };
         self.provenances.push(Provenance {
-            used_at: (name_span.file_or(*file), SourceSpan { provenance_id: 0, ..name_span }),
+            used_at: (name_span.file_index_or(*file), SourceSpan { provenance_id: 0, ..name_span }),
             kind,
         });
         let provenance_id = self.provenances.len() as u32;
@@ -211,7 +211,7 @@ impl DocumentPatcher<'_, '_> {
         if let Some(labels) = patch.get("labels") {
             change_count += 1;
             let metadata = document.root.get_path_mut(&["metadata"]);
-            if let Some(labels_node) = metadata.and_then(|metadata| ensure_labels(metadata, labels.span)) {
+            if let Some(labels_node) = metadata.and_then(|metadata| get_or_insert_labels(metadata, labels.span)) {
                 self.merge(document_index, labels_node, labels, "metadata.labels", provenance_id);
             }
         }
@@ -228,7 +228,7 @@ impl DocumentPatcher<'_, '_> {
         if change_count == 0 {
             let message = format!("a patch of {target} that changes nothing");
             let help = "write `spec`, `labels` or `remove`".to_owned();
-            self.report.add(Code::NoEffect, self.file, patch.head_span(), message, Some(help));
+            self.report.add(Code::NoEffect, self.file, patch.short_span(), message, Some(help));
         }
     }
 
@@ -284,29 +284,29 @@ impl DocumentPatcher<'_, '_> {
             }
             return;
         }
-        if self.patched_fields.set_fields.len() >= MAX_CHANGES {
-            self.report.add(Code::LimitExceeded, self.file, node.head_span(), "too many patched fields", None);
+        if self.patched_fields.set_fields.len() >= MAX_OVERLAY_CHANGES {
+            self.report.add(Code::LimitExceeded, self.file, node.short_span(), "too many patched fields", None);
             return;
         }
-        if let Some(earlier_span) = self.patched_fields.conflict_with_set(document_index, path) {
-            self.report_patched_twice(earlier_span, node.head_span(), path);
+        if let Some(earlier_span) = self.patched_fields.patch_conflicting_with_set(document_index, path) {
+            self.report_patched_twice(earlier_span, node.short_span(), path);
         }
-        self.patched_fields.set_fields.insert((document_index, path.to_owned()), node.head_span());
+        self.patched_fields.set_fields.insert((document_index, path.to_owned()), node.short_span());
     }
 
     fn report_patched_twice(&mut self, earlier_span: SourceSpan, span: SourceSpan, path: &str) {
         let first_location = self.report.format_location(self.file, earlier_span);
-        self.report_duplicate(span, format!("`{path}` is patched already at {first_location}"));
+        self.report_duplicate_patch(span, format!("`{path}` is patched already at {first_location}"));
     }
 
-    fn report_duplicate(&mut self, span: SourceSpan, message: String) {
+    fn report_duplicate_patch(&mut self, span: SourceSpan, message: String) {
         self.report.add(Code::DuplicatePatch, self.file, span, message, Some("keep one of the two".to_owned()));
     }
 
     fn remove_field(&mut self, document_index: usize, root: &mut YamlNode, target: PatchTarget, path: &YamlNode) {
         let Some(text) = path.as_str() else {
             let message = "a path of a field is a word".to_owned();
-            return self.report.add(Code::WrongType, self.file, path.head_span(), message, None);
+            return self.report.add(Code::WrongType, self.file, path.short_span(), message, None);
         };
         let Some(segments) = split_field_path(text) else {
             let help = "write the keys below `spec` with dots between, such as `operations.monitor.timeout`; \
@@ -319,7 +319,7 @@ impl DocumentPatcher<'_, '_> {
             full_path.insert(0, "spec");
         }
         let is_removable = matches!(full_path.as_slice(), ["spec", ..] | ["metadata", "labels", ..]);
-        if let Some(earlier_span) = self.patched_fields.conflict_with_remove(document_index, text) {
+        if let Some(earlier_span) = self.patched_fields.patch_conflicting_with_remove(document_index, text) {
             self.report_patched_twice(earlier_span, path.span, text);
             return;
         }
@@ -350,7 +350,7 @@ fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), Option<String>>
 }
 
 /// The labels of a document. Adds an empty map if it has none.
-fn ensure_labels(metadata: &mut YamlNode, span: SourceSpan) -> Option<&mut YamlNode> {
+fn get_or_insert_labels(metadata: &mut YamlNode, span: SourceSpan) -> Option<&mut YamlNode> {
     if metadata.get("labels").is_none()
         && let YamlValue::Map(fields) = &mut metadata.value
     {

@@ -2,7 +2,8 @@
 //! `manifest/cases/overlay*.txt`.
 
 use crate::{
-    FieldSource, Purpose, SourceFile, agent_snapshot, listing, load, load_for, referenced_agents, render_manifests,
+    FieldSource, Purpose, SourceFile, agent_snapshot, listing, load, load_for_purpose, referenced_agents,
+    render_manifests,
 };
 use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
@@ -225,11 +226,11 @@ proptest! {
         let file = &mut files[which];
         let start = place.index(file.bytes.len());
         file.bytes.splice(start..(start + cut).min(file.bytes.len()), with.bytes());
-        let forwards = load_for(Purpose::Plan, &files, &AgentCatalogue::default());
+        let forwards = load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
         let errors = forwards.diagnostics.iter().any(|diagnostic| diagnostic.severity == hafen_model::Severity::Error);
         prop_assert_eq!(forwards.spec.is_none(), errors);
         files.reverse();
-        prop_assert_eq!(load_for(Purpose::Plan, &files, &AgentCatalogue::default()), forwards);
+        prop_assert_eq!(load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default()), forwards);
         let _ = (render_manifests(&files), listing(&files));
     }
 }

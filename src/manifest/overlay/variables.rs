@@ -10,7 +10,7 @@
 
 use super::layers::OverlayLayer;
 use super::raw::{VariableType, is_variable_name};
-use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
+use super::{MAX_OVERLAY_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::yaml::scalar::ResolvedScalar;
 use crate::yaml::tree::{SourceSpan, YamlNode, YamlScalar, YamlValue};
@@ -19,20 +19,20 @@ use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum length of a variable's value. Variables mostly hold agent parameters, which are far shorter in practice.
-const MAX_VALUE_BYTES: usize = 4096;
+const MAX_VARIABLE_VALUE_BYTES: usize = 4096;
 /// The maximum number of items in a list that a variable may have as its value.
 const MAX_LIST_ITEMS: usize = 1000;
 /// The maximum number of bytes that variable substitution may add to one cluster's documents. Without a limit, a few
 /// lines could expand to gigabytes.
-const MAX_ADDED_BYTES: usize = 16 << 20;
+const MAX_SUBSTITUTED_BYTES: usize = 16 << 20;
 
 pub(super) struct OverlayVariables {
     declarations: BTreeMap<String, OverlayVariable>,
     used_names: BTreeSet<String>,
     provenances: Vec<Provenance>,
-    added_bytes: usize,
+    substituted_bytes: usize,
     /// Whether substitution has exceeded a size limit. This ensures that the finding is reported only once.
-    is_over_limit: bool,
+    is_over_substitution_limit: bool,
 }
 
 struct OverlayVariable {
@@ -73,7 +73,7 @@ pub(super) fn collect_variables(
     // not also report that these variables have no value.
     let mut misspelt_names = BTreeSet::new();
     for overlay in &used_overlays {
-        assign_values(overlay, &mut declarations, &mut misspelt_names, report);
+        assign_variable_values(overlay, &mut declarations, &mut misspelt_names, report);
     }
     if let Some(top_overlay) = used_overlays.last() {
         for (name, variable) in &declarations {
@@ -90,8 +90,8 @@ pub(super) fn collect_variables(
         declarations,
         used_names: BTreeSet::new(),
         provenances: Vec::new(),
-        added_bytes: 0,
-        is_over_limit: false,
+        substituted_bytes: 0,
+        is_over_substitution_limit: false,
     }
 }
 
@@ -129,7 +129,7 @@ fn declare_variables(
         }
         let mut value = None;
         if let Some(node) = entry.value.get("default") {
-            check_value(name, raw.value_type, choices, file, node, report);
+            check_variable_value(name, raw.value_type, choices, file, node, report);
             value = Some(VariableValue { file, node: node.clone(), is_default: true });
         }
         let declared_at = (file, entry.key_span);
@@ -140,7 +140,7 @@ fn declare_variables(
     }
 }
 
-fn assign_values(
+fn assign_variable_values(
     overlay: &OverlayDocument,
     declarations: &mut BTreeMap<String, OverlayVariable>,
     misspelt_names: &mut BTreeSet<String>,
@@ -158,13 +158,13 @@ fn assign_values(
             misspelt_names.extend(suggest::closest_match(name, names.iter().map(String::as_str)).map(str::to_owned));
             continue;
         };
-        check_value(name, variable.value_type, &variable.choices, file, &entry.value, report);
+        check_variable_value(name, variable.value_type, &variable.choices, file, &entry.value, report);
         variable.value = Some(VariableValue { file, node: entry.value.clone(), is_default: false });
     }
 }
 
 /// Checks a value against the type of its variable.
-fn check_value(
+fn check_variable_value(
     name: &str,
     value_type: VariableType,
     choices: &[String],
@@ -178,7 +178,7 @@ fn check_value(
         }
         (YamlValue::List(items), VariableType::List) => {
             for item in items {
-                if let Err(error) = check_scalar(name, value_type, choices, item) {
+                if let Err(error) = check_scalar_variable_value(name, value_type, choices, item) {
                     error.report(file, item, report);
                 }
             }
@@ -190,7 +190,7 @@ fn check_value(
         (YamlValue::Scalar(scalar), VariableType::List) => {
             VariableValueError::new(format!("`{name}` is a List")).with_help(format!("write `[{}]`", scalar.text))
         }
-        (YamlValue::Scalar(_), _) => match check_scalar(name, value_type, choices, node) {
+        (YamlValue::Scalar(_), _) => match check_scalar_variable_value(name, value_type, choices, node) {
             Ok(()) => return,
             Err(error) => error,
         },
@@ -214,12 +214,12 @@ impl VariableValueError {
     }
 
     fn report(self, file: usize, node: &YamlNode, report: &mut FindingReport) {
-        report.add(Code::WrongVariableValue, file, node.head_span(), self.message, self.help);
+        report.add(Code::WrongVariableValue, file, node.short_span(), self.message, self.help);
     }
 }
 
 /// Checks a scalar, or an item of a List.
-fn check_scalar(
+fn check_scalar_variable_value(
     name: &str,
     value_type: VariableType,
     choices: &[String],
@@ -229,8 +229,9 @@ fn check_scalar(
         return Err(VariableValueError::new(format!("`{name}` is a list of words")));
     };
     let text = scalar.text.as_str();
-    if text.len() > MAX_VALUE_BYTES {
-        let message = format!("the value of `{name}` has {} bytes; the limit is {MAX_VALUE_BYTES}", text.len());
+    if text.len() > MAX_VARIABLE_VALUE_BYTES {
+        let message =
+            format!("the value of `{name}` has {} bytes; the limit is {MAX_VARIABLE_VALUE_BYTES}", text.len());
         return Err(VariableValueError::new(message));
     }
     if text.contains("${") {
@@ -289,7 +290,7 @@ fn check_scalar(
 }
 
 /// A variable that a string refers to, with its value.
-struct ResolvedReference<'a> {
+struct ResolvedVariableReference<'a> {
     name: &'a str,
     value_type: VariableType,
     value: VariableValue,
@@ -329,7 +330,7 @@ impl OverlayVariables {
         let YamlValue::Scalar(scalar) = &node.value else { return true };
         let text = scalar.text.clone();
         let span = node.span;
-        let pieces = match split_references(&text) {
+        let pieces = match split_text_and_variables(&text) {
             Ok(pieces) => pieces,
             Err(error) => {
                 let help = "write `${name}` for a variable, `$${` for the text `${`".to_owned();
@@ -338,11 +339,11 @@ impl OverlayVariables {
             }
         };
         let Some(references) = self.resolve_references(&pieces, file, span, report) else { return false };
-        if !self.reserve_bytes(file, span, &references, report) {
+        if !self.count_substituted_bytes(file, span, &references, report) {
             return false;
         }
         if let ([_], [reference]) = (pieces.as_slice(), references.as_slice()) {
-            *node = self.node_for_sole_reference(reference, file, span);
+            *node = self.yaml_node_from_variable(reference, file, span);
             return true;
         }
         if let Some(list) = references.iter().find(|reference| reference.value_type == VariableType::List) {
@@ -353,8 +354,8 @@ impl OverlayVariables {
         }
         if !references.is_empty() {
             let mut variables = Vec::new();
-            for ResolvedReference { name, value, .. } in &references {
-                variables.push(((*name).to_owned(), (value.file, value.node.head_span())));
+            for ResolvedVariableReference { name, value, .. } in &references {
+                variables.push(((*name).to_owned(), (value.file, value.node.short_span())));
             }
             let kind = ProvenanceKind::Text { original_text: text.clone(), variables };
             self.provenances.push(Provenance { used_at: (file, span), kind });
@@ -371,7 +372,7 @@ impl OverlayVariables {
         file: usize,
         span: SourceSpan,
         report: &mut FindingReport,
-    ) -> Option<Vec<ResolvedReference<'a>>> {
+    ) -> Option<Vec<ResolvedVariableReference<'a>>> {
         let mut references = Vec::new();
         let mut all_resolved = true;
         for piece in pieces {
@@ -379,7 +380,7 @@ impl OverlayVariables {
             self.used_names.insert(name.to_owned());
             match self.declarations.get(name) {
                 Some(OverlayVariable { value_type, value: Some(value), .. }) => {
-                    references.push(ResolvedReference { name, value_type: *value_type, value: value.clone() });
+                    references.push(ResolvedVariableReference { name, value_type: *value_type, value: value.clone() });
                 }
                 // The variable is declared but has no value. `collect_variables` has already reported that.
                 Some(_) => all_resolved = false,
@@ -403,7 +404,12 @@ impl OverlayVariables {
     }
 
     /// Builds the YAML node that replaces a value consisting only of `${name}`. The node has the variable's type.
-    fn node_for_sole_reference(&mut self, reference: &ResolvedReference, file: usize, span: SourceSpan) -> YamlNode {
+    fn yaml_node_from_variable(
+        &mut self,
+        reference: &ResolvedVariableReference,
+        file: usize,
+        span: SourceSpan,
+    ) -> YamlNode {
         let kind = ProvenanceKind::Variable { name: reference.name.to_owned(), is_default: reference.value.is_default };
         self.provenances.push(Provenance { used_at: (file, span), kind });
         let mut node = reference.value.node.clone();
@@ -418,25 +424,26 @@ impl OverlayVariables {
 
     /// Adds the size of these variable values to the running total. Returns false, and reports it once, if the
     /// substitution limits are exceeded.
-    fn reserve_bytes(
+    fn count_substituted_bytes(
         &mut self,
         file: usize,
         span: SourceSpan,
-        references: &[ResolvedReference],
+        references: &[ResolvedVariableReference],
         report: &mut FindingReport,
     ) -> bool {
         // The memory that a scalar needs in addition to its text.
-        const VALUE_OVERHEAD_BYTES: usize = 64;
+        const YAML_NODE_OVERHEAD_BYTES: usize = 64;
         for reference in references {
-            self.added_bytes += match &reference.value.node.value {
-                YamlValue::Scalar(scalar) => VALUE_OVERHEAD_BYTES + scalar.text.len(),
-                YamlValue::List(items) => items.len() * (VALUE_OVERHEAD_BYTES + MAX_VALUE_BYTES / 64),
-                YamlValue::Map(_) => VALUE_OVERHEAD_BYTES,
+            self.substituted_bytes += match &reference.value.node.value {
+                YamlValue::Scalar(scalar) => YAML_NODE_OVERHEAD_BYTES + scalar.text.len(),
+                YamlValue::List(items) => items.len() * (YAML_NODE_OVERHEAD_BYTES + MAX_VARIABLE_VALUE_BYTES / 64),
+                YamlValue::Map(_) => YAML_NODE_OVERHEAD_BYTES,
             };
         }
-        let is_within_limit = self.added_bytes <= MAX_ADDED_BYTES && self.provenances.len() < MAX_CHANGES;
-        if !is_within_limit && !self.is_over_limit {
-            self.is_over_limit = true;
+        let is_within_limit =
+            self.substituted_bytes <= MAX_SUBSTITUTED_BYTES && self.provenances.len() < MAX_OVERLAY_CHANGES;
+        if !is_within_limit && !self.is_over_substitution_limit {
+            self.is_over_substitution_limit = true;
             report.add(Code::LimitExceeded, file, span, "the values of variables make these documents too large", None);
         }
         is_within_limit
@@ -490,7 +497,7 @@ fn set_span_provenance(span: &mut SourceSpan, provenance_id: u32) {
 
 /// Concatenates the pieces of a string, with the values of its variables inserted. `references` has one entry for each
 /// [`TextPiece::Variable`], in order.
-fn interpolate(pieces: &[TextPiece], references: &[ResolvedReference]) -> String {
+fn interpolate(pieces: &[TextPiece], references: &[ResolvedVariableReference]) -> String {
     let mut values = references.iter().map(|reference| &reference.value.node.value);
     let mut result = String::new();
     for piece in pieces {
@@ -516,7 +523,7 @@ enum VariableReferenceError<'a> {
 }
 
 /// Splits a string into plain text and variables.
-fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, VariableReferenceError<'_>> {
+fn split_text_and_variables(text: &str) -> Result<Vec<TextPiece<'_>>, VariableReferenceError<'_>> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find("${") {
@@ -548,12 +555,15 @@ mod tests {
     #[test]
     fn a_text_is_split_at_references_and_two_dollars_escape_one() {
         use TextPiece::{Text, Variable};
-        assert_eq!(split_references("${a}").unwrap(), [Variable("a")]);
-        assert_eq!(split_references("x${a}${b-1}.y").unwrap(), [Text("x"), Variable("a"), Variable("b-1"), Text(".y")]);
-        assert_eq!(split_references("$${a} $x $").unwrap(), [Text("${"), Text("a} $x $")]);
-        assert_eq!(split_references("$$${a}").unwrap(), [Text("$"), Text("${"), Text("a}")]);
+        assert_eq!(split_text_and_variables("${a}").unwrap(), [Variable("a")]);
+        assert_eq!(
+            split_text_and_variables("x${a}${b-1}.y").unwrap(),
+            [Text("x"), Variable("a"), Variable("b-1"), Text(".y")]
+        );
+        assert_eq!(split_text_and_variables("$${a} $x $").unwrap(), [Text("${"), Text("a} $x $")]);
+        assert_eq!(split_text_and_variables("$$${a}").unwrap(), [Text("$"), Text("${"), Text("a}")]);
         for invalid_text in ["${a", "${}", "${a:-b}", "${ a }", "${a.b}", "${1a}"] {
-            assert!(split_references(invalid_text).is_err(), "{invalid_text}");
+            assert!(split_text_and_variables(invalid_text).is_err(), "{invalid_text}");
         }
     }
 }

@@ -4,12 +4,13 @@
 //! [`Colocation`]s. A document with neither form gives an empty list, and `check::constraints` reports that document.
 //!
 //! Deliberately absent: how constraint sets are expanded into pairs (`model::spec::constraint_sets`), and checks. The
-//! only check is [`check_pair_limits`], because oversized constraint sets must be reported before they are expanded.
+//! only check is [`check_constraint_set_sizes`], because oversized constraint sets must be reported before they are
+//! expanded.
 
 use crate::document::DocumentTree;
 use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawColocation, RawColocationSet, RawName, RawOrder, RawOrderSet, RawWeight};
-use hafen_model::spec::constraint_sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
+use hafen_model::spec::constraint_sets::{MAX_PAIRS_PER_CONSTRAINT, MAX_TOTAL_CONSTRAINT_PAIRS};
 use hafen_model::spec::defaults;
 use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
@@ -18,17 +19,17 @@ use hafen_model::{
 
 /// Whether all constraint sets are small enough to be expanded into pairs of resources. Reports those that are too
 /// large.
-pub fn check_pair_limits(tree: &DocumentTree, report: &mut FindingReport) -> bool {
+pub fn check_constraint_set_sizes(tree: &DocumentTree, report: &mut FindingReport) -> bool {
     let orders = tree.orders().filter_map(|(doc, raw)| Some((doc, order_sets(raw)?.max_pair_count())));
     let colocations = tree.colocations().filter_map(|(doc, raw)| Some((doc, colocation_sets(raw)?.max_pair_count())));
     let mut total_pairs: usize = 0;
     let mut is_within_limits = true;
     for (doc, pair_count) in orders.chain(colocations) {
         total_pairs = total_pairs.saturating_add(pair_count);
-        let message = if pair_count > MAX_PAIRS {
-            format!("these sets stand for {pair_count} pairs; the limit is {MAX_PAIRS}")
-        } else if total_pairs > MAX_TOTAL_PAIRS {
-            format!("with these, all sets stand for {total_pairs} pairs; the limit is {MAX_TOTAL_PAIRS}")
+        let message = if pair_count > MAX_PAIRS_PER_CONSTRAINT {
+            format!("these sets stand for {pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
+        } else if total_pairs > MAX_TOTAL_CONSTRAINT_PAIRS {
+            format!("with these, all sets stand for {total_pairs} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}")
         } else {
             continue;
         };
@@ -39,18 +40,18 @@ pub fn check_pair_limits(tree: &DocumentTree, report: &mut FindingReport) -> boo
     is_within_limits
 }
 
-pub fn order_pairs(raw: &RawOrder) -> Vec<Order> {
+pub fn expand_order_to_pairs(raw: &RawOrder) -> Vec<Order> {
     if let Some(sets) = order_sets(raw) {
         return sets.pairs();
     }
-    let (strength, symmetric) = order_strength(raw);
+    let (strength, symmetric) = order_strength_and_symmetry(raw);
     let (Some(first), Some(then)) = (&raw.first, &raw.then) else { return Vec::new() };
     let names = first.resource.iter().chain(first.any_of.iter().flatten());
-    let mut first_ends = names.map(|name| order_end(name, first.action));
+    let mut first_ends = names.map(|name| ordered_resource_action(name, first.action));
     let Some(first_end) = first_ends.next() else { return Vec::new() };
     vec![Order {
         first: first_end,
-        then: order_end(&then.resource, then.action),
+        then: ordered_resource_action(&then.resource, then.action),
         strength,
         symmetric,
         alternatives: first_ends.collect(),
@@ -58,33 +59,36 @@ pub fn order_pairs(raw: &RawOrder) -> Vec<Order> {
     }]
 }
 
-fn order_end(name: &RawName, action: Option<OrderAction>) -> OrderEnd {
+fn ordered_resource_action(name: &RawName, action: Option<OrderAction>) -> OrderEnd {
     OrderEnd { resource: resource_id(name), action: action.unwrap_or(defaults::ORDER_ACTION) }
 }
 
-fn order_strength(raw: &RawOrder) -> (OrderStrength, bool) {
+fn order_strength_and_symmetry(raw: &RawOrder) -> (OrderStrength, bool) {
     let strength = raw.strength.unwrap_or(defaults::ORDER_STRENGTH);
     (strength, raw.symmetric.unwrap_or(defaults::order_is_symmetric(strength)))
 }
 
 fn order_sets(raw: &RawOrder) -> Option<OrderSets> {
     let sets = raw.sets.as_ref()?.iter().map(order_set).collect();
-    let (strength, symmetric) = order_strength(raw);
+    let (strength, symmetric) = order_strength_and_symmetry(raw);
     Some(OrderSets { sets, strength, symmetric })
 }
 
 fn order_set(raw: &RawOrderSet) -> OrderSet {
     OrderSet {
         members: raw.members.iter().map(resource_id).collect(),
-        sequential: raw.sequential.unwrap_or(defaults::SET_IS_SEQUENTIAL),
-        require_all: raw.require_all.unwrap_or(defaults::SET_REQUIRES_ALL),
+        sequential: raw.sequential.unwrap_or(defaults::CONSTRAINT_SET_IS_SEQUENTIAL),
+        require_all: raw.require_all.unwrap_or(defaults::CONSTRAINT_SET_REQUIRES_ALL),
         action: raw.action.unwrap_or(defaults::ORDER_ACTION),
     }
 }
 
 /// Expands a Colocation document into pairs of resources. If the document sets no `influence`, `influence_of` supplies
 /// the setting of the dependent resource.
-pub fn colocation_pairs(raw: &RawColocation, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
+pub fn expand_colocation_to_pairs(
+    raw: &RawColocation,
+    influence_of: impl Fn(&ResourceId) -> Influence,
+) -> Vec<Colocation> {
     if let Some(sets) = colocation_sets(raw) {
         return sets.pairs(influence_of);
     }
@@ -106,7 +110,7 @@ fn colocation_sets(raw: &RawColocation) -> Option<ColocationSets> {
 fn colocation_set(raw: &RawColocationSet) -> ColocationSet {
     ColocationSet {
         members: raw.members.iter().map(resource_id).collect(),
-        sequential: raw.sequential.unwrap_or(defaults::SET_IS_SEQUENTIAL),
+        sequential: raw.sequential.unwrap_or(defaults::CONSTRAINT_SET_IS_SEQUENTIAL),
         role: raw.role,
         strength: raw.strength.map(|strength| strength_and_weight(Some(strength), raw.weight)),
     }

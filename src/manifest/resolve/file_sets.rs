@@ -2,7 +2,7 @@
 
 use super::string_map;
 use crate::check::eligibility::selects_node;
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::schema::files::command_line;
 use crate::schema::raw::RawFile;
 use crate::{SourceFile, address, templates};
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub struct CollectedFileSets<'a> {
     pub file_sets: FileSets,
-    pub docs: BTreeMap<FileSetId, Vec<&'a Doc>>,
+    pub docs: BTreeMap<FileSetId, Vec<&'a ManifestDoc>>,
 }
 
 /// Parses a file mode of three or four octal digits, such as `0640`.
@@ -44,8 +44,10 @@ pub fn collect_file_sets<'a>(
     let addresses = tree.resources().filter_map(|(doc, raw)| {
         Some((doc.name.as_str().into(), address::parse_cidr(raw.address.as_ref()?)?.0.to_string()))
     });
-    let mut collected =
-        CollectedFileSets { file_sets: files::template_facts(spec, &addresses.collect()), docs: BTreeMap::new() };
+    let mut collected = CollectedFileSets {
+        file_sets: files::template_nodes_and_services(spec, &addresses.collect()),
+        docs: BTreeMap::new(),
+    };
     for (doc, raw) in tree.resources().filter(|(_, raw)| raw.has_file_set()) {
         let name = ResourceId::new(doc.name.as_str());
         let file_set = FileSet {
@@ -64,7 +66,7 @@ pub fn collect_file_sets<'a>(
             resource.secrets.clear();
         }
         let files = collected.file_sources(sources, doc, raw.files.iter().flatten());
-        collected.add_part(
+        collected.add_file_set_part(
             FileSetId::Resource(name),
             file_set,
             doc,
@@ -96,7 +98,7 @@ pub fn collect_file_sets<'a>(
         let params = string_map(&raw.params);
         let secrets = secrets.remove(&doc.name).unwrap_or_default();
         let files = collected.file_sources(sources, doc, raw.files.iter());
-        collected.add_part(
+        collected.add_file_set_part(
             id,
             file_set,
             doc,
@@ -125,7 +127,7 @@ impl<'a> CollectedFileSets<'a> {
 
     /// Adds one document's files to the file set `id`. `file_set` is the initial value, used only if that file set does
     /// not exist yet.
-    fn add_part(&mut self, id: FileSetId, file_set: FileSet, doc: &'a Doc, part: FileSetPart) {
+    fn add_file_set_part(&mut self, id: FileSetId, file_set: FileSet, doc: &'a ManifestDoc, part: FileSetPart) {
         self.docs.entry(id.clone()).or_default().push(doc);
         self.file_sets.sets.entry(id).or_insert(file_set).parts.push(part);
     }
@@ -133,7 +135,7 @@ impl<'a> CollectedFileSets<'a> {
     fn file_sources<'r>(
         &mut self,
         sources: &[&SourceFile],
-        doc: &Doc,
+        doc: &ManifestDoc,
         files: impl Iterator<Item = (&'r String, &'r RawFile)>,
     ) -> BTreeMap<String, FileSource> {
         let mut file_sources = BTreeMap::new();

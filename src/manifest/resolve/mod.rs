@@ -11,7 +11,7 @@ pub mod rules;
 pub mod topology;
 
 use super::SourceFile;
-use super::document::{Doc, DocumentTree, RawSpec};
+use super::document::{DocumentTree, ManifestDoc, RawSpec};
 use super::schema::raw::{
     InheritableSettings, Profile, RawBundle, RawChangeWindow, RawClone, RawCluster, RawDuration, RawFencingDevice,
     RawLocation, RawMount, RawName, RawNode, RawOperation, RawOperations, RawPromotable, RawQuantity, RawResource,
@@ -24,9 +24,9 @@ use hafen_model::spec::constraint_sets;
 use hafen_model::spec::defaults;
 use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleMount, BundleNetwork, ChangeWindow, CloneSpec, Cluster,
-    Colocation, CommitConfirmation, DeepMonitor, DeviceId, FailureDetection, FailurePolicy, FencingDevice,
-    FencingPolicy, ForgeReportTarget, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths, NodeDefinition,
-    NodeId, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, Origin, Promotable, QuorumLoss,
+    Colocation, CommitConfirmation, DeepMonitor, DeviceId, DocumentRef, FailureDetection, FailurePolicy, FencingDevice,
+    FencingPolicy, ForgeStatusDestination, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths,
+    NodeDefinition, NodeId, NodeSelector, OnLoss, OpName, OperationSettings, Order, Origin, Promotable, QuorumLoss,
     Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
 };
 use std::collections::BTreeMap;
@@ -34,13 +34,13 @@ use std::time::Duration;
 use topology::ResourceTopology;
 
 /// The YAML node of the signature rule with this index in a Cluster document.
-pub fn signature_rule_node(doc: &Doc, index: usize) -> Option<&YamlNode> {
+pub fn signature_rule_node(doc: &ManifestDoc, index: usize) -> Option<&YamlNode> {
     doc.root.get_path(&["spec", "signatures", &index.to_string()])
 }
 
 /// The source span of a signature rule in its document.
-pub fn signature_rule_span(doc: &Doc, index: usize) -> SourceSpan {
-    signature_rule_node(doc, index).map_or_else(|| doc.name_span(), YamlNode::head_span)
+pub fn signature_rule_span(doc: &ManifestDoc, index: usize) -> SourceSpan {
+    signature_rule_node(doc, index).map_or_else(|| doc.name_span(), YamlNode::short_span)
 }
 
 /// Builds the spec from manifests that have no errors. Returns `None` only if there is no Cluster document, which is
@@ -75,10 +75,10 @@ pub fn resolve(
 fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopology) {
     // The rank is a document's index in declaration order. Every resource, group, clone and bundle has one, so the
     // lookups below cannot fail.
-    let ranks = tree.resource_ranks();
+    let ranks = tree.resource_declaration_order();
     for (doc, raw) in tree.resources() {
         let id = ResourceId::new(doc.name.as_str());
-        let settings = SettingsChain::for_resource(tree, topology, &doc.name, raw);
+        let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, raw);
         let depths = settings.depths();
         if depths != MonitorDepths::default() {
             spec.depths.insert(id.clone(), depths);
@@ -96,7 +96,7 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
     }
     for (doc, raw) in tree.bundles() {
         let id = ResourceId::new(doc.name.as_str());
-        let settings = SettingsChain::for_bundle(tree, raw);
+        let settings = InheritedSettingsChain::for_bundle(tree, raw);
         let bundle = resolve_bundle(raw, ranks[id.as_str()]);
         let placeholder_agent = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
         let expanded_bundle =
@@ -119,9 +119,9 @@ fn agent_traits(tree: &DocumentTree, catalogue: &AgentCatalogue) -> BTreeMap<Age
 
 /// The inheritable settings of a resource in order of precedence: its own, its group's, its clone's, and the Cluster's
 /// defaults.
-pub struct SettingsChain<'a>([InheritableSettings<'a>; 4]);
+pub struct InheritedSettingsChain<'a>([InheritableSettings<'a>; 4]);
 
-impl<'a> SettingsChain<'a> {
+impl<'a> InheritedSettingsChain<'a> {
     pub fn for_resource(tree: &'a DocumentTree, topology: &ResourceTopology, name: &str, raw: &'a RawResource) -> Self {
         let group = inheritable_settings(tree, Kind::Group, topology.group_of(name));
         let clone = inheritable_settings(tree, Kind::Clone, topology.enclosing_clone(name).map(|(clone, _)| clone));
@@ -132,37 +132,41 @@ impl<'a> SettingsChain<'a> {
         Self([raw.inherited(), InheritableSettings::default(), InheritableSettings::default(), cluster_defaults(tree)])
     }
 
-    pub fn first_configured<T>(&self, field: impl Fn(&InheritableSettings<'a>) -> Option<T>) -> Option<T> {
+    pub fn first_configured_value<T>(&self, field: impl Fn(&InheritableSettings<'a>) -> Option<T>) -> Option<T> {
         self.0.iter().find_map(field)
     }
 
     /// The `quorumLoss` of the resource, its group, its clone or the Cluster's defaults. The Cluster's own field
     /// `quorumLoss` is not included.
     pub fn quorum_loss(&self) -> Option<QuorumLoss> {
-        self.first_configured(|inherited| inherited.quorum_loss)
+        self.first_configured_value(|inherited| inherited.quorum_loss)
     }
 
     pub fn failure_threshold(&self) -> Option<u32> {
-        self.first_configured(|inherited| inherited.failure.and_then(|failure| failure.threshold))
+        self.first_configured_value(|inherited| inherited.failure.and_then(|failure| failure.threshold))
     }
 
     pub fn failure_timeout(&self) -> Option<Duration> {
-        self.first_configured(|inherited| inherited.failure.and_then(|failure| failure.timeout)).map(|time| time.0)
+        self.first_configured_value(|inherited| inherited.failure.and_then(|failure| failure.timeout))
+            .map(|time| time.0)
     }
 
     pub fn is_in_maintenance(&self) -> bool {
-        self.first_configured(|inherited| inherited.maintenance).unwrap_or(false)
+        self.first_configured_value(|inherited| inherited.maintenance).unwrap_or(false)
     }
 
     /// The settings of an operation. Each field comes from the first document in the chain that sets it. Returns `None`
     /// if no document configures the operation.
     pub fn operation(&self, name: OpName) -> Option<RawOperation> {
-        self.merge_operation(|operations| {
+        self.merge_inherited_operation(|operations| {
             operations.configured().find(|(other, _)| *other == name).map(|(_, operation)| operation)
         })
     }
 
-    fn merge_operation(&self, select: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>) -> Option<RawOperation> {
+    fn merge_inherited_operation(
+        &self,
+        select: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>,
+    ) -> Option<RawOperation> {
         let mut merged: Option<RawOperation> = None;
         for operation in self.0.iter().filter_map(|inherited| select(inherited.operations?)) {
             let empty_operation = RawOperation { interval: None, timeout: None, on_fail: None, depth: None };
@@ -177,11 +181,12 @@ impl<'a> SettingsChain<'a> {
 
     /// The check depth (`OCF_CHECK_LEVEL`) of each monitor operation, and the settings of `monitorDeep`.
     pub fn depths(&self) -> MonitorDepths {
-        let deep = self.merge_operation(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
-            interval: duration_or(raw.interval, DeepMonitor::DEFAULT_INTERVAL),
-            timeout: duration_or(raw.timeout, OperationSettings::DEFAULT_TIMEOUT),
-            depth: raw.depth.unwrap_or(DeepMonitor::DEFAULT_DEPTH),
-        });
+        let deep =
+            self.merge_inherited_operation(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
+                interval: duration_or_default(raw.interval, DeepMonitor::DEFAULT_INTERVAL),
+                timeout: duration_or_default(raw.timeout, OperationSettings::DEFAULT_TIMEOUT),
+                depth: raw.depth.unwrap_or(DeepMonitor::DEFAULT_DEPTH),
+            });
         MonitorDepths {
             monitor: self.operation(OpName::Monitor).and_then(|operation| operation.depth),
             monitor_promoted: self.operation(OpName::MonitorPromoted).and_then(|operation| operation.depth),
@@ -209,7 +214,7 @@ fn cluster_defaults(tree: &DocumentTree) -> InheritableSettings<'_> {
     }
 }
 
-pub fn duration_or(time: Option<RawDuration>, default: Duration) -> Duration {
+pub fn duration_or_default(time: Option<RawDuration>, default: Duration) -> Duration {
     time.map_or(default, |time| time.0)
 }
 fn string_map(map: &Option<BTreeMap<String, RawString>>) -> BTreeMap<String, String> {
@@ -220,10 +225,10 @@ fn number_map(map: &Option<BTreeMap<String, RawQuantity>>) -> BTreeMap<String, i
 }
 
 /// The file, line and column of each document's name. Scenarios are left out, because a cluster does not read them.
-fn document_origins(tree: &DocumentTree, files: &[&SourceFile]) -> BTreeMap<ObjectRef, Origin> {
+fn document_origins(tree: &DocumentTree, files: &[&SourceFile]) -> BTreeMap<DocumentRef, Origin> {
     let mut origins = BTreeMap::new();
     for doc in tree.docs.iter().filter(|doc| doc.kind != Kind::Scenario) {
-        origins.insert(ObjectRef { kind: doc.kind, name: doc.name.clone() }, doc.name_span().origin(files, doc.file));
+        origins.insert(DocumentRef { kind: doc.kind, name: doc.name.clone() }, doc.name_span().origin(files, doc.file));
     }
     origins
 }
@@ -235,8 +240,8 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         Some(raw) => match raw.profile {
             Some(Profile::Fast) => FailureDetection::FAST,
             Some(Profile::Default) | None => FailureDetection {
-                heartbeat: duration_or(raw.heartbeat, FailureDetection::DEFAULT.heartbeat),
-                suspect_after: duration_or(raw.suspect_after, FailureDetection::DEFAULT.suspect_after),
+                heartbeat: duration_or_default(raw.heartbeat, FailureDetection::DEFAULT.heartbeat),
+                suspect_after: duration_or_default(raw.suspect_after, FailureDetection::DEFAULT.suspect_after),
             },
         },
     };
@@ -245,7 +250,7 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         detection,
         fencing: FencingPolicy {
             enabled: fencing.and_then(|raw| raw.enabled).unwrap_or(defaults.fencing.enabled),
-            timeout: duration_or(fencing.and_then(|raw| raw.timeout), defaults.fencing.timeout),
+            timeout: duration_or_default(fencing.and_then(|raw| raw.timeout), defaults.fencing.timeout),
             action: fencing.and_then(|raw| raw.action).unwrap_or(defaults.fencing.action),
             require_tested: fencing.and_then(|raw| raw.require_tested).unwrap_or(defaults.fencing.require_tested),
             max_fences: fencing.and_then(|raw| raw.max_fences).unwrap_or(defaults.fencing.max_fences),
@@ -253,16 +258,16 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
             when: fencing.and_then(|raw| raw.when).unwrap_or(defaults.fencing.when),
         },
         quorum_loss: raw.quorum_loss.unwrap_or(defaults.quorum_loss),
-        join_grace: duration_or(raw.join_grace, defaults.join_grace),
+        join_grace: duration_or_default(raw.join_grace, defaults.join_grace),
         max_removals: raw.max_removals.unwrap_or(defaults.max_removals),
         symmetric: raw.symmetric.unwrap_or(defaults.symmetric),
         source: raw.source.as_ref().map(|raw| GitSource {
             url: raw.url.clone(),
             branch: raw.branch.clone().unwrap_or_else(|| defaults::SOURCE_BRANCH.into()),
             path: raw.path.clone().unwrap_or_default(),
-            interval: duration_or(raw.interval, defaults::SOURCE_INTERVAL),
+            interval: duration_or_default(raw.interval, defaults::SOURCE_INTERVAL),
             webhook: raw.webhook.as_ref().map(|webhook| secret_file(&webhook.secret)),
-            report: raw.report.as_ref().map(|raw| resolve_report_target(name, raw)),
+            report: raw.report.as_ref().map(|raw| resolve_forge_report_settings(name, raw)),
         }),
         placement: raw.placement.unwrap_or(defaults.placement),
         scoring: raw.scoring.unwrap_or(defaults.scoring),
@@ -271,8 +276,8 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         drift_policy: raw.drift_policy.unwrap_or(defaults.drift_policy),
         change_windows: raw.change_windows.iter().flatten().map(resolve_change_window).collect(),
         confirmation: raw.confirmation.as_ref().map(|raw| CommitConfirmation {
-            deadline: duration_or(raw.deadline, CommitConfirmation::DEFAULT_DEADLINE),
-            stable: duration_or(raw.stable, CommitConfirmation::DEFAULT_STABLE_TIME),
+            deadline: duration_or_default(raw.deadline, CommitConfirmation::DEFAULT_DEADLINE),
+            stable: duration_or_default(raw.stable, CommitConfirmation::DEFAULT_HEALTHY_DURATION),
             by: raw.by.unwrap_or_default(),
         }),
         // `resolve` fills in the signatures, because each rule needs its source location.
@@ -289,7 +294,7 @@ fn resolve_change_window(raw: &RawChangeWindow) -> ChangeWindow {
     }
 }
 
-fn resolve_signature_rules(doc: &Doc, raw: &RawCluster, files: &[&SourceFile]) -> Vec<SignatureRule> {
+fn resolve_signature_rules(doc: &ManifestDoc, raw: &RawCluster, files: &[&SourceFile]) -> Vec<SignatureRule> {
     let file = files.get(doc.file).map_or(String::new(), |file| file.path.clone());
     let mut rules = Vec::new();
     for (index, raw) in raw.signatures.iter().flatten().enumerate() {
@@ -312,13 +317,13 @@ fn secret_file(raw: &RawSecretFile) -> SecretFile {
     SecretFile { file: raw.file.clone() }
 }
 
-fn resolve_report_target(cluster_name: &str, raw: &RawReport) -> ForgeReportTarget {
-    ForgeReportTarget {
+fn resolve_forge_report_settings(cluster_name: &str, raw: &RawReport) -> ForgeStatusDestination {
+    ForgeStatusDestination {
         provider: raw.provider,
         url: raw.url.clone().or_else(|| raw.provider.default_url().map(str::to_owned)).unwrap_or_default(),
         project: raw.project.clone(),
         token: secret_file(&raw.token),
-        context: raw.context.clone().unwrap_or_else(|| defaults::report_context(cluster_name)),
+        context: raw.context.clone().unwrap_or_else(|| defaults::commit_status_context(cluster_name)),
         target_url: raw.target_url.clone(),
         ca: raw.ca.clone(),
     }
@@ -329,17 +334,17 @@ pub fn lease_timing(cluster: &RawCluster) -> LeaseTiming {
     let defaults = LeaseTiming::DEFAULT;
     let Some(raw) = &cluster.watchdog else { return defaults };
     LeaseTiming {
-        lease_ttl: duration_or(raw.lease_ttl, defaults.lease_ttl),
-        self_stop_after: duration_or(raw.self_stop_after, defaults.self_stop_after),
-        stop_budget: duration_or(raw.stop_budget, defaults.stop_budget),
-        timeout: duration_or(raw.timeout, defaults.timeout),
-        reset_latency: duration_or(raw.reset_latency, defaults.reset_latency),
-        margin: duration_or(raw.margin, defaults.margin),
+        lease_ttl: duration_or_default(raw.lease_ttl, defaults.lease_ttl),
+        self_stop_after: duration_or_default(raw.self_stop_after, defaults.self_stop_after),
+        stop_budget: duration_or_default(raw.stop_budget, defaults.stop_budget),
+        timeout: duration_or_default(raw.timeout, defaults.timeout),
+        reset_latency: duration_or_default(raw.reset_latency, defaults.reset_latency),
+        margin: duration_or_default(raw.margin, defaults.margin),
         drift_ppm: raw.drift_ppm.unwrap_or(defaults.drift_ppm),
     }
 }
 
-fn resolve_node(doc: &Doc, raw: &RawNode) -> NodeDefinition {
+fn resolve_node(doc: &ManifestDoc, raw: &RawNode) -> NodeDefinition {
     NodeDefinition {
         role: raw.role(),
         connection: raw.connection.as_ref().map(resource_id),
@@ -360,10 +365,10 @@ pub fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
     FencingDevice {
         params: string_map(&raw.params),
         targets: string_map(&raw.targets).into_iter().map(|(node, plug)| (NodeId::new(node), plug)).collect(),
-        timeout: duration_or(raw.timeout, defaults.timeout),
-        delay: duration_or(raw.delay, defaults.delay),
+        timeout: duration_or_default(raw.timeout, defaults.timeout),
+        delay: duration_or_default(raw.delay, defaults.delay),
         retries: raw.retries.unwrap_or(defaults.retries),
-        check: duration_or(raw.check, defaults.check),
+        check: duration_or_default(raw.check, defaults.check),
         // `check::secret_refs` fills in the secrets.
         ..defaults
     }
@@ -409,7 +414,12 @@ fn resolve_mount(raw: &RawMount) -> BundleMount {
 
 /// Converts a Resource document to the model. Returns `None` only for an invalid agent name, which the schema check has
 /// already refused.
-fn resolve_resource(raw: &RawResource, settings: &SettingsChain, cluster: &Cluster, rank: u32) -> Option<Resource> {
+fn resolve_resource(
+    raw: &RawResource,
+    settings: &InheritedSettingsChain,
+    cluster: &Cluster,
+    rank: u32,
+) -> Option<Resource> {
     Some(Resource {
         params: string_map(&raw.params),
         utilization: number_map(&raw.utilization),
@@ -422,7 +432,7 @@ fn resolve_resource(raw: &RawResource, settings: &SettingsChain, cluster: &Clust
 
 /// Builds a [`Resource`] with all inheritable settings resolved. Fields that cannot be inherited, such as `params`,
 /// have their defaults.
-fn resource_with_inherited_settings(agent: AgentRef, settings: &SettingsChain, cluster: &Cluster) -> Resource {
+fn resource_with_inherited_settings(agent: AgentRef, settings: &InheritedSettingsChain, cluster: &Cluster) -> Resource {
     let fencing_enabled = cluster.fencing.enabled;
     let defaults = Resource::new(agent);
     let requires = defaults::requires(fencing_enabled);
@@ -432,18 +442,18 @@ fn resource_with_inherited_settings(agent: AgentRef, settings: &SettingsChain, c
             threshold: settings.failure_threshold().unwrap_or(defaults.failure.threshold),
             timeout: settings.failure_timeout().unwrap_or(defaults.failure.timeout),
         },
-        stickiness: settings.first_configured(|inherited| inherited.stickiness).unwrap_or(defaults.stickiness),
-        priority: settings.first_configured(|inherited| inherited.priority).unwrap_or(defaults.priority),
-        target_role: settings.first_configured(|inherited| inherited.target_role).unwrap_or(defaults.target_role),
-        managed: settings.first_configured(|inherited| inherited.managed).unwrap_or(defaults.managed),
-        maintenance: settings.first_configured(|inherited| inherited.maintenance).unwrap_or(defaults.maintenance),
-        requires: settings.first_configured(|inherited| inherited.requires).unwrap_or(requires),
+        stickiness: settings.first_configured_value(|inherited| inherited.stickiness).unwrap_or(defaults.stickiness),
+        priority: settings.first_configured_value(|inherited| inherited.priority).unwrap_or(defaults.priority),
+        target_role: settings.first_configured_value(|inherited| inherited.target_role).unwrap_or(defaults.target_role),
+        managed: settings.first_configured_value(|inherited| inherited.managed).unwrap_or(defaults.managed),
+        maintenance: settings.first_configured_value(|inherited| inherited.maintenance).unwrap_or(defaults.maintenance),
+        requires: settings.first_configured_value(|inherited| inherited.requires).unwrap_or(requires),
         quorum_loss: settings.quorum_loss().unwrap_or(cluster.quorum_loss),
-        migratable: settings.first_configured(|inherited| inherited.migratable).unwrap_or(defaults.migratable),
+        migratable: settings.first_configured_value(|inherited| inherited.migratable).unwrap_or(defaults.migratable),
         multiple_active: settings
-            .first_configured(|inherited| inherited.multiple_active)
+            .first_configured_value(|inherited| inherited.multiple_active)
             .unwrap_or(defaults.multiple_active),
-        influence: settings.first_configured(|inherited| inherited.influence).unwrap_or(defaults.influence),
+        influence: settings.first_configured_value(|inherited| inherited.influence).unwrap_or(defaults.influence),
         ..defaults
     }
 }
@@ -451,7 +461,7 @@ fn resource_with_inherited_settings(agent: AgentRef, settings: &SettingsChain, c
 /// The settings of a resource's operations. Start, stop and monitor are always included; other operations only if they
 /// are configured.
 fn resource_operations(
-    settings: &SettingsChain,
+    settings: &InheritedSettingsChain,
     agent: &AgentRef,
     fencing_enabled: bool,
 ) -> BTreeMap<OpName, OperationSettings> {
@@ -483,9 +493,9 @@ fn resource_operations(
             interval: if defaults.interval.is_zero() {
                 defaults.interval
             } else {
-                duration_or(interval, defaults.interval)
+                duration_or_default(interval, defaults.interval)
             },
-            timeout: duration_or(
+            timeout: duration_or_default(
                 configured_operation.as_ref().and_then(|operation| operation.timeout),
                 defaults.timeout,
             ),
@@ -522,7 +532,7 @@ fn resolve_clone(raw: &RawClone, rank: u32) -> CloneSpec {
 fn resolve_orders(tree: &DocumentTree) -> BTreeMap<String, Order> {
     let mut orders = BTreeMap::new();
     for (doc, raw) in tree.orders() {
-        constraint_sets::insert_numbered(&mut orders, &doc.name, constraints::order_pairs(raw));
+        constraint_sets::insert_with_numbered_names(&mut orders, &doc.name, constraints::expand_order_to_pairs(raw));
     }
     orders
 }
@@ -530,10 +540,10 @@ fn resolve_orders(tree: &DocumentTree) -> BTreeMap<String, Order> {
 fn resolve_colocations(tree: &DocumentTree, spec: &Spec) -> BTreeMap<String, Colocation> {
     let mut colocations = BTreeMap::new();
     for (doc, raw) in tree.colocations() {
-        constraint_sets::insert_numbered(
+        constraint_sets::insert_with_numbered_names(
             &mut colocations,
             &doc.name,
-            constraints::colocation_pairs(raw, |dependent| spec.influence_of(dependent)),
+            constraints::expand_colocation_to_pairs(raw, |dependent| spec.influence_of(dependent)),
         );
     }
     colocations

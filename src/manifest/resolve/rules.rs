@@ -3,7 +3,7 @@
 //! A [`RawRule`] becomes a [`Rule`] if it is valid. A rule must set exactly one kind of condition, such as `all` or
 //! `key`. A comparison needs an operator, and a value if that operator takes one.
 
-use crate::document::Doc;
+use crate::document::ManifestDoc;
 use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawCalendar, RawRule};
 use crate::yaml::tree::SourceSpan;
@@ -58,7 +58,7 @@ fn calendar_ranges(raw: &RawCalendar) -> impl Iterator<Item = (Field, CalendarRa
 }
 
 /// Checks the rule at this path below `spec`.
-pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
+pub fn check(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
     let forms = [
         ("all", raw.all.is_some()),
         ("any", raw.any.is_some()),
@@ -104,7 +104,7 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport
 }
 
 /// Checks that a rule with `key` has an operator, and a value if and only if the operator needs one.
-fn check_comparison(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
+fn check_comparison(doc: &ManifestDoc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
     let Some(operator) = raw.operator else {
         let message = "`operator` is missing in a rule";
         let help = "such as `operator: Equal`".to_owned();
@@ -126,6 +126,6 @@ fn check_comparison(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut Findin
     }
 }
 
-fn field_span(doc: &Doc, rule_path: &[&str], field: &str) -> SourceSpan {
+fn field_span(doc: &ManifestDoc, rule_path: &[&str], field: &str) -> SourceSpan {
     doc.span(&[rule_path, &[field]].concat())
 }

@@ -80,7 +80,7 @@ impl<'a> ResourceTopology<'a> {
 
     /// The name of a resource, and the names of its group, clone and bundle. A constraint on any of them applies to the
     /// resource.
-    pub fn self_and_containers<'n>(&self, resource: &'n str) -> Vec<&'n str>
+    pub fn resource_and_containers<'n>(&self, resource: &'n str) -> Vec<&'n str>
     where
         'a: 'n,
     {

@@ -86,7 +86,7 @@ impl ManifestSchemas {
     pub fn resolve_ref<'a>(&'a self, mut schema: &'a Value) -> &'a Value {
         // Eight steps are enough: the types never nest references deeper.
         for _ in 0..8 {
-            if let Some(definition) = referenced_name(schema).and_then(|name| self.definitions.get(name)) {
+            if let Some(definition) = referenced_definition_name(schema).and_then(|name| self.definitions.get(name)) {
                 schema = definition;
             } else if let Some([only_choice]) = schema["anyOf"].as_array().map(Vec::as_slice) {
                 schema = only_choice;
@@ -102,12 +102,12 @@ impl ManifestSchemas {
 pub fn json_schemas() -> BTreeMap<String, Value> {
     let mut schemas = ManifestSchemas::generate();
     for (name, definition) in &mut schemas.definitions {
-        if !OVERLAY_DEFINITIONS.contains(&name.as_str()) {
+        if !OVERLAY_SCHEMA_NAMES.contains(&name.as_str()) {
             allow_variable_references(definition);
         }
     }
     schemas.definitions.insert(
-        VARIABLE_REFERENCE.into(),
+        VARIABLE_REFERENCE_SCHEMA_NAME.into(),
         json!({ "description": "A variable of an Overlay.", "type": "string", "pattern": "\\$\\{" }),
     );
     let dialect = "https://json-schema.org/draft/2020-12/schema";
@@ -138,7 +138,7 @@ fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Ma
         match value {
             Value::Object(fields) => {
                 if let Some((name, definition)) =
-                    referenced_name(value).and_then(|name| definitions.get_key_value(name))
+                    referenced_definition_name(value).and_then(|name| definitions.get_key_value(name))
                     && reached_definitions.insert(name.clone(), definition.clone()).is_none()
                 {
                     queue.push(definition);
@@ -153,14 +153,14 @@ fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Ma
 }
 
 /// The name of the definition in a schema's `$ref`.
-fn referenced_name(schema: &Value) -> Option<&str> {
+fn referenced_definition_name(schema: &Value) -> Option<&str> {
     schema.get("$ref")?.as_str()?.strip_prefix("#/$defs/")
 }
 
 /// The name of the definition for a reference to a variable (`${name}`).
-const VARIABLE_REFERENCE: &str = "Reference";
+const VARIABLE_REFERENCE_SCHEMA_NAME: &str = "Reference";
 /// Definitions that only Overlay documents use. Their own fields cannot contain variables.
-const OVERLAY_DEFINITIONS: [&str; 5] = ["RawOverlay", "RawVariable", "VariableType", "RawPatch", "RawTarget"];
+const OVERLAY_SCHEMA_NAMES: [&str; 5] = ["RawOverlay", "RawVariable", "VariableType", "RawPatch", "RawTarget"];
 
 /// Also allows `${name}` in place of a scalar or a list of scalars. Fields that accept any text need no change.
 fn allow_variable_references(schema: &mut Value) {
@@ -186,7 +186,7 @@ fn allow_variable_references(schema: &mut Value) {
     }
     if is_simple_value && !accepts_any_text {
         let description = fields.remove("description");
-        let reference = json!({ "$ref": format!("#/$defs/{VARIABLE_REFERENCE}") });
+        let reference = json!({ "$ref": format!("#/$defs/{VARIABLE_REFERENCE_SCHEMA_NAME}") });
         let mut wrapped_schema = json!({ "anyOf": [schema.take(), reference] });
         if let (Some(description), Value::Object(fields)) = (description, &mut wrapped_schema) {
             fields.insert("description".into(), description);
@@ -236,7 +236,7 @@ mod tests {
         let path = hafen_model::testing::repository_path("docs/manifests.md");
         let stored = std::fs::read_to_string(&path).unwrap();
         let (guide, _) = stored.split_once(GENERATED_MARKER).unwrap();
-        let current = super::super::reference::field_reference();
+        let current = super::super::reference::field_reference_markdown();
         assert!(current.len() > 10_000, "the tables are nearly empty");
         expect_file![path].assert_eq(&format!("{guide}{GENERATED_MARKER}{current}"));
     }

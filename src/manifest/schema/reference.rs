@@ -4,22 +4,22 @@
 //! each described value of an enum. The descriptions are the doc comments of the types, so each field is described
 //! once. The fields that several kinds inherit have a table of their own.
 //!
-//! Invariant: a cell has at most [`MAX_SENTENCES`] sentences.
+//! Invariant: a cell has at most [`MAX_SENTENCES_PER_CELL`] sentences.
 
 use super::json_schema::ManifestSchemas;
 use hafen_model::Kind;
 use serde_json::{Map, Value};
 
 /// The fields that a Resource, a Group, a Clone, a Bundle and the Cluster's `defaults` share.
-const INHERITED_DEFINITION: &str = "RawDefaults";
+const INHERITED_FIELDS_SCHEMA_NAME: &str = "RawDefaults";
 /// The maximum number of sentences in one table cell. Longer explanations belong in the prose of `docs/manifests.md`.
-const MAX_SENTENCES: usize = 2;
+const MAX_SENTENCES_PER_CELL: usize = 2;
 const MAX_LINE_WIDTH: usize = 120;
 
 /// The tables of all kinds, and the table of inherited fields.
-pub fn field_reference() -> String {
+pub fn field_reference_markdown() -> String {
     let schemas = ManifestSchemas::generate();
-    let inherited_schema = schemas.definition(INHERITED_DEFINITION);
+    let inherited_schema = schemas.definition(INHERITED_FIELDS_SCHEMA_NAME);
     let mut text = String::from("\n### All kinds\n");
     text += &FieldTable::build(&schemas, "metadata.", schemas.definition("RawMetadata")).to_markdown();
     for kind in Kind::ALL {
@@ -44,7 +44,7 @@ struct FieldTable<'a> {
 
 impl<'a> FieldTable<'a> {
     fn build(schemas: &'a ManifestSchemas, prefix: &str, object: &'a Value) -> Self {
-        let inherited_schema = schemas.definition(INHERITED_DEFINITION);
+        let inherited_schema = schemas.definition(INHERITED_FIELDS_SCHEMA_NAME);
         let mut table =
             Self { schemas, inherited_schema, ancestors: Vec::new(), rows: String::new(), has_inherited_fields: false };
         table.add_object(prefix, object);
@@ -64,7 +64,7 @@ impl<'a> FieldTable<'a> {
     }
 
     fn add_row(&mut self, field: &str, meaning: &str) {
-        assert!(count_sentences(meaning) <= MAX_SENTENCES, "shorten the doc comment of {field}: {meaning}");
+        assert!(count_sentences(meaning) <= MAX_SENTENCES_PER_CELL, "shorten the doc comment of {field}: {meaning}");
         self.rows += &format!("| {field} | {} |\n", meaning.replace('|', "\\|"));
     }
 
@@ -76,7 +76,7 @@ impl<'a> FieldTable<'a> {
         }
         self.ancestors.push(object);
         let can_inherit = prefix.is_empty() && !std::ptr::eq(self.inherited_schema, object);
-        let common_schema = self.common_object_schema(fields);
+        let common_schema = self.schema_shared_by_all_fields(fields);
         for (name, schema) in fields {
             if can_inherit && self.inherited_schema["properties"].get(name).is_some() {
                 self.has_inherited_fields = true;
@@ -149,7 +149,7 @@ impl<'a> FieldTable<'a> {
 
     /// The object schema that all these fields have in common, if any. For example, all fields of `operations` have the
     /// same schema.
-    fn common_object_schema(&self, fields: &'a Map<String, Value>) -> Option<&'a Value> {
+    fn schema_shared_by_all_fields(&self, fields: &'a Map<String, Value>) -> Option<&'a Value> {
         let mut elements = fields.values().map(|field| self.element_schema(field).0);
         let first = elements.next()?;
         let is_common =

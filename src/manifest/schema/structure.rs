@@ -26,9 +26,9 @@ pub fn check(
     root: &YamlNode,
     report: &mut FindingReport,
 ) -> bool {
-    let skips_typo_warnings = root.kind() == Some(Kind::Overlay);
+    let suppresses_typo_warnings = root.kind() == Some(Kind::Overlay);
     let mut checker =
-        SchemaChecker { schemas, file, report, is_valid: true, skips_typo_warnings, confusable_char: None };
+        SchemaChecker { schemas, file, report, is_valid: true, suppresses_typo_warnings, confusable_char: None };
     checker.check_node(schema, root, "");
     checker.is_valid
 }
@@ -58,7 +58,7 @@ struct SchemaChecker<'a, 'r> {
     /// Whether the current strings are exempt from the warnings about confusable characters and continued lines. This
     /// is true in `annotations`, which no agent reads, and in an Overlay, whose strings are checked where they are
     /// used.
-    skips_typo_warnings: bool,
+    suppresses_typo_warnings: bool,
     /// A confusable character, such as a no-break space, in the current key or value. It is cleared once a finding has
     /// mentioned it.
     confusable_char: Option<ConfusableChar>,
@@ -74,14 +74,20 @@ impl SchemaChecker<'_, '_> {
     }
 
     fn scan_for_confusable_char(&mut self, text: &str) {
-        self.confusable_char = if self.skips_typo_warnings { None } else { text::first_confusable(text) };
+        self.confusable_char = if self.suppresses_typo_warnings { None } else { text::first_confusable(text) };
     }
 
     /// Warns of a confusable character in the current key or value, unless another finding has already mentioned it.
     fn report_confusable_char(&mut self, field: &str, span: SourceSpan) {
         if let Some(confusable_char) = self.confusable_char.take() {
             let help = "type it anew".to_owned();
-            self.report.add(Code::OddCharacter, self.file, span, format!("in `{field}` {confusable_char}"), Some(help));
+            self.report.add(
+                Code::ConfusableCharacter,
+                self.file,
+                span,
+                format!("in `{field}` {confusable_char}"),
+                Some(help),
+            );
         }
     }
 
@@ -101,13 +107,13 @@ impl SchemaChecker<'_, '_> {
     /// Warns if an unquoted scalar continues on the next line, and that line looks like a field without the space after
     /// its colon (`user:root`).
     fn report_field_read_as_continuation(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
-        if self.skips_typo_warnings || !scalar.is_plain || span.line == span.end_line {
+        if self.suppresses_typo_warnings || !scalar.is_plain || span.line == span.end_line {
             return;
         }
-        if let Some((key, value)) = scalar.text.split_whitespace().skip(1).find_map(split_unspaced_field) {
+        if let Some((key, value)) = scalar.text.split_whitespace().skip(1).find_map(split_key_value_without_space) {
             let message = format!("`{field}` goes on in the next line, and `{key}:{value}` is a part of it");
             let help = format!("write `{key}: {value}` with the indentation of `{field}`, or put the text in quotes");
-            self.report.add(Code::SwallowedLine, self.file, span, message, Some(help));
+            self.report.add(Code::FieldReadAsContinuation, self.file, span, message, Some(help));
         }
     }
 
@@ -142,7 +148,7 @@ impl SchemaChecker<'_, '_> {
                     if expects_lists && let Some(texts) = scalar_texts(items) {
                         let message = format!("`{field}` must be a list of lists, not a list of words");
                         let help = format!("write `[[{}]]`", texts.join(", "));
-                        return self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
+                        return self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
                     }
                     for item in items {
                         self.check_node(items_schema, item, field);
@@ -151,15 +157,15 @@ impl SchemaChecker<'_, '_> {
                 (Some("string"), YamlValue::Scalar(scalar)) => self.check_string(schema, scalar, node.span, field),
                 (Some("integer"), YamlValue::Scalar(scalar)) => self.check_integer(schema, scalar, node.span, field),
                 (Some("boolean"), YamlValue::Scalar(scalar)) => self.check_boolean(scalar, node.span, field),
-                (Some("string"), _) if format_of(schema) == "hafen-param" => {
+                (Some("string"), _) if string_format_of(schema) == "hafen-param" => {
                     let message = format!("`{field}` must be a string, not {}", describe_type(node));
                     let help = "write it as one string, in the form that the agent expects".to_owned();
-                    self.add_finding(Code::NotAString, node.head_span(), message, Some(help));
+                    self.add_finding(Code::NotAString, node.short_span(), message, Some(help));
                 }
                 (Some("object"), YamlValue::Scalar(scalar)) if schema.pointer("/properties/resource").is_some() => {
                     let message = format!("`{field}` must be a map, not {}", describe_type(node));
                     let help = format!("write `{{ resource: {} }}`", scalar.text);
-                    self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
+                    self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
                 }
                 // The user wrote the secret itself instead of `{ file: PATH }`. That secret is now exposed in git, so
                 // the help says to create a new one.
@@ -169,7 +175,7 @@ impl SchemaChecker<'_, '_> {
                         "write the secret to a file on the nodes and name it: `{field}: {{ file: /etc/hafen/secrets/NAME }}`; \
                          a committed secret is no longer secret: create a new one"
                     );
-                    self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
+                    self.add_finding(Code::WrongType, node.short_span(), message, Some(help));
                 }
                 // The schema names no single type. That is the case for the values of variables and patches, which
                 // `overlay` checks when it applies them.
@@ -181,8 +187,8 @@ impl SchemaChecker<'_, '_> {
 
     fn report_wrong_type(&mut self, expected: &str, node: &YamlNode, field: &str) {
         let (expected, help) = match expected {
-            "object" => ("a map", help_for_map(node)),
-            "array" => ("a list", help_for_list(node)),
+            "object" => ("a map", help_when_map_expected(node)),
+            "array" => ("a list", help_when_list_expected(node)),
             "integer" => ("a whole number", None),
             "boolean" => ("`true` or `false`", None),
             "string" => ("a string", None),
@@ -190,7 +196,7 @@ impl SchemaChecker<'_, '_> {
         };
         let field = if field.is_empty() { "the document".to_owned() } else { format!("`{field}`") };
         let message = format!("{field} must be {expected}, not {}", describe_type(node));
-        self.add_finding(Code::WrongType, node.head_span(), message, help);
+        self.add_finding(Code::WrongType, node.short_span(), message, help);
     }
 
     /// Checks a value against the `anyOf` branch that has the value's type. In hafen's schemas, no two branches have
@@ -212,17 +218,17 @@ impl SchemaChecker<'_, '_> {
             let key = entry.key.text.as_str();
             self.scan_for_confusable_char(key);
             if let Some(schema) = properties.get(key) {
-                let skips_typo_warnings = self.skips_typo_warnings;
-                self.skips_typo_warnings |= key == "annotations";
+                let suppresses_typo_warnings = self.suppresses_typo_warnings;
+                self.suppresses_typo_warnings |= key == "annotations";
                 self.check_node(schema, &entry.value, key);
-                self.skips_typo_warnings = skips_typo_warnings;
+                self.suppresses_typo_warnings = suppresses_typo_warnings;
             } else if let Some(schema) = additional_schema {
                 self.check_map_key(entry);
                 self.report_confusable_char(key, entry.key_span);
                 self.check_node(schema, &entry.value, key);
             } else {
                 let known_fields: Vec<&str> = properties.keys().map(String::as_str).collect();
-                let help = match split_unspaced_field(key) {
+                let help = match split_key_value_without_space(key) {
                     Some((key, value)) => format!("write `{key}: {value}`"),
                     None => did_you_mean(key, known_fields.iter().copied())
                         .unwrap_or_else(|| format!("the fields here are {}", backticked_list(&known_fields))),
@@ -239,7 +245,7 @@ impl SchemaChecker<'_, '_> {
         let required = schema.get("required").and_then(Json::as_array).map_or(&[][..], Vec::as_slice);
         for key in required.iter().filter_map(Json::as_str).filter(|key| node.get(key).is_none()) {
             let context = if field.is_empty() { "this document".to_owned() } else { format!("`{field}`") };
-            self.add_finding(Code::MissingField, node.head_span(), format!("`{key}` is missing in {context}"), None);
+            self.add_finding(Code::MissingField, node.short_span(), format!("`{key}` is missing in {context}"), None);
         }
     }
 
@@ -249,13 +255,13 @@ impl SchemaChecker<'_, '_> {
         if entry.key.text.len() > 1
             && let Some(meaning) = entry.key.yaml11_meaning()
         {
-            self.report_yaml11(&entry.key, entry.key_span, meaning);
+            self.report_yaml11_ambiguity(&entry.key, entry.key_span, meaning);
         } else if entry.key.text.is_empty() {
             self.add_finding(Code::BadName, entry.key_span, "a key is empty".into(), None);
         }
     }
 
-    fn report_yaml11(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: Yaml11Meaning) {
+    fn report_yaml11_ambiguity(&mut self, scalar: &YamlScalar, span: SourceSpan, meaning: Yaml11Meaning) {
         let message = format!("`{}` is {meaning} in YAML 1.1 and something else in 1.2", scalar.text);
         let help = if meaning == Yaml11Meaning::Boolean {
             format!("write `\"{}\"` for the text, or `true` or `false`", scalar.text)
@@ -283,9 +289,9 @@ impl SchemaChecker<'_, '_> {
     }
 
     fn check_string(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
-        let format = format_of(schema);
+        let format = string_format_of(schema);
         if let Some(meaning) = scalar.yaml11_meaning() {
-            return self.report_yaml11(scalar, span, meaning);
+            return self.report_yaml11_ambiguity(scalar, span, meaning);
         }
         let resolved = scalar.resolve();
         if resolved != ResolvedScalar::Str {
@@ -313,7 +319,7 @@ impl SchemaChecker<'_, '_> {
 
     fn check_integer(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         if let Some(meaning) = scalar.yaml11_meaning() {
-            return self.report_yaml11(scalar, span, meaning);
+            return self.report_yaml11_ambiguity(scalar, span, meaning);
         }
 
         let is_unsigned = schema.get("format").and_then(Json::as_str) == Some("uint32");
@@ -362,7 +368,7 @@ impl SchemaChecker<'_, '_> {
 }
 
 /// Splits `key:value`, a field that lacks the space after its colon. Returns `None` for anything else, including URLs.
-fn split_unspaced_field(text: &str) -> Option<(&str, &str)> {
+fn split_key_value_without_space(text: &str) -> Option<(&str, &str)> {
     let (key, value) = text.split_once(':')?;
     let is_key = key.starts_with(char::is_alphabetic) && is_valid_name(key);
     (is_key && !value.is_empty() && !value.starts_with('/')).then_some((key, value))
@@ -379,7 +385,7 @@ fn has_type(node: &YamlNode, type_name: Option<&str>) -> bool {
     type_name == Some(node_type)
 }
 
-fn format_of(schema: &Json) -> &str {
+fn string_format_of(schema: &Json) -> &str {
     schema.get("format").and_then(Json::as_str).unwrap_or_default()
 }
 
@@ -416,7 +422,7 @@ fn describe_scalar(resolved: ResolvedScalar) -> &'static str {
 
 /// The help text for a scalar where a map is expected. It applies to mistyped fields such as `a = b` or `a:b`, which
 /// YAML reads as one string.
-fn help_for_map(node: &YamlNode) -> Option<String> {
+fn help_when_map_expected(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.contains([':', '=']) => {
             Some("write `KEY: VALUE`, with a space behind the `:`".to_owned())
@@ -426,7 +432,7 @@ fn help_for_map(node: &YamlNode) -> Option<String> {
 }
 
 /// The help text for a scalar where a list is expected.
-fn help_for_list(node: &YamlNode) -> Option<String> {
+fn help_when_list_expected(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.starts_with('-') => {
             Some("write a space behind every `-`".to_owned())

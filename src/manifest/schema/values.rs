@@ -69,9 +69,9 @@ parsed_string_type!(
     "^[0-9]+(MiB|GiB|TiB)$",
     str::parse
 );
-parsed_string_type!(RawName(String), "hafen-name", NAME_PATTERN, accept_any);
+parsed_string_type!(RawName(String), "hafen-name", NAME_PATTERN, parse_as_unchanged_string);
 parsed_string_type!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", str::parse);
-parsed_string_type!(RawString(String), "hafen-param", "^", accept_any);
+parsed_string_type!(RawString(String), "hafen-param", "^", parse_as_unchanged_string);
 
 parsed_string_type!(
     #[derive(Copy)]
@@ -95,7 +95,7 @@ parsed_string_type!(
 );
 
 /// The parser for types that hold their text unchanged.
-fn accept_any(text: &str) -> Result<String, Infallible> {
+fn parse_as_unchanged_string(text: &str) -> Result<String, Infallible> {
     Ok(text.to_owned())
 }
 
@@ -147,13 +147,15 @@ pub struct RawWeight(pub u32);
 
 /// The keyword for the highest weight of a constraint. Only a constraint that forbids the node takes precedence over
 /// this weight.
-const INFINITE_KEYWORD: &str = "Infinite";
+const INFINITE_WEIGHT_KEYWORD: &str = "Infinite";
 
 impl<'de> Deserialize<'de> for RawWeight {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = serde_json::Value::deserialize(deserializer)?;
         let number = match &value {
-            serde_json::Value::String(text) => (text == INFINITE_KEYWORD).then_some(Score::INFINITY.value() as u32),
+            serde_json::Value::String(text) => {
+                (text == INFINITE_WEIGHT_KEYWORD).then_some(Score::INFINITY.value() as u32)
+            }
             other => other.as_u64().and_then(|number| u32::try_from(number).ok()),
         };
         number.map(RawWeight).ok_or_else(|| serde::de::Error::custom("not a weight"))
@@ -163,5 +165,5 @@ inline_schema!(
     RawWeight,
     json_schema!({ "anyOf": [
             { "type": "integer", "minimum": 0, "maximum": 999_999 },
-            { "type": "string", "enum": [INFINITE_KEYWORD] }    ] })
+            { "type": "string", "enum": [INFINITE_WEIGHT_KEYWORD] }    ] })
 );

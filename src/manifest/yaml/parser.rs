@@ -6,7 +6,7 @@
 //! Invariants: a document with a finding is marked as broken, but its readable part is kept, so that other documents
 //! can still refer to its name. After an error, reading continues at the next `---`, so one error does not hide the
 //! following documents. Depth, size, aliases and the number of errors are limited. No recursion is deeper than
-//! [`MAX_DEPTH`].
+//! [`MAX_NESTING_DEPTH`].
 //!
 //! Deliberately absent: the meaning of the values (`scalar`, `structure`), and the causes of syntax errors
 //! (`syntax_errors`).
@@ -24,19 +24,19 @@ use std::collections::BTreeMap;
 
 /// The maximum nesting depth of lists and maps. Typical manifests need about five levels. A much deeper document is a
 /// mistake, or an attempt to overflow the stack of a recursive function.
-pub const MAX_DEPTH: usize = 32;
+pub const MAX_NESTING_DEPTH: usize = 32;
 /// The maximum size of a manifest file.
 pub const MAX_FILE_BYTES: usize = hafen_model::git::files::MAX_FILE_BYTES as usize;
 /// The prefixes of git's merge conflict markers. `=======` is left out, because it can also occur in a valid string.
 const CONFLICT_MARKERS: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
 /// The maximum number of bytes of memory that anchors and aliases may take in one file. Without a limit, a few lines
 /// could become gigabytes.
-const MAX_ALIAS_BYTES: usize = 16 << 20;
+const MAX_ALIAS_EXPANSION_BYTES: usize = 16 << 20;
 /// The estimated memory of one YAML node, not counting its text.
-const VALUE_OVERHEAD_BYTES: usize = 64;
+const YAML_NODE_OVERHEAD_BYTES: usize = 64;
 /// The maximum number of keys in one map, because keys are searched linearly. Agents have at most about a hundred
 /// parameters.
-const MAX_KEYS: usize = 2_000;
+const MAX_KEYS_PER_MAP: usize = 2_000;
 /// The number of syntax errors after which the rest of a file is skipped. More errors would not help the user, and each
 /// one restarts the parser.
 const MAX_SYNTAX_ERRORS: usize = 20;
@@ -69,14 +69,14 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
         builder.report_syntax_error(&error, report);
         if error_count == MAX_SYNTAX_ERRORS {
             let message = "too many syntax errors; the rest of the file was not read";
-            report.add(Code::LimitExceeded, file, builder.last_span, message, None);
+            report.add(Code::LimitExceeded, file, builder.last_event_span, message, None);
             break;
         }
-        let Some((offset, line_offset)) = builder.next_document_after(&error, rest) else {
+        let Some((offset, line_offset)) = builder.next_document_after_error(&error, rest) else {
             break;
         };
         rest = &rest[offset..];
-        builder = builder.restart_at(line_offset);
+        builder = builder.restart_after_lines(line_offset);
     }
     documents
 }
@@ -110,7 +110,7 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
         // Point the finding at the first byte that is not valid UTF-8. In a damaged UTF-16 file, that is the byte order
         // mark.
         let valid_len = std::str::from_utf8(bytes).map_or_else(|error| error.valid_up_to(), str::len);
-        let span = span_after(&String::from_utf8_lossy(&bytes[..valid_len]));
+        let span = span_of_next_char(&String::from_utf8_lossy(&bytes[..valid_len]));
         report.add(Code::NotText, file, span, "this byte is not UTF-8 text", None);
         return None;
     };
@@ -118,14 +118,14 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
     if let Some((offset, c)) = text.char_indices().find(|(_, c)| c.is_control() && !matches!(c, '\t' | '\n')) {
         let message = format!("the control character U+{:04X} is not allowed", c as u32);
         let help = if c == '\0' { None } else { Some(format!("write it in double quotes as \"\\u{:04x}\"", c as u32)) };
-        report.add(Code::NotText, file, span_after(&text[..offset]), message, help);
+        report.add(Code::NotText, file, span_of_next_char(&text[..offset]), message, help);
         return None;
     }
     Some(text)
 }
 
 /// The source span of the character that follows this text.
-fn span_after(before: &str) -> SourceSpan {
+fn span_of_next_char(before: &str) -> SourceSpan {
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) + 1;
     SourceSpan::in_line(line, column..column + 1)
@@ -141,7 +141,7 @@ struct OpenCollection {
 }
 enum CollectionContent {
     List(Vec<YamlNode>),
-    Map { entries: Vec<YamlEntry>, key_lines: BTreeMap<String, u32>, key: Option<PendingKey> },
+    Map { entries: Vec<YamlEntry>, line_number_by_key: BTreeMap<String, u32>, key: Option<PendingKey> },
 }
 
 /// A key whose value has not been read yet.
@@ -157,7 +157,7 @@ struct YamlTreeBuilder<'a> {
     text: &'a str,
     /// Whether the parser's input has its surrogate pair escapes masked (see `surrogates`). Scalars must then be
     /// unmasked.
-    masks_surrogates: bool,
+    has_masked_surrogates: bool,
     /// The number of lines before the parser's current input. It is above 0 once the parser has restarted after a
     /// syntax error.
     line_offset: u32,
@@ -166,48 +166,48 @@ struct YamlTreeBuilder<'a> {
     /// of them is an error.
     anchors: BTreeMap<usize, YamlNode>,
     /// The lowest anchor ID of the current document. Lower IDs belong to earlier documents.
-    first_document_anchor: usize,
+    current_document_first_anchor_id: usize,
     /// The estimated memory that the copies for anchors and aliases in this file have used so far.
-    alias_bytes: usize,
+    alias_expansion_bytes: usize,
     /// How many aliases of the file name an anchor of another document.
-    cross_document_aliases: usize,
+    cross_document_alias_count: usize,
     has_errors: bool,
     root: Option<YamlNode>,
-    last_span: SourceSpan,
-    /// By how many nesting levels the current node exceeds [`MAX_DEPTH`].
-    excess_depth: usize,
+    last_event_span: SourceSpan,
+    /// By how many nesting levels the current node exceeds [`MAX_NESTING_DEPTH`].
+    levels_beyond_max_depth: usize,
     /// A key at the top level of the document was repeated.
-    has_repeated_top_key: bool,
+    has_duplicate_top_level_key: bool,
 }
 
 impl<'a> YamlTreeBuilder<'a> {
-    fn new(file: usize, text: &'a str, masks_surrogates: bool) -> Self {
+    fn new(file: usize, text: &'a str, has_masked_surrogates: bool) -> Self {
         Self {
             file,
             text,
-            masks_surrogates,
+            has_masked_surrogates,
             line_offset: 0,
             open_collections: Vec::new(),
             anchors: BTreeMap::new(),
-            first_document_anchor: 0,
-            alias_bytes: 0,
-            cross_document_aliases: 0,
+            current_document_first_anchor_id: 0,
+            alias_expansion_bytes: 0,
+            cross_document_alias_count: 0,
             has_errors: false,
             root: None,
-            last_span: SourceSpan::default(),
-            excess_depth: 0,
-            has_repeated_top_key: false,
+            last_event_span: SourceSpan::default(),
+            levels_beyond_max_depth: 0,
+            has_duplicate_top_level_key: false,
         }
     }
 
     /// Creates a builder for the rest of the file, after the first `line_offset` lines. The counters for the alias
     /// limits carry over.
-    fn restart_at(self, line_offset: u32) -> Self {
+    fn restart_after_lines(self, line_offset: u32) -> Self {
         Self {
             line_offset,
-            alias_bytes: self.alias_bytes,
-            cross_document_aliases: self.cross_document_aliases,
-            ..Self::new(self.file, self.text, self.masks_surrogates)
+            alias_expansion_bytes: self.alias_expansion_bytes,
+            cross_document_alias_count: self.cross_document_alias_count,
+            ..Self::new(self.file, self.text, self.has_masked_surrogates)
         }
     }
 
@@ -215,9 +215,9 @@ impl<'a> YamlTreeBuilder<'a> {
     /// lines before it in the file.
     ///
     /// A line that begins with `---` always starts a new document, even after an error (YAML 1.2.2, section 9.1.2).
-    fn next_document_after(&self, error: &ScanError, parsed_text: &str) -> Option<(usize, u32)> {
+    fn next_document_after_error(&self, error: &ScanError, parsed_text: &str) -> Option<(usize, u32)> {
         let error_line = error.marker().line().max(1) as u32 - 1 + self.line_offset;
-        let last_read_line = self.last_span.line.max(1) - 1;
+        let last_read_line = self.last_event_span.line.max(1) - 1;
         let mut offset = 0;
         for (line, line_text) in (self.line_offset..).zip(parsed_text.split_inclusive('\n')) {
             // If the parser reports the error on a `---` line, the cause is in the document above. Parsing can resume
@@ -245,7 +245,7 @@ impl<'a> YamlTreeBuilder<'a> {
                 None => break Ok(()),
                 Some(Err(error)) => break Err(error),
                 Some(Ok((event, span))) => {
-                    self.last_span = self.convert_span(span);
+                    self.last_event_span = self.convert_span(span);
                     self.handle_event(event, report);
                 }
             }
@@ -258,7 +258,7 @@ impl<'a> YamlTreeBuilder<'a> {
         if result.is_err() || self.is_over_alias_limit() {
             self.has_errors = true;
             while let Some(collection) = self.open_collections.pop() {
-                let end = self.last_span;
+                let end = self.last_event_span;
                 self.close_collection(collection, end, report);
             }
             self.finish_document(true, documents);
@@ -268,18 +268,19 @@ impl<'a> YamlTreeBuilder<'a> {
 
     /// Whether anchors and aliases have used up their memory. Then the rest of the file is not read.
     fn is_over_alias_limit(&self) -> bool {
-        self.alias_bytes > MAX_ALIAS_BYTES
+        self.alias_expansion_bytes > MAX_ALIAS_EXPANSION_BYTES
     }
 
     /// Counts `size` bytes towards the memory limit for anchors and aliases. Returns false, and reports it once, if the
     /// limit is exceeded.
     fn reserve_alias_bytes(&mut self, size: usize, report: &mut FindingReport) -> bool {
         let was_over_limit = self.is_over_alias_limit();
-        self.alias_bytes = self.alias_bytes.saturating_add(size);
+        self.alias_expansion_bytes = self.alias_expansion_bytes.saturating_add(size);
         if self.is_over_alias_limit() && !was_over_limit {
-            let message = format!("anchors and aliases copy more than {} MiB in this file", MAX_ALIAS_BYTES >> 20);
+            let message =
+                format!("anchors and aliases copy more than {} MiB in this file", MAX_ALIAS_EXPANSION_BYTES >> 20);
             let help = "the rest of the file was not read; repeat less, or split the file".to_owned();
-            report.add(Code::LimitExceeded, self.file, self.last_span, message, Some(help));
+            report.add(Code::LimitExceeded, self.file, self.last_event_span, message, Some(help));
         }
         !self.is_over_alias_limit()
     }
@@ -292,7 +293,7 @@ impl<'a> YamlTreeBuilder<'a> {
             }
         }
         self.has_errors = false;
-        self.has_repeated_top_key = false;
+        self.has_duplicate_top_level_key = false;
     }
 
     fn convert_span(&self, parser_span: saphyr_parser::Span) -> SourceSpan {
@@ -307,14 +308,15 @@ impl<'a> YamlTreeBuilder<'a> {
     }
 
     fn handle_event(&mut self, parser_event: Event, report: &mut FindingReport) {
-        let event_span = self.last_span;
+        let event_span = self.last_event_span;
         match parser_event {
             Event::DocumentStart(_) => {
-                self.first_document_anchor = self.anchors.last_key_value().map_or(0, |(anchor_id, _)| anchor_id + 1);
+                self.current_document_first_anchor_id =
+                    self.anchors.last_key_value().map_or(0, |(anchor_id, _)| anchor_id + 1);
                 self.has_errors = false;
             }
             Event::Scalar(text, style, anchor_id, tag) => {
-                let text = if self.masks_surrogates {
+                let text = if self.has_masked_surrogates {
                     surrogates::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted)
                 } else {
                     text.into_owned()
@@ -324,23 +326,24 @@ impl<'a> YamlTreeBuilder<'a> {
                     let help = "no program can be given a text with it".to_owned();
                     report.add(Code::NotText, self.file, event_span, "the character U+0000 is not allowed", Some(help));
                 }
-                let is_plain = style == ScalarStyle::Plain && !self.is_string_tag(tag, report);
+                let is_plain = style == ScalarStyle::Plain && !self.check_tag_is_string(tag, report);
                 let scalar = YamlScalar { text, is_plain };
                 self.add_node(YamlNode { span: event_span, value: YamlValue::Scalar(scalar) }, anchor_id, report);
             }
             Event::Alias(anchor_id) => self.expand_alias(anchor_id, report),
             Event::SequenceStart(anchor_id, tag) => {
-                self.is_string_tag(tag, report);
+                self.check_tag_is_string(tag, report);
                 self.open_collection(anchor_id, CollectionContent::List(Vec::new()), report);
             }
             Event::MappingStart(anchor_id, tag) => {
-                self.is_string_tag(tag, report);
-                let map = CollectionContent::Map { entries: Vec::new(), key_lines: BTreeMap::new(), key: None };
+                self.check_tag_is_string(tag, report);
+                let map =
+                    CollectionContent::Map { entries: Vec::new(), line_number_by_key: BTreeMap::new(), key: None };
                 self.open_collection(anchor_id, map, report);
             }
             Event::SequenceEnd | Event::MappingEnd => {
-                if self.excess_depth > 0 {
-                    self.excess_depth -= 1;
+                if self.levels_beyond_max_depth > 0 {
+                    self.levels_beyond_max_depth -= 1;
                 } else if let Some(collection) = self.open_collections.pop() {
                     self.close_collection(collection, event_span, report);
                 }
@@ -350,20 +353,20 @@ impl<'a> YamlTreeBuilder<'a> {
     }
 
     fn open_collection(&mut self, anchor_id: usize, content: CollectionContent, report: &mut FindingReport) {
-        if self.excess_depth > 0 || self.open_collections.len() >= MAX_DEPTH {
-            if self.excess_depth == 0 {
+        if self.levels_beyond_max_depth > 0 || self.open_collections.len() >= MAX_NESTING_DEPTH {
+            if self.levels_beyond_max_depth == 0 {
                 self.has_errors = true;
-                let message = format!("more than {MAX_DEPTH} levels of nesting");
-                report.add(Code::LimitExceeded, self.file, self.last_span, message, None);
+                let message = format!("more than {MAX_NESTING_DEPTH} levels of nesting");
+                report.add(Code::LimitExceeded, self.file, self.last_event_span, message, None);
             }
-            self.excess_depth += 1;
+            self.levels_beyond_max_depth += 1;
             return;
         }
         let is_key = matches!(
             self.open_collections.last(),
             Some(OpenCollection { content: CollectionContent::Map { key: None, .. }, .. })
         );
-        self.open_collections.push(OpenCollection { start: self.last_span, anchor_id, is_key, content });
+        self.open_collections.push(OpenCollection { start: self.last_event_span, anchor_id, is_key, content });
     }
 
     fn close_collection(&mut self, collection: OpenCollection, end: SourceSpan, report: &mut FindingReport) {
@@ -377,7 +380,7 @@ impl<'a> YamlTreeBuilder<'a> {
             self.has_errors = true;
             let message = "a list or a map cannot be a key";
             let help = "put a text that begins with a bracket in quotes".to_owned();
-            report.add(Code::UnsupportedYaml, self.file, node.head_span(), message, Some(help));
+            report.add(Code::UnsupportedYaml, self.file, node.short_span(), message, Some(help));
             if let Some(OpenCollection { content: CollectionContent::Map { key, .. }, .. }) =
                 self.open_collections.last_mut()
             {
@@ -392,32 +395,46 @@ impl<'a> YamlTreeBuilder<'a> {
         let Some(anchored_node) = self.anchors.get(&anchor_id) else {
             self.has_errors = true;
             let help = "write the value out".to_owned();
-            report.add(Code::UnsupportedYaml, self.file, self.last_span, "an alias inside its own target", Some(help));
-            self.add_node(null_node(self.last_span), 0, report);
+            report.add(
+                Code::UnsupportedYaml,
+                self.file,
+                self.last_event_span,
+                "an alias inside its own target",
+                Some(help),
+            );
+            self.add_node(null_node(self.last_event_span), 0, report);
             return;
         };
-        if anchor_id < self.first_document_anchor {
+        if anchor_id < self.current_document_first_anchor_id {
             // The anchor is in an earlier document, which is an error. Still expand the alias, so that the field is not
             // also reported as missing.
             self.has_errors = true;
-            self.cross_document_aliases += 1;
-            let line = self.last_span.line as usize;
-            let column = self.last_span.column as usize - 1;
+            self.cross_document_alias_count += 1;
+            let line = self.last_event_span.line as usize;
+            let column = self.last_event_span.column as usize - 1;
             // Each diagnosis searches the whole file for the anchor, so only the first few aliases are diagnosed.
-            if self.cross_document_aliases <= MAX_SYNTAX_ERRORS {
+            if self.cross_document_alias_count <= MAX_SYNTAX_ERRORS {
                 match syntax_errors::diagnose_alias(self.text, line, column) {
                     Some(mistake) => self.report_mistake(mistake, report),
-                    None => report.add(Code::Syntax, self.file, self.last_span, "an anchor of another document", None),
+                    None => {
+                        report.add(Code::Syntax, self.file, self.last_event_span, "an anchor of another document", None)
+                    }
                 }
             }
         }
         let size = estimated_bytes(anchored_node);
         let depth = nesting_depth(anchored_node);
         // The expanded alias must also stay within the nesting limit.
-        let mut node = null_node(self.last_span);
-        if depth + self.open_collections.len() > MAX_DEPTH {
+        let mut node = null_node(self.last_event_span);
+        if depth + self.open_collections.len() > MAX_NESTING_DEPTH {
             self.has_errors = true;
-            report.add(Code::LimitExceeded, self.file, self.last_span, "an alias makes this document too deep", None);
+            report.add(
+                Code::LimitExceeded,
+                self.file,
+                self.last_event_span,
+                "an alias makes this document too deep",
+                None,
+            );
         } else if self.reserve_alias_bytes(size, report)
             && let Some(anchored_node) = self.anchors.get(&anchor_id)
         {
@@ -428,7 +445,7 @@ impl<'a> YamlTreeBuilder<'a> {
 
     /// Adds a finished node to its list, map or document.
     fn add_node(&mut self, node: YamlNode, anchor_id: usize, report: &mut FindingReport) {
-        if self.excess_depth > 0 {
+        if self.levels_beyond_max_depth > 0 {
             return;
         }
         if anchor_id > 0 && self.reserve_alias_bytes(estimated_bytes(&node), report) {
@@ -439,7 +456,7 @@ impl<'a> YamlTreeBuilder<'a> {
         match self.open_collections.last_mut().map(|collection| &mut collection.content) {
             None => self.root = Some(node),
             Some(CollectionContent::List(items)) => items.push(node),
-            Some(CollectionContent::Map { entries, key_lines, key }) => match key.take() {
+            Some(CollectionContent::Map { entries, line_number_by_key, key }) => match key.take() {
                 None => {
                     let span = node.span;
                     let YamlValue::Scalar(scalar) = node.value else {
@@ -449,7 +466,7 @@ impl<'a> YamlTreeBuilder<'a> {
                         return;
                     };
                     let is_merge_key = scalar.is_plain && scalar.text == "<<";
-                    if let Some(line) = key_lines.insert(scalar.text.clone(), span.line) {
+                    if let Some(line) = line_number_by_key.insert(scalar.text.clone(), span.line) {
                         self.has_errors = true;
                         let message = format!("the key `{}` is already set on line {line}", scalar.text);
                         let help = match (is_top_level, scalar.text.as_str()) {
@@ -459,10 +476,10 @@ impl<'a> YamlTreeBuilder<'a> {
                             _ => "keep one of the two; most readers would silently take the last",
                         };
                         // If a `---` is missing between two documents, every key is repeated. Report only the first.
-                        if !(is_top_level && self.has_repeated_top_key) {
+                        if !(is_top_level && self.has_duplicate_top_level_key) {
                             report.add(Code::DuplicateKey, file, span, message, Some(help.into()));
                         }
-                        self.has_repeated_top_key |= is_top_level;
+                        self.has_duplicate_top_level_key |= is_top_level;
                     } else if is_merge_key {
                         self.has_errors = true;
                         let help = "write the fields out; aliases of single values work";
@@ -471,9 +488,9 @@ impl<'a> YamlTreeBuilder<'a> {
                     }
                     *key = Some(if is_merge_key { PendingKey::Refused } else { PendingKey::Accepted(scalar, span) });
                 }
-                Some(PendingKey::Accepted(_, key_span)) if entries.len() == MAX_KEYS => {
+                Some(PendingKey::Accepted(_, key_span)) if entries.len() == MAX_KEYS_PER_MAP => {
                     if !self.has_errors {
-                        let message = format!("more than {MAX_KEYS} keys in one map");
+                        let message = format!("more than {MAX_KEYS_PER_MAP} keys in one map");
                         report.add(Code::LimitExceeded, file, key_span, message, None);
                     }
                     self.has_errors = true;
@@ -485,7 +502,7 @@ impl<'a> YamlTreeBuilder<'a> {
     }
 
     /// Whether the tag marks a string. Every other tag is reported, except those for maps and lists.
-    fn is_string_tag(&mut self, tag: Option<Cow<Tag>>, report: &mut FindingReport) -> bool {
+    fn check_tag_is_string(&mut self, tag: Option<Cow<Tag>>, report: &mut FindingReport) -> bool {
         let Some(tag) = tag else { return false };
         let is_non_specific = tag.handle.is_empty() && tag.suffix == "!";
         if is_non_specific || (tag.is_yaml_core_schema() && tag.suffix == "str") {
@@ -495,7 +512,7 @@ impl<'a> YamlTreeBuilder<'a> {
             self.has_errors = true;
             let message = format!("tags such as `{tag}` are not supported");
             let help = "remove the tag; quotes make a string".to_owned();
-            report.add(Code::UnsupportedYaml, self.file, self.last_span, message, Some(help));
+            report.add(Code::UnsupportedYaml, self.file, self.last_event_span, message, Some(help));
         }
         false
     }
@@ -512,14 +529,14 @@ impl<'a> YamlTreeBuilder<'a> {
 
     fn report_mistake(&self, mistake: SyntaxMistake, report: &mut FindingReport) {
         let span = SourceSpan::in_line(mistake.line, mistake.column..mistake.end_column);
-        let code = if mistake.is_tab { Code::TabCharacter } else { Code::Syntax };
+        let code = if mistake.is_caused_by_tab { Code::TabCharacter } else { Code::Syntax };
         report.add(code, self.file, span, mistake.message, Some(mistake.help));
     }
 }
 
 /// The estimated memory of a deep copy of this node, in bytes.
 fn estimated_bytes(node: &YamlNode) -> usize {
-    VALUE_OVERHEAD_BYTES
+    YAML_NODE_OVERHEAD_BYTES
         + match &node.value {
             YamlValue::Scalar(scalar) => scalar.text.len(),
             YamlValue::List(items) => items.iter().map(estimated_bytes).sum(),

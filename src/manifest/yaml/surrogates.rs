@@ -6,20 +6,20 @@
 //! file already contains such private-use characters, nothing is masked and the parser reports the pair.
 
 /// The private-use characters U+E800 to U+EFFF, which stand in for the surrogates U+D800 to U+DFFF during parsing.
-const PLACEHOLDER_RANGE: std::ops::RangeInclusive<char> = '\u{E800}'..='\u{EFFF}';
+const SURROGATE_PLACEHOLDER_RANGE: std::ops::RangeInclusive<char> = '\u{E800}'..='\u{EFFF}';
 
 /// Replaces all surrogate pair escapes by private-use escapes. Returns `None` if the text has no such escapes, or
 /// already contains placeholder characters.
 pub fn mask_surrogates(text: &str) -> Option<String> {
     let has_pairs = ["\\ud", "\\uD"].iter().any(|prefix| text.contains(prefix));
-    if !has_pairs || has_placeholders(text) {
+    if !has_pairs || has_surrogate_placeholders(text) {
         return None;
     }
     let mut masked_bytes = text.as_bytes().to_vec();
     let mut offset = 0;
     while let Some(distance) = text[offset..].find('\\') {
         offset += distance;
-        match (surrogate_at(text, offset, 0xD8), surrogate_at(text, offset + 6, 0xD8)) {
+        match (surrogate_escape_value_at(text, offset, 0xD8), surrogate_escape_value_at(text, offset + 6, 0xD8)) {
             (Some(..0x400), Some(0x400..)) => {
                 // Turn `\udXXX` into `\ueXXX` by incrementing the first hex digit, in either case.
                 masked_bytes[offset + 2] += 1;
@@ -40,11 +40,11 @@ pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     let mut offset = 0;
     while let Some(c) = text[offset..].chars().next() {
         let next = text[offset + c.len_utf8()..].chars().next();
-        if is_double_quoted && PLACEHOLDER_RANGE.contains(&c) {
+        if is_double_quoted && SURROGATE_PLACEHOLDER_RANGE.contains(&c) {
             let code_units = [c, next.unwrap_or(c)].map(|placeholder| (placeholder as u32 - 0x1000) as u16);
             unmasked.extend(char::decode_utf16(code_units).filter_map(Result::ok));
             offset += c.len_utf8() + next.map_or(0, char::len_utf8);
-        } else if !is_double_quoted && surrogate_at(text, offset, 0xE8).is_some() {
+        } else if !is_double_quoted && surrogate_escape_value_at(text, offset, 0xE8).is_some() {
             unmasked.push_str("\\u");
             unmasked.push(if text.as_bytes()[offset + 2] == b'e' { 'd' } else { 'D' });
             offset += 3;
@@ -58,16 +58,16 @@ pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
 
 /// Parses a `\uXXXX` escape at this byte offset, and returns its distance from the code point `first_high_byte << 8`.
 /// Returns `None` unless the distance is below 0x800, the size of the surrogate range.
-fn surrogate_at(text: &str, offset: usize, first_high_byte: u32) -> Option<u32> {
+fn surrogate_escape_value_at(text: &str, offset: usize, first_high_byte: u32) -> Option<u32> {
     let digits = text.get(offset..offset + 6)?.strip_prefix("\\u")?;
     let value = u32::from_str_radix(digits, 16).ok()?;
     value.checked_sub(first_high_byte << 8).filter(|number| *number < 0x800)
 }
 
 /// Whether the text itself has placeholder characters, written directly or as escapes.
-fn has_placeholders(text: &str) -> bool {
-    text.contains(|c| PLACEHOLDER_RANGE.contains(&c))
-        || text.match_indices("\\u").any(|(offset, _)| surrogate_at(text, offset, 0xE8).is_some())
+fn has_surrogate_placeholders(text: &str) -> bool {
+    text.contains(|c| SURROGATE_PLACEHOLDER_RANGE.contains(&c))
+        || text.match_indices("\\u").any(|(offset, _)| surrogate_escape_value_at(text, offset, 0xE8).is_some())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub struct SyntaxMistake {
     pub line: usize,
     pub column: usize,
     pub end_column: usize,
-    pub is_tab: bool,
+    pub is_caused_by_tab: bool,
     pub message: String,
     pub help: String,
 }
@@ -38,23 +38,23 @@ pub fn diagnose(text: &str, parser_message: &str, line: usize, column: usize) ->
     };
     let source = SourceLines { lines };
     match ParserErrorKind::classify(parser_message) {
-        ParserErrorKind::Tab => source.diagnose_tab_in_indentation(line_index),
-        ParserErrorKind::Whitespace => source.diagnose_tab_after_indicator(line_index),
+        ParserErrorKind::TabNotAllowed => source.diagnose_tab_in_indentation(line_index),
+        ParserErrorKind::InvalidWhitespace => source.diagnose_tab_after_indicator(line_index),
         ParserErrorKind::UnknownAnchor => source.diagnose_unknown_alias(line_index, column),
-        ParserErrorKind::Escape => source.diagnose_invalid_escape(line_index, column),
-        ParserErrorKind::TrailingContent => source.diagnose_text_after_quote(line_index, column),
-        ParserErrorKind::QuotedScalar => source.diagnose_unclosed_quote(line_index, column),
-        ParserErrorKind::FlowCollection => source.bracket_mistake(line_index, column),
-        ParserErrorKind::SimpleKey => source.mistake_at_or_above(line_index, 3),
-        ParserErrorKind::MappingValue => source
+        ParserErrorKind::InvalidEscape => source.diagnose_invalid_escape(line_index, column),
+        ParserErrorKind::TextAfterClosingQuote => source.diagnose_text_after_quote(line_index, column),
+        ParserErrorKind::UnclosedQuotedScalar => source.diagnose_unclosed_quote(line_index, column),
+        ParserErrorKind::MalformedFlowCollection => source.diagnose_bracket_mistake(line_index, column),
+        ParserErrorKind::MissingColonAfterKey => source.find_mistake_in_or_above_line(line_index, 3),
+        ParserErrorKind::MappingValueNotAllowed => source
             .diagnose_colon_in_value(line_index, column)
-            .or_else(|| source.mistake_at_or_above(line_index, 2))
+            .or_else(|| source.find_mistake_in_or_above_line(line_index, 2))
             .or_else(|| Some(source.diagnose_wrong_indentation(line_index))),
         ParserErrorKind::ExpectedKey => source
             .diagnose_text_after_bracket(line_index, column)
-            .or_else(|| source.mistake_at_or_above(line_index, 1))
+            .or_else(|| source.find_mistake_in_or_above_line(line_index, 1))
             .or_else(|| Some(source.diagnose_wrong_indentation(line_index))),
-        ParserErrorKind::SequenceEntry => source.diagnose_list_after_key(line_index, column),
+        ParserErrorKind::SequenceEntryNotAllowed => source.diagnose_list_after_key(line_index, column),
         ParserErrorKind::Other => source.diagnose_unquoted_indicator(line_index, column),
     }
 }
@@ -62,38 +62,38 @@ pub fn diagnose(text: &str, parser_message: &str, line: usize, column: usize) ->
 /// The kinds of errors of `saphyr_parser`, which distinguishes them only by their messages.
 #[derive(Clone, Copy)]
 enum ParserErrorKind {
-    Tab,
-    Whitespace,
+    TabNotAllowed,
+    InvalidWhitespace,
     UnknownAnchor,
-    Escape,
-    TrailingContent,
-    QuotedScalar,
-    FlowCollection,
-    SimpleKey,
-    MappingValue,
+    InvalidEscape,
+    TextAfterClosingQuote,
+    UnclosedQuotedScalar,
+    MalformedFlowCollection,
+    MissingColonAfterKey,
+    MappingValueNotAllowed,
     ExpectedKey,
-    SequenceEntry,
+    SequenceEntryNotAllowed,
     Other,
 }
 
 impl ParserErrorKind {
     /// Maps phrases in the parser's error messages to kinds of errors. The first phrase that matches wins.
     const MESSAGE_PHRASES: [(&str, Self); 15] = [
-        ("tab", Self::Tab),
-        ("valid YAML whitespace", Self::Whitespace),
+        ("tab", Self::TabNotAllowed),
+        ("valid YAML whitespace", Self::InvalidWhitespace),
         ("unknown anchor", Self::UnknownAnchor),
-        ("escape", Self::Escape),
-        ("hexadecimal", Self::Escape),
-        ("trailing content", Self::TrailingContent),
-        ("quoted scalar", Self::QuotedScalar),
-        ("flow", Self::FlowCollection),
-        ("',' or", Self::FlowCollection),
-        ("illegal placement", Self::FlowCollection),
-        ("simple key", Self::SimpleKey),
-        ("mapping values", Self::MappingValue),
+        ("escape", Self::InvalidEscape),
+        ("hexadecimal", Self::InvalidEscape),
+        ("trailing content", Self::TextAfterClosingQuote),
+        ("quoted scalar", Self::UnclosedQuotedScalar),
+        ("flow", Self::MalformedFlowCollection),
+        ("',' or", Self::MalformedFlowCollection),
+        ("illegal placement", Self::MalformedFlowCollection),
+        ("simple key", Self::MissingColonAfterKey),
+        ("mapping values", Self::MappingValueNotAllowed),
         ("expected key", Self::ExpectedKey),
         ("block collection", Self::ExpectedKey),
-        ("block sequence entries", Self::SequenceEntry),
+        ("block sequence entries", Self::SequenceEntryNotAllowed),
     ];
 
     fn classify(message: &str) -> Self {
@@ -120,8 +120,8 @@ impl<'a> SourceLines<'a> {
     }
 
     /// The rest of a line from `column` on, without a trailing comment or trailing whitespace.
-    fn text_from(&self, line_index: usize, column: usize) -> &'a str {
-        let rest = from_column(self.line(line_index), column);
+    fn content_from_column(&self, line_index: usize, column: usize) -> &'a str {
+        let rest = line_from_column(self.line(line_index), column);
         rest.find(" #").map_or(rest, |end| &rest[..end]).trim_end()
     }
 
@@ -134,19 +134,32 @@ impl<'a> SourceLines<'a> {
         help: String,
     ) -> SyntaxMistake {
         let column = column + 1;
-        SyntaxMistake { line: line_index + 1, column, end_column: column + length.max(1), is_tab: false, message, help }
+        SyntaxMistake {
+            line: line_index + 1,
+            column,
+            end_column: column + length.max(1),
+            is_caused_by_tab: false,
+            message,
+            help,
+        }
     }
 
     /// The line up to a column.
     fn text_before(&self, line_index: usize, column: usize) -> &'a str {
         let line = self.line(line_index);
-        &line[..line.len() - from_column(line, column).len()]
+        &line[..line.len() - line_from_column(line, column).len()]
     }
 
     /// A mistake that spans a whole line.
     fn whole_line_mistake(&self, line_index: usize, message: impl Into<String>, help: String) -> SyntaxMistake {
         let indent = indent_width(self.line(line_index));
-        self.mistake_at(line_index, indent, char_count(self.text_from(line_index, indent)), message.into(), help)
+        self.mistake_at(
+            line_index,
+            indent,
+            char_count(self.content_from_column(line_index, indent)),
+            message.into(),
+            help,
+        )
     }
 
     /// The index of the nearest line above that is neither empty nor a comment.
@@ -165,7 +178,7 @@ impl<'a> SourceLines<'a> {
             {
                 let message = "a tab in the indentation".to_owned();
                 let mistake = self.mistake_at(line_index, column, 1, message, "indent with spaces".to_owned());
-                return Some(SyntaxMistake { is_tab: true, ..mistake });
+                return Some(SyntaxMistake { is_caused_by_tab: true, ..mistake });
             }
         }
         None
@@ -177,17 +190,18 @@ impl<'a> SourceLines<'a> {
         let column = char_count(&line[..=indicator_offset]);
         let message = format!("a tab behind `{}`", &line[indicator_offset..=indicator_offset]);
         Some(SyntaxMistake {
-            is_tab: true,
+            is_caused_by_tab: true,
             ..self.mistake_at(line_index, column, 1, message, "write a space instead".to_owned())
         })
     }
 
     fn diagnose_unknown_alias(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let alias_text = from_column(self.line(line_index), column);
+        let alias_text = line_from_column(self.line(line_index), column);
         let name = alias_text.strip_prefix('*')?.split([' ', '\t', ',', ']', '}']).next().unwrap_or_default();
-        let document_start = (0..=line_index).rev().find(|line| self.is_separator(*line)).unwrap_or(0);
-        let document_end =
-            (line_index + 1..self.lines.len()).find(|line| self.is_separator(*line)).unwrap_or(self.lines.len());
+        let document_start = (0..=line_index).rev().find(|line| self.is_document_separator(*line)).unwrap_or(0);
+        let document_end = (line_index + 1..self.lines.len())
+            .find(|line| self.is_document_separator(*line))
+            .unwrap_or(self.lines.len());
         if self.find_anchor(name, document_start..line_index + 1).is_some() {
             return None;
         }
@@ -207,7 +221,7 @@ impl<'a> SourceLines<'a> {
         Some(self.mistake_at(line_index, column, char_count(name) + 1, message, help))
     }
 
-    fn is_separator(&self, line_index: usize) -> bool {
+    fn is_document_separator(&self, line_index: usize) -> bool {
         self.line(line_index).starts_with(DOCUMENT_SEPARATOR)
     }
 
@@ -219,7 +233,7 @@ impl<'a> SourceLines<'a> {
     /// Diagnoses an unquoted string that begins with a YAML indicator such as `@`, and so needs quotes.
     fn diagnose_unquoted_indicator(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let indent = indent_width(self.line(line_index));
-        if ["{%", "{{"].iter().any(|prefix| from_column(self.line(line_index), indent).starts_with(prefix)) {
+        if ["{%", "{{"].iter().any(|prefix| line_from_column(self.line(line_index), indent).starts_with(prefix)) {
             let message = "this is a line of a template".to_owned();
             return Some(self.whole_line_mistake(
                 line_index,
@@ -227,7 +241,7 @@ impl<'a> SourceLines<'a> {
                 "commit what the template makes, not the template".to_owned(),
             ));
         }
-        let text = self.text_from(line_index, column);
+        let text = self.content_from_column(line_index, column);
         let is_in_brackets = self.enclosing_bracket(line_index, column).is_some();
         let indicator = text.chars().next().filter(|indicator| YAML_INDICATORS.contains(*indicator))?;
         let is_value = self.text_before(line_index, column).trim_end().ends_with([':', '-']);
@@ -292,14 +306,14 @@ impl<'a> SourceLines<'a> {
         let line_prefix = self.text_before(line_index, column);
         let quote = line_prefix.chars().rev().find(|c| matches!(c, '"' | '\''))?;
 
-        if has_unpaired(quote, line_prefix) {
+        if has_unpaired_quote(quote, line_prefix) {
             // This quote was meant to open a string, but it closes an unterminated string from an earlier line.
             let opening_line =
-                (0..line_index).rev().find(|opening_line| has_unpaired(quote, self.line(*opening_line)))?;
+                (0..line_index).rev().find(|opening_line| has_unpaired_quote(quote, self.line(*opening_line)))?;
             return self
                 .diagnose_unclosed_quote(opening_line, char_count(self.line(opening_line).split(quote).next()?));
         }
-        let rest_width = char_count(self.text_from(line_index, column));
+        let rest_width = char_count(self.content_from_column(line_index, column));
         let message = format!("the text ends at the `{quote}` before this");
         let help = match quote {
             '\'' => "in single quotes write `''` for an apostrophe, or use double quotes",
@@ -309,7 +323,7 @@ impl<'a> SourceLines<'a> {
     }
 
     fn diagnose_unclosed_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let text = self.text_from(line_index, column);
+        let text = self.content_from_column(line_index, column);
         let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
         let (message, help) = if text.len() > 2 && text.ends_with("\\\"") {
             ("`\\\"` does not close this text", "write `\\\\` for a backslash, or use single quotes".to_owned())
@@ -321,7 +335,7 @@ impl<'a> SourceLines<'a> {
 
     /// The innermost bracket that is open at this position: its line, column and character.
     fn enclosing_bracket(&self, line_index: usize, column: usize) -> Option<(usize, usize, char)> {
-        let document_start = (0..line_index).rev().find(|line| self.is_separator(*line)).unwrap_or(0);
+        let document_start = (0..line_index).rev().find(|line| self.is_document_separator(*line)).unwrap_or(0);
         let mut open_brackets = Vec::new();
         for line in document_start..=line_index {
             let mut quote = None;
@@ -348,12 +362,12 @@ impl<'a> SourceLines<'a> {
     }
 
     /// Diagnoses an unclosed bracket, or a missing comma between the items in brackets.
-    fn bracket_mistake(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+    fn diagnose_bracket_mistake(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let (bracket_line, bracket_column, opening_bracket) = self.enclosing_bracket(line_index, column)?;
 
         if bracket_line == line_index && column < char_count(self.line(line_index)) {
             if let Some(closing_bracket) =
-                self.text_from(line_index, column).chars().next().filter(|c| matches!(c, ']' | '}'))
+                self.content_from_column(line_index, column).chars().next().filter(|c| matches!(c, ']' | '}'))
             {
                 let help = "close every bracket with one of its own kind".to_owned();
                 return Some(self.mistake_at(
@@ -365,14 +379,18 @@ impl<'a> SourceLines<'a> {
                 ));
             }
             let word = self.text_before(line_index, column).rsplit([' ', ',', '[', '{']).next().unwrap_or_default();
-            return Some(self.missing_comma(line_index, column.saturating_sub(char_count(word)), char_count(word)));
+            return Some(self.missing_comma_mistake(
+                line_index,
+                column.saturating_sub(char_count(word)),
+                char_count(word),
+            ));
         }
         let is_in_brackets =
             bracket_line < line_index && indent_width(self.line(line_index)) > indent_width(self.line(bracket_line));
         if is_in_brackets && let Some(above_index) = self.previous_content_line(line_index) {
-            let text_above = self.text_from(above_index, 0);
+            let text_above = self.content_from_column(above_index, 0);
             if !text_above.ends_with([',', '[', '{', ':']) {
-                return Some(self.missing_comma(above_index, char_count(text_above), 1));
+                return Some(self.missing_comma_mistake(above_index, char_count(text_above), 1));
             }
         }
         let expected_closing = if opening_bracket == '[' { ']' } else { '}' };
@@ -386,7 +404,7 @@ impl<'a> SourceLines<'a> {
         ))
     }
 
-    fn missing_comma(&self, line_index: usize, column: usize, length: usize) -> SyntaxMistake {
+    fn missing_comma_mistake(&self, line_index: usize, column: usize, length: usize) -> SyntaxMistake {
         let help = "write `,` between two values".to_owned();
         self.mistake_at(line_index, column, length, "a comma is missing".to_owned(), help)
     }
@@ -399,7 +417,7 @@ impl<'a> SourceLines<'a> {
         }
         let value_offset = line_prefix.find(": ").or(line_prefix.find("- "))? + 2;
         let column = char_count(&line_prefix[..value_offset]);
-        let text = self.text_from(line_index, column);
+        let text = self.content_from_column(line_index, column);
         let message = "a text that begins with a bracket needs quotes".to_owned();
         Some(self.mistake_at(line_index, column, char_count(text), message, format!("write `{}`", single_quoted(text))))
     }
@@ -408,13 +426,13 @@ impl<'a> SourceLines<'a> {
     fn diagnose_colon_in_value(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let line_prefix = self.text_before(line_index, column);
         let column = char_count(&line_prefix[..line_prefix.find(": ")? + 2]);
-        let text = self.text_from(line_index, column);
+        let text = self.content_from_column(line_index, column);
         let message = "a text with `: ` in it, or with `:` at its end, needs quotes".to_owned();
         Some(self.mistake_at(line_index, column, char_count(text), message, format!("write `{}`", single_quoted(text))))
     }
 
     fn diagnose_list_after_key(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let text = self.text_from(line_index, column);
+        let text = self.content_from_column(line_index, column);
         let item = text.strip_prefix("- ")?;
         if !self.line(line_index).contains(": ") {
             return None;
@@ -424,7 +442,7 @@ impl<'a> SourceLines<'a> {
     }
 
     /// The mistake in this line or in one of the lines above. At most `max_lines` lines are examined.
-    fn mistake_at_or_above(&self, line_index: usize, max_lines: usize) -> Option<SyntaxMistake> {
+    fn find_mistake_in_or_above_line(&self, line_index: usize, max_lines: usize) -> Option<SyntaxMistake> {
         let start_line =
             if has_content(self.line(line_index)) { Some(line_index) } else { self.previous_content_line(line_index) };
         std::iter::successors(start_line, |line_index| self.previous_content_line(*line_index))
@@ -434,7 +452,7 @@ impl<'a> SourceLines<'a> {
 
     fn mistake_in_line(&self, line_index: usize) -> Option<SyntaxMistake> {
         let line = self.line(line_index);
-        let text = self.text_from(line_index, indent_width(line));
+        let text = self.content_from_column(line_index, indent_width(line));
 
         if text == "=======" {
             let help = "keep one of the two sides, and remove the lines that git wrote".to_owned();
@@ -468,7 +486,7 @@ impl<'a> SourceLines<'a> {
             return None;
         }
         if let Some((key, value)) = content.split_once(':')
-            && is_key(key)
+            && looks_like_key(key)
             && !value.starts_with("//")
         {
             let message = format!("a space is missing behind `{key}:`");
@@ -479,7 +497,7 @@ impl<'a> SourceLines<'a> {
         }
         let pair =
             content.split_once('=').or_else(|| content.split_once(' ')).map(|(key, value)| (key.trim(), value.trim()));
-        let help = match pair.filter(|(key, value)| is_key(key) && !value.is_empty()) {
+        let help = match pair.filter(|(key, value)| looks_like_key(key) && !value.is_empty()) {
             Some((key, value)) => format!("write `{key}: {value}`"),
             None => "write `KEY: VALUE`, or indent a text that goes on deeper than its key".to_owned(),
         };
@@ -529,12 +547,12 @@ fn anchors_in(line: &str) -> impl Iterator<Item = &str> {
     words.filter_map(|word| word.strip_prefix('&')).filter(|name| !name.is_empty())
 }
 
-fn has_unpaired(quote: char, text: &str) -> bool {
+fn has_unpaired_quote(quote: char, text: &str) -> bool {
     text.matches(quote).count() % 2 == 1
 }
 
 /// Whether a string looks like the name of a field.
-fn is_key(text: &str) -> bool {
+fn looks_like_key(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
 }
 
@@ -553,7 +571,7 @@ fn indent_width(line: &str) -> usize {
 }
 
 /// The rest of a line from `column` on. Columns count characters, from 0.
-fn from_column(line: &str, column: usize) -> &str {
+fn line_from_column(line: &str, column: usize) -> &str {
     line.char_indices().nth(column).map_or("", |(offset, _)| &line[offset..])
 }
 

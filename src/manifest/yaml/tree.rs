@@ -31,13 +31,13 @@ impl SourceSpan {
     }
 
     /// The file of this span, or `default_file` if the span names none.
-    pub fn file_or(self, default_file: usize) -> usize {
+    pub fn file_index_or(self, default_file: usize) -> usize {
         (self.file as usize).checked_sub(1).unwrap_or(default_file)
     }
 
     /// The path, line and column at which this span begins.
     pub fn origin(self, files: &[&SourceFile], default_file: usize) -> Origin {
-        let file = files.get(self.file_or(default_file)).map_or(String::new(), |file| file.path.clone());
+        let file = files.get(self.file_index_or(default_file)).map_or(String::new(), |file| file.path.clone());
         Origin { file, line: self.line, column: self.column }
     }
 }
@@ -171,15 +171,15 @@ impl YamlNode {
 
     /// For the root node of a document: the span of `metadata.name`, or of the document's beginning if it has no name.
     pub fn name_span(&self) -> SourceSpan {
-        self.get_path(&["metadata", "name"]).unwrap_or(self).head_span()
+        self.get_path(&["metadata", "name"]).unwrap_or(self).short_span()
     }
 
     /// A short span for findings to point at. For a multi-line list or map, this is only its first item or key.
-    pub fn head_span(&self) -> SourceSpan {
+    pub fn short_span(&self) -> SourceSpan {
         match &self.value {
             YamlValue::Scalar(_) => self.span,
             YamlValue::List(items) if self.span.line != self.span.end_line => {
-                items.first().map_or(self.span, YamlNode::head_span)
+                items.first().map_or(self.span, YamlNode::short_span)
             }
             YamlValue::Map(entries) if self.span.line != self.span.end_line => {
                 entries.first().map_or(self.span, |entry| entry.key_span)

@@ -1,6 +1,6 @@
 //! A request to run an agent, and its outcome.
 
-use crate::{ActionFiles, Epoch, InstanceId, NodeId, NotifyData, Resource};
+use crate::{ActionFileHandling, Epoch, InstanceId, NodeId, NotifyData, Resource};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ pub struct AgentRequest {
     pub legacy_reload: bool,
     /// What this action must do with the resource's configuration files. None: the resource has no files, or this
     /// action does not touch them.
-    pub files: Option<ActionFiles>,
+    pub files: Option<ActionFileHandling>,
 }
 
 /// How the run of an agent ended.

@@ -1,7 +1,7 @@
 //! Facts about particular agents of `resource-agents`, `drbd-utils` and Pacemaker that their metadata does not state.
 
 /// Why an agent cannot work without Pacemaker, and what to use instead.
-pub fn pacemaker_dependency(agent: &str) -> Option<(&'static str, &'static str)> {
+pub fn why_agent_needs_pacemaker(agent: &str) -> Option<(&'static str, &'static str)> {
     Some(match agent.strip_prefix("ocf:")? {
         "heartbeat:ClusterMon" | "pacemaker:ClusterMon" => {
             ("runs `crm_mon` as a daemon", "read `hafen status -o json` or `hafen events -f -o json`")

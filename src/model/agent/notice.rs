@@ -19,7 +19,7 @@ pub type InstanceOnNode = (InstanceId, NodeId);
 
 /// The replicas of one clone when an operation was announced, listed by their pending operation and by their role.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct NotifyInstances {
+pub struct NotifyReplicaLists {
     pub start: Vec<InstanceOnNode>,
     pub stop: Vec<InstanceOnNode>,
     pub promote: Vec<InstanceOnNode>,
@@ -40,5 +40,5 @@ pub struct NotifyData {
     /// The operation that a `notify` call reports, and whether the call comes before or after it. None if the agent
     /// runs the operation itself, for which it gets the lists of replicas too.
     pub announced_action: Option<(NotifyPhase, ActionKind)>,
-    pub instances: NotifyInstances,
+    pub instances: NotifyReplicaLists,
 }

@@ -15,7 +15,7 @@ pub const MAX_FILE_BYTES: u64 = 16 << 20;
 pub const MAX_TOTAL_BYTES: u64 = 64 << 20;
 /// The maximum number of files and directories that are visited, whether they are manifests or not. Without it, a few
 /// crafted git trees that refer to each other many times could expand to billions of entries.
-pub const MAX_ENTRIES: usize = 1_000_000;
+pub const MAX_TREE_ENTRIES: usize = 1_000_000;
 /// How deep directories may be nested.
 pub const MAX_DEPTH: usize = 64;
 

@@ -58,7 +58,7 @@ impl fmt::Display for Provider {
 
 /// A project on a forge, and how hafen reports the status of commits there (`source.report` of the Cluster).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForgeReportTarget {
+pub struct ForgeStatusDestination {
     pub provider: Provider,
     /// The forge's base URL as you would open it in a browser, without the path of the API.
     pub url: String,

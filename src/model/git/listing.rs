@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 #[serde(transparent)]
 pub struct ManifestListing {
     /// All documents, by kind and then by name.
-    pub objects: BTreeMap<Kind, BTreeMap<String, ListedObject>>,
+    pub objects: BTreeMap<Kind, BTreeMap<String, ListedDocument>>,
 }
 
 /// One document in a listing of manifests, with the fields that it sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct ListedObject {
+pub struct ListedDocument {
     /// The file and line of the document's name.
     pub at: Origin,
     /// The fields by their path. Paths are relative to `spec` (`params.ip`), except for those in `metadata`
@@ -53,13 +53,13 @@ impl ManifestListing {
     }
 
     /// All documents with their kinds and names, in order.
-    pub fn documents(&self) -> impl Iterator<Item = (Kind, &String, &ListedObject)> {
+    pub fn documents(&self) -> impl Iterator<Item = (Kind, &String, &ListedDocument)> {
         self.objects
             .iter()
             .flat_map(|(kind, objects_by_name)| objects_by_name.iter().map(move |(name, object)| (*kind, name, object)))
     }
 
-    pub fn get(&self, kind: Kind, name: &str) -> Option<&ListedObject> {
+    pub fn get(&self, kind: Kind, name: &str) -> Option<&ListedDocument> {
         self.objects.get(&kind)?.get(name)
     }
 }

@@ -81,9 +81,9 @@ impl FromStr for PlanId {
     fn from_str(text: &str) -> Result<Self, ()> {
         match text.split('-').collect::<Vec<_>>().as_slice() {
             [target, manifests, cluster_state] => Ok(Self {
-                target: parse_part(target)?,
-                manifests: parse_part(manifests)?,
-                cluster_state: parse_part(cluster_state)?,
+                target: parse_short_digest(target)?,
+                manifests: parse_short_digest(manifests)?,
+                cluster_state: parse_short_digest(cluster_state)?,
             }),
             _ => Err(()),
         }
@@ -109,7 +109,7 @@ fn short_digest(bytes: &[u8]) -> ShortDigest {
 }
 
 /// Reads one part of an id: eight lower-case hex digits.
-fn parse_part(text: &str) -> Result<ShortDigest, ()> {
+fn parse_short_digest(text: &str) -> Result<ShortDigest, ()> {
     if text.len() != 8 || !text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
         return Err(());
     }

@@ -14,7 +14,7 @@ pub const MAX_PATTERN_BYTES: usize = 1024;
 /// The maximum number of entries in the `signers` of one signature rule, counting both keys and key files.
 pub const MAX_SIGNERS: usize = 1000;
 /// The maximum number of signature rules in a Cluster document.
-pub const MAX_RULES: usize = 100;
+pub const MAX_SIGNATURE_RULES: usize = 100;
 
 /// Every commit that changes one of these paths must be signed by one of these signers. If the changed paths match
 /// several rules, the commit must satisfy each of them.

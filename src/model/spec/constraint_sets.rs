@@ -8,8 +8,8 @@
 //! but within a set each member is placed with the member before it. `Forbidden` and `Avoid` keep each member apart
 //! from all members before it.
 //!
-//! Invariants: empty sets are ignored. Sets with more than [`MAX_PAIRS`] pairs give no pairs at all; callers must check
-//! `max_pair_count` and report this.
+//! Invariants: empty sets are ignored. Sets with more than [`MAX_PAIRS_PER_CONSTRAINT`] pairs give no pairs at all;
+//! callers must check `max_pair_count` and report this.
 
 use crate::{
     Colocation, ColocationEnd, Influence, Order, OrderAction, OrderEnd, OrderStrength, ResourceId, Role, Strength,
@@ -19,9 +19,9 @@ use std::collections::BTreeMap;
 /// The maximum number of two-resource constraints that one Order or Colocation may expand to. Two unordered constraint
 /// sets of a hundred members each reach it. Every pair is checked, stored in the log and read by each plan, and a short
 /// manifest could otherwise produce millions.
-pub const MAX_PAIRS: usize = 10_000;
+pub const MAX_PAIRS_PER_CONSTRAINT: usize = 10_000;
 /// The maximum number of two-resource constraints that all constraint sets of a cluster may expand to.
-pub const MAX_TOTAL_PAIRS: usize = 50_000;
+pub const MAX_TOTAL_CONSTRAINT_PAIRS: usize = 50_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrderSet {
@@ -67,18 +67,18 @@ pub struct ColocationSets {
 impl OrderSet {
     /// Whether the members act one after the other. Then only the first and the last member are ordered with the
     /// neighbouring constraint sets.
-    fn is_chain(&self) -> bool {
+    fn starts_members_in_sequence(&self) -> bool {
         self.sequential && self.require_all
     }
 
     /// The members that wait for the previous constraint set. `members` must not be empty.
     fn first_members(&self) -> &[ResourceId] {
-        if self.is_chain() { &self.members[..1] } else { &self.members }
+        if self.starts_members_in_sequence() { &self.members[..1] } else { &self.members }
     }
 
     /// The members that the next constraint set waits for. `members` must not be empty.
     fn last_members(&self) -> &[ResourceId] {
-        if self.is_chain() { &self.members[self.members.len() - 1..] } else { &self.members }
+        if self.starts_members_in_sequence() { &self.members[self.members.len() - 1..] } else { &self.members }
     }
 
     fn constraint_end(&self, member: &ResourceId) -> OrderEnd {
@@ -92,7 +92,7 @@ impl OrderSets {
     pub fn max_pair_count(&self) -> usize {
         let sets = self.non_empty_sets();
         let mut count: usize = 0;
-        for set in sets.iter().filter(|set| set.is_chain()) {
+        for set in sets.iter().filter(|set| set.starts_members_in_sequence()) {
             count = count.saturating_add(set.members.len() - 1);
         }
         for adjacent_sets in sets.windows(2) {
@@ -107,11 +107,11 @@ impl OrderSets {
     /// those between neighbouring ones.
     pub fn pairs(&self) -> Vec<Order> {
         let mut pairs = Vec::new();
-        if self.max_pair_count() > MAX_PAIRS {
+        if self.max_pair_count() > MAX_PAIRS_PER_CONSTRAINT {
             return pairs;
         }
         let sets = self.non_empty_sets();
-        for set in sets.iter().filter(|set| set.is_chain()) {
+        for set in sets.iter().filter(|set| set.starts_members_in_sequence()) {
             for members in set.members.windows(2) {
                 pairs.push(self.order(set.constraint_end(&members[0]), set.constraint_end(&members[1])));
             }
@@ -152,7 +152,7 @@ impl ColocationSet {
     }
 
     /// The members that the previous constraint set is placed with. `members` must not be empty.
-    fn colocation_targets(&self) -> &[ResourceId] {
+    fn members_placed_with(&self) -> &[ResourceId] {
         if self.sequential { &self.members[self.members.len() - 1..] } else { &self.members }
     }
 
@@ -173,7 +173,7 @@ impl ColocationSets {
         }
         for adjacent_sets in sets.windows(2) {
             count = count.saturating_add(
-                adjacent_sets[0].dependents().len().saturating_mul(adjacent_sets[1].colocation_targets().len()),
+                adjacent_sets[0].dependents().len().saturating_mul(adjacent_sets[1].members_placed_with().len()),
             );
         }
         count
@@ -184,7 +184,7 @@ impl ColocationSets {
     /// the constraint sets none.
     pub fn pairs(&self, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
         let mut pairs = Vec::new();
-        if self.max_pair_count() > MAX_PAIRS {
+        if self.max_pair_count() > MAX_PAIRS_PER_CONSTRAINT {
             return pairs;
         }
         let sets = self.non_empty_sets();
@@ -205,7 +205,7 @@ impl ColocationSets {
         }
         for adjacent_sets in sets.windows(2) {
             for dependent in adjacent_sets[0].dependents() {
-                for primary in adjacent_sets[1].colocation_targets() {
+                for primary in adjacent_sets[1].members_placed_with() {
                     pairs.extend(self.colocation(
                         adjacent_sets[0].constraint_end(dependent),
                         adjacent_sets[1].constraint_end(primary),
@@ -244,7 +244,7 @@ impl ColocationSets {
 
 /// Inserts the constraints that one document expands to. The first gets the document's name if that is free. The others
 /// get `NAME.2`, `NAME.3` and so on.
-pub fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, values: impl IntoIterator<Item = T>) {
+pub fn insert_with_numbered_names<T>(map: &mut BTreeMap<String, T>, name: &str, values: impl IntoIterator<Item = T>) {
     let prefix = format!("{name}.");
     let mut next_free_number = None;
     for value in values {
@@ -337,8 +337,8 @@ mod tests {
     #[test]
     fn expanded_constraints_get_unused_names() {
         let mut map = BTreeMap::from([("x.3".to_owned(), 0)]);
-        insert_numbered(&mut map, "x", [1, 2, 3]);
-        insert_numbered(&mut map, "x", [4]);
+        insert_with_numbered_names(&mut map, "x", [1, 2, 3]);
+        insert_with_numbered_names(&mut map, "x", [4]);
         assert_eq!(map.into_keys().collect::<Vec<_>>(), ["x", "x.3", "x.4", "x.5", "x.6"]);
     }
 }

@@ -17,11 +17,11 @@ pub const ORDER_STRENGTH: OrderStrength = OrderStrength::Required;
 pub const STRENGTH: Strength = Strength::Required;
 /// The default weight of a constraint with the strength `Preferred` or `Avoid`.
 pub const WEIGHT: u32 = 100;
-pub const SET_IS_SEQUENTIAL: bool = true;
-pub const SET_REQUIRES_ALL: bool = true;
+pub const CONSTRAINT_SET_IS_SEQUENTIAL: bool = true;
+pub const CONSTRAINT_SET_REQUIRES_ALL: bool = true;
 
 /// The default name under which a forge (such as GitHub) shows the status of a commit.
-pub fn report_context(cluster_name: &str) -> String {
+pub fn commit_status_context(cluster_name: &str) -> String {
     format!("hafen/{cluster_name}")
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub const CHECK_LEVEL_VARIABLE: &str = "OCF_CHECK_LEVEL";
 
 /// The monitor depths that OCF defines. Some agents fail with any other value.
-pub const KNOWN_DEPTHS: [u32; 4] = [0, 10, 20, 30];
+pub const OCF_CHECK_LEVELS: [u32; 4] = [0, 10, 20, 30];
 
 /// The depths (`OCF_CHECK_LEVEL`) of one resource's monitors. Where a depth is `None`, the agent uses its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -108,7 +108,7 @@ impl FileSets {
 
     /// Whether hafen, and not the agent, chooses which replica of a resource is promoted. A move of such a resource
     /// moves the promoted role.
-    pub fn decides_roles(&self, resource: &ResourceId) -> bool {
+    pub fn hafen_chooses_primary(&self, resource: &ResourceId) -> bool {
         self.of_resource(resource)
             .is_some_and(|file_set| file_set.promotable && (file_set.unit.is_some() || file_set.promote_if.is_some()))
     }
@@ -150,7 +150,7 @@ impl FileSet {
         if self.promotable { &[Role::Unpromoted, Role::Promoted] } else { &[Role::Started] }
     }
 
-    pub fn sample_digest(&self, node: &NodeId, role: Role) -> Option<Digest> {
+    pub fn sample_rendering_digest(&self, node: &NodeId, role: Role) -> Option<Digest> {
         self.eligible_nodes.get(node)?.get(usize::from(role == Role::Promoted)).copied()
     }
 
@@ -229,7 +229,7 @@ pub enum OnChange {
 
 impl OnChange {
     /// Whether the service loads changed files without a stop.
-    pub fn is_in_place(&self) -> bool {
+    pub fn applies_without_restart(&self) -> bool {
         matches!(self, Self::Reload | Self::Command(_))
     }
 }
@@ -293,13 +293,13 @@ pub enum FileStatus {
 
 /// What an agent's action must do with the configuration files of its resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ActionFiles {
+pub struct ActionFileHandling {
     /// The role that the instance has after the action. The files are rendered for this role.
     pub role: Role,
     /// How to make the service load its files. If this is set, it replaces the agent's action.
     pub on_change: Option<OnChange>,
     /// Whether the service failed on this node shortly before this action.
-    pub just_failed: bool,
+    pub has_service_just_failed: bool,
     /// The `rejoin` command to run before the start, so that this replica follows the new primary.
     pub rejoin: Option<CommandLine>,
 }

@@ -47,7 +47,7 @@ pub struct Spec {
     pub tickets: BTreeMap<String, Ticket>,
     /// The file and line of each document, for error messages, plans and `hafen why`.
     #[serde(with = "map_as_list")]
-    pub origins: BTreeMap<ObjectRef, Origin>,
+    pub origins: BTreeMap<DocumentRef, Origin>,
     /// Properties from the agents' metadata at the time of the push. An agent without an entry had no known metadata.
     /// This field is serialized separately, after the others (`state::target`, `state::snapshot`).
     #[serde(skip)]
@@ -190,7 +190,7 @@ impl Spec {
 
     /// Whether a resource has the same monitor depths, file set and guest settings in both specs. These are not a part
     /// of [`Resource`].
-    pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
+    pub fn has_same_extension_settings(&self, other: &Self, resource: &ResourceId) -> bool {
         self.depths.get(resource) == other.depths.get(resource)
             && self.files.of_resource(resource).map(|file_set| file_set.stamp)
                 == other.files.of_resource(resource).map(|file_set| file_set.stamp)
@@ -211,7 +211,7 @@ impl Spec {
     }
 
     pub fn origin(&self, kind: Kind, name: &str) -> Option<&Origin> {
-        self.origins.get(&ObjectRef { kind, name: name.to_owned() })
+        self.origins.get(&DocumentRef { kind, name: name.to_owned() })
     }
 }
 
@@ -290,7 +290,7 @@ impl fmt::Display for Kind {
 
 /// A document by kind and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ObjectRef {
+pub struct DocumentRef {
     pub kind: Kind,
     pub name: String,
 }

@@ -1,7 +1,7 @@
 //! Nodes, the cluster around them and the devices that fence them.
 
 use super::window::ChangeWindow;
-use crate::{DeviceId, ForgeReportTarget, LeaseTiming, NodeId, QuorumLoss, ResourceId, SecretFile, SecretRefs};
+use crate::{DeviceId, ForgeStatusDestination, LeaseTiming, NodeId, QuorumLoss, ResourceId, SecretFile, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -93,7 +93,7 @@ impl CommitConfirmation {
     pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(600);
     /// The default time for which everything must be healthy before a commit is confirmed. It equals the default
     /// interval of a monitor.
-    pub const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(10);
+    pub const DEFAULT_HEALTHY_DURATION: Duration = Duration::from_secs(10);
 }
 
 /// Who may confirm that a commit is good.
@@ -176,15 +176,15 @@ impl FencingPolicy {
     };
 
     /// `max_fences` limits the number of fencings within this time.
-    const FENCE_WINDOW_MS: u64 = 3_600_000;
+    const MAX_FENCES_WINDOW_MS: u64 = 3_600_000;
 
     /// Whether a fencing at this time still counts towards `max_fences`.
     pub fn is_recent_fence(fenced_ms: u64, now_ms: u64) -> bool {
-        fenced_ms.saturating_add(Self::FENCE_WINDOW_MS) > now_ms
+        fenced_ms.saturating_add(Self::MAX_FENCES_WINDOW_MS) > now_ms
     }
 
     /// Whether a node is left switched off after it was fenced this many times within the last hour.
-    pub fn quarantines_after(&self, recent_fence_count: usize) -> bool {
+    pub fn leaves_node_off_after(&self, recent_fence_count: usize) -> bool {
         recent_fence_count > self.max_fences as usize
     }
 }
@@ -217,7 +217,7 @@ pub struct GitSource {
     /// triggers a fetch.
     pub webhook: Option<SecretFile>,
     /// Where the status of commits is reported.
-    pub report: Option<ForgeReportTarget>,
+    pub report: Option<ForgeStatusDestination>,
 }
 
 /// A machine, as its Node document describes it.

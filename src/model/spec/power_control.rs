@@ -157,7 +157,7 @@ const ADDRESS_PARAMS: [&str; 3] = ["ip", "ipaddr", "url"];
 
 /// What a fencing device switches off to fence one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum SwitchedUnit {
+enum PowerSwitchSubject {
     /// The machine that contains the BMC.
     BmcMachine,
     /// The only system of a Redfish service.
@@ -176,7 +176,7 @@ impl FencingDevice {
 
     /// Whether a machine that reads "off" may still have its memory: a hypervisor can save a virtual machine to disk
     /// and continue it at the next power-on. For unknown agents the answer is yes.
-    pub fn may_keep_memory(&self) -> bool {
+    pub fn may_preserve_ram_when_off(&self) -> bool {
         !BMC_AGENTS.contains(&self.agent.as_str()) && !POWER_OUTLET_AGENTS.contains(&self.agent.as_str())
     }
 
@@ -241,21 +241,21 @@ impl FencingDevice {
     }
 
     /// What the device switches for `node`.
-    fn switched_units(&self, node: &NodeId, is_single_machine: bool) -> Vec<SwitchedUnit> {
+    fn switched_outlets_or_machines(&self, node: &NodeId, is_single_machine: bool) -> Vec<PowerSwitchSubject> {
         if !is_single_machine {
             // One node may have several outlets, one for each power supply. Agents take them as a list.
-            return self.plug(node).split(',').map(|plug| SwitchedUnit::Named(normalize_outlet(plug))).collect();
+            return self.plug(node).split(',').map(|plug| PowerSwitchSubject::Named(normalize_outlet(plug))).collect();
         }
         let target = match self.agent.as_str() {
             REDFISH_AGENT => self.targets.get(node).map(String::as_str),
             "fence_redfish" => None,
-            _ => return vec![SwitchedUnit::BmcMachine],
+            _ => return vec![PowerSwitchSubject::BmcMachine],
         };
         let Some(system_path) = target.or(self.first_param_value(&["system", "systems_uri"])) else {
-            return vec![SwitchedUnit::SoleRedfishSystem];
+            return vec![PowerSwitchSubject::SoleRedfishSystem];
         };
         let system = system_path.trim_end_matches('/').rsplit('/').next().unwrap_or(system_path);
-        vec![SwitchedUnit::Named(system.to_owned())]
+        vec![PowerSwitchSubject::Named(system.to_owned())]
     }
 
     /// A substitute for the address of a device whose address is a secret. Two secret addresses count as equal only if
@@ -285,17 +285,17 @@ impl FencingDevice {
         is_single_machine: impl Fn(&FencingDevice) -> bool,
         aliases: &HostAliases,
     ) -> Vec<(usize, usize)> {
-        let mut devices: BTreeMap<String, BTreeMap<SwitchedUnit, usize>> = BTreeMap::new();
+        let mut devices: BTreeMap<String, BTreeMap<PowerSwitchSubject, usize>> = BTreeMap::new();
         let mut conflicts = Vec::new();
         for (index, (node, name, device)) in uses.iter().enumerate() {
             if device.is_watchdog() {
                 continue;
             }
             let is_single_machine = is_single_machine(device);
-            let units = device.switched_units(node, is_single_machine);
+            let units = device.switched_outlets_or_machines(node, is_single_machine);
             let first_use_by_unit =
                 devices.entry(device.device_key(node, name, is_single_machine, aliases)).or_default();
-            let mut earlier_uses = units.iter().flat_map(|unit| overlapping_uses(first_use_by_unit, unit));
+            let mut earlier_uses = units.iter().flat_map(|unit| uses_switching_same_machine(first_use_by_unit, unit));
             if let Some(other_index) = earlier_uses.find(|other_index| uses[*other_index].0 != *node) {
                 conflicts.push((index, other_index));
             }
@@ -309,13 +309,16 @@ impl FencingDevice {
 
 /// The indexes of earlier entries for the same device that may switch the same machine as `unit`. An entry for a
 /// Redfish service that names no system overlaps with every named system.
-fn overlapping_uses(first_use_by_unit: &BTreeMap<SwitchedUnit, usize>, unit: &SwitchedUnit) -> Vec<usize> {
+fn uses_switching_same_machine(
+    first_use_by_unit: &BTreeMap<PowerSwitchSubject, usize>,
+    unit: &PowerSwitchSubject,
+) -> Vec<usize> {
     match unit {
-        SwitchedUnit::Named(_) | SwitchedUnit::BmcMachine => {
-            let sole_system_use = first_use_by_unit.get(&SwitchedUnit::SoleRedfishSystem);
+        PowerSwitchSubject::Named(_) | PowerSwitchSubject::BmcMachine => {
+            let sole_system_use = first_use_by_unit.get(&PowerSwitchSubject::SoleRedfishSystem);
             first_use_by_unit.get(unit).into_iter().chain(sole_system_use).copied().collect()
         }
-        SwitchedUnit::SoleRedfishSystem => first_use_by_unit.values().copied().collect(),
+        PowerSwitchSubject::SoleRedfishSystem => first_use_by_unit.values().copied().collect(),
     }
 }
 
@@ -325,7 +328,7 @@ impl Spec {
     ///
     /// The replicated state stores these reasons, so nodes of all versions must compute the same strings. Never reword
     /// one that was released.
-    pub fn unproven_devices(&self) -> BTreeMap<DeviceId, String> {
+    pub fn devices_with_unreliable_off(&self) -> BTreeMap<DeviceId, String> {
         let mut reasons = BTreeMap::new();
         for (name, _) in self.devices.iter().filter(|(_, device)| device.reports_missing_as_off()) {
             reasons.insert(
@@ -340,19 +343,19 @@ impl Spec {
     /// Devices that two nodes share although each device switches only one machine. It is unknown which node's machine
     /// that is, so these devices are never used.
     pub fn shared_devices(&self) -> BTreeMap<DeviceId, String> {
-        self.shared_devices_with(&BTreeMap::new())
+        self.shared_devices_after_dns_lookup(&BTreeMap::new())
     }
 
     /// The host names of the fencing devices in use. Only a node can resolve them.
     pub fn device_host_names(&self) -> BTreeSet<String> {
-        let uses = self.device_uses();
+        let uses = self.node_device_pairs();
         let addresses = uses.iter().filter_map(|(node, _, device)| device.address(node, device.controls_one_machine()));
         let hosts = addresses.map(|address| host_and_port(address).0);
         hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect()
     }
 
     /// One entry for each node and each device in its fencing levels.
-    fn device_uses(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
+    fn node_device_pairs(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
         let mut uses = Vec::new();
         for (node, definition) in &self.nodes {
             let names: BTreeSet<&DeviceId> = definition.fencing.iter().flatten().collect();
@@ -367,8 +370,11 @@ impl Spec {
 
     /// Like [`Self::shared_devices`], but also detects a device that appears under different host names. `resolved` has
     /// the IP addresses of each host name.
-    pub fn shared_devices_with(&self, resolved: &BTreeMap<String, Vec<IpAddr>>) -> BTreeMap<DeviceId, String> {
-        let uses = self.device_uses();
+    pub fn shared_devices_after_dns_lookup(
+        &self,
+        resolved: &BTreeMap<String, Vec<IpAddr>>,
+    ) -> BTreeMap<DeviceId, String> {
+        let uses = self.node_device_pairs();
         let aliases = host_aliases(resolved);
         let mut reasons = BTreeMap::new();
         for (index, other_index) in

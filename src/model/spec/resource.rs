@@ -142,7 +142,7 @@ pub enum AgentRef {
     /// An agent of another Pacemaker class, such as `lsb`. It can appear in plans, but it never gets a claim, so it
     /// never runs.
     Foreign {
-        /// The agent's class. A manifest allows only [`AgentRef::FOREIGN_CLASSES`], but an imported Pacemaker CIB can
+        /// The agent's class. A manifest allows only [`AgentRef::PLAN_ONLY_CLASSES`], but an imported Pacemaker CIB can
         /// have any string.
         class: String,
         provider: Option<String>,
@@ -152,7 +152,7 @@ pub enum AgentRef {
 
 impl AgentRef {
     /// Classes of agents that hafen plans for, but does not run.
-    pub const FOREIGN_CLASSES: [&str; 7] = ["stonith", "lsb", "service", "heartbeat", "upstart", "nagios", "other"];
+    pub const PLAN_ONLY_CLASSES: [&str; 7] = ["stonith", "lsb", "service", "heartbeat", "upstart", "nagios", "other"];
 
     /// Whether this version can run the agent.
     pub fn is_runnable(&self) -> bool {
@@ -187,7 +187,7 @@ impl FromStr for AgentRef {
                 Ok(Self::Systemd { unit: unit.join(":") })
             }
             [class, provider @ .., name]
-                if Self::FOREIGN_CLASSES.contains(class)
+                if Self::PLAN_ONLY_CLASSES.contains(class)
                     && provider.len() < 2
                     && provider.iter().copied().all(is_safe_name)
                     && is_safe_path(name) =>
@@ -288,14 +288,14 @@ impl OperationSettings {
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
     /// The default time-out for stopping a systemd unit. It is above systemd's own default of 90 s, and is extended for
     /// a unit with a longer `TimeoutStopSec`.
-    pub const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
+    pub const SYSTEMD_STOP_TIMEOUT: Duration = Duration::from_secs(100);
     /// The interval of monitors that do not set one.
     pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 
     /// The time-out of an operation of this agent, if no document sets one.
     pub fn default_timeout(agent: &AgentRef, name: OpName) -> Duration {
         let is_unit_stop = name == OpName::Stop && matches!(agent, AgentRef::Systemd { .. });
-        if is_unit_stop { Self::UNIT_STOP_TIMEOUT } else { Self::DEFAULT_TIMEOUT }
+        if is_unit_stop { Self::SYSTEMD_STOP_TIMEOUT } else { Self::DEFAULT_TIMEOUT }
     }
 
     /// The default settings of an operation.

@@ -42,7 +42,7 @@ pub struct ChangeWindow {
 
 /// The error that says that no change window is open now.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WindowsClosed {
+pub struct NoChangeWindowOpen {
     /// When the next window opens. None: no window opens in the next days, or its time zone is unknown.
     pub until: Option<Zoned>,
 }
@@ -76,11 +76,11 @@ pub fn parse_time_zone(text: &str) -> Result<String, ParseError> {
 
 impl ChangeWindow {
     /// Whether one of these windows is open. Without windows, any time is allowed.
-    pub fn check_any_open(windows: &[Self], now: Timestamp) -> Result<(), WindowsClosed> {
+    pub fn check_any_open(windows: &[Self], now: Timestamp) -> Result<(), NoChangeWindowOpen> {
         if windows.is_empty() || windows.iter().any(|window| window.is_open(now)) {
             return Ok(());
         }
-        Err(WindowsClosed {
+        Err(NoChangeWindowOpen {
             until: windows.iter().filter_map(|window| window.next_opening(now)).min_by_key(Zoned::timestamp),
         })
     }
@@ -182,6 +182,6 @@ mod tests {
         assert!(ChangeWindow::check_any_open(&[window(&[Weekday::Sat], 0, 0, "UTC")], now).is_ok());
         assert!(ChangeWindow::check_any_open(&[window(&[Weekday::Sun], 0, 0, "UTC")], now).is_err());
         let unknown_zone = [window(&[], 0, 0, "Atlantis/Main")];
-        assert_eq!(ChangeWindow::check_any_open(&unknown_zone, now), Err(WindowsClosed { until: None }));
+        assert_eq!(ChangeWindow::check_any_open(&unknown_zone, now), Err(NoChangeWindowOpen { until: None }));
     }
 }

@@ -15,7 +15,7 @@ const SECRET_KEYWORDS: [&str; 9] =
 /// A field whose name ends with one of these is secret.
 const SECRET_SUFFIXES: [&str; 3] = ["pass", "key", "pwd"];
 /// A field whose name ends with one of these holds the location of a secret, such as a path. Its value is not hidden.
-const LOCATION_SUFFIXES: [&str; 5] = ["file", "path", "script", "dir", "url"];
+const SECRET_PATH_SUFFIXES: [&str; 5] = ["file", "path", "script", "dir", "url"];
 /// Characters that end a value in a text such as `user=a,password=b`.
 const VALUE_TERMINATORS: [char; 8] = [',', ';', '&', ' ', '\t', '\n', '"', '\''];
 
@@ -24,7 +24,7 @@ pub fn is_secret(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let suggests_secret = SECRET_KEYWORDS.iter().any(|keyword| name.contains(keyword))
         || SECRET_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
-    suggests_secret && !LOCATION_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
+    suggests_secret && !SECRET_PATH_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
 }
 
 /// Secrets shorter than this are not searched for in other texts, because they would be found everywhere by chance.

@@ -2,7 +2,7 @@
 
 mod trust;
 
-use super::listener::{EndlessResponse, ListenerLimits};
+use super::listener::{EndlessStreamMarker, ListenerLimits};
 use super::token::{self, TokenRole};
 use super::*;
 use axum::Router;
@@ -28,12 +28,12 @@ fn init_cluster(node: &str, now_ms: u64) -> NodeIdentity {
 
 /// Creates another member of the cluster of `first`, with the same steps as a real join.
 fn join_member(existing_member: &NodeIdentity, node: &str) -> NodeIdentity {
-    let key = JoinKey::generate().unwrap();
+    let key = JoiningNodeKey::generate().unwrap();
     let grant = grant(existing_member, &key, &node.into());
-    NodeIdentity::store_joined(tempfile::tempdir().unwrap().path(), &node.into(), &key, &grant).unwrap()
+    NodeIdentity::store_after_join(tempfile::tempdir().unwrap().path(), &node.into(), &key, &grant).unwrap()
 }
 
-fn grant(existing_member: &NodeIdentity, key: &JoinKey, node: &NodeId) -> JoinGrant {
+fn grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeId) -> JoinGrant {
     JoinGrant {
         cluster_id: existing_member.cluster_id.clone(),
         cluster_name: existing_member.cluster_name.clone(),
@@ -74,9 +74,9 @@ async fn ask_who(peers: &PeerClients, node: &str) -> Result<String, NetError> {
     Ok(String::from_utf8(response.to_vec()).unwrap())
 }
 
-fn pinned_client(fingerprint: Digest, address: SocketAddr) -> PinnedClient {
+fn pinned_client(fingerprint: Digest, address: SocketAddr) -> CaPinnedClient {
     let (token, _) = token::create(vec![address], fingerprint, TokenRole::Node, u64::MAX).unwrap();
-    PinnedClient::new(&token).unwrap()
+    CaPinnedClient::new(&token).unwrap()
 }
 
 #[tokio::test]
@@ -87,7 +87,8 @@ async fn members_know_each_other_by_name() {
     let clients = peers(&n1, "n_2", &[FIRST_LINK_IP], address.port());
     assert_eq!(ask_who(&clients, "n_2").await.unwrap(), server_name(&"n1".into()));
     let body = Bytes::from(vec![7; 1 << 20]);
-    let response = clients.post(&"n_2".into(), "/echo", body.clone(), TIMEOUT, RequestRetry::Never).await.unwrap();
+    let response =
+        clients.post(&"n_2".into(), "/echo", body.clone(), TIMEOUT, RequestRetryPolicy::Never).await.unwrap();
     assert_eq!(response, body);
     let missing = clients.get(&"n_2".into(), "/nothing", TIMEOUT).await.unwrap_err();
     assert!(matches!(missing, NetError::Status { code: 404, .. }), "{missing}");
@@ -168,7 +169,8 @@ async fn a_request_goes_over_the_second_link_when_the_first_is_dead() {
     assert!(ask_who(&clients, "n2").await.is_ok());
     shutdown.cancel();
     for _ in 0..3 {
-        let response = clients.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetry::Idempotent).await;
+        let response =
+            clients.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetryPolicy::Idempotent).await;
         assert_eq!(response.unwrap(), "a");
     }
 }
@@ -189,7 +191,7 @@ async fn a_black_hole_link_delays_only_the_first_request() {
     assert!(started_at.elapsed() < timeout / 2, "the second request knows better");
     let down = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
     down.set_link_state(&"n2".into(), 0, LinkState::Down);
-    let response = down.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetry::Never).await;
+    let response = down.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetryPolicy::Never).await;
     assert_eq!(response.unwrap(), "a", "a link that is down is not even tried");
 }
 
@@ -200,7 +202,7 @@ async fn a_refused_connection_and_a_timeout_are_different_errors() {
     let port = silent.local_addr().unwrap().port();
     let short = Duration::from_millis(100);
     let send =
-        async |peers: &PeerClients| peers.post(&"n2".into(), "/", Bytes::new(), short, RequestRetry::Never).await;
+        async |peers: &PeerClients| peers.post(&"n2".into(), "/", Bytes::new(), short, RequestRetryPolicy::Never).await;
     let response = send(&peers(&n1, "n2", &[FIRST_LINK_IP], port)).await;
     assert!(matches!(response, Err(NetError::OutcomeUnknown { .. })), "{response:?}");
     drop(silent);
@@ -216,7 +218,7 @@ async fn stuck_handshakes_do_not_block_members() {
     let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
     let clients = peers(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
     let mut stuck = Vec::new();
-    for _ in 0..listener::MAX_HANDSHAKES {
+    for _ in 0..listener::MAX_CONCURRENT_TLS_HANDSHAKES {
         stuck.push(TcpStream::connect(address).await.unwrap());
     }
     let started_at = Instant::now();
@@ -233,7 +235,7 @@ async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
 /// Low limits, so that the tests are quick.
 const LIMITS: ListenerLimits = ListenerLimits {
     max_handshakes: 8,
-    max_anonymous: 4,
+    max_anonymous_connections: 4,
     idle_timeout: Duration::from_millis(400),
     response_timeout: Duration::from_millis(800),
 };
@@ -250,7 +252,7 @@ async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, Cancellatio
         .route("/who", get(client_names))
         .route("/stuck", get(std::future::pending::<()>))
         .route("/drip", get(move || async move { stalled_body() }))
-        .route("/follow", get(move || async move { (axum::Extension(EndlessResponse), stalled_body()) }));
+        .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
     let (shutdown, tls) = (CancellationToken::new(), tls::server_config(identity).unwrap());
     tokio::spawn(listener::serve_with_limits(LIMITS, listener, tls, router, shutdown.clone()));
     (address, shutdown)
@@ -272,7 +274,7 @@ async fn idle_anonymous_connections_block_no_member_and_are_closed() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen_with_limits(&n1).await;
     let mut silent = Vec::new();
-    for _ in 0..LIMITS.max_anonymous {
+    for _ in 0..LIMITS.max_anonymous_connections {
         silent.push(connect_anonymously(&n1, address).await);
     }
     let started_at = Instant::now();
@@ -339,13 +341,13 @@ fn an_identity_round_trips_and_is_created_only_once() {
         (&loaded.cluster_id, &loaded.node, loaded.heartbeat_key),
         (&created.cluster_id, &created.node, created.heartbeat_key)
     );
-    assert!(loaded.can_sign() && loaded.cluster_id.len() == 32);
+    assert!(loaded.can_sign_certificates() && loaded.cluster_id.len() == 32);
     let again = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms());
     assert!(matches!(again, Err(NetError::IdentityExists { .. })), "{again:?}");
-    let (key, other) = (JoinKey::generate().unwrap(), init_cluster("n9", clock::wall_ms()));
-    let joined = NodeIdentity::store_joined(dir.path(), &"n1".into(), &key, &grant(&other, &key, &"n1".into()));
+    let (key, other) = (JoiningNodeKey::generate().unwrap(), init_cluster("n9", clock::wall_ms()));
+    let joined = NodeIdentity::store_after_join(dir.path(), &"n1".into(), &key, &grant(&other, &key, &"n1".into()));
     assert!(matches!(joined, Err(NetError::OtherCluster { .. })), "{joined:?}");
-    assert!(matches!(loaded.expect_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
+    assert!(matches!(loaded.ensure_belongs_to_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
 }
 
 #[test]
@@ -386,7 +388,7 @@ fn start_heartbeats(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(
         links: links.iter().map(address).collect(),
         port,
         interval: Duration::from_millis(100),
-        stall_after: Duration::from_millis(1500),
+        thread_stall_threshold: Duration::from_millis(1500),
         peers: peers
             .iter()
             .map(|(node, links)| (NodeId::new(*node), PeerAddr::new(links.iter().map(address).collect(), port)))
@@ -479,7 +481,7 @@ async fn a_second_daemon_on_the_same_addresses_is_refused() {
         links: vec![address],
         port,
         interval: Duration::from_millis(100),
-        stall_after: Duration::from_secs(1),
+        thread_stall_threshold: Duration::from_secs(1),
         peers: BTreeMap::new(),
     };
     let error = HeartbeatService::start(&n1, config).err().unwrap();
@@ -514,7 +516,10 @@ async fn forged_and_replayed_datagrams_are_ignored() {
     })
     .await;
     use datagram::HeartbeatRefusal::{BadSignature, OtherCluster, Replayed};
-    assert_eq!(heartbeats.contacts().refused_counts, [(BadSignature, 1), (OtherCluster, 1), (Replayed, 1)].into());
+    assert_eq!(
+        heartbeats.contacts().refused_datagram_counts,
+        [(BadSignature, 1), (OtherCluster, 1), (Replayed, 1)].into()
+    );
 }
 
 /// Forwards connections from `from` to `to` until the token is cancelled. Then it keeps them open but forwards nothing,
@@ -548,7 +553,8 @@ async fn a_cut_of_a_link_in_use_is_survived() {
     let timeout = Duration::from_millis(600);
     for (min, max) in [(timeout / 2, timeout), (Duration::ZERO, timeout / 2)] {
         let started_at = Instant::now();
-        let response = clients.post(&"n2".into(), "/echo", Bytes::from("a"), timeout, RequestRetry::Idempotent).await;
+        let response =
+            clients.post(&"n2".into(), "/echo", Bytes::from("a"), timeout, RequestRetryPolicy::Idempotent).await;
         assert_eq!(response.unwrap(), "a");
         assert!((min..max).contains(&started_at.elapsed()), "{:?}", started_at.elapsed());
     }
@@ -564,7 +570,7 @@ fn a_peer_that_restarted_is_reached_at_once_over_its_only_link() {
     let (address, _shutdown) = first.block_on(listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)));
     let clients = peers(&n1, "n2", &[FIRST_LINK_IP], address.port());
     let n2_name = NodeId::new("n2");
-    let post = || clients.post(&n2_name, "/echo", Bytes::from("a"), TIMEOUT, RequestRetry::Idempotent);
+    let post = || clients.post(&n2_name, "/echo", Bytes::from("a"), TIMEOUT, RequestRetryPolicy::Idempotent);
     assert_eq!(client.block_on(post()).unwrap(), "a");
     drop(first);
     let second = runtime();

@@ -2,7 +2,7 @@
 //! errors of both sides are visible.
 
 use crate::tls::{client_config, pinned_client_config, server_config};
-use crate::{JoinGrant, JoinKey, NodeIdentity, clock, server_name};
+use crate::{JoinGrant, JoiningNodeKey, NodeIdentity, clock, server_name};
 use hafen_model::NodeId;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, ClientConnection, Error, ServerConnection};
@@ -15,7 +15,7 @@ fn init_cluster(node: &str) -> NodeIdentity {
 
 /// A member of the cluster of `first` whose certificate was created at `made_ms`.
 fn join_member(existing_member: &NodeIdentity, node: &str, issued_ms: u64) -> NodeIdentity {
-    let (key, node) = (JoinKey::generate().unwrap(), NodeId::new(node));
+    let (key, node) = (JoiningNodeKey::generate().unwrap(), NodeId::new(node));
     let grant = JoinGrant {
         generation: 0,
         machine: 0,
@@ -28,7 +28,7 @@ fn join_member(existing_member: &NodeIdentity, node: &str, issued_ms: u64) -> No
         heartbeat_key: existing_member.heartbeat_key,
         peers: BTreeMap::new(),
     };
-    NodeIdentity::store_joined(tempfile::tempdir().unwrap().path(), &node, &key, &grant).unwrap()
+    NodeIdentity::store_after_join(tempfile::tempdir().unwrap().path(), &node, &key, &grant).unwrap()
 }
 
 /// Runs a handshake. Returns whether the client showed a certificate, or the first error and the side that reported it.

@@ -10,7 +10,7 @@
 //! container counts as running on the container's host.
 
 use super::rules::is_true;
-use crate::loss::LossCollector;
+use crate::loss::OmissionCollector;
 use crate::xml::XmlElement;
 use hafen_model::{Bundle, BundleMount, BundleNetwork, BundlePart, MAX_BUNDLE_REPLICAS, ResourceId, Runtime, ScoresOf};
 use std::collections::BTreeMap;
@@ -45,13 +45,13 @@ impl BundleLayout {
     }
 
     /// Whether this primitive is the one that runs inside the containers.
-    pub fn is_inner_primitive(&self, primitive_id: &str) -> bool {
+    pub fn is_primitive_inside_container(&self, primitive_id: &str) -> bool {
         self.part_id(BundlePart::Inner).is_some_and(|inner| inner.as_str() == primitive_id)
     }
 }
 
-pub(crate) fn read_layouts(configuration: XmlElement<'_>) -> Vec<BundleLayout> {
-    bundle_elements(configuration).filter_map(read_layout).collect()
+pub(crate) fn read_bundle_layouts(configuration: XmlElement<'_>) -> Vec<BundleLayout> {
+    bundle_elements(configuration).filter_map(read_bundle_layout).collect()
 }
 
 fn bundle_elements(configuration: XmlElement<'_>) -> impl Iterator<Item = XmlElement<'_>> {
@@ -59,32 +59,36 @@ fn bundle_elements(configuration: XmlElement<'_>) -> impl Iterator<Item = XmlEle
 }
 
 /// Reports bundles that request more than [`MAX_BUNDLE_REPLICAS`] replicas.
-pub(crate) fn report_excess_replicas(configuration: XmlElement<'_>, losses: &mut LossCollector) {
+pub(crate) fn report_replicas_over_limit(configuration: XmlElement<'_>, losses: &mut OmissionCollector) {
     for element in bundle_elements(configuration) {
         let containers = CONTAINER_RUNTIMES.iter().filter_map(|(tag, _)| element.child(tag));
         let requested_counts =
-            containers.flat_map(|container| REPLICA_COUNT_ATTRS.map(|name| count_attr(container, name))).flatten();
+            containers.flat_map(|container| REPLICA_COUNT_ATTRS.map(|name| parse_u32_attr(container, name))).flatten();
         if requested_counts.max() > Some(MAX_BUNDLE_REPLICAS) {
-            losses.add_plan_changing(element, format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"));
+            losses.add_plan_changing_omission(
+                element,
+                format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"),
+            );
         }
     }
 }
 
-fn read_layout(element: XmlElement<'_>) -> Option<BundleLayout> {
+fn read_bundle_layout(element: XmlElement<'_>) -> Option<BundleLayout> {
     let (runtime, container) =
         CONTAINER_RUNTIMES.iter().find_map(|(tag, runtime)| Some((*runtime, element.child(tag)?)))?;
     // A bundle is promotable if its container element sets `promoted-max`, or if it has the meta-attribute
     // `promotable`.
     let mut meta = element.children_named("meta_attributes").flat_map(|meta| meta.children_named("nvpair"));
     let promotable = meta.any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
-    let promoted = count_attr(container, "promoted-max").or(count_attr(container, "masters")).filter(|max| *max > 0);
-    let replicas = count_attr(container, "replicas").or(promoted).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
+    let promoted =
+        parse_u32_attr(container, "promoted-max").or(parse_u32_attr(container, "masters")).filter(|max| *max > 0);
+    let replicas = parse_u32_attr(container, "replicas").or(promoted).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
     let id = ResourceId::new(element.id());
     let bundle = Bundle {
         runtime,
         image: string_attr(container, "image").unwrap_or_default(),
         replicas,
-        per_host: count_attr(container, "replicas-per-host").unwrap_or(1).max(1),
+        per_host: parse_u32_attr(container, "replicas-per-host").unwrap_or(1).max(1),
         promoted: promoted.or(promotable.then_some(1)),
         run_options: string_attr(container, "options").unwrap_or_default(),
         command: string_attr(container, "run-command"),
@@ -120,7 +124,7 @@ fn replica_names(
     }
 }
 
-fn count_attr(element: XmlElement<'_>, name: &str) -> Option<u32> {
+fn parse_u32_attr(element: XmlElement<'_>, name: &str) -> Option<u32> {
     element.attr(name)?.parse().ok()
 }
 

@@ -6,12 +6,12 @@
 //! Invariants: every resulting constraint names only resources that exist. A constraint that names something unknown is
 //! ignored, as in Pacemaker. `location` and `tickets` read the other constraints.
 
-use super::resources::CibServices;
-use crate::loss::LossCollector;
+use super::resources::CibResources;
+use crate::loss::OmissionCollector;
 use crate::values::{parse_bool, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::spec::constraint_sets;
-use hafen_model::spec::constraint_sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
+use hafen_model::spec::constraint_sets::{MAX_PAIRS_PER_CONSTRAINT, MAX_TOTAL_CONSTRAINT_PAIRS};
 use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Role, Score, Strength,
@@ -19,22 +19,22 @@ use hafen_model::{
 use std::collections::BTreeMap;
 
 pub(crate) struct ConstraintReader<'c, 'a> {
-    pub services: &'c CibServices<'a>,
+    pub services: &'c CibResources<'a>,
     /// For each CIB tag or resource template, the ids of the objects that it stands for.
     pub tags: &'c BTreeMap<&'a str, Vec<&'a str>>,
-    pub losses: &'c mut LossCollector,
+    pub losses: &'c mut OmissionCollector,
     pub orders: BTreeMap<String, Order>,
     pub colocations: BTreeMap<String, Colocation>,
     /// The constraints that use resource sets, in their original form. `orders` and `colocations` hold the pairs that
     /// they expand to.
-    pub sets: SetConstraints,
+    pub sets: ResourceSetConstraints,
     /// The number of resource pairs that all constraints with resource sets have expanded to so far.
-    pub pair_count: usize,
+    pub expanded_pair_count: usize,
 }
 
 /// The order and colocation constraints that use `resource_set` elements, by constraint id.
 #[derive(Debug, Clone, Default)]
-pub struct SetConstraints {
+pub struct ResourceSetConstraints {
     pub orders: BTreeMap<String, OrderSets>,
     pub colocations: BTreeMap<String, ColocationSets>,
 }
@@ -62,8 +62,8 @@ pub(crate) fn score_to_strength(score: Score) -> Option<(Strength, u32)> {
 }
 
 /// Inserts a constraint under `name`. If that name is taken, a numeric suffix is appended.
-pub(crate) fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
-    constraint_sets::insert_numbered(map, name, [value]);
+pub(crate) fn insert_with_numbered_names<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
+    constraint_sets::insert_with_numbered_names(map, name, [value]);
 }
 
 fn parse_order_action(text: Option<&str>) -> Option<OrderAction> {
@@ -98,11 +98,11 @@ impl<'a> ConstraintReader<'_, 'a> {
 
     /// The members of a `resource_set` that exist. A CIB tag among them is replaced by all resources with that tag.
     pub fn resource_set_members(&self, set: XmlElement<'a>) -> Vec<&'a str> {
-        set.children_named("resource_ref").flat_map(|member| self.resolve_name(member.id())).collect()
+        set.children_named("resource_ref").flat_map(|member| self.resolve_resource_or_tag(member.id())).collect()
     }
 
     /// The resources that a name stands for: one resource, or all that carry a tag. Empty if the name is unknown.
-    pub fn resolve_name(&self, name: &'a str) -> Vec<&'a str> {
+    pub fn resolve_resource_or_tag(&self, name: &'a str) -> Vec<&'a str> {
         if self.services.contains(name) {
             return vec![name];
         }
@@ -110,18 +110,19 @@ impl<'a> ConstraintReader<'_, 'a> {
         tagged_names.filter(|name| self.services.contains(name)).collect()
     }
 
-    /// Like [`Self::resolve_name`], for an attribute that may be missing.
-    fn resolve_optional_name(&self, name: Option<&'a str>) -> Vec<&'a str> {
-        name.map(|name| self.resolve_name(name)).unwrap_or_default()
+    /// Like [`Self::resolve_resource_or_tag`], for an attribute that may be missing.
+    fn resolve_optional_resource_or_tag(&self, name: Option<&'a str>) -> Vec<&'a str> {
+        name.map(|name| self.resolve_resource_or_tag(name)).unwrap_or_default()
     }
 
     /// Reports that a constraint is ignored, because one of `names` does not resolve to a resource.
     pub fn report_unknown_resources(&mut self, element: XmlElement<'a>, names: &[Option<&str>]) {
-        let refers_to_dropped_resource = names.iter().flatten().any(|name| self.services.dropped_ids.contains(name));
+        let refers_to_dropped_resource =
+            names.iter().flatten().any(|name| self.services.unimported_resource_ids.contains(name));
         if refers_to_dropped_resource {
-            self.losses.add_plan_changing(element, "it names something that was left out");
+            self.losses.add_plan_changing_omission(element, "it names something that was left out");
         } else {
-            self.losses.add_harmless(element, "it names nothing that is configured");
+            self.losses.add_harmless_omission(element, "it names nothing that is configured");
         }
     }
 
@@ -146,10 +147,10 @@ impl<'a> ConstraintReader<'_, 'a> {
         let first_action = parse_order_action(element.attr("first-action"));
         let then_action = parse_order_action(element.attr("then-action").or(element.attr("first-action")));
         let (Some(first_action), Some(then_action)) = (first_action, then_action) else {
-            return self.losses.add_plan_changing(element, "it orders an unknown action");
+            return self.losses.add_plan_changing_omission(element, "it orders an unknown action");
         };
-        let first_resources = self.resolve_optional_name(first);
-        let then_resources = self.resolve_optional_name(then);
+        let first_resources = self.resolve_optional_resource_or_tag(first);
+        let then_resources = self.resolve_optional_resource_or_tag(then);
         if first_resources.is_empty() || then_resources.is_empty() {
             return self.report_unknown_resources(element, &[first, then]);
         }
@@ -159,12 +160,12 @@ impl<'a> ConstraintReader<'_, 'a> {
                 let first = order_end(first, first_action);
                 let then = order_end(then, then_action);
                 if self.has_order(&first, &then) {
-                    self.losses.add_harmless(element, "an earlier constraint orders the same");
+                    self.losses.add_harmless_omission(element, "an earlier constraint orders the same");
                     continue;
                 }
                 let order =
                     Order { first, then, strength, symmetric, alternatives: Vec::new(), any_copy: any_instance };
-                insert_numbered(&mut self.orders, element.id(), order);
+                insert_with_numbered_names(&mut self.orders, element.id(), order);
             }
         }
     }
@@ -177,46 +178,47 @@ impl<'a> ConstraintReader<'_, 'a> {
         let sets: Option<Vec<OrderSet>> =
             element.children_named("resource_set").map(|set| self.read_order_set(set)).collect();
         let Some(sets) = sets else {
-            return self.losses.add_plan_changing(element, "it orders an unknown action");
+            return self.losses.add_plan_changing_omission(element, "it orders an unknown action");
         };
         let sets = OrderSets { sets, strength, symmetric };
-        if !self.check_pair_limit(element, sets.max_pair_count()) {
+        if !self.count_pairs_within_limit(element, sets.max_pair_count()) {
             return;
         }
         let pairs = sets.pairs();
         if pairs.is_empty() {
-            return self.losses.add_harmless(element, "its sets have no two members that are configured");
+            return self.losses.add_harmless_omission(element, "its sets have no two members that are configured");
         }
-        constraint_sets::insert_numbered(&mut self.orders, element.id(), pairs);
+        constraint_sets::insert_with_numbered_names(&mut self.orders, element.id(), pairs);
         self.sets.orders.insert(element.id().to_owned(), sets);
     }
 
     pub fn read_colocation(&mut self, element: XmlElement<'a>) {
         let constraint_score = element.attr("score").map_or(Some(Score::INFINITY), parse_score);
         let Some(constraint_score) = constraint_score else {
-            return self.losses.add_plan_changing(element, "its score is not a number");
+            return self.losses.add_plan_changing_omission(element, "its score is not a number");
         };
         if element.child("resource_set").is_some() {
             return self.read_colocation_sets(element, constraint_score);
         }
         let rsc = element.attr("rsc");
         let with_rsc = element.attr("with-rsc");
-        let dependents = self.resolve_optional_name(rsc);
-        let primaries = self.resolve_optional_name(with_rsc);
-        if dependents.is_empty() || primaries.is_empty() {
+        let dependents = self.resolve_optional_resource_or_tag(rsc);
+        let with_resources = self.resolve_optional_resource_or_tag(with_rsc);
+        if dependents.is_empty() || with_resources.is_empty() {
             return self.report_unknown_resources(element, &[rsc, with_rsc]);
         }
         let are_both_tags = [rsc, with_rsc].into_iter().flatten().all(|name| !self.services.contains(name));
         if are_both_tags {
-            return self.losses.add_harmless(element, "one of its ends at most may mean several resources");
+            return self.losses.add_harmless_omission(element, "one of its ends at most may mean several resources");
         }
         let dependent_role = parse_role(element.attr("rsc-role"));
-        let primary_role = parse_role(element.attr("with-rsc-role"));
+        let with_resource_role = parse_role(element.attr("with-rsc-role"));
         for dependent in &dependents {
-            for primary in &primaries {
+            for with_resource in &with_resources {
                 let dependent = ColocationEnd { resource: ResourceId::new(*dependent), role: dependent_role };
-                let primary = ColocationEnd { resource: ResourceId::new(*primary), role: primary_role };
-                self.add_colocation(element, constraint_score, dependent, primary);
+                let with_resource =
+                    ColocationEnd { resource: ResourceId::new(*with_resource), role: with_resource_role };
+                self.add_colocation(element, constraint_score, dependent, with_resource);
             }
         }
     }
@@ -231,29 +233,34 @@ impl<'a> ConstraintReader<'_, 'a> {
             node_label: node_label(element),
             influence: read_influence(element),
         };
-        if !self.check_pair_limit(element, sets.max_pair_count()) {
+        if !self.count_pairs_within_limit(element, sets.max_pair_count()) {
             return;
         }
         let pairs = sets.pairs(|dependent| self.default_influence(dependent.as_str()));
         if pairs.is_empty() {
-            return self.losses.add_harmless(element, "its sets have no score, or no two members that are configured");
+            return self
+                .losses
+                .add_harmless_omission(element, "its sets have no score, or no two members that are configured");
         }
-        constraint_sets::insert_numbered(&mut self.colocations, element.id(), pairs);
+        constraint_sets::insert_with_numbered_names(&mut self.colocations, element.id(), pairs);
         self.sets.colocations.insert(element.id().to_owned(), sets);
     }
 
     /// Adds the pairs of one constraint with resource sets to the running total. Reports the constraint as not imported
     /// and returns `false` if this constraint or the total exceeds its limit.
-    fn check_pair_limit(&mut self, element: XmlElement<'a>, new_pair_count: usize) -> bool {
-        self.pair_count = self.pair_count.saturating_add(new_pair_count);
-        let message = if new_pair_count > MAX_PAIRS {
-            format!("its sets stand for {new_pair_count} pairs; the limit is {MAX_PAIRS}")
-        } else if self.pair_count > MAX_TOTAL_PAIRS {
-            format!("with its own, all sets stand for {} pairs; the limit is {MAX_TOTAL_PAIRS}", self.pair_count)
+    fn count_pairs_within_limit(&mut self, element: XmlElement<'a>, new_pair_count: usize) -> bool {
+        self.expanded_pair_count = self.expanded_pair_count.saturating_add(new_pair_count);
+        let message = if new_pair_count > MAX_PAIRS_PER_CONSTRAINT {
+            format!("its sets stand for {new_pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
+        } else if self.expanded_pair_count > MAX_TOTAL_CONSTRAINT_PAIRS {
+            format!(
+                "with its own, all sets stand for {} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}",
+                self.expanded_pair_count
+            )
         } else {
             return true;
         };
-        self.losses.add_plan_changing(element, message);
+        self.losses.add_plan_changing_omission(element, message);
         false
     }
 
@@ -270,20 +277,20 @@ impl<'a> ConstraintReader<'_, 'a> {
         element: XmlElement<'a>,
         score: Score,
         dependent: ColocationEnd,
-        primary: ColocationEnd,
+        with_resource: ColocationEnd,
     ) {
         // A colocation with score 0 has no effect.
         let Some((strength, weight)) = score_to_strength(score) else { return };
         let influence = read_influence(element).unwrap_or_else(|| self.default_influence(dependent.resource.as_str()));
         let colocation = Colocation {
             resource: dependent,
-            with: primary,
+            with: with_resource,
             strength,
             weight,
             node_label: node_label(element),
             influence,
         };
-        insert_numbered(&mut self.colocations, element.id(), colocation);
+        insert_with_numbered_names(&mut self.colocations, element.id(), colocation);
     }
 }
 

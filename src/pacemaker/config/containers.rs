@@ -7,11 +7,11 @@
 //! The planner, not this module, makes a Pacemaker guest node start and stop with its container
 //! (`plan::pacemaker::remote`).
 
-use super::constraints::insert_numbered;
-use super::resources::CibServices;
+use super::constraints::insert_with_numbered_names;
+use super::resources::CibResources;
 use hafen_model::{Location, NodeId, NodeSelector, ResourceId, Spec};
 
-pub(crate) fn apply_containers(spec: &mut Spec, services: &CibServices<'_>) {
+pub(crate) fn apply_container_meta_attributes(spec: &mut Spec, services: &CibResources<'_>) {
     for (name, primitive) in &services.primitives {
         let Some(container) = primitive.meta.get("container").copied().filter(|container| container != name) else {
             continue;
@@ -22,7 +22,11 @@ pub(crate) fn apply_containers(spec: &mut Spec, services: &CibServices<'_>) {
         match node {
             Some(node) => {
                 let nodes = NodeSelector::Names(vec![NodeId::new(node.name)]);
-                insert_numbered(&mut spec.locations, &format!("{name}-in-{container}"), Location::new(resource, nodes));
+                insert_with_numbered_names(
+                    &mut spec.locations,
+                    &format!("{name}-in-{container}"),
+                    Location::new(resource, nodes),
+                );
             }
             None if services.primitives.contains_key(container) => {
                 if let Some(resource) = spec.resources.get_mut(&resource) {

@@ -5,9 +5,9 @@
 use super::fence_devices::{ImportedFenceDevice, read_fence_device};
 use super::options::CibOptions;
 use super::pattern;
-use super::resources::CibServices;
-use super::rules::CibNodeFacts;
-use crate::loss::LossCollector;
+use super::resources::CibResources;
+use super::rules::CibNodeProperties;
+use crate::loss::OmissionCollector;
 use crate::status::sections::{lrm_resources, node_states};
 use crate::xml::XmlElement;
 use hafen_model::{DeviceId, FencingDevice};
@@ -16,17 +16,17 @@ use std::collections::BTreeMap;
 /// Reads every fence device that is configured or appears in an operation history. If there is no device and watchdog
 /// fencing is enabled, returns one device for the watchdog.
 pub(crate) fn read_fence_devices<'a>(
-    services: &CibServices<'a>,
+    services: &CibResources<'a>,
     options: &CibOptions<'a>,
     status: Option<XmlElement<'a>>,
     nodes: &[&str],
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) -> BTreeMap<DeviceId, ImportedFenceDevice> {
     let mut devices = BTreeMap::new();
     for (name, primitive) in services.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
         devices.insert(
             DeviceId::new(*name),
-            read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
+            read_fence_device(primitive, fence_device_with_defaults(primitive.agent_type), nodes, losses),
         );
     }
     for element in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
@@ -36,7 +36,7 @@ pub(crate) fn read_fence_devices<'a>(
             let agent = element.attr("type").unwrap_or("");
             devices.insert(
                 DeviceId::new(name),
-                ImportedFenceDevice { device: default_device(agent), fenceable_nodes: None },
+                ImportedFenceDevice { device: fence_device_with_defaults(agent), fenceable_nodes: None },
             );
         }
     }
@@ -45,7 +45,7 @@ pub(crate) fn read_fence_devices<'a>(
     {
         devices.insert(
             DeviceId::new("watchdog"),
-            ImportedFenceDevice { device: default_device("watchdog"), fenceable_nodes: None },
+            ImportedFenceDevice { device: fence_device_with_defaults("watchdog"), fenceable_nodes: None },
         );
     }
     devices
@@ -53,7 +53,7 @@ pub(crate) fn read_fence_devices<'a>(
 
 /// A device with this agent and no other settings. A legacy Linux-HA agent (one not named `fence_…`) gets the prefix
 /// `stonith:`. hafen shows such an agent in plans, but never runs it.
-fn default_device(agent: &str) -> FencingDevice {
+fn fence_device_with_defaults(agent: &str) -> FencingDevice {
     if agent.starts_with("fence_") || agent == "watchdog" {
         FencingDevice::new(agent)
     } else {
@@ -68,10 +68,10 @@ fn default_device(agent: &str) -> FencingDevice {
 /// machine.
 pub(crate) fn fencing_levels(
     configuration: XmlElement<'_>,
-    facts: &CibNodeFacts<'_>,
+    facts: &CibNodeProperties<'_>,
     devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
 ) -> Vec<Vec<DeviceId>> {
-    let mut levels = topology_levels(configuration, facts, devices);
+    let mut levels = fencing_levels_from_topology(configuration, facts, devices);
     if levels.is_empty() {
         levels = devices.keys().map(|device| vec![device.clone()]).collect();
     }
@@ -80,15 +80,15 @@ pub(crate) fn fencing_levels(
 }
 
 /// The fencing levels that the topology defines for a node, with only the devices that exist.
-fn topology_levels(
+fn fencing_levels_from_topology(
     configuration: XmlElement<'_>,
-    facts: &CibNodeFacts<'_>,
+    facts: &CibNodeProperties<'_>,
     devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
 ) -> Vec<Vec<DeviceId>> {
     let Some(topology) = configuration.child("fencing-topology") else { return Vec::new() };
     let mut levels: Vec<(u32, Vec<DeviceId>)> = Vec::new();
     for level in topology.children_named("fencing-level") {
-        if !level_targets_node(level, facts) {
+        if !fencing_level_selects_node(level, facts) {
             continue;
         }
         let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
@@ -103,7 +103,7 @@ fn topology_levels(
 }
 
 /// Whether a `fencing-level` selects a node by its name, by a pattern or by an attribute.
-fn level_targets_node(level: XmlElement<'_>, facts: &CibNodeFacts<'_>) -> bool {
+fn fencing_level_selects_node(level: XmlElement<'_>, facts: &CibNodeProperties<'_>) -> bool {
     if level.attr("target") == Some(facts.name) {
         return true;
     }

@@ -7,12 +7,12 @@
 //! Opt-in clusters (`symmetric-cluster=false`) need no special handling here. A location with score 0 is imported with
 //! weight 0, and the planner interprets it.
 
-use super::constraints::{ConstraintReader, insert_numbered, parse_role};
-use super::options::{IdResolver, score_or_zero};
+use super::constraints::{ConstraintReader, insert_with_numbered_names, parse_role};
+use super::options::{IdRefResolver, score_attr_or_zero};
 use super::resources::inherit_settings;
-use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
-use super::transient::{self, TransientConstraint};
-use crate::loss::LossCollector;
+use super::rules::{CibNodeProperties, CibRuleInput, rule_holds, to_hafen_rule};
+use super::transient::{self, TemporaryConstraint};
+use crate::loss::OmissionCollector;
 use crate::values::parse_score;
 use crate::xml::XmlElement;
 use hafen_model::spec::defaults;
@@ -26,13 +26,13 @@ const RULE_EVALUATED_ONCE_MESSAGE: &str = "a plan cannot evaluate this rule agai
 /// The `lifetime` element of a location constraint, which says when the constraint is in force.
 struct ConstraintLifetime {
     rule: Option<Rule>,
-    holds_now: bool,
+    is_in_force_now: bool,
 }
 
 impl ConstraintLifetime {
     /// Combines `rule` with the lifetime. The returned rule holds only while `rule` holds and the constraint is in
     /// force.
-    fn restrict(&self, rule: Rule) -> Rule {
+    fn limit_rule_to_lifetime(&self, rule: Rule) -> Rule {
         match &self.rule {
             Some(lifetime) => Rule::All(vec![lifetime.clone(), rule]),
             None => rule,
@@ -52,21 +52,21 @@ impl<'a> RuleScore<'a> {
     fn of(rule: XmlElement<'a>) -> Self {
         match rule.attr("score-attribute") {
             Some(attribute) => Self::FromAttribute(attribute),
-            None => Self::Fixed(score_or_zero(rule)),
+            None => Self::Fixed(score_attr_or_zero(rule)),
         }
     }
 }
 
 pub(crate) struct LocationReader<'l, 'a> {
-    pub id_resolver: &'l IdResolver<'a>,
-    pub nodes: &'l [CibNodeFacts<'a>],
+    pub id_ref_resolver: &'l IdRefResolver<'a>,
+    pub nodes: &'l [CibNodeProperties<'a>],
     /// The names of Pacemaker's bundle nodes, which represent the inside of the containers.
     pub bundle_node_names: Vec<&'a str>,
     pub now: Option<i64>,
     pub locations: BTreeMap<String, Location>,
     /// Pairs of a resource and a node on which it must not be probed (`resource-discovery`).
     pub skipped_probes: Vec<(&'a str, &'a str)>,
-    pub transient_constraints: Vec<TransientConstraint>,
+    pub temporary_constraints: Vec<TemporaryConstraint>,
 }
 
 /// The score that a location constraint gives each node, by node name. Nodes that the constraint does not match have no
@@ -79,14 +79,14 @@ impl<'a> LocationReader<'_, 'a> {
         let mut resources: Vec<(&'a str, Option<Role>)> = Vec::new();
         let constraint_role = parse_promoted_role(element.attr("role"));
         if let Some(rsc) = element.attr("rsc") {
-            resources.extend(constraints.resolve_name(rsc).into_iter().map(|name| (name, constraint_role)));
+            resources.extend(constraints.resolve_resource_or_tag(rsc).into_iter().map(|name| (name, constraint_role)));
         }
         if let Some(pattern) = element.attr("rsc-pattern") {
-            match super::pattern::matching_names(pattern, constraints.services.top_level_ids.iter().copied()) {
+            match super::pattern::matching_names(pattern, constraints.services.top_level_resource_ids.iter().copied()) {
                 Some(matching_resources) => {
                     resources.extend(matching_resources.into_iter().map(|name| (name, constraint_role)))
                 }
-                None => constraints.losses.add_plan_changing(element, "its pattern cannot be read"),
+                None => constraints.losses.add_plan_changing_omission(element, "its pattern cannot be read"),
             }
         }
         for set in element.children_named("resource_set") {
@@ -99,7 +99,7 @@ impl<'a> LocationReader<'_, 'a> {
         for &(name, role) in &resources {
             self.add_locations_for_resource(element, name, role, &lifetime, constraints);
         }
-        self.transient_constraints.extend(transient::read_transient_constraint(
+        self.temporary_constraints.extend(transient::read_temporary_constraint(
             element,
             &resources,
             self.nodes,
@@ -109,19 +109,19 @@ impl<'a> LocationReader<'_, 'a> {
 
     /// Reads the `lifetime` of a constraint. Returns `None` if the constraint must be dropped: it is not in force now,
     /// and hafen's planner cannot evaluate its lifetime rule later.
-    fn read_lifetime(&self, element: XmlElement<'a>, losses: &mut LossCollector) -> Option<ConstraintLifetime> {
+    fn read_lifetime(&self, element: XmlElement<'a>, losses: &mut OmissionCollector) -> Option<ConstraintLifetime> {
         let Some(rule_element) = element.child("lifetime").and_then(|lifetime| lifetime.child("rule")) else {
-            return Some(ConstraintLifetime { rule: None, holds_now: true });
+            return Some(ConstraintLifetime { rule: None, is_in_force_now: true });
         };
-        let holds_now = rule_holds(rule_element, &CibRuleInput { now: self.now, ..CibRuleInput::default() });
-        let rule = to_model_rule(rule_element, self.nodes);
+        let is_in_force_now = rule_holds(rule_element, &CibRuleInput { now: self.now, ..CibRuleInput::default() });
+        let rule = to_hafen_rule(rule_element, self.nodes);
         if rule.is_none() {
-            losses.add_plan_changing(rule_element, RULE_EVALUATED_ONCE_MESSAGE);
-            if !holds_now {
+            losses.add_plan_changing_omission(rule_element, RULE_EVALUATED_ONCE_MESSAGE);
+            if !is_in_force_now {
                 return None;
             }
         }
-        Some(ConstraintLifetime { rule, holds_now })
+        Some(ConstraintLifetime { rule, is_in_force_now })
     }
 
     /// Adds the locations that a constraint gives one of its resources.
@@ -143,7 +143,7 @@ impl<'a> LocationReader<'_, 'a> {
                     element.id(),
                     resource_name,
                     role,
-                    lifetime.restrict(node_name_rule(node)),
+                    lifetime.limit_rule_to_lifetime(node_name_rule(node)),
                     RuleScore::Fixed(score),
                 );
             } else {
@@ -152,14 +152,14 @@ impl<'a> LocationReader<'_, 'a> {
         }
         for rule in element.children_named("rule") {
             let role = parse_promoted_role(rule.attr("role")).or(role);
-            let scores = self.evaluate_rule(rule, resource_name, constraints);
-            match to_model_rule(rule, self.nodes) {
-                Some(model_rule) if lifetime.rule.is_some() || !only_names_nodes(&model_rule) => {
+            let scores = self.node_scores_for_rule(rule, resource_name, constraints);
+            match to_hafen_rule(rule, self.nodes) {
+                Some(model_rule) if lifetime.rule.is_some() || !only_matches_node_names(&model_rule) => {
                     self.add_rule_location(
                         element.id(),
                         resource_name,
                         role,
-                        lifetime.restrict(model_rule),
+                        lifetime.limit_rule_to_lifetime(model_rule),
                         RuleScore::of(rule),
                     );
                 }
@@ -168,27 +168,27 @@ impl<'a> LocationReader<'_, 'a> {
                     self.add_locations_by_score(element.id(), resource_name, role, &scores)
                 }
                 Some(_) | None => {
-                    constraints.losses.add_plan_changing(rule, RULE_EVALUATED_ONCE_MESSAGE);
+                    constraints.losses.add_plan_changing_omission(rule, RULE_EVALUATED_ONCE_MESSAGE);
                     self.add_locations_by_score(element.id(), resource_name, role, &scores);
                 }
             }
             matched_node_scores.extend(scores);
         }
-        if !lifetime.holds_now {
+        if !lifetime.is_in_force_now {
             matched_node_scores.clear();
         }
         let is_single_location = is_first_location && self.locations.len() == previous_location_count + 1;
-        self.apply_discovery(element, resource_name, role, &matched_node_scores, is_single_location);
+        self.apply_resource_discovery(element, resource_name, role, &matched_node_scores, is_single_location);
     }
 
     /// Reads the attributes `node` and `score` of a constraint. Reports a node that does not exist.
-    fn read_node_score(&self, element: XmlElement<'a>, losses: &mut LossCollector) -> Option<(&'a str, Score)> {
+    fn read_node_score(&self, element: XmlElement<'a>, losses: &mut OmissionCollector) -> Option<(&'a str, Score)> {
         let name = element.attr("node")?;
         let node = match self.nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(name)) {
             Some(facts) => facts.name,
             None if self.bundle_node_names.contains(&name) => name,
             None => {
-                losses.add_harmless(element, format!("there is no node `{name}`"));
+                losses.add_harmless_omission(element, format!("there is no node `{name}`"));
                 return None;
             }
         };
@@ -199,7 +199,7 @@ impl<'a> LocationReader<'_, 'a> {
     /// Applies the constraint's `resource-discovery`, which limits where the resource is probed. `matched_node_scores`
     /// has the nodes that the constraint matches now. `is_single_location` says whether the constraint became exactly
     /// one Location.
-    fn apply_discovery(
+    fn apply_resource_discovery(
         &mut self,
         element: XmlElement<'a>,
         resource_name: &'a str,
@@ -222,7 +222,7 @@ impl<'a> LocationReader<'_, 'a> {
         // `exclusive` allows the resource only on the nodes that the constraint matches. A constraint for the promoted
         // role matches no node for starting a replica, so the resource may run nowhere.
         if is_exclusive && role == Some(Role::Promoted) {
-            return self.forbid_everywhere(element.id(), resource_name);
+            return self.forbid_on_all_nodes(element.id(), resource_name);
         }
         // If the constraint became a single Location, store the discovery mode in that Location.
         if is_single_location
@@ -236,17 +236,17 @@ impl<'a> LocationReader<'_, 'a> {
             return;
         }
         if matched_node_scores.is_empty() {
-            return self.forbid_everywhere(element.id(), resource_name);
+            return self.forbid_on_all_nodes(element.id(), resource_name);
         }
         // Add a Location with score 0 that lists all matched nodes and carries the discovery mode. Do not forbid the
         // other nodes, because another exclusive constraint may allow them.
         let nodes = NodeSelector::Names(matched_node_scores.keys().map(|node| NodeId::new(*node)).collect());
-        let (strength, weight) = location_strength(Score::ZERO);
+        let (strength, weight) = score_to_location_strength(Score::ZERO);
         let location = Location { strength, weight, discovery, ..Location::new(resource_name, nodes) };
-        insert_numbered(&mut self.locations, element.id(), location);
+        insert_with_numbered_names(&mut self.locations, element.id(), location);
     }
 
-    fn forbid_everywhere(&mut self, constraint_id: &str, resource_name: &str) {
+    fn forbid_on_all_nodes(&mut self, constraint_id: &str, resource_name: &str) {
         let scores: ScoreByNodeName<'a> = self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
         self.add_locations_by_score(constraint_id, resource_name, None, &scores);
     }
@@ -262,7 +262,7 @@ impl<'a> LocationReader<'_, 'a> {
     ) {
         let mut location = Location { role, ..Location::new(resource_name, NodeSelector::Rule(rule)) };
         match score {
-            RuleScore::Fixed(score) => (location.strength, location.weight) = location_strength(score),
+            RuleScore::Fixed(score) => (location.strength, location.weight) = score_to_location_strength(score),
             RuleScore::FromAttribute(attribute) => {
                 location.strength = Strength::Preferred;
                 // The weight is unused, because the node attribute supplies the score. Set it to the default, so that
@@ -271,11 +271,11 @@ impl<'a> LocationReader<'_, 'a> {
                 location.weight_from = Some(attribute.to_owned());
             }
         }
-        insert_numbered(&mut self.locations, constraint_id, location);
+        insert_with_numbered_names(&mut self.locations, constraint_id, location);
     }
 
     /// The score of each node on which a rule holds now.
-    fn evaluate_rule(
+    fn node_scores_for_rule(
         &self,
         rule: XmlElement<'a>,
         name: &str,
@@ -293,7 +293,8 @@ impl<'a> LocationReader<'_, 'a> {
             // Evaluate the resource's parameters for each node, because rules can give them different values on
             // different nodes.
             let params = primitive.map(|primitive| {
-                let mut params = self.id_resolver.block_values(primitive.element, "instance_attributes", &rule_input);
+                let mut params =
+                    self.id_ref_resolver.merge_nvpair_blocks(primitive.element, "instance_attributes", &rule_input);
                 inherit_settings(&mut params, &primitive.params);
                 params
             });
@@ -328,16 +329,16 @@ impl<'a> LocationReader<'_, 'a> {
             nodes_by_score.entry(*score).or_default().push(NodeId::new(*node));
         }
         for (score, nodes) in nodes_by_score {
-            let (strength, weight) = location_strength(score);
+            let (strength, weight) = score_to_location_strength(score);
             let location =
                 Location { strength, weight, role, ..Location::new(resource_name, NodeSelector::Names(nodes)) };
-            insert_numbered(&mut self.locations, constraint_id, location);
+            insert_with_numbered_names(&mut self.locations, constraint_id, location);
         }
     }
 }
 
 /// A score as the strength and the weight of a location.
-fn location_strength(score: Score) -> (Strength, u32) {
+fn score_to_location_strength(score: Score) -> (Strength, u32) {
     match score {
         Score::NEVER => (Strength::Forbidden, 1),
         score if score < Score::ZERO => (Strength::Avoid, score.value().unsigned_abs()),
@@ -357,17 +358,17 @@ fn node_name_rule(name: &str) -> Rule {
 }
 
 /// Whether a rule does nothing but name nodes.
-fn only_names_nodes(rule: &Rule) -> bool {
+fn only_matches_node_names(rule: &Rule) -> bool {
     match rule {
-        Rule::All(rules) => matches!(rules.as_slice(), [single] if is_name_match(single)),
-        Rule::Any(rules) => !rules.is_empty() && rules.iter().all(is_name_match),
+        Rule::All(rules) => matches!(rules.as_slice(), [single] if is_node_name_comparison(single)),
+        Rule::Any(rules) => !rules.is_empty() && rules.iter().all(is_node_name_comparison),
         Rule::Label(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => {
-            is_name_match(rule)
+            is_node_name_comparison(rule)
         }
     }
 }
 
-fn is_name_match(rule: &Rule) -> bool {
+fn is_node_name_comparison(rule: &Rule) -> bool {
     matches!(rule, Rule::Label(comparison) if comparison.key == "#uname" && comparison.operator == Operator::Equal)
 }
 

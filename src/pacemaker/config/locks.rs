@@ -5,11 +5,11 @@
 //! shutdown locks add Locations to the spec.
 
 use super::options::CibOptions;
-use super::resources::CibServices;
-use super::rules::CibNodeFacts;
-use crate::status::nodes::{CibNodeCondition, ImportedNode};
+use super::resources::CibResources;
+use super::rules::CibNodeProperties;
+use crate::status::nodes::{CibNodeStatus, ImportedNode};
 use crate::status::sections::lrm_resources;
-use crate::status::{IMPORT_INDEX, incarnation};
+use crate::status::{PLACEHOLDER_LOG_INDEX, incarnation};
 use crate::xml::XmlElement;
 use hafen_model::{InstanceId, Location, MonitorResult, NodeId, NodeSelector, ResourceId, Spec, Strength};
 use hafen_state::{ClaimKey, Probe, ProbeKey, State};
@@ -19,7 +19,7 @@ use hafen_state::{ClaimKey, Probe, ProbeKey, State};
 pub(crate) fn record_skipped_probes(
     state: &mut State,
     spec: &Spec,
-    services: &CibServices<'_>,
+    services: &CibResources<'_>,
     skipped_probes: &[(&str, &str)],
 ) {
     for (name, node) in skipped_probes {
@@ -33,7 +33,7 @@ pub(crate) fn record_skipped_probes(
                 incarnation,
                 identity,
                 reading: MonitorResult::Stopped,
-                at: IMPORT_INDEX,
+                at: PLACEHOLDER_LOG_INDEX,
                 text,
             });
         }
@@ -44,8 +44,8 @@ pub(crate) fn record_skipped_probes(
 /// other nodes. Returns the `lrm_resource` elements of the locked resources.
 pub(crate) fn apply_shutdown_locks<'a>(
     spec: &mut Spec,
-    services: &CibServices<'_>,
-    facts: &[CibNodeFacts<'_>],
+    services: &CibResources<'_>,
+    facts: &[CibNodeProperties<'_>],
     nodes: &[ImportedNode<'a>],
     options: &CibOptions<'_>,
     state: &State,
@@ -57,8 +57,8 @@ pub(crate) fn apply_shutdown_locks<'a>(
     }
     let lock_limit_secs = options.duration_ms(&["shutdown-lock-limit"]).unwrap_or(0) / 1000;
     for node in nodes {
-        let name = facts[node.facts_index].name;
-        let is_down_or_stopping = node.condition != CibNodeCondition::Online || node.is_shutting_down;
+        let name = facts[node.node_properties_index].name;
+        let is_down_or_stopping = node.condition != CibNodeStatus::Online || node.is_shutting_down;
         for element in lrm_resources(node.state_element) {
             let Some(primitive) = services.primitives.get(element.id()) else { continue };
             if primitive.clone_id.is_some() || primitive.is_fence_device() {

@@ -7,10 +7,10 @@
 //! Whether an operation has failed is decided in `status::history`, not here.
 
 use super::constraints::parse_role;
-use super::options::{IdResolver, NvPairs, to_owned_map};
+use super::options::{IdRefResolver, NvPairs, to_owned_map};
 use super::resources::inherit_settings;
-use super::rules::{CibRuleInput, OperationFacts};
-use crate::loss::LossCollector;
+use super::rules::{CibRuleInput, OperationRuleInput};
+use crate::loss::OmissionCollector;
 use crate::values::{parse_bool, parse_duration_ms};
 use crate::xml::XmlElement;
 use hafen_model::{
@@ -44,7 +44,7 @@ pub(crate) struct CibOperation {
 
 /// The operations of a primitive, followed by those of its template that it does not override.
 pub(crate) fn read_operations<'a>(
-    id_resolver: &IdResolver<'a>,
+    id_ref_resolver: &IdRefResolver<'a>,
     element: XmlElement<'a>,
     template: Option<XmlElement<'a>>,
     defaults: Option<XmlElement<'a>>,
@@ -57,10 +57,11 @@ pub(crate) fn read_operations<'a>(
     for primitive_or_template in [Some(element), template].into_iter().flatten() {
         let is_inherited = primitive_or_template.index() != element.index();
         let operation_blocks =
-            primitive_or_template.children_named("operations").filter_map(|block| id_resolver.resolve(block));
-        for op in operation_blocks.flat_map(|block| block.children_named("op")).filter_map(|op| id_resolver.resolve(op))
+            primitive_or_template.children_named("operations").filter_map(|block| id_ref_resolver.resolve(block));
+        for op in
+            operation_blocks.flat_map(|block| block.children_named("op")).filter_map(|op| id_ref_resolver.resolve(op))
         {
-            let mut op = read_operation(id_resolver, op, defaults, rule_input, fencing_enabled);
+            let mut op = read_operation(id_ref_resolver, op, defaults, rule_input, fencing_enabled);
             op.depth = if op.name == "monitor" { op.depth.or(depth) } else { None };
             let is_overridden = is_inherited
                 && operations.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms);
@@ -90,19 +91,20 @@ impl<'a> OpSettings<'a> {
 }
 
 fn read_operation<'a>(
-    id_resolver: &IdResolver<'a>,
+    id_ref_resolver: &IdRefResolver<'a>,
     element: XmlElement<'a>,
     defaults: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
     fencing_enabled: bool,
 ) -> CibOperation {
     let name = element.attr("name").unwrap_or("");
-    let instance_attrs = id_resolver.block_values(element, "instance_attributes", rule_input);
-    let mut settings = OpSettings { element, values: id_resolver.block_values(element, "meta_attributes", rule_input) };
+    let instance_attrs = id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", rule_input);
+    let mut settings =
+        OpSettings { element, values: id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", rule_input) };
     inherit_settings(&mut settings.values, &instance_attrs);
     // Read the interval before applying `op_defaults`, because the rules in `op_defaults` may depend on the interval.
     let interval_ms = settings.get("interval").and_then(parse_duration_ms).unwrap_or(0);
-    inherit_settings(&mut settings.values, &op_defaults(id_resolver, defaults, rule_input, name, interval_ms));
+    inherit_settings(&mut settings.values, &op_defaults(id_ref_resolver, defaults, rule_input, name, interval_ms));
     let role = settings.get("role");
     let is_for_promoted_role = parse_role(role) == Some(Role::Promoted);
     CibOperation {
@@ -122,14 +124,16 @@ fn read_operation<'a>(
 
 /// The settings that `op_defaults` contains for an operation.
 pub(crate) fn op_defaults<'a>(
-    id_resolver: &IdResolver<'a>,
+    id_ref_resolver: &IdRefResolver<'a>,
     defaults: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
     name: &str,
     interval_ms: u64,
 ) -> NvPairs<'a> {
-    let rule_input = CibRuleInput { op: Some(OperationFacts { name, interval_ms }), ..*rule_input };
-    defaults.map(|element| id_resolver.block_values(element, "meta_attributes", &rule_input)).unwrap_or_default()
+    let rule_input = CibRuleInput { op: Some(OperationRuleInput { name, interval_ms }), ..*rule_input };
+    defaults
+        .map(|element| id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &rule_input))
+        .unwrap_or_default()
 }
 
 /// Parses `on-fail`. Returns `None` if this operation does not allow the value, so that the default applies.
@@ -167,7 +171,7 @@ pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
 }
 
 /// Converts CIB operations to hafen's operation settings. Start, stop and monitor are always included.
-pub(crate) fn to_spec_operations(
+pub(crate) fn to_hafen_operations(
     operations: &[CibOperation],
     fencing_enabled: bool,
 ) -> BTreeMap<OpName, OperationSettings> {
@@ -179,7 +183,7 @@ pub(crate) fn to_spec_operations(
             OperationSettings { interval: Duration::ZERO, timeout, on_fail: default_on_fail(op_name, fencing_enabled) },
         );
     }
-    for (name, op) in select_operations(operations).by_name {
+    for (name, op) in select_operations_to_import(operations).by_name {
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         let interval = Duration::from_millis(if is_recurring { op.interval_ms } else { 0 });
         let on_fail = op.on_fail.unwrap_or_else(|| default_on_fail(&op.name, fencing_enabled));
@@ -190,22 +194,22 @@ pub(crate) fn to_spec_operations(
 }
 
 /// The `OCF_CHECK_LEVEL` of each monitor of a resource.
-pub(crate) fn monitor_depths(operations: &[CibOperation]) -> MonitorDepths {
-    let selected = select_operations(operations);
+pub(crate) fn monitor_check_levels(operations: &[CibOperation]) -> MonitorDepths {
+    let selected = select_operations_to_import(operations);
     MonitorDepths {
         monitor: selected.by_name.get(&OpName::Monitor).and_then(|op| op.depth),
         monitor_promoted: selected.by_name.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
         deep: selected.deep.map(|op| DeepMonitor {
             interval: Duration::from_millis(op.interval_ms),
             timeout: Duration::from_millis(op.timeout_ms),
-            depth: op.effective_depth(),
+            depth: op.check_level_or_zero(),
         }),
     }
 }
 
 /// The CIB operations that are imported. A manifest allows one operation per name, plus one more thorough "deep"
 /// monitor.
-struct SelectedOperations<'o> {
+struct OperationsToImport<'o> {
     by_name: BTreeMap<OpName, &'o CibOperation>,
     deep: Option<&'o CibOperation>,
 }
@@ -213,30 +217,30 @@ struct SelectedOperations<'o> {
 /// Selects the operations to import: the first enabled one of each name. Among monitors, the one with the lowest
 /// `OCF_CHECK_LEVEL` is selected. The first recurring monitor with a higher check level becomes the manifest's
 /// `monitorDeep`.
-fn select_operations(operations: &[CibOperation]) -> SelectedOperations<'_> {
+fn select_operations_to_import(operations: &[CibOperation]) -> OperationsToImport<'_> {
     let enabled_ops = operations.iter().filter(|op| op.enabled);
     let mut by_name: BTreeMap<OpName, &CibOperation> = BTreeMap::new();
     for op in enabled_ops.clone() {
         let Some(name) = op.op_name() else { continue };
-        if by_name.get(&name).is_none_or(|selected| op.selection_key() < selected.selection_key()) {
+        if by_name.get(&name).is_none_or(|selected| op.import_preference_key() < selected.import_preference_key()) {
             by_name.insert(name, op);
         }
     }
-    let Some(monitor) = by_name.get(&OpName::Monitor) else { return SelectedOperations { by_name, deep: None } };
+    let Some(monitor) = by_name.get(&OpName::Monitor) else { return OperationsToImport { by_name, deep: None } };
     let mut recurring_monitors = enabled_ops.filter(|op| op.interval_ms > 0 && op.op_name() == Some(OpName::Monitor));
-    let deep = recurring_monitors.find(|op| op.effective_depth() > monitor.effective_depth());
-    SelectedOperations { by_name, deep }
+    let deep = recurring_monitors.find(|op| op.check_level_or_zero() > monitor.check_level_or_zero());
+    OperationsToImport { by_name, deep }
 }
 
 impl CibOperation {
     /// The sort key that chooses among operations with the same name: the lowest key wins. A monitor without an
     /// interval sorts last, because it only configures probes.
-    fn selection_key(&self) -> (bool, u32) {
-        (self.interval_ms == 0, self.effective_depth())
+    fn import_preference_key(&self) -> (bool, u32) {
+        (self.interval_ms == 0, self.check_level_or_zero())
     }
 
     /// The `OCF_CHECK_LEVEL` of this operation, or 0 if it is not set, which is what agents assume.
-    fn effective_depth(&self) -> u32 {
+    fn check_level_or_zero(&self) -> u32 {
         self.depth.unwrap_or(0)
     }
 
@@ -263,13 +267,13 @@ impl CibOperation {
 pub(crate) fn report_dropped_operations(
     element: XmlElement<'_>,
     operations: &[CibOperation],
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) {
-    let SelectedOperations { by_name, deep } = select_operations(operations);
+    let OperationsToImport { by_name, deep } = select_operations_to_import(operations);
     for op in operations.iter().filter(|op| op.enabled) {
         let interval = duration::format(Duration::from_millis(op.interval_ms));
         if op.name != "monitor" && op.params.contains_key(CHECK_LEVEL_VARIABLE) {
-            losses.add_harmless(
+            losses.add_harmless_omission(
                 element,
                 format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name),
             );
@@ -277,7 +281,7 @@ pub(crate) fn report_dropped_operations(
         let Some(selected) = op.op_name().and_then(|name| by_name.get(&name)) else {
             if op.is_for_stopped_role {
                 let message = format!("copies that are to be stopped are not watched: no monitor every {interval}");
-                losses.add_harmless(element, message);
+                losses.add_harmless_omission(element, message);
             }
             continue;
         };
@@ -290,19 +294,19 @@ pub(crate) fn report_dropped_operations(
         if deep.is_some_and(|deep| std::ptr::eq(deep, op)) {
             if changes_plan {
                 let message = format!("the deep monitor of every {interval} has the `on-fail` of the other monitor");
-                losses.add_plan_changing(element, message);
+                losses.add_plan_changing_omission(element, message);
             }
             continue;
         }
-        let message = if deep.is_some() && op.effective_depth() > selected.effective_depth() {
+        let message = if deep.is_some() && op.check_level_or_zero() > selected.check_level_or_zero() {
             format!("one deep monitor is kept, the first: not that of every {interval}")
         } else {
             format!("one {} of each role is kept, the first: not that of every {interval}", op.name)
         };
         if changes_plan {
-            losses.add_plan_changing(element, message);
+            losses.add_plan_changing_omission(element, message);
         } else {
-            losses.add_harmless(element, message);
+            losses.add_harmless_omission(element, message);
         }
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! This module only finds the values. Its callers interpret them.
 
-use super::rules::{CibRuleInput, block_applies};
+use super::rules::{CibRuleInput, nvpair_block_applies};
 use crate::values::{parse_bool, parse_duration_ms, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::Score;
@@ -25,12 +25,12 @@ pub(crate) fn to_owned_map(values: &NvPairs<'_>) -> BTreeMap<String, String> {
 const BOOTSTRAP_OPTIONS_ID: &str = "cib-bootstrap-options";
 
 /// Finds elements by their id, for `id-ref`. The index is built lazily, at the first `id-ref`.
-pub(crate) struct IdResolver<'a> {
+pub(crate) struct IdRefResolver<'a> {
     root: XmlElement<'a>,
     by_id: OnceCell<BTreeMap<&'a str, XmlElement<'a>>>,
 }
 
-impl<'a> IdResolver<'a> {
+impl<'a> IdRefResolver<'a> {
     pub fn new(root: XmlElement<'a>) -> Self {
         Self { root, by_id: OnceCell::new() }
     }
@@ -44,7 +44,7 @@ impl<'a> IdResolver<'a> {
     }
 
     /// Merges the `nvpair`s of all children of `parent` that have the tag `block_tag`, such as `meta_attributes`.
-    pub fn block_values(
+    pub fn merge_nvpair_blocks(
         &self,
         parent: XmlElement<'a>,
         block_tag: &'static str,
@@ -55,19 +55,19 @@ impl<'a> IdResolver<'a> {
         let Some(first) = blocks.next() else { return values };
         if blocks.peek().is_none() {
             // Nearly always there is only one block, so avoid sorting.
-            self.add_block(first, rule_input, &mut values);
+            self.add_nvpairs_of_block(first, rule_input, &mut values);
             return values;
         }
         let mut blocks: Vec<XmlElement<'a>> = std::iter::once(first).chain(blocks).collect();
-        blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_OPTIONS_ID, std::cmp::Reverse(score_or_zero(*block))));
+        blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_OPTIONS_ID, std::cmp::Reverse(score_attr_or_zero(*block))));
         for block in blocks {
-            self.add_block(block, rule_input, &mut values);
+            self.add_nvpairs_of_block(block, rule_input, &mut values);
         }
         values
     }
 
-    fn add_block(&self, block: XmlElement<'a>, rule_input: &CibRuleInput<'_>, values: &mut NvPairs<'a>) {
-        if !block_applies(block, rule_input) {
+    fn add_nvpairs_of_block(&self, block: XmlElement<'a>, rule_input: &CibRuleInput<'_>, values: &mut NvPairs<'a>) {
+        if !nvpair_block_applies(block, rule_input) {
             return;
         }
         // Very old CIBs have an additional `attributes` element around the pairs.
@@ -97,7 +97,7 @@ fn index_by_id(root: XmlElement<'_>) -> BTreeMap<&str, XmlElement<'_>> {
 }
 
 /// The attribute `score` of an element, or zero if it is missing or invalid.
-pub(crate) fn score_or_zero(element: XmlElement<'_>) -> Score {
+pub(crate) fn score_attr_or_zero(element: XmlElement<'_>) -> Score {
     element.attr("score").and_then(parse_score).unwrap_or(Score::ZERO)
 }
 
@@ -139,8 +139,11 @@ mod tests {
             <cluster_property_set id="y" score="9"><nvpair name="b" value="2"/></cluster_property_set>
             <cluster_property_set id="cib-bootstrap-options"><nvpair name="a" value="3"/></cluster_property_set></c>"#;
         let tree = XmlTree::parse(text).unwrap();
-        let values =
-            IdResolver::new(tree.root()).block_values(tree.root(), "cluster_property_set", &CibRuleInput::default());
+        let values = IdRefResolver::new(tree.root()).merge_nvpair_blocks(
+            tree.root(),
+            "cluster_property_set",
+            &CibRuleInput::default(),
+        );
         assert_eq!(values, BTreeMap::from([("a", "3"), ("b", "2")]));
     }
 
@@ -151,7 +154,9 @@ mod tests {
         let tree = XmlTree::parse(text).unwrap();
         let b = tree.root().child("b").unwrap();
         assert_eq!(
-            IdResolver::new(tree.root()).block_values(b, "meta_attributes", &CibRuleInput::default()).get("x"),
+            IdRefResolver::new(tree.root())
+                .merge_nvpair_blocks(b, "meta_attributes", &CibRuleInput::default())
+                .get("x"),
             Some(&"1")
         );
     }

@@ -1,7 +1,7 @@
 //! The `resources` of a CIB: primitives, groups, clones and templates.
 //!
-//! This module reads the `resources` section, with `rsc_defaults` and `op_defaults`, into a [`CibServices`]. It has the
-//! resource definitions for the spec, and details that constraints and histories need, such as operations and group
+//! This module reads the `resources` section, with `rsc_defaults` and `op_defaults`, into a [`CibResources`]. It has
+//! the resource definitions for the spec, and details that constraints and histories need, such as operations and group
 //! members.
 //!
 //! The semantics follow Pacemaker Explained. A setting is looked up in this order: the primitive, its template, the
@@ -11,11 +11,12 @@
 
 use super::bundles::BundleLayout;
 use super::operations::{
-    CibOperation, monitor_depths, parse_check_level, read_operations, report_dropped_operations, to_spec_operations,
+    CibOperation, monitor_check_levels, parse_check_level, read_operations, report_dropped_operations,
+    to_hafen_operations,
 };
-use super::options::{CibOptions, IdResolver, NvPairs, to_owned_map};
-use super::rules::{CibRuleInput, ResourceAgentFacts, is_true};
-use crate::loss::LossCollector;
+use super::options::{CibOptions, IdRefResolver, NvPairs, to_owned_map};
+use super::rules::{CibRuleInput, ResourceAgentRuleInput, is_true};
+use crate::loss::OmissionCollector;
 use crate::values::parse_bool;
 use crate::xml::XmlElement;
 use hafen_model::{
@@ -27,7 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Pacemaker's `INFINITY` as a fail count. It is the highest possible count, and the default of `migration-threshold`.
-pub(crate) const INFINITE_FAILURES: u32 = 1_000_000;
+pub(crate) const INFINITE_FAIL_COUNT: u32 = 1_000_000;
 
 /// The meta-attribute that says where a resource in a container stores its promotion score: in the attributes of the
 /// host, or of the bundle node.
@@ -43,7 +44,7 @@ pub(crate) struct CibClusterSettings {
     /// Whether the placement strategy takes utilization into account.
     pub uses_utilization: bool,
     /// Whether some fence device has `provides=unfencing`.
-    pub has_unfencing: bool,
+    pub has_unfencing_provider: bool,
     pub now: Option<i64>,
 }
 
@@ -71,7 +72,7 @@ impl CibPrimitive<'_> {
 
 /// The content of the CIB's `resources` section: the primitives, and the groups, clones and bundles that contain them.
 #[derive(Default)]
-pub(crate) struct CibServices<'a> {
+pub(crate) struct CibResources<'a> {
     pub primitives: BTreeMap<&'a str, CibPrimitive<'a>>,
     pub resources: BTreeMap<ResourceId, Resource>,
     pub groups: BTreeMap<ResourceId, Group>,
@@ -79,9 +80,9 @@ pub(crate) struct CibServices<'a> {
     pub bundles: BTreeMap<ResourceId, Bundle>,
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
     /// The ids of the direct children of `resources`, in document order. Used for settings that apply to all resources.
-    pub top_level_ids: Vec<&'a str>,
+    pub top_level_resource_ids: Vec<&'a str>,
     /// The ids of the children of `resources` that could not be imported.
-    pub dropped_ids: Vec<&'a str>,
+    pub unimported_resource_ids: Vec<&'a str>,
     /// Pacemaker's remote nodes and guest nodes. The cluster reaches each through a connection resource.
     pub remote_connections: Vec<RemoteConnection<'a>>,
     /// The names of Pacemaker's bundle nodes, which represent the inside of the containers.
@@ -96,7 +97,7 @@ pub(crate) struct RemoteConnection<'a> {
     pub container: Option<&'a str>,
 }
 
-impl<'a> CibServices<'a> {
+impl<'a> CibResources<'a> {
     /// Whether a constraint can refer to this name.
     pub fn contains(&self, name: &str) -> bool {
         self.resources.contains_key(name) || self.groups.contains_key(name) || self.clones.contains_key(name)
@@ -118,11 +119,11 @@ impl<'a> CibServices<'a> {
 }
 
 /// The settings that a primitive inherits from its enclosing group, clone or bundle. `meta` is from the direct parent.
-/// `outer_meta` is from the clone around a parent group.
+/// `grandparent_meta` is from the clone around a parent group.
 #[derive(Clone, Copy)]
 struct ParentSettings<'p, 'a> {
     meta: &'p NvPairs<'a>,
-    outer_meta: Option<&'p NvPairs<'a>>,
+    grandparent_meta: Option<&'p NvPairs<'a>>,
     /// The `instance_attributes` that the primitive inherits from its enclosing group and clone.
     params: &'p NvPairs<'a>,
 }
@@ -130,15 +131,15 @@ struct ParentSettings<'p, 'a> {
 impl<'a> ParentSettings<'_, 'a> {
     /// Fills in the meta-attributes that a primitive does not set, from its enclosing group or clone and from
     /// `rsc_defaults`.
-    fn fill_in_meta(&self, meta: &mut NvPairs<'a>, defaults: &NvPairs<'a>) {
+    fn inherit_meta_attributes(&self, meta: &mut NvPairs<'a>, defaults: &NvPairs<'a>) {
         inherit_settings(meta, self.meta);
         inherit_settings(meta, defaults);
-        if let Some(outer_meta) = self.outer_meta {
-            inherit_settings(meta, outer_meta);
+        if let Some(grandparent_meta) = self.grandparent_meta {
+            inherit_settings(meta, grandparent_meta);
         }
         // The members of a group or clone are placed together, so they all get the priority of the outermost group or
         // clone.
-        match self.outer_meta.unwrap_or(self.meta).get("priority").or(defaults.get("priority")) {
+        match self.grandparent_meta.unwrap_or(self.meta).get("priority").or(defaults.get("priority")) {
             Some(priority) => meta.insert("priority", priority),
             None => meta.remove("priority"),
         };
@@ -146,19 +147,19 @@ impl<'a> ParentSettings<'_, 'a> {
 }
 
 pub(crate) struct ResourceReader<'r, 'a> {
-    pub id_resolver: &'r IdResolver<'a>,
+    pub id_ref_resolver: &'r IdRefResolver<'a>,
     pub settings: CibClusterSettings,
     pub bundles: &'a [BundleLayout],
     pub templates: BTreeMap<&'a str, XmlElement<'a>>,
     pub rsc_defaults: Option<XmlElement<'a>>,
     pub op_defaults: Option<XmlElement<'a>>,
-    pub losses: &'r mut LossCollector,
-    pub services: CibServices<'a>,
-    pub last_rank: u32,
+    pub losses: &'r mut OmissionCollector,
+    pub services: CibResources<'a>,
+    pub last_definition_position: u32,
 }
 
 impl<'a> ResourceReader<'_, 'a> {
-    pub fn read(mut self, resources: XmlElement<'a>) -> CibServices<'a> {
+    pub fn read(mut self, resources: XmlElement<'a>) -> CibResources<'a> {
         self.templates = resources.children_named("template").map(|template| (template.id(), template)).collect();
         for element in resources.children() {
             let is_imported = match element.tag() {
@@ -168,24 +169,24 @@ impl<'a> ResourceReader<'_, 'a> {
                 "bundle" => self.read_bundle(element),
                 "template" => continue,
                 tag => {
-                    self.losses.add_plan_changing(element, format!("a {tag} has no counterpart yet"));
-                    self.services.dropped_ids.push(element.id());
+                    self.losses.add_plan_changing_omission(element, format!("a {tag} has no counterpart yet"));
+                    self.services.unimported_resource_ids.push(element.id());
                     false
                 }
             };
             if is_imported {
-                self.services.top_level_ids.push(element.id());
+                self.services.top_level_resource_ids.push(element.id());
             }
         }
-        self.collect_connections();
-        self.renumber_ranks();
+        self.collect_remote_connections();
+        self.renumber_definition_positions();
         self.services
     }
 
     /// Renumbers the ranks (the positions of the services in the configuration) from 0 without gaps, as loading the
     /// generated manifests would. The resources generated for a bundle get the rank of the bundle.
-    fn renumber_ranks(&mut self) {
-        let CibServices { resources, groups, clones, bundles, .. } = &mut self.services;
+    fn renumber_definition_positions(&mut self) {
+        let CibResources { resources, groups, clones, bundles, .. } = &mut self.services;
         let bundle_parts: BTreeSet<ResourceId> =
             bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
         let resource_ranks = resources.iter_mut().map(|(name, resource)| (name, &mut resource.rank));
@@ -219,7 +220,7 @@ impl<'a> ResourceReader<'_, 'a> {
 
     /// Collects the remote nodes and guest nodes. A remote node has an explicit connection primitive. For a guest node,
     /// this function generates the connection resource, which starts and stops with the guest node's container.
-    fn collect_connections(&mut self) {
+    fn collect_remote_connections(&mut self) {
         let mut guest_nodes = Vec::new();
         for (id, primitive) in &self.services.primitives {
             if is_remote_connection(primitive) && !primitive.is_bundle_part() {
@@ -245,7 +246,7 @@ impl<'a> ResourceReader<'_, 'a> {
             let resource = Resource {
                 agent: remote_connection_agent(),
                 params: BTreeMap::new(),
-                operations: to_spec_operations(&[], self.settings.fencing_enabled),
+                operations: to_hafen_operations(&[], self.settings.fencing_enabled),
                 secrets: BTreeMap::new(),
                 utilization: BTreeMap::new(),
                 stickiness: 0,
@@ -259,35 +260,36 @@ impl<'a> ResourceReader<'_, 'a> {
         }
     }
 
-    fn rule_input<'x>(&self, rsc: Option<ResourceAgentFacts<'x>>) -> CibRuleInput<'x> {
+    fn rule_input<'x>(&self, rsc: Option<ResourceAgentRuleInput<'x>>) -> CibRuleInput<'x> {
         CibRuleInput { now: self.settings.now, rsc, ..CibRuleInput::default() }
     }
 
-    fn next_rank(&mut self) -> u32 {
-        self.last_rank += 1;
-        self.last_rank
+    fn next_definition_position(&mut self) -> u32 {
+        self.last_definition_position += 1;
+        self.last_definition_position
     }
 
-    fn default_meta(&self, rsc: Option<ResourceAgentFacts<'_>>) -> NvPairs<'a> {
+    fn meta_from_rsc_defaults(&self, rsc: Option<ResourceAgentRuleInput<'_>>) -> NvPairs<'a> {
         let rule_input = self.rule_input(rsc);
         self.rsc_defaults
-            .map(|element| self.id_resolver.block_values(element, "meta_attributes", &rule_input))
+            .map(|element| self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &rule_input))
             .unwrap_or_default()
     }
 
     /// The meta-attributes of a clone or a bundle, completed from `rsc_defaults`.
-    fn with_default_meta(&self, explicit_meta: &NvPairs<'a>) -> NvPairs<'a> {
+    fn meta_with_rsc_defaults(&self, explicit_meta: &NvPairs<'a>) -> NvPairs<'a> {
         let mut meta = explicit_meta.clone();
-        inherit_settings(&mut meta, &self.default_meta(None));
+        inherit_settings(&mut meta, &self.meta_from_rsc_defaults(None));
         meta
     }
 
     /// Reads a clone and its content. Returns whether it was imported.
     fn read_clone(&mut self, element: XmlElement<'a>) -> bool {
-        let rank = self.next_rank();
-        let explicit_meta = self.id_resolver.block_values(element, "meta_attributes", &self.rule_input(None));
-        let meta = CibOptions(self.with_default_meta(&explicit_meta));
-        let params = self.id_resolver.block_values(element, "instance_attributes", &self.rule_input(None));
+        let rank = self.next_definition_position();
+        let explicit_meta =
+            self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
+        let meta = CibOptions(self.meta_with_rsc_defaults(&explicit_meta));
+        let params = self.id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &self.rule_input(None));
         let per_node = meta.count(&["clone-node-max"]).unwrap_or(1);
         let is_promotable = element.tag() == "master" || meta.bool_or(&["promotable"], false);
         let promotable = Promotable {
@@ -299,7 +301,10 @@ impl<'a> ResourceReader<'_, 'a> {
         // Only a globally unique clone can exceed the limit. An anonymous clone has at most one replica per node, even
         // with `clone-max=INFINITY`.
         if is_unique && max > Some(MAX_CLONE_INSTANCES) {
-            self.losses.add_plan_changing(element, format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"));
+            self.losses.add_plan_changing_omission(
+                element,
+                format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"),
+            );
         }
         let clone = CloneSpec {
             resource: ResourceId::default(),
@@ -315,10 +320,10 @@ impl<'a> ResourceReader<'_, 'a> {
         };
         let child = element.children().find(|child| matches!(child.tag(), "primitive" | "group"));
         let Some(child) = child else {
-            self.losses.add_harmless(element, "nothing is in it");
+            self.losses.add_harmless_omission(element, "nothing is in it");
             return false;
         };
-        let parent = ParentSettings { meta: &explicit_meta, outer_meta: None, params: &params };
+        let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &params };
         let is_imported = match child.tag() {
             "group" => self.read_group(child, Some(element.id()), Some(parent)),
             _ => self.read_primitive(child, Some(element.id()), Some(parent)),
@@ -343,13 +348,14 @@ impl<'a> ResourceReader<'_, 'a> {
     /// Reads a bundle, and adds the resources that it consists of. Returns whether it was imported.
     fn read_bundle(&mut self, element: XmlElement<'a>) -> bool {
         let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == element.id()) else {
-            self.losses.add_plan_changing(element, "it has no container that is known");
-            self.services.dropped_ids.push(element.id());
+            self.losses.add_plan_changing_omission(element, "it has no container that is known");
+            self.services.unimported_resource_ids.push(element.id());
             return false;
         };
-        let rank = self.next_rank();
-        let explicit_meta = self.id_resolver.block_values(element, "meta_attributes", &self.rule_input(None));
-        let mut meta = self.with_default_meta(&explicit_meta);
+        let rank = self.next_definition_position();
+        let explicit_meta =
+            self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
+        let mut meta = self.meta_with_rsc_defaults(&explicit_meta);
         // Clones have a default stickiness of 1, but the containers of a bundle have 0.
         meta.entry("resource-stickiness").or_insert("0");
         let role = target_role(&meta);
@@ -357,9 +363,9 @@ impl<'a> ResourceReader<'_, 'a> {
         let container_resource = self.build_resource(&container, role, BTreeMap::new(), rank);
         let mut attribute_target = meta.get(CONTAINER_ATTRIBUTE_TARGET_KEY).copied();
         if let Some(child) = element.child("primitive") {
-            let parent = ParentSettings { meta: &explicit_meta, outer_meta: None, params: &NvPairs::new() };
+            let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &NvPairs::new() };
             if !layout.bundle.is_reachable() {
-                self.losses.add_plan_changing(
+                self.losses.add_plan_changing_omission(
                     child,
                     "nothing reaches the inside of its container: no address, no control port",
                 );
@@ -397,19 +403,22 @@ impl<'a> ResourceReader<'_, 'a> {
         clone_id: Option<&'a str>,
         clone: Option<ParentSettings<'_, 'a>>,
     ) -> bool {
-        let rank = self.next_rank();
-        let explicit_meta = self.id_resolver.block_values(element, "meta_attributes", &self.rule_input(None));
+        let rank = self.next_definition_position();
+        let explicit_meta =
+            self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
         for name in ["ordered", "collocated"] {
             if explicit_meta.get(name).and_then(|value| parse_bool(value)) == Some(false) {
-                self.losses.add_plan_changing(element, format!("`{name}=false` of a group has no counterpart"));
+                self.losses
+                    .add_plan_changing_omission(element, format!("`{name}=false` of a group has no counterpart"));
             }
         }
-        let mut params = self.id_resolver.block_values(element, "instance_attributes", &self.rule_input(None));
+        let mut params =
+            self.id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &self.rule_input(None));
         if let Some(clone) = clone {
             inherit_settings(&mut params, clone.params);
         }
         let parent =
-            ParentSettings { meta: &explicit_meta, outer_meta: clone.map(|clone| clone.meta), params: &params };
+            ParentSettings { meta: &explicit_meta, grandparent_meta: clone.map(|clone| clone.meta), params: &params };
         let mut members = Vec::new();
         for child in element.children_named("primitive") {
             if self.read_primitive(child, clone_id, Some(parent)) {
@@ -417,7 +426,7 @@ impl<'a> ResourceReader<'_, 'a> {
             }
         }
         if members.is_empty() {
-            self.losses.add_harmless(element, "nothing is in it");
+            self.losses.add_harmless_omission(element, "nothing is in it");
             return false;
         }
         self.services.groups.insert(element.id().into(), Group { members, rank });
@@ -426,16 +435,16 @@ impl<'a> ResourceReader<'_, 'a> {
 
     /// The settings in a primitive's `block_tag` blocks, such as `meta_attributes`. Missing settings are taken from its
     /// template.
-    fn values_with_template(
+    fn nvpairs_with_template_fallback(
         &self,
         element: XmlElement<'a>,
         template: Option<XmlElement<'a>>,
         block_tag: &'static str,
         rule_input: &CibRuleInput<'_>,
     ) -> NvPairs<'a> {
-        let mut values = self.id_resolver.block_values(element, block_tag, rule_input);
+        let mut values = self.id_ref_resolver.merge_nvpair_blocks(element, block_tag, rule_input);
         if let Some(template) = template {
-            inherit_settings(&mut values, &self.id_resolver.block_values(template, block_tag, rule_input));
+            inherit_settings(&mut values, &self.id_ref_resolver.merge_nvpair_blocks(template, block_tag, rule_input));
         }
         values
     }
@@ -447,30 +456,31 @@ impl<'a> ResourceReader<'_, 'a> {
         clone_id: Option<&'a str>,
         parent: Option<ParentSettings<'_, 'a>>,
     ) -> bool {
-        let rank = self.next_rank();
+        let rank = self.next_definition_position();
         let template = element.attr("template").and_then(|name| self.templates.get(name).copied());
-        let class = attr_with_template(element, template, "class");
-        let agent_type = attr_with_template(element, template, "type");
+        let class = attr_with_template_fallback(element, template, "class");
+        let agent_type = attr_with_template_fallback(element, template, "type");
         let (Some(class), Some(agent_type)) = (class, agent_type) else {
-            self.losses.add_plan_changing(element, "it has no class and type");
+            self.losses.add_plan_changing_omission(element, "it has no class and type");
             return false;
         };
-        let provider = attr_with_template(element, template, "provider").or((class == "ocf").then_some("heartbeat"));
-        let facts = ResourceAgentFacts { class, provider, agent_type };
+        let provider =
+            attr_with_template_fallback(element, template, "provider").or((class == "ocf").then_some("heartbeat"));
+        let facts = ResourceAgentRuleInput { class, provider, agent_type };
         let rule_input = self.rule_input(Some(facts));
-        let mut params = self.values_with_template(element, template, "instance_attributes", &rule_input);
-        let mut meta = self.values_with_template(element, template, "meta_attributes", &rule_input);
-        let utilization = self.values_with_template(element, template, "utilization", &rule_input);
-        let defaults = self.default_meta(Some(facts));
+        let mut params = self.nvpairs_with_template_fallback(element, template, "instance_attributes", &rule_input);
+        let mut meta = self.nvpairs_with_template_fallback(element, template, "meta_attributes", &rule_input);
+        let utilization = self.nvpairs_with_template_fallback(element, template, "utilization", &rule_input);
+        let defaults = self.meta_from_rsc_defaults(Some(facts));
         if let Some(parent) = parent {
             inherit_settings(&mut params, parent.params);
-            parent.fill_in_meta(&mut meta, &defaults);
+            parent.inherit_meta_attributes(&mut meta, &defaults);
         } else {
             inherit_settings(&mut meta, &defaults);
         }
         let role = target_role(&meta);
         let operations = read_operations(
-            self.id_resolver,
+            self.id_ref_resolver,
             element,
             template,
             self.op_defaults,
@@ -479,7 +489,7 @@ impl<'a> ResourceReader<'_, 'a> {
             &params,
         );
         report_dropped_operations(element, &operations, self.losses);
-        let depths = monitor_depths(&operations);
+        let depths = monitor_check_levels(&operations);
         if depths != MonitorDepths::default() {
             self.services.depths.insert(element.id().into(), depths);
         }
@@ -510,9 +520,9 @@ impl<'a> ResourceReader<'_, 'a> {
             agent: agent_ref(primitive.class, primitive.provider, primitive.agent_type),
             params,
             secrets: BTreeMap::new(),
-            operations: to_spec_operations(&primitive.operations, self.settings.fencing_enabled),
+            operations: to_hafen_operations(&primitive.operations, self.settings.fencing_enabled),
             failure: FailurePolicy {
-                threshold: options.count(&["migration-threshold"]).unwrap_or(INFINITE_FAILURES),
+                threshold: options.count(&["migration-threshold"]).unwrap_or(INFINITE_FAIL_COUNT),
                 timeout: options.duration_ms(&["failure-timeout"]).map_or(Duration::ZERO, Duration::from_millis),
             },
             stickiness: options.score(&["resource-stickiness"]).map_or(default_stickiness, |score| score.value()),
@@ -545,7 +555,7 @@ impl<'a> ResourceReader<'_, 'a> {
             Some("fencing") if settings.fencing_enabled => Requires::Fencing,
             Some("unfencing") if settings.fencing_enabled && !primitive.is_fence_device() => Requires::Unfencing,
             Some(_) | None if primitive.is_fence_device() => Requires::Quorum,
-            Some(_) | None if settings.fencing_enabled && settings.has_unfencing => Requires::Unfencing,
+            Some(_) | None if settings.fencing_enabled && settings.has_unfencing_provider => Requires::Unfencing,
             Some(_) | None if settings.fencing_enabled => Requires::Fencing,
             Some(_) | None if settings.ignores_quorum => Requires::Nothing,
             Some(_) | None => Requires::Quorum,
@@ -554,7 +564,11 @@ impl<'a> ResourceReader<'_, 'a> {
 }
 
 /// An attribute of a primitive, or else of its template.
-fn attr_with_template<'a>(element: XmlElement<'a>, template: Option<XmlElement<'a>>, name: &str) -> Option<&'a str> {
+fn attr_with_template_fallback<'a>(
+    element: XmlElement<'a>,
+    template: Option<XmlElement<'a>>,
+    name: &str,
+) -> Option<&'a str> {
     element.attr(name).or_else(|| template?.attr(name))
 }
 

@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 /// The inputs for evaluating a Pacemaker rule: the node, the time, the resource and the operation.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CibRuleInput<'a> {
-    pub node: Option<&'a CibNodeFacts<'a>>,
+    pub node: Option<&'a CibNodeProperties<'a>>,
     /// The current time, in seconds since 1970.
     pub now: Option<i64>,
-    pub rsc: Option<ResourceAgentFacts<'a>>,
-    pub op: Option<OperationFacts<'a>>,
+    pub rsc: Option<ResourceAgentRuleInput<'a>>,
+    pub op: Option<OperationRuleInput<'a>>,
     /// Parameters and meta-attributes of the resource, for `value-source`.
     pub params: Option<&'a BTreeMap<&'a str, &'a str>>,
     pub meta: Option<&'a BTreeMap<&'a str, &'a str>>,
@@ -28,7 +28,7 @@ pub(crate) struct CibRuleInput<'a> {
 
 /// The properties and attributes of a node that Pacemaker rules can test.
 #[derive(Default)]
-pub(crate) struct CibNodeFacts<'a> {
+pub(crate) struct CibNodeProperties<'a> {
     pub name: &'a str,
     pub id: &'a str,
     /// The value of the node attribute `#kind`: `cluster`, `remote` or `container`.
@@ -41,7 +41,7 @@ pub(crate) struct CibNodeFacts<'a> {
     pub transient_attrs: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> CibNodeFacts<'a> {
+impl<'a> CibNodeProperties<'a> {
     /// The value of an attribute. A transient value hides a permanent one.
     pub fn attribute(&self, name: &str) -> Option<&'a str> {
         match name {
@@ -57,14 +57,14 @@ impl<'a> CibNodeFacts<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct ResourceAgentFacts<'a> {
+pub(crate) struct ResourceAgentRuleInput<'a> {
     pub class: &'a str,
     pub provider: Option<&'a str>,
     pub agent_type: &'a str,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct OperationFacts<'a> {
+pub(crate) struct OperationRuleInput<'a> {
     pub name: &'a str,
     pub interval_ms: u64,
 }
@@ -90,13 +90,13 @@ fn evaluate_condition(element: XmlElement<'_>, input: &CibRuleInput<'_>) -> Opti
     })
 }
 
-fn rsc_expression_holds(element: XmlElement<'_>, rsc: ResourceAgentFacts<'_>) -> bool {
+fn rsc_expression_holds(element: XmlElement<'_>, rsc: ResourceAgentRuleInput<'_>) -> bool {
     element.attr("class").is_none_or(|class| class == rsc.class)
         && element.attr("provider").is_none_or(|provider| Some(provider) == rsc.provider)
         && element.attr("type").is_none_or(|agent_type| agent_type == rsc.agent_type)
 }
 
-fn op_expression_holds(element: XmlElement<'_>, op: OperationFacts<'_>) -> bool {
+fn op_expression_holds(element: XmlElement<'_>, op: OperationRuleInput<'_>) -> bool {
     element.attr("name").is_none_or(|name| name == op.name)
         && element.attr("interval").is_none_or(|interval| parse_duration_ms(interval) == Some(op.interval_ms))
 }
@@ -187,27 +187,27 @@ fn add_duration(start: i64, element: XmlElement<'_>) -> Option<i64> {
 
 fn read_duration(element: XmlElement<'_>) -> Result<jiff::Span, jiff::Error> {
     jiff::Span::new()
-        .try_years(number_or_zero(element, "years"))?
-        .try_months(number_or_zero(element, "months"))?
-        .try_weeks(number_or_zero(element, "weeks"))?
-        .try_days(number_or_zero(element, "days"))?
-        .try_hours(number_or_zero(element, "hours"))?
-        .try_minutes(number_or_zero(element, "minutes"))?
-        .try_seconds(number_or_zero(element, "seconds"))
+        .try_years(integer_attr_or_zero(element, "years"))?
+        .try_months(integer_attr_or_zero(element, "months"))?
+        .try_weeks(integer_attr_or_zero(element, "weeks"))?
+        .try_days(integer_attr_or_zero(element, "days"))?
+        .try_hours(integer_attr_or_zero(element, "hours"))?
+        .try_minutes(integer_attr_or_zero(element, "minutes"))?
+        .try_seconds(integer_attr_or_zero(element, "seconds"))
 }
 
-fn number_or_zero(element: XmlElement<'_>, name: &str) -> i64 {
+fn integer_attr_or_zero(element: XmlElement<'_>, name: &str) -> i64 {
     element.attr(name).and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
 /// Converts a Pacemaker rule to a hafen [`Rule`]. Returns `None` if it is invalid, or if it tests something that
 /// hafen's rules cannot, such as a parameter of the resource.
-pub(crate) fn to_model_rule(rule: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<Rule> {
+pub(crate) fn to_hafen_rule(rule: XmlElement<'_>, nodes: &[CibNodeProperties<'_>]) -> Option<Rule> {
     let mut rules = Vec::new();
     for child in rule.children() {
         rules.push(match child.tag() {
-            "rule" => to_model_rule(child, nodes)?,
-            "expression" => Rule::Label(to_model_comparison(child, nodes)?),
+            "rule" => to_hafen_rule(child, nodes)?,
+            "expression" => Rule::Label(to_hafen_label_comparison(child, nodes)?),
             "date_expression" => read_date_rule(child)?,
             "rsc_expression" | "op_expression" => return None,
             _ => continue,
@@ -217,7 +217,7 @@ pub(crate) fn to_model_rule(rule: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) ->
 }
 
 /// Converts an `expression` to a comparison of a node label. Returns `None` if hafen's planner cannot evaluate it.
-fn to_model_comparison(element: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<LabelComparison> {
+fn to_hafen_label_comparison(element: XmlElement<'_>, nodes: &[CibNodeProperties<'_>]) -> Option<LabelComparison> {
     if element.attr("value-source").is_some() {
         return None;
     }
@@ -237,7 +237,7 @@ fn to_model_comparison(element: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> O
 }
 
 /// Whether a block of settings applies: it has no rule, or its rule holds.
-pub(crate) fn block_applies(block: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
+pub(crate) fn nvpair_block_applies(block: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
     block.child("rule").is_none_or(|rule| rule_holds(rule, input))
 }
 
@@ -255,12 +255,12 @@ mod tests {
         rule_holds(XmlTree::parse(rule).unwrap().root(), input)
     }
 
-    fn example_node() -> CibNodeFacts<'static> {
-        CibNodeFacts {
+    fn example_node() -> CibNodeProperties<'static> {
+        CibNodeProperties {
             name: "n1",
             permanent_attrs: BTreeMap::from([("cpus", "8"), ("site", "a")]),
             transient_attrs: BTreeMap::from([("site", "b")]),
-            ..CibNodeFacts::default()
+            ..CibNodeProperties::default()
         }
     }
 

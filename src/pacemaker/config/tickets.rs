@@ -16,11 +16,11 @@ use std::collections::BTreeMap;
 impl<'a> ConstraintReader<'_, 'a> {
     pub fn read_ticket(&mut self, element: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
         let Some(name) = element.attr("ticket") else {
-            return self.losses.add_harmless(element, "it names no ticket");
+            return self.losses.add_harmless_omission(element, "it names no ticket");
         };
         let mut roles_and_resources = Vec::new();
         if let Some(resource) = element.attr("rsc") {
-            roles_and_resources.push((parse_role(element.attr("rsc-role")), self.resolve_name(resource)));
+            roles_and_resources.push((parse_role(element.attr("rsc-role")), self.resolve_resource_or_tag(resource)));
         }
         for set in element.children_named("resource_set") {
             roles_and_resources.push((parse_role(set.attr("role")), self.resource_set_members(set)));
@@ -36,7 +36,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         resources_by_role.retain(|(_, resources)| !resources.is_empty());
         if resources_by_role.is_empty() {
-            return self.losses.add_harmless(element, "it names nothing that is configured");
+            return self.losses.add_harmless_omission(element, "it names nothing that is configured");
         }
         let documents = resources_by_role.into_iter().map(|(role, resources)| {
             let on_loss = match element.attr("loss-policy") {
@@ -48,7 +48,7 @@ impl<'a> ConstraintReader<'_, 'a> {
             };
             Ticket { ticket: name.to_owned(), resources, role, on_loss }
         });
-        constraint_sets::insert_numbered(tickets, element.id(), documents);
+        constraint_sets::insert_with_numbered_names(tickets, element.id(), documents);
     }
 }
 

@@ -1,21 +1,21 @@
 //! Temporary location constraints: the moves and bans of `crm_resource`, and the constraints of DRBD's fence handler.
 //!
-//! Such an `rsc_location` becomes a [`TransientConstraint`], which says which Locations to leave out of the manifests,
+//! Such an `rsc_location` becomes a [`TemporaryConstraint`], which says which Locations to leave out of the manifests,
 //! and which overrides have the same effect.
 
-use super::rules::{CibNodeFacts, to_model_rule};
-use crate::loss::LossCollector;
+use super::rules::{CibNodeProperties, to_hafen_rule};
+use crate::loss::OmissionCollector;
 use crate::values::{parse_score, seconds_to_ms};
 use crate::xml::XmlElement;
 use hafen_model::{NodeId, Operator, ResourceId, Role, Rule, Score};
 use hafen_state::OverrideKind;
 
-const MOVE_ID_PREFIXES: [&str; 2] = ["cli-prefer-", "cli-ban-"];
+const MANUAL_MOVE_ID_PREFIXES: [&str; 2] = ["cli-prefer-", "cli-ban-"];
 const DRBD_FENCE_ID_PREFIX: &str = "drbd-fence-by-handler-";
 
 /// A constraint that is in force now, but is not part of the permanent configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TransientConstraint {
+pub struct TemporaryConstraint {
     /// The id of the constraint. If the constraint became several Locations, the later ones are named `ID.N`.
     name: String,
     /// The hafen overrides that have the same effect as the constraint, each with its resource.
@@ -24,9 +24,9 @@ pub struct TransientConstraint {
     pub(crate) expires_ms: Option<u64>,
 }
 
-impl TransientConstraint {
+impl TemporaryConstraint {
     /// Whether a Location was made from this constraint.
-    pub fn produced_location(&self, location: &str) -> bool {
+    pub fn is_source_of_location(&self, location: &str) -> bool {
         let suffix = location.strip_prefix(self.name.as_str());
         suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('.'))
     }
@@ -34,28 +34,31 @@ impl TransientConstraint {
 
 /// Reads a location constraint as a temporary one. Returns `None` if the constraint's id lacks the prefix that
 /// `crm_resource` or DRBD's fence handler uses.
-pub(crate) fn read_transient_constraint(
+pub(crate) fn read_temporary_constraint(
     element: XmlElement<'_>,
     resources: &[(&str, Option<Role>)],
-    nodes: &[CibNodeFacts<'_>],
-    losses: &mut LossCollector,
-) -> Option<TransientConstraint> {
-    let mut constraint = TransientConstraint { name: element.id().to_owned(), overrides: Vec::new(), expires_ms: None };
+    nodes: &[CibNodeProperties<'_>],
+    losses: &mut OmissionCollector,
+) -> Option<TemporaryConstraint> {
+    let mut constraint = TemporaryConstraint { name: element.id().to_owned(), overrides: Vec::new(), expires_ms: None };
     if element.id().starts_with(DRBD_FENCE_ID_PREFIX) {
-        losses.add_plan_changing(element, "DRBD set this while a copy was outdated, so the manifests leave it out");
+        losses.add_plan_changing_omission(
+            element,
+            "DRBD set this while a copy was outdated, so the manifests leave it out",
+        );
         return Some(constraint);
     }
-    if !MOVE_ID_PREFIXES.iter().any(|prefix| element.id().starts_with(prefix)) {
+    if !MANUAL_MOVE_ID_PREFIXES.iter().any(|prefix| element.id().starts_with(prefix)) {
         return None;
     }
     let is_for_any_role = resources.iter().all(|(_, role)| role.is_none());
     let manual_move = if is_for_any_role { read_manual_move(element, nodes) } else { None };
     let Some(ManualMove { kind, cli_option, expires_ms }) = manual_move else {
-        losses.add_plan_changing(element, "set by hand, so the manifests leave it out");
+        losses.add_plan_changing_omission(element, "set by hand, so the manifests leave it out");
         return Some(constraint);
     };
     for (name, _) in resources {
-        losses.add_harmless(element, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
+        losses.add_harmless_omission(element, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
         constraint.overrides.push((ResourceId::new(*name), kind.clone()));
     }
     constraint.expires_ms = expires_ms;
@@ -71,14 +74,14 @@ struct ManualMove {
 }
 
 /// Reads a move or a ban. Returns `None` if hafen has no command for it.
-fn read_manual_move(element: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<ManualMove> {
+fn read_manual_move(element: XmlElement<'_>, nodes: &[CibNodeProperties<'_>]) -> Option<ManualMove> {
     let rule = element.child("rule");
     if element.child("lifetime").is_some() || rule.is_some_and(|rule| rule.attr("role").is_some()) {
         return None;
     }
     let (node, expires_ms) = match rule {
         Some(rule) => {
-            let Rule::All(parts) = to_model_rule(rule, nodes)? else { return None };
+            let Rule::All(parts) = to_hafen_rule(rule, nodes)? else { return None };
             let [Rule::Label(comparison), Rule::Before(end)] = parts.as_slice() else { return None };
             if comparison.key != "#uname" || comparison.operator != Operator::Equal {
                 return None;

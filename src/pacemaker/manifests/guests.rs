@@ -14,11 +14,11 @@ use std::fmt;
 const VIRTUAL_DOMAIN_AGENT: &str = "ocf:heartbeat:VirtualDomain";
 
 /// Returns the XML of a libvirt domain, given the path of its file.
-pub type ReadDomain<'f> = &'f dyn Fn(&str) -> Result<String, ReadDomainError>;
+pub type DomainXmlReader<'f> = &'f dyn Fn(&str) -> Result<String, ReadDomainXmlError>;
 
 /// Why the libvirt domain XML of a guest is not available.
 #[derive(Debug, thiserror::Error)]
-pub enum ReadDomainError {
+pub enum ReadDomainXmlError {
     #[error("`{path}`: {error}; import on one of its hosts")]
     Unreadable { path: String, error: Box<dyn std::error::Error + Send + Sync> },
     #[error("its domain becomes a file of its own, so it needs `--out`")]
@@ -29,11 +29,11 @@ pub enum ReadDomainError {
 #[derive(Debug, thiserror::Error)]
 enum ConvertGuestError {
     #[error("it is cloned, or is a node of the cluster")]
-    ClonedOrNode,
+    ClonedOrGuestNode,
     #[error("it has no `config`")]
-    NoConfig,
+    MissingConfigParam,
     #[error(transparent)]
-    Read(#[from] ReadDomainError),
+    Read(#[from] ReadDomainXmlError),
     #[error("its domain is no XML: {0}")]
     InvalidXml(roxmltree::Error),
     #[error("it is no guest of QEMU")]
@@ -78,13 +78,13 @@ pub struct GuestConversion {
 
 impl GuestConversion {
     /// Turns a document into a VirtualMachine if it is a `VirtualDomain` resource that can be converted.
-    pub(crate) fn convert_document(&mut self, spec: &Spec, document: &mut Value, read_domain: ReadDomain<'_>) {
+    pub(crate) fn convert_document(&mut self, spec: &Spec, document: &mut Value, read_domain: DomainXmlReader<'_>) {
         if document["spec"]["agent"] != VIRTUAL_DOMAIN_AGENT {
             return;
         }
         let name = ResourceId::from(document["metadata"]["name"].as_str().unwrap_or_default());
         let Some(resource) = spec.resources.get(&name) else { return };
-        match self.guest_fields(spec, &name, resource, read_domain) {
+        match self.virtual_machine_fields(spec, &name, resource, read_domain) {
             Ok(fields) => {
                 let Some(spec_fields) = document["spec"].as_object_mut() else { return };
                 spec_fields.retain(|field, _| !matches!(field.as_str(), "agent" | "params"));
@@ -97,18 +97,18 @@ impl GuestConversion {
 
     /// The fields that a VirtualMachine has in addition to those of a Resource. Also adds the guest's domain XML to
     /// `templates`.
-    fn guest_fields(
+    fn virtual_machine_fields(
         &mut self,
         spec: &Spec,
         name: &ResourceId,
         resource: &Resource,
-        read_domain: ReadDomain<'_>,
+        read_domain: DomainXmlReader<'_>,
     ) -> Result<Map<String, Value>, ConvertGuestError> {
         let is_container = spec.resources.values().any(|other| other.inside.as_ref() == Some(name));
         if spec.clone_of(name).is_some() || is_container || resource.inside.is_some() {
-            return Err(ConvertGuestError::ClonedOrNode);
+            return Err(ConvertGuestError::ClonedOrGuestNode);
         }
-        let xml = read_domain(resource.params.get("config").ok_or(ConvertGuestError::NoConfig)?)?;
+        let xml = read_domain(resource.params.get("config").ok_or(ConvertGuestError::MissingConfigParam)?)?;
         let document = roxmltree::Document::parse(&xml).map_err(ConvertGuestError::InvalidXml)?;
         let domain = document.root_element();
         if !matches!(domain.attribute("type"), Some("kvm" | "qemu")) {
@@ -123,7 +123,7 @@ impl GuestConversion {
             "cpus": cpus,
             "uuid": uuid.trim(),
             "domain": template,
-            "disks": self.take_disks(domain),
+            "disks": self.assign_disks_to_guest(domain),
             "migratable": resource.migratable,
         });
         if let Some(stop) = resource.operations.get(&OpName::Stop) {
@@ -141,7 +141,7 @@ impl GuestConversion {
 
     /// Builds the `disks` field of a guest from its domain XML, and records the disk paths as used. Skips disks that an
     /// earlier guest already uses.
-    fn take_disks(&mut self, domain: Node<'_, '_>) -> Map<String, Value> {
+    fn assign_disks_to_guest(&mut self, domain: Node<'_, '_>) -> Map<String, Value> {
         let mut disks = Map::new();
         for disk in domain.descendants() {
             if !disk.has_tag_name("disk") || disk.attribute("device") == Some("cdrom") {

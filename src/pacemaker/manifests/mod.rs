@@ -4,22 +4,22 @@
 //! preserved, default values are omitted, and services keep their order. A constraint with resource sets becomes one
 //! document.
 //!
-//! Invariant: loading the files with `manifest::load_for(Purpose::Plan)` gives the same spec again, apart from the
-//! origins (file and line) and the agent metadata.
+//! Invariant: loading the files with `manifest::load_for_purpose(Purpose::Plan)` gives the same spec again, apart from
+//! the origins (file and line) and the agent metadata.
 //!
 //! This module only returns the texts. It does not write them to disk, and it does not convert the cluster's state.
 
 pub(crate) mod guests;
 pub(crate) mod yaml;
 
-pub use guests::{GuestConversion, ReadDomain, ReadDomainError, UnconvertedGuest};
+pub use guests::{DomainXmlReader, GuestConversion, ReadDomainXmlError, UnconvertedGuest};
 
-use super::SetConstraints;
+use super::ResourceSetConstraints;
 use hafen_model::spec::defaults;
 use hafen_model::{
     Bundle, BundleMount, BundlePart, CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Discovery,
-    FailureDetection, FailurePolicy, FencingDevice, FencingPolicy, ForgeReportTarget, GitSource, Kind, Location,
-    MonitorDepths, NodeDefinition, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, OrderEnd,
+    DocumentRef, FailureDetection, FailurePolicy, FencingDevice, FencingPolicy, ForgeStatusDestination, GitSource,
+    Kind, Location, MonitorDepths, NodeDefinition, NodeSelector, OnLoss, OpName, OperationSettings, Order, OrderEnd,
     OrderSet, OrderSets, Origin, QuorumLoss, Resource, ResourceId, Rule, Score, ScoresOf, SecretRef, Spec, Strength,
     UnixTime, duration,
 };
@@ -29,19 +29,24 @@ use std::time::Duration;
 use yaml::to_yaml;
 
 /// Writes a spec as manifests. Returns the name and the content of each file. Files without documents are left out.
-pub fn to_manifests(spec: &Spec, sets: &SetConstraints) -> Vec<(&'static str, String)> {
-    let common_defaults = CommonDefaults::from_spec(spec);
-    assemble_files(spec, sets, cluster_spec(&spec.cluster, &common_defaults), service_documents(spec, &common_defaults))
+pub fn to_manifests(spec: &Spec, sets: &ResourceSetConstraints) -> Vec<(&'static str, String)> {
+    let common_defaults = ClusterResourceDefaults::from_spec(spec);
+    assemble_manifest_files(
+        spec,
+        sets,
+        cluster_to_json(&spec.cluster, &common_defaults),
+        service_documents(spec, &common_defaults),
+    )
 }
 
 /// Like [`to_manifests()`], with a VirtualMachine for each `VirtualDomain` whose domain can be read.
 pub fn to_manifests_with_guests(
     spec: &Spec,
-    sets: &SetConstraints,
-    read_domain: ReadDomain<'_>,
+    sets: &ResourceSetConstraints,
+    read_domain: DomainXmlReader<'_>,
 ) -> (Vec<(&'static str, String)>, GuestConversion) {
-    let common_defaults = CommonDefaults::from_spec(spec);
-    let mut cluster = cluster_spec(&spec.cluster, &common_defaults);
+    let common_defaults = ClusterResourceDefaults::from_spec(spec);
+    let mut cluster = cluster_to_json(&spec.cluster, &common_defaults);
     let mut services = service_documents(spec, &common_defaults);
     let mut conversion = GuestConversion::default();
     for document in &mut services {
@@ -50,17 +55,19 @@ pub fn to_manifests_with_guests(
     if let Some(transport) = conversion.migration_transport {
         cluster["hosts"] = json!({ "connect": transport });
     }
-    (assemble_files(spec, sets, cluster, services), conversion)
+    (assemble_manifest_files(spec, sets, cluster, services), conversion)
 }
 
-fn assemble_files(
+fn assemble_manifest_files(
     spec: &Spec,
-    sets: &SetConstraints,
+    sets: &ResourceSetConstraints,
     cluster: Value,
     services: Vec<Value>,
 ) -> Vec<(&'static str, String)> {
-    let devices =
-        spec.devices.iter().map(|(name, device)| document("FencingDevice", name.as_str(), device_spec(device)));
+    let devices = spec
+        .devices
+        .iter()
+        .map(|(name, device)| document("FencingDevice", name.as_str(), fencing_device_to_json(device)));
     let nodes = spec.nodes.iter().map(|(name, node)| node_document(name.as_str(), node));
     let files = [
         ("cluster.yaml", vec![document("Cluster", &spec.cluster.name, cluster)]),
@@ -79,20 +86,23 @@ fn assemble_files(
 }
 
 /// The position of each document's name in the files that [`to_manifests()`] returned.
-pub fn find_origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Origin> {
+pub fn find_document_positions(files: &[(&'static str, String)]) -> BTreeMap<DocumentRef, Origin> {
     let mut origins = BTreeMap::new();
     for (file, text) in files {
         let mut kind = None;
         for (line, number) in text.lines().zip(1..) {
             if let Some(kind_name) = line.strip_prefix("kind: ") {
                 kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == kind_name);
-            } else if let Some(name) = line.strip_prefix(NAME_LINE_PREFIX)
+            } else if let Some(name) = line.strip_prefix(METADATA_NAME_LINE_PREFIX)
                 && let Some(kind) = kind.take()
             {
                 let name = serde_json::from_str(name).unwrap_or_else(|_| name.to_owned());
-                let origin =
-                    Origin { file: (*file).to_owned(), line: number, column: NAME_LINE_PREFIX.len() as u32 + 1 };
-                origins.insert(ObjectRef { kind, name }, origin);
+                let origin = Origin {
+                    file: (*file).to_owned(),
+                    line: number,
+                    column: METADATA_NAME_LINE_PREFIX.len() as u32 + 1,
+                };
+                origins.insert(DocumentRef { kind, name }, origin);
             }
         }
     }
@@ -100,10 +110,10 @@ pub fn find_origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Ori
 }
 
 /// The prefix of the YAML line that holds a document's `metadata.name`.
-const NAME_LINE_PREFIX: &str = "  name: ";
+const METADATA_NAME_LINE_PREFIX: &str = "  name: ";
 
 /// The values that become defaults in the Cluster document, so that resources need not repeat them.
-struct CommonDefaults {
+struct ClusterResourceDefaults {
     failure_threshold: u32,
     failure_timeout: Duration,
     stickiness: i32,
@@ -112,7 +122,7 @@ struct CommonDefaults {
     quorum_loss: QuorumLoss,
 }
 
-impl CommonDefaults {
+impl ClusterResourceDefaults {
     /// Chooses as the default of each setting the value that most resources have.
     fn from_spec(spec: &Spec) -> Self {
         let resources = spec.resources.values();
@@ -149,7 +159,7 @@ fn most_frequent<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
 }
 
 /// Builds a JSON object from `fields`, leaving out those whose value is null or an empty map.
-fn compact_object<const N: usize>(fields: [(&str, Value); N]) -> Value {
+fn object_without_empty_fields<const N: usize>(fields: [(&str, Value); N]) -> Value {
     let mut object = Map::new();
     for (name, value) in fields {
         let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
@@ -167,12 +177,12 @@ fn append_fields(object: &mut Value, other: Value) {
     }
 }
 
-/// Converts a list to JSON. An empty list becomes null, which [`compact_object`] leaves out.
+/// Converts a list to JSON. An empty list becomes null, which [`object_without_empty_fields`] leaves out.
 fn null_if_empty<T: serde::Serialize>(items: &[T]) -> Value {
     if items.is_empty() { Value::Null } else { json!(items) }
 }
 
-/// Converts a value to JSON. The default value becomes null, which [`compact_object`] leaves out.
+/// Converts a value to JSON. The default value becomes null, which [`object_without_empty_fields`] leaves out.
 fn null_if_default<T: PartialEq + serde::Serialize>(value: T, default: T) -> Value {
     if value == default { Value::Null } else { json!(value) }
 }
@@ -185,7 +195,7 @@ fn duration_or_null_if_default(value: Duration, default: Duration) -> Value {
     if value == default { Value::Null } else { json!(duration::format(value)) }
 }
 
-fn cluster_spec(cluster: &Cluster, common_defaults: &CommonDefaults) -> Value {
+fn cluster_to_json(cluster: &Cluster, common_defaults: &ClusterResourceDefaults) -> Value {
     let default = Cluster::new(cluster.name.as_str());
     let detection = match cluster.detection {
         FailureDetection::DEFAULT => Value::Null,
@@ -194,10 +204,10 @@ fn cluster_spec(cluster: &Cluster, common_defaults: &CommonDefaults) -> Value {
             json!({ "heartbeat": duration::format(heartbeat), "suspectAfter": duration::format(suspect_after) })
         }
     };
-    let source = cluster.source.as_ref().map(|source| source_spec(source, &cluster.name));
-    compact_object([
+    let source = cluster.source.as_ref().map(|source| git_source_to_json(source, &cluster.name));
+    object_without_empty_fields([
         ("detection", detection),
-        ("fencing", fencing_spec(&cluster.fencing)),
+        ("fencing", fencing_policy_to_json(&cluster.fencing)),
         ("quorumLoss", null_if_default(cluster.quorum_loss, default.quorum_loss)),
         ("joinGrace", duration_or_null_if_default(cluster.join_grace, default.join_grace)),
         ("maxRemovals", null_if_default(cluster.max_removals, default.max_removals)),
@@ -205,50 +215,53 @@ fn cluster_spec(cluster: &Cluster, common_defaults: &CommonDefaults) -> Value {
         ("placement", null_if_default(cluster.placement, default.placement)),
         ("scoring", null_if_default(cluster.scoring, default.scoring)),
         ("source", json!(source)),
-        ("defaults", common_defaults_spec(common_defaults)),
+        ("defaults", cluster_defaults_json(common_defaults)),
     ])
 }
 
 /// The field `defaults` of the Cluster document.
-fn common_defaults_spec(common_defaults: &CommonDefaults) -> Value {
+fn cluster_defaults_json(common_defaults: &ClusterResourceDefaults) -> Value {
     let interval = duration_or_null_if_default(common_defaults.monitor_interval, OperationSettings::DEFAULT_INTERVAL);
-    let failure = compact_object([
+    let failure = object_without_empty_fields([
         ("threshold", null_if_default(common_defaults.failure_threshold, FailurePolicy::DEFAULT.threshold)),
         ("timeout", duration_or_null_if_default(common_defaults.failure_timeout, FailurePolicy::DEFAULT.timeout)),
     ]);
-    compact_object([
-        ("operations", compact_object([("monitor", compact_object([("interval", interval)]))])),
+    object_without_empty_fields([
+        (
+            "operations",
+            object_without_empty_fields([("monitor", object_without_empty_fields([("interval", interval)]))]),
+        ),
         ("failure", failure),
         ("stickiness", null_if_default(common_defaults.stickiness, default_stickiness())),
     ])
 }
 
-fn source_spec(source: &GitSource, cluster_name: &str) -> Value {
-    compact_object([
+fn git_source_to_json(source: &GitSource, cluster_name: &str) -> Value {
+    object_without_empty_fields([
         ("url", json!(source.url)),
         ("branch", null_if_default(source.branch.as_str(), defaults::SOURCE_BRANCH)),
         ("path", null_if_default(source.path.as_str(), "")),
         ("interval", duration_or_null_if_default(source.interval, defaults::SOURCE_INTERVAL)),
         ("webhook", json!(source.webhook.as_ref().map(|secret| json!({ "secret": { "file": secret.file } })))),
-        ("report", json!(source.report.as_ref().map(|report| report_spec(report, cluster_name)))),
+        ("report", json!(source.report.as_ref().map(|report| forge_report_to_json(report, cluster_name)))),
     ])
 }
 
-fn report_spec(report: &ForgeReportTarget, cluster_name: &str) -> Value {
-    compact_object([
+fn forge_report_to_json(report: &ForgeStatusDestination, cluster_name: &str) -> Value {
+    object_without_empty_fields([
         ("provider", json!(report.provider)),
         ("url", null_if_default(report.url.as_str(), report.provider.default_url().unwrap_or_default())),
         ("project", json!(report.project)),
         ("token", json!({ "file": report.token.file })),
-        ("context", null_if_default(report.context.as_str(), &defaults::report_context(cluster_name))),
+        ("context", null_if_default(report.context.as_str(), &defaults::commit_status_context(cluster_name))),
         ("targetUrl", json!(report.target_url)),
         ("ca", json!(report.ca)),
     ])
 }
 
-fn fencing_spec(policy: &FencingPolicy) -> Value {
+fn fencing_policy_to_json(policy: &FencingPolicy) -> Value {
     let default = FencingPolicy::DEFAULT;
-    compact_object([
+    object_without_empty_fields([
         ("enabled", null_if_default(policy.enabled, default.enabled)),
         ("when", null_if_default(policy.when, default.when)),
         ("action", null_if_default(policy.action, default.action)),
@@ -261,18 +274,18 @@ fn fencing_spec(policy: &FencingPolicy) -> Value {
 
 /// Converts a reference to a secret file to JSON. Returns `None` for encrypted secrets, which an imported CIB never
 /// has.
-fn file_secret(secret: &SecretRef) -> Option<Value> {
+fn file_secret_to_json(secret: &SecretRef) -> Option<Value> {
     match secret {
         SecretRef::File { file } => Some(json!({ "file": file })),
         SecretRef::Age(_) | SecretRef::Sops(_) => None,
     }
 }
 
-fn device_spec(device: &FencingDevice) -> Value {
+fn fencing_device_to_json(device: &FencingDevice) -> Value {
     let default = FencingDevice::new(device.agent.as_str());
     let secrets: Map<String, Value> =
-        device.secrets.iter().filter_map(|(name, secret)| Some((name.clone(), file_secret(secret)?))).collect();
-    compact_object([
+        device.secrets.iter().filter_map(|(name, secret)| Some((name.clone(), file_secret_to_json(secret)?))).collect();
+    object_without_empty_fields([
         ("agent", json!(device.agent)),
         ("params", json!(device.params)),
         ("secrets", Value::Object(secrets)),
@@ -285,7 +298,7 @@ fn device_spec(device: &FencingDevice) -> Value {
 }
 
 fn node_document(name: &str, node: &NodeDefinition) -> Value {
-    let spec = compact_object([
+    let spec = object_without_empty_fields([
         ("addresses", null_if_empty(&node.addresses)),
         ("role", null_if_default(node.role, defaults::NODE_ROLE)),
         ("connection", json!(node.connection)),
@@ -300,22 +313,24 @@ fn node_document(name: &str, node: &NodeDefinition) -> Value {
 }
 
 /// The documents of all resources, groups, clones and bundles, in the order in which the CIB defined them.
-fn service_documents(spec: &Spec, common_defaults: &CommonDefaults) -> Vec<Value> {
+fn service_documents(spec: &Spec, common_defaults: &ClusterResourceDefaults) -> Vec<Value> {
     let mut ranked_documents: Vec<(u32, Value)> = Vec::new();
     let bundle_parts: BTreeSet<ResourceId> =
         spec.bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
     for (name, resource) in spec.resources.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
         ranked_documents.push((
             resource.rank,
-            document("Resource", name.as_str(), resource_spec(resource, spec.depths.get(name), common_defaults)),
+            document("Resource", name.as_str(), resource_to_json(resource, spec.depths.get(name), common_defaults)),
         ));
     }
     for (name, group) in spec.groups.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
-        ranked_documents
-            .push((group.rank, document("Group", name.as_str(), compact_object([("members", json!(group.members))]))));
+        ranked_documents.push((
+            group.rank,
+            document("Group", name.as_str(), object_without_empty_fields([("members", json!(group.members))])),
+        ));
     }
     for (name, clone) in spec.clones.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
-        ranked_documents.push((clone.rank, document("Clone", name.as_str(), clone_spec(clone))));
+        ranked_documents.push((clone.rank, document("Clone", name.as_str(), clone_to_json(clone))));
     }
     for (name, bundle) in &spec.bundles {
         let parts = bundle.parts(name);
@@ -323,16 +338,16 @@ fn service_documents(spec: &Spec, common_defaults: &CommonDefaults) -> Vec<Value
         let container_resource = container_id.and_then(|id| spec.resources.get(id));
         ranked_documents.push((
             bundle.rank,
-            document("Bundle", name.as_str(), bundle_spec(bundle, container_resource, common_defaults)),
+            document("Bundle", name.as_str(), bundle_to_json(bundle, container_resource, common_defaults)),
         ));
     }
     ranked_documents.sort_by_key(|(rank, _)| *rank);
     ranked_documents.into_iter().map(|(_, document)| document).collect()
 }
 
-fn clone_spec(clone: &CloneSpec) -> Value {
+fn clone_to_json(clone: &CloneSpec) -> Value {
     let default = CloneSpec::new(clone.resource.clone());
-    let mut fields = compact_object([
+    let mut fields = object_without_empty_fields([
         ("resource", json!(clone.resource)),
         ("max", json!(clone.max)),
         ("perNode", null_if_default(clone.per_node, default.per_node)),
@@ -342,10 +357,10 @@ fn clone_spec(clone: &CloneSpec) -> Value {
         ("globallyUnique", null_if_default(clone.globally_unique, default.globally_unique)),
         ("enough", json!(clone.min_running)),
     ]);
-    // Even an empty `promotable` makes the clone promotable, so add it after `compact_object`, which would drop an
-    // empty map.
+    // Even an empty `promotable` makes the clone promotable, so add it after `object_without_empty_fields`, which would
+    // drop an empty map.
     if let Some(promotable) = clone.promotable {
-        fields["promotable"] = compact_object([
+        fields["promotable"] = object_without_empty_fields([
             ("max", null_if_default(promotable.max, defaults::PROMOTABLE.max)),
             ("perNode", null_if_default(promotable.per_node, defaults::PROMOTABLE.per_node)),
         ]);
@@ -353,8 +368,8 @@ fn clone_spec(clone: &CloneSpec) -> Value {
     fields
 }
 
-fn mount_spec(mount: &BundleMount) -> Value {
-    compact_object([
+fn bundle_mount_to_json(mount: &BundleMount) -> Value {
+    object_without_empty_fields([
         ("from", json!(mount.from)),
         ("to", json!(mount.to)),
         ("perReplica", null_if_default(mount.per_replica, false)),
@@ -362,9 +377,9 @@ fn mount_spec(mount: &BundleMount) -> Value {
     ])
 }
 
-fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &CommonDefaults) -> Value {
+fn bundle_to_json(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &ClusterResourceDefaults) -> Value {
     let network = &bundle.network;
-    let container = compact_object([
+    let container = object_without_empty_fields([
         ("runtime", json!(bundle.runtime)),
         ("image", json!(bundle.image)),
         ("replicas", null_if_default(bundle.replicas, defaults::bundle_replicas(bundle.promoted))),
@@ -373,7 +388,7 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &C
         ("runOptions", null_if_default(bundle.run_options.as_str(), "")),
         ("command", json!(bundle.command)),
     ]);
-    let network = compact_object([
+    let network = object_without_empty_fields([
         ("address", json!(network.address)),
         ("prefix", json!(network.prefix)),
         ("interface", json!(network.interface)),
@@ -381,8 +396,8 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &C
         ("mode", json!(network.mode)),
         ("publish", null_if_empty(&network.publish)),
     ]);
-    let storage: Vec<Value> = bundle.storage.iter().map(mount_spec).collect();
-    let mut fields = compact_object([
+    let storage: Vec<Value> = bundle.storage.iter().map(bundle_mount_to_json).collect();
+    let mut fields = object_without_empty_fields([
         ("container", container),
         ("network", network),
         ("storage", null_if_empty(&storage)),
@@ -391,29 +406,38 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &C
         ("scoresOf", null_if_default(bundle.scores, ScoresOf::default())),
     ]);
     if let Some(settings) = settings {
-        append_fields(&mut fields, settings_spec(settings, None, common_defaults));
+        append_fields(&mut fields, resource_settings_to_json(settings, None, common_defaults));
     }
     fields
 }
 
-fn resource_spec(resource: &Resource, depths: Option<&MonitorDepths>, common_defaults: &CommonDefaults) -> Value {
-    let mut fields = compact_object([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
+fn resource_to_json(
+    resource: &Resource,
+    depths: Option<&MonitorDepths>,
+    common_defaults: &ClusterResourceDefaults,
+) -> Value {
+    let mut fields =
+        object_without_empty_fields([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
     let extra_fields =
-        compact_object([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
-    append_fields(&mut fields, settings_spec(resource, depths, common_defaults));
+        object_without_empty_fields([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
+    append_fields(&mut fields, resource_settings_to_json(resource, depths, common_defaults));
     append_fields(&mut fields, extra_fields);
     fields
 }
 
 /// The settings of a resource that differ from the defaults.
-fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common_defaults: &CommonDefaults) -> Value {
+fn resource_settings_to_json(
+    resource: &Resource,
+    depths: Option<&MonitorDepths>,
+    common_defaults: &ClusterResourceDefaults,
+) -> Value {
     let default = Resource::new(resource.agent.clone());
-    let failure = compact_object([
+    let failure = object_without_empty_fields([
         ("threshold", null_if_default(resource.failure.threshold, common_defaults.failure_threshold)),
         ("timeout", duration_or_null_if_default(resource.failure.timeout, common_defaults.failure_timeout)),
     ]);
-    compact_object([
-        ("operations", operations_spec(resource, &depths.copied().unwrap_or_default(), common_defaults)),
+    object_without_empty_fields([
+        ("operations", operations_to_json(resource, &depths.copied().unwrap_or_default(), common_defaults)),
         ("failure", failure),
         ("stickiness", null_if_default(resource.stickiness, common_defaults.stickiness)),
         ("priority", null_if_default(resource.priority, default.priority)),
@@ -428,7 +452,7 @@ fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common_def
     ])
 }
 
-fn operations_spec(resource: &Resource, depths: &MonitorDepths, common_defaults: &CommonDefaults) -> Value {
+fn operations_to_json(resource: &Resource, depths: &MonitorDepths, common_defaults: &ClusterResourceDefaults) -> Value {
     let mut operations = Map::new();
     for (name, operation) in &resource.operations {
         let default = OperationSettings::new(*name, common_defaults.fencing_enabled);
@@ -450,7 +474,7 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common_defaults:
             | OpName::MigrateFrom
             | OpName::Reload => (Value::Null, None),
         };
-        let fields = compact_object([
+        let fields = object_without_empty_fields([
             ("interval", interval),
             ("timeout", duration_or_null_if_default(operation.timeout, default_timeout)),
             ("onFail", null_if_default(operation.on_fail, default.on_fail)),
@@ -462,7 +486,7 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common_defaults:
         }
     }
     if let Some(deep) = depths.deep {
-        let fields = compact_object([
+        let fields = object_without_empty_fields([
             ("interval", json!(duration::format(deep.interval))),
             ("timeout", duration_or_null_if_default(deep.timeout, OperationSettings::DEFAULT_TIMEOUT)),
             ("depth", json!(deep.depth)),
@@ -472,23 +496,23 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common_defaults:
     Value::Object(operations)
 }
 
-fn constraint_documents(spec: &Spec, sets: &SetConstraints) -> Vec<Value> {
+fn constraint_documents(spec: &Spec, sets: &ResourceSetConstraints) -> Vec<Value> {
     let mut documents = Vec::new();
-    let expanded_pairs = ExpandedPairNames::new(spec, sets);
+    let expanded_pairs = ExpandedConstraintNames::new(spec, sets);
     for (name, order) in spec.orders.iter().filter(|(name, _)| !expanded_pairs.orders.contains(*name)) {
-        documents.push(document("Order", name, order_spec(order)));
+        documents.push(document("Order", name, order_to_json(order)));
     }
     for (name, sets) in &sets.orders {
-        documents.push(document("Order", name, order_sets_spec(sets)));
+        documents.push(document("Order", name, order_with_sets_to_json(sets)));
     }
     for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !expanded_pairs.colocations.contains(*name)) {
-        documents.push(document("Colocation", name, colocation_spec(colocation, spec)));
+        documents.push(document("Colocation", name, colocation_to_json(colocation, spec)));
     }
     for (name, sets) in &sets.colocations {
-        documents.push(document("Colocation", name, colocation_sets_spec(sets)));
+        documents.push(document("Colocation", name, colocation_with_sets_to_json(sets)));
     }
     for (name, location) in &spec.locations {
-        documents.push(document("Location", name, location_spec(location)));
+        documents.push(document("Location", name, location_to_json(location)));
     }
     for (name, ticket) in &spec.tickets {
         let fields = [
@@ -497,27 +521,27 @@ fn constraint_documents(spec: &Spec, sets: &SetConstraints) -> Vec<Value> {
             ("role", json!(ticket.role)),
             ("onLoss", null_if_default(ticket.on_loss, OnLoss::default_for(ticket.role))),
         ];
-        documents.push(document("Ticket", name, compact_object(fields)));
+        documents.push(document("Ticket", name, object_without_empty_fields(fields)));
     }
     documents
 }
 
 /// The names of the pairwise orders and colocations that were expanded from constraints with resource sets. They get no
 /// documents of their own, because the original constraint is written instead.
-struct ExpandedPairNames {
+struct ExpandedConstraintNames {
     orders: BTreeSet<String>,
     colocations: BTreeSet<String>,
 }
 
-impl ExpandedPairNames {
-    fn new(spec: &Spec, sets: &SetConstraints) -> Self {
+impl ExpandedConstraintNames {
+    fn new(spec: &Spec, sets: &ResourceSetConstraints) -> Self {
         let mut expanded_pairs = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
         for (name, sets) in &sets.orders {
-            expanded_pairs.orders.extend(names_of_pairs(&spec.orders, name, &sets.pairs()));
+            expanded_pairs.orders.extend(names_of_expanded_constraints(&spec.orders, name, &sets.pairs()));
         }
         for (name, sets) in &sets.colocations {
             let pairs = sets.pairs(|dependent| spec.influence_of(dependent));
-            expanded_pairs.colocations.extend(names_of_pairs(&spec.colocations, name, &pairs));
+            expanded_pairs.colocations.extend(names_of_expanded_constraints(&spec.colocations, name, &pairs));
         }
         expanded_pairs
     }
@@ -525,7 +549,11 @@ impl ExpandedPairNames {
 
 /// A constraint with resource sets expands to `pairs`. Returns the keys (`name` or `name.N`) under which `constraints`
 /// stores those pairs.
-fn names_of_pairs<T: PartialEq>(constraints: &BTreeMap<String, T>, name: &str, pairs: &[T]) -> Vec<String> {
+fn names_of_expanded_constraints<T: PartialEq>(
+    constraints: &BTreeMap<String, T>,
+    name: &str,
+    pairs: &[T],
+) -> Vec<String> {
     let mut candidates = entries_with_numbered_name(constraints, name);
     let mut names = Vec::new();
     for pair in pairs {
@@ -553,16 +581,19 @@ fn entries_with_numbered_name<'s, T>(
     map.get_key_value(name).into_iter().chain(numbered_entries.into_iter().map(|(_, part)| part))
 }
 
-fn order_end_spec(end: &OrderEnd) -> Value {
-    compact_object([("resource", json!(end.resource)), ("action", null_if_default(end.action, defaults::ORDER_ACTION))])
+fn order_side_to_json(end: &OrderEnd) -> Value {
+    object_without_empty_fields([
+        ("resource", json!(end.resource)),
+        ("action", null_if_default(end.action, defaults::ORDER_ACTION)),
+    ])
 }
 
-fn order_spec(order: &Order) -> Value {
-    let mut first = order_end_spec(&order.first);
+fn order_to_json(order: &Order) -> Value {
+    let mut first = order_side_to_json(&order.first);
     if !order.alternatives.is_empty() {
         let any_of: Vec<&ResourceId> =
             std::iter::once(&order.first).chain(&order.alternatives).map(|end| &end.resource).collect();
-        first = compact_object([
+        first = object_without_empty_fields([
             ("anyOf", json!(any_of)),
             ("action", null_if_default(order.first.action, defaults::ORDER_ACTION)),
         ]);
@@ -570,32 +601,32 @@ fn order_spec(order: &Order) -> Value {
     if order.any_copy {
         first["anyCopy"] = json!(true);
     }
-    compact_object([
+    object_without_empty_fields([
         ("first", first),
-        ("then", order_end_spec(&order.then)),
+        ("then", order_side_to_json(&order.then)),
         ("strength", null_if_default(order.strength, defaults::ORDER_STRENGTH)),
         ("symmetric", null_if_default(order.symmetric, defaults::order_is_symmetric(order.strength))),
     ])
 }
 
-fn order_set_spec(set: &OrderSet) -> Value {
-    compact_object([
+fn order_resource_set_to_json(set: &OrderSet) -> Value {
+    object_without_empty_fields([
         ("members", json!(set.members)),
-        ("sequential", null_if_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
-        ("requireAll", null_if_default(set.require_all, defaults::SET_REQUIRES_ALL)),
+        ("sequential", null_if_default(set.sequential, defaults::CONSTRAINT_SET_IS_SEQUENTIAL)),
+        ("requireAll", null_if_default(set.require_all, defaults::CONSTRAINT_SET_REQUIRES_ALL)),
         ("action", null_if_default(set.action, defaults::ORDER_ACTION)),
     ])
 }
 
-fn order_sets_spec(sets: &OrderSets) -> Value {
-    compact_object([
-        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(order_set_spec).collect()),
+fn order_with_sets_to_json(sets: &OrderSets) -> Value {
+    object_without_empty_fields([
+        ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(order_resource_set_to_json).collect()),
         ("strength", null_if_default(sets.strength, defaults::ORDER_STRENGTH)),
         ("symmetric", null_if_default(sets.symmetric, defaults::order_is_symmetric(sets.strength))),
     ])
 }
 
-fn weight_value(strength: Strength, weight: u32) -> Value {
+fn weight_to_json(strength: Strength, weight: u32) -> Value {
     match strength {
         Strength::Preferred | Strength::Avoid if weight >= Score::INFINITY.value().unsigned_abs() => json!("Infinite"),
         Strength::Preferred | Strength::Avoid => null_if_default(weight, defaults::WEIGHT),
@@ -603,16 +634,19 @@ fn weight_value(strength: Strength, weight: u32) -> Value {
     }
 }
 
-fn colocation_spec(colocation: &Colocation, spec: &Spec) -> Value {
-    compact_object([
+fn colocation_to_json(colocation: &Colocation, spec: &Spec) -> Value {
+    object_without_empty_fields([
         ("resource", json!(colocation.resource.resource)),
         ("role", json!(colocation.resource.role)),
         (
             "with",
-            compact_object([("resource", json!(colocation.with.resource)), ("role", json!(colocation.with.role))]),
+            object_without_empty_fields([
+                ("resource", json!(colocation.with.resource)),
+                ("role", json!(colocation.with.role)),
+            ]),
         ),
         ("strength", null_if_default(colocation.strength, defaults::STRENGTH)),
-        ("weight", weight_value(colocation.strength, colocation.weight)),
+        ("weight", weight_to_json(colocation.strength, colocation.weight)),
         ("nodeLabel", json!(colocation.node_label)),
         ("influence", null_if_default(colocation.influence, spec.influence_of(&colocation.resource.resource))),
     ])
@@ -620,50 +654,50 @@ fn colocation_spec(colocation: &Colocation, spec: &Spec) -> Value {
 
 /// The manifest fields of one resource set of a colocation. The set's strength is written only if it differs from the
 /// strength of the whole constraint.
-fn colocation_set_spec(set: &ColocationSet, sets: &ColocationSets) -> Value {
+fn colocation_resource_set_to_json(set: &ColocationSet, sets: &ColocationSets) -> Value {
     let own_strength = set.strength.filter(|own_strength| *own_strength != (sets.strength, sets.weight));
-    compact_object([
+    object_without_empty_fields([
         ("members", json!(set.members)),
-        ("sequential", null_if_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
+        ("sequential", null_if_default(set.sequential, defaults::CONSTRAINT_SET_IS_SEQUENTIAL)),
         ("role", json!(set.role)),
         ("strength", json!(own_strength.map(|(strength, _)| strength))),
-        ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_value(strength, own_weight))),
+        ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_to_json(strength, own_weight))),
     ])
 }
 
-fn colocation_sets_spec(sets: &ColocationSets) -> Value {
+fn colocation_with_sets_to_json(sets: &ColocationSets) -> Value {
     let non_empty_sets = sets.sets.iter().filter(|set| !set.members.is_empty());
-    compact_object([
-        ("sets", non_empty_sets.map(|set| colocation_set_spec(set, sets)).collect()),
+    object_without_empty_fields([
+        ("sets", non_empty_sets.map(|set| colocation_resource_set_to_json(set, sets)).collect()),
         ("strength", null_if_default(sets.strength, defaults::STRENGTH)),
-        ("weight", weight_value(sets.strength, sets.weight)),
+        ("weight", weight_to_json(sets.strength, sets.weight)),
         ("nodeLabel", json!(sets.node_label)),
         ("influence", json!(sets.influence)),
     ])
 }
 
-fn location_spec(location: &Location) -> Value {
+fn location_to_json(location: &Location) -> Value {
     let nodes = match &location.nodes {
         NodeSelector::Names(names) => json!(names),
         NodeSelector::Labels(labels) => json!({ "matchLabels": labels }),
-        NodeSelector::Rule(rule) => json!({ "rule": rule_spec(rule) }),
+        NodeSelector::Rule(rule) => json!({ "rule": rule_to_json(rule) }),
     };
-    compact_object([
+    object_without_empty_fields([
         ("resource", json!(location.resource)),
         ("nodes", nodes),
         ("role", json!(location.role)),
         ("strength", null_if_default(location.strength, defaults::STRENGTH)),
-        ("weight", weight_value(location.strength, location.weight)),
+        ("weight", weight_to_json(location.strength, location.weight)),
         ("weightFrom", json!(location.weight_from)),
         ("discovery", null_if_default(location.discovery, Discovery::default())),
     ])
 }
 
-fn rule_spec(rule: &Rule) -> Value {
+fn rule_to_json(rule: &Rule) -> Value {
     match rule {
-        Rule::All(rules) => json!({ "all": rule_list(rules) }),
-        Rule::Any(rules) => json!({ "any": rule_list(rules) }),
-        Rule::Label(comparison) => compact_object([
+        Rule::All(rules) => json!({ "all": rules_to_json(rules) }),
+        Rule::Any(rules) => json!({ "any": rules_to_json(rules) }),
+        Rule::Label(comparison) => object_without_empty_fields([
             ("key", json!(comparison.key)),
             ("operator", json!(comparison.operator)),
             ("value", json!(comparison.value)),
@@ -672,7 +706,7 @@ fn rule_spec(rule: &Rule) -> Value {
         Rule::Between(from, until) => {
             let from = json!(from.as_ref().map(UnixTime::to_string));
             let until = json!(until.as_ref().map(UnixTime::to_string));
-            json!({ "between": compact_object([("from", from), ("until", until)]) })
+            json!({ "between": object_without_empty_fields([("from", from), ("until", until)]) })
         }
         Rule::After(time) => json!({ "after": time.to_string() }),
         Rule::Before(time) => json!({ "before": time.to_string() }),
@@ -683,6 +717,6 @@ fn rule_spec(rule: &Rule) -> Value {
     }
 }
 
-fn rule_list(rules: &[Rule]) -> Value {
-    rules.iter().map(rule_spec).collect()
+fn rules_to_json(rules: &[Rule]) -> Value {
+    rules.iter().map(rule_to_json).collect()
 }

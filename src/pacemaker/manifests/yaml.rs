@@ -11,14 +11,14 @@ use serde_json::{Map, Value};
 pub(crate) fn to_yaml(document: &Value) -> String {
     let mut text = String::new();
     if let Value::Object(map) = document {
-        write_block(map, 0, false, &mut text);
+        write_block_mapping(map, 0, false, &mut text);
     }
     text
 }
 
 /// Writes a map in YAML block style. `continues_line` is true if the caller has just written a list item's `- `, so the
 /// first key needs no indentation.
-fn write_block(map: &Map<String, Value>, depth: usize, continues_line: bool, text: &mut String) {
+fn write_block_mapping(map: &Map<String, Value>, depth: usize, continues_line: bool, text: &mut String) {
     for (index, (name, value)) in map.iter().enumerate() {
         if index > 0 || !continues_line {
             text.push_str(&"  ".repeat(depth));
@@ -28,7 +28,7 @@ fn write_block(map: &Map<String, Value>, depth: usize, continues_line: bool, tex
         match value {
             Value::Object(nested) if !nested.is_empty() => {
                 text.push('\n');
-                write_block(nested, depth + 1, false, text);
+                write_block_mapping(nested, depth + 1, false, text);
             }
             Value::Array(list) if list.iter().any(Value::is_object) => {
                 text.push('\n');
@@ -36,7 +36,9 @@ fn write_block(map: &Map<String, Value>, depth: usize, continues_line: bool, tex
                     text.push_str(&"  ".repeat(depth + 1));
                     text.push_str("- ");
                     match item {
-                        Value::Object(nested) if !nested.is_empty() => write_block(nested, depth + 2, true, text),
+                        Value::Object(nested) if !nested.is_empty() => {
+                            write_block_mapping(nested, depth + 2, true, text)
+                        }
                         other => text.push_str(&(format_inline(other) + "\n")),
                     }
                 }

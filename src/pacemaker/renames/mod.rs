@@ -5,7 +5,7 @@
 //!
 //! Invariant: two objects never get the same name. A valid name stays as it is.
 
-use super::loss::LossCollector;
+use super::loss::OmissionCollector;
 use super::xml::{XmlElement, XmlTree};
 use crate::config::pattern;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,17 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The maximum length of an object's name in hafen.
 const MAX_NAME_LENGTH: usize = 128;
 /// A name that is too long is cut to this length, which leaves room for the prefixes and numbers that the import adds.
-const TRUNCATED_LENGTH: usize = 100;
+const TRUNCATED_NAME_LENGTH: usize = 100;
 /// The XML attributes whose value is the name of an object, or a list of names.
-const REFERENCE_ATTRS: [&str; 11] =
+const ATTRS_WITH_OBJECT_NAMES: [&str; 11] =
     ["id", "uname", "rsc", "with-rsc", "first", "then", "node", "target", "ticket", "dc-uuid", "devices"];
 /// The `nvpair` settings whose value contains names of nodes or resources.
-const SETTINGS_WITH_NAMES: [&str; 5] =
+const NVPAIRS_WITH_OBJECT_NAMES: [&str; 5] =
     ["remote-node", "container", "pcmk_host_list", "pcmk_host_map", "pcmk_delay_base"];
 
 /// Makes a valid name from a string. Characters that a name may not contain become `_`.
 pub(super) fn sanitize_name(text: &str) -> String {
-    let length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_LENGTH } else { MAX_NAME_LENGTH };
+    let length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_NAME_LENGTH } else { MAX_NAME_LENGTH };
     let mut name = String::new();
     for c in text.chars().take(length) {
         let is_allowed = c.is_ascii_alphanumeric() || (matches!(c, '.' | '-') && !name.is_empty());
@@ -39,7 +39,7 @@ fn is_valid_name(text: &str) -> bool {
 }
 
 /// Gives every object of a CIB a valid name.
-pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossCollector) {
+pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut OmissionCollector) {
     let new_names = choose_new_names(tree, losses);
     if new_names.is_empty() {
         return;
@@ -49,7 +49,7 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossColl
             let old_matches =
                 pattern::matching_names(pattern, new_names.keys().map(String::as_str)).unwrap_or_default();
             if let Some(old) = old_matches.first() {
-                losses.add_plan_changing(
+                losses.add_plan_changing_omission(
                     element,
                     format!("its pattern is for the name `{old}`, which is `{}` here", new_names[*old]),
                 );
@@ -57,7 +57,8 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossColl
         }
     }
     tree.replace_values(|element, name, value| {
-        let is_reference = REFERENCE_ATTRS.contains(&name) || (name == "value" && is_setting_with_names(element));
+        let is_reference =
+            ATTRS_WITH_OBJECT_NAMES.contains(&name) || (name == "value" && value_contains_object_names(element));
         if !is_reference {
             return None;
         }
@@ -66,14 +67,15 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossColl
 }
 
 /// The new name for each old one that is not valid.
-fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<String, String> {
-    let invalid_names: Vec<(XmlElement<'_>, &str)> = all_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
+fn choose_new_names(tree: &XmlTree<'_>, losses: &mut OmissionCollector) -> BTreeMap<String, String> {
+    let invalid_names: Vec<(XmlElement<'_>, &str)> =
+        all_defined_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
     let mut new_names: BTreeMap<String, String> = BTreeMap::new();
     if invalid_names.is_empty() {
         return new_names;
     }
     let mut taken: BTreeSet<String> =
-        all_names(tree).map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
+        all_defined_names(tree).map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
     for (element, old_name) in invalid_names {
         let is_first_occurrence = !new_names.contains_key(old_name);
         let new_name = new_names
@@ -82,22 +84,22 @@ fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<
         if element.tag() == "node" {
             let message =
                 format!("its name `{old_name}` is `{new_name}` here, but a machine keeps its name: rename the machine");
-            losses.add_plan_changing(element, message);
+            losses.add_plan_changing_omission(element, message);
         } else if is_first_occurrence {
-            losses.add_harmless(element, format!("the name `{old_name}`, which is `{new_name}` here"));
+            losses.add_harmless_omission(element, format!("the name `{old_name}`, which is `{new_name}` here"));
         }
     }
     new_names
 }
 
 /// Every name that the CIB defines, with the element that defines it.
-fn all_names<'a>(tree: &'a XmlTree<'a>) -> impl Iterator<Item = (XmlElement<'a>, &'a str)> {
+fn all_defined_names<'a>(tree: &'a XmlTree<'a>) -> impl Iterator<Item = (XmlElement<'a>, &'a str)> {
     tree.elements().flat_map(|element| defined_names(element).into_iter().flatten().map(move |name| (element, name)))
 }
 
 /// Returns `name`, or `name-N` if `name` is in `taken`. Adds the result to `taken`.
 fn reserve_free_name(name: &str, taken: &mut BTreeSet<String>) -> String {
-    let stem: String = name.chars().take(TRUNCATED_LENGTH).collect();
+    let stem: String = name.chars().take(TRUNCATED_NAME_LENGTH).collect();
     let numbered_names = (2_u32..).map(|number| format!("{stem}-{number}"));
     let free_name = std::iter::once(name.to_owned()).chain(numbered_names).find(|name| !taken.contains(name));
     let free_name = free_name.unwrap_or_default();
@@ -121,9 +123,9 @@ fn defined_names(element: XmlElement<'_>) -> [Option<&str>; 2] {
     }
 }
 
-fn is_setting_with_names(element: XmlElement<'_>) -> bool {
+fn value_contains_object_names(element: XmlElement<'_>) -> bool {
     match element.tag() {
-        "nvpair" => element.attr("name").is_some_and(|name| SETTINGS_WITH_NAMES.contains(&name)),
+        "nvpair" => element.attr("name").is_some_and(|name| NVPAIRS_WITH_OBJECT_NAMES.contains(&name)),
         "expression" => element.attr("attribute") == Some("#uname"),
         _ => false,
     }

@@ -8,7 +8,7 @@
 
 use super::nodes::ImportedNode;
 use super::sections::{lrm_resources, node_states};
-use super::{ResourceHistory, StatusReader};
+use super::{ResourceOperationHistory, StatusReader};
 use crate::config::bundles::BundleLayout;
 use crate::xml::XmlElement;
 use hafen_model::{BundlePart, NodeId};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 impl<'a> StatusReader<'_, 'a> {
     /// Copies the promotion scores of resources inside containers to the hosts of the containers.
-    pub(crate) fn copy_container_scores(&mut self, histories: &[ResourceHistory<'a>]) {
+    pub(crate) fn copy_promotion_scores_to_hosts(&mut self, histories: &[ResourceOperationHistory<'a>]) {
         for layout in self.context.bundles {
             let Some(inner_resource) = layout.part_id(BundlePart::Inner) else { continue };
             let attribute = format!("master-{inner_resource}");
@@ -44,14 +44,14 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// Adds the operation histories of resources inside containers, and assigns each to the container's host. The CIB
     /// stores them under the bundle nodes.
-    pub(crate) fn add_container_histories(&self, histories: &mut Vec<ResourceHistory<'a>>) {
+    pub(crate) fn add_container_histories(&self, histories: &mut Vec<ResourceOperationHistory<'a>>) {
         let states: BTreeMap<&str, XmlElement<'a>> =
             node_states(self.context.status).map(|element| (element.id(), element)).collect();
         for layout in self.context.bundles {
             for (replica_number, replica) in (0_u32..).zip(&layout.replicas) {
                 let Some(host) = self.container_host_index(histories, layout, replica_number) else { continue };
                 for element in lrm_resources(states.get(replica.bundle_node_name.as_str()).copied()) {
-                    if layout.is_inner_primitive(self.resolve_id(element.id()).primitive_id) {
+                    if layout.is_primitive_inside_container(self.resolve_lrm_resource_id(element.id()).primitive_id) {
                         histories.push(self.read_resource_history(element, host, Some(replica_number)));
                     }
                 }
@@ -61,24 +61,32 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// Handles an operation history on a bundle node that is no longer configured. Returns the replica number from that
     /// node's name (`BUNDLE-N`), or `None` for any other history.
-    pub(crate) fn removed_replica_number(&self, element: XmlElement<'a>, node: &ImportedNode<'a>) -> Option<u32> {
+    pub(crate) fn replica_number_of_removed_bundle_node(
+        &self,
+        element: XmlElement<'a>,
+        node: &ImportedNode<'a>,
+    ) -> Option<u32> {
         if node.is_configured {
             return None;
         }
-        let primitive_id = self.resolve_id(element.id()).primitive_id;
-        let layout = self.context.bundles.iter().find(|layout| layout.is_inner_primitive(primitive_id))?;
-        let name = self.context.facts[node.facts_index].name;
+        let primitive_id = self.resolve_lrm_resource_id(element.id()).primitive_id;
+        let layout = self.context.bundles.iter().find(|layout| layout.is_primitive_inside_container(primitive_id))?;
+        let name = self.context.facts[node.node_properties_index].name;
         name.strip_prefix(layout.id.as_str())?.strip_prefix('-')?.parse().ok()
     }
 
     /// Whether this resource runs inside the containers of a bundle.
     pub(crate) fn is_in_container(&self, primitive_id: &str) -> bool {
-        self.context.bundles.iter().any(|layout| layout.is_inner_primitive(primitive_id))
+        self.context.bundles.iter().any(|layout| layout.is_primitive_inside_container(primitive_id))
     }
 
     /// Whether the connection of a remote node runs and, for a Pacemaker guest node, also its container.
-    pub(crate) fn is_connected(&self, histories: &[ResourceHistory<'a>], node: &ImportedNode<'a>) -> bool {
-        let name = self.context.facts[node.facts_index].name;
+    pub(crate) fn is_remote_node_connected(
+        &self,
+        histories: &[ResourceOperationHistory<'a>],
+        node: &ImportedNode<'a>,
+    ) -> bool {
+        let name = self.context.facts[node.node_properties_index].name;
         let container = self.spec.resources.get(name).and_then(|connection| connection.inside.as_ref());
         is_running(histories, name) && container.is_none_or(|container| is_running(histories, container.as_str()))
     }
@@ -86,7 +94,7 @@ impl<'a> StatusReader<'_, 'a> {
     /// The index of the node that runs the container of a bundle replica, according to the operation histories.
     fn container_host_index(
         &self,
-        histories: &[ResourceHistory<'a>],
+        histories: &[ResourceOperationHistory<'a>],
         layout: &BundleLayout,
         replica_number: u32,
     ) -> Option<usize> {
@@ -101,6 +109,6 @@ impl<'a> StatusReader<'_, 'a> {
 }
 
 /// Whether a primitive runs on any node.
-fn is_running(histories: &[ResourceHistory<'_>], primitive_id: &str) -> bool {
+fn is_running(histories: &[ResourceOperationHistory<'_>], primitive_id: &str) -> bool {
     histories.iter().any(|history| history.primitive_id == primitive_id && history.summary.role.is_some())
 }

@@ -1,10 +1,10 @@
 //! Converts Pacemaker's operation histories to claims for the instances that run, and to probes for those that are
 //! stopped.
 
-use super::history::{HistoryFailure, ParameterChange};
+use super::history::{ActionForChangedParams, FailedHistoryOperation};
 use super::primitive_index::ConfiguredPrimitive;
-use super::{IMPORT_INDEX, ResourceHistory, StatusReader};
-use crate::config::resources::{INFINITE_FAILURES, agent_ref};
+use super::{PLACEHOLDER_LOG_INDEX, ResourceOperationHistory, StatusReader};
+use crate::config::resources::{INFINITE_FAIL_COUNT, agent_ref};
 use crate::values::seconds_to_ms;
 use hafen_model::{
     ActionKind, Digest, Epoch, FailurePolicy, InstanceDefinition, InstanceId, MonitorResult, OnFail, Requires,
@@ -16,8 +16,8 @@ use std::time::Duration;
 
 impl<'a> StatusReader<'_, 'a> {
     /// Adds a claim for each instance that runs, and a probe for each that is known to be stopped.
-    pub(super) fn add_claims(&mut self, histories: &[ResourceHistory<'a>]) {
-        let mut instance_numbers = InstanceNumbering::default();
+    pub(super) fn add_claims(&mut self, histories: &[ResourceOperationHistory<'a>]) {
+        let mut instance_numbers = ReplicaNumberAllocator::default();
         let mut migrations = Vec::new();
         let mut probes = Vec::new();
         for (index, history) in histories.iter().enumerate() {
@@ -25,7 +25,7 @@ impl<'a> StatusReader<'_, 'a> {
                 migrations.push((index, migration));
             }
             let Some(role) = history.summary.role else {
-                if history.summary.is_known
+                if history.summary.is_resource_state_known
                     && let Some(primitive_index) = history.primitive_index
                 {
                     probes.push((primitive_index, history));
@@ -43,20 +43,22 @@ impl<'a> StatusReader<'_, 'a> {
         probes.sort_by_cached_key(|(primitive_index, history)| {
             primitive_index * node_positions.len() + node_positions[history.node_index]
         });
-        self.state.probes =
-            probes.into_iter().map(|(primitive_index, history)| self.stopped_probe(primitive_index, history)).collect();
+        self.state.probes = probes
+            .into_iter()
+            .map(|(primitive_index, history)| self.build_stopped_probe_result(primitive_index, history))
+            .collect();
         for (index, migration) in migrations {
-            self.merge_migration(histories, index, migration);
+            self.merge_migration_reports(histories, index, migration);
         }
-        self.assign_epochs(histories);
-        self.propagate_blocks();
+        self.assign_claim_epochs(histories);
+        self.propagate_blocking_failures();
     }
 
     /// For each node, its position among all nodes sorted by name.
     fn node_positions_by_name(&self) -> Vec<usize> {
         let mut node_positions = Vec::new();
-        for (node, _) in &self.node_identities {
-            node_positions.push(self.node_identities.iter().filter(|(other, _)| other < node).count());
+        for (node, _) in &self.node_ids_and_boots {
+            node_positions.push(self.node_ids_and_boots.iter().filter(|(other, _)| other < node).count());
         }
         node_positions
     }
@@ -64,7 +66,7 @@ impl<'a> StatusReader<'_, 'a> {
     /// Assigns each claim its epoch, an increasing number that says which claim is older. The claims are numbered in
     /// the order of the operation histories. If a node's history reports a migration, the claim of the peer node is
     /// numbered first.
-    fn assign_epochs(&mut self, histories: &[ResourceHistory<'a>]) {
+    fn assign_claim_epochs(&mut self, histories: &[ResourceOperationHistory<'a>]) {
         let mut epochs: BTreeMap<ClaimKey, Epoch> = BTreeMap::new();
         for history in histories.iter().filter(|history| history.summary.role.is_some()) {
             let own_key = self.claim_key(history.primitive_id, None, history.node_index);
@@ -83,7 +85,7 @@ impl<'a> StatusReader<'_, 'a> {
     }
 
     /// If a failure blocks an instance on one node, copies that failure to the instance's claims on all other nodes.
-    fn propagate_blocks(&mut self) {
+    fn propagate_blocking_failures(&mut self) {
         let mut blocked_instances: BTreeMap<InstanceId, ClaimFailure> = BTreeMap::new();
         for (key, claim) in &self.state.claims {
             if let Some(failure) = &claim.failure
@@ -104,34 +106,43 @@ impl<'a> StatusReader<'_, 'a> {
     /// node.
     fn instance_number(
         &self,
-        history: &ResourceHistory<'a>,
-        instance_numbers: &mut InstanceNumbering<'a>,
+        history: &ResourceOperationHistory<'a>,
+        instance_numbers: &mut ReplicaNumberAllocator<'a>,
     ) -> Option<u32> {
         let clone = self.context.services.primitives.get(history.primitive_id)?.clone_id?;
         if self.is_unique(history.primitive_id) {
             return Some(history.instance_number.unwrap_or(0));
         }
-        Some(instance_numbers.number_for(clone, history.primitive_id, history.node_index, history.instance_number))
+        Some(instance_numbers.assign_replica_number(
+            clone,
+            history.primitive_id,
+            history.node_index,
+            history.instance_number,
+        ))
     }
 
     /// The probe for a resource that does not run on a node.
-    fn stopped_probe(&self, primitive_index: usize, history: &ResourceHistory<'a>) -> (ProbeKey, Probe) {
+    fn build_stopped_probe_result(
+        &self,
+        primitive_index: usize,
+        history: &ResourceOperationHistory<'a>,
+    ) -> (ProbeKey, Probe) {
         let configured = &self.primitives[primitive_index];
-        let (node, incarnation) = &self.node_identities[history.node_index];
+        let (node, incarnation) = &self.node_ids_and_boots[history.node_index];
         let probe_key = ProbeKey { resource: configured.id.clone(), node: node.clone() };
         let reading = if history.summary.not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
         let probe = Probe {
             incarnation: incarnation.clone(),
             identity: configured.identity,
             reading,
-            at: IMPORT_INDEX,
+            at: PLACEHOLDER_LOG_INDEX,
             text: String::new(),
         };
         (probe_key, probe)
     }
 
     /// The claim for an instance that runs in this role.
-    pub(super) fn build_claim(&mut self, history: &ResourceHistory<'a>, role: Role) -> Claim {
+    pub(super) fn build_claim(&mut self, history: &ResourceOperationHistory<'a>, role: Role) -> Claim {
         let summary = &history.summary;
         let configured = self.configured_primitive(history);
         let role = if !configured.is_some_and(ConfiguredPrimitive::is_promotable) {
@@ -142,7 +153,8 @@ impl<'a> StatusReader<'_, 'a> {
             role
         };
         let is_unmanaged = history.primitive_index.is_some() && self.is_unmanaged(configured, history.node_index);
-        let is_outdated = summary.parameter_change == Some(ParameterChange::Restart) || self.has_other_agent(history);
+        let is_outdated = summary.action_for_changed_params == Some(ActionForChangedParams::Restart)
+            || self.has_resource_agent_changed(history);
         let definition = match configured.map(|configured| configured.digest) {
             Some(digest) if is_outdated => self.store_outdated_definition(digest),
             Some(digest) => digest,
@@ -157,7 +169,9 @@ impl<'a> StatusReader<'_, 'a> {
             _ if must_demote => Phase::Demoting,
             Some(ActionKind::Start) => Phase::Starting,
             Some(ActionKind::Promote) => Phase::Promoting,
-            Some(_) | None if summary.parameter_change == Some(ParameterChange::Reload) => Phase::Reloading,
+            Some(_) | None if summary.action_for_changed_params == Some(ActionForChangedParams::Reload) => {
+                Phase::Reloading
+            }
             Some(_) | None => Phase::Running,
         };
         let failure = match summary.failure {
@@ -165,16 +179,16 @@ impl<'a> StatusReader<'_, 'a> {
             Some(_) if must_demote => None,
             // A failure of an unmanaged resource has no consequence, unless it blocks the resource or fences the node.
             Some(failure) if is_unmanaged && !matches!(failure.on_fail, OnFail::Block | OnFail::Fence) => None,
-            failure => failure.map(claim_failure),
+            failure => failure.map(to_claim_failure),
         };
         Claim {
-            incarnation: self.node_identities[history.node_index].1.clone(),
+            incarnation: self.node_ids_and_boots[history.node_index].1.clone(),
             epoch,
             definition,
             phase,
             role,
-            granted_at: IMPORT_INDEX,
-            changed_at: IMPORT_INDEX,
+            granted_at: PLACEHOLDER_LOG_INDEX,
+            changed_at: PLACEHOLDER_LOG_INDEX,
             since_ms: seconds_to_ms(summary.changed_at),
             after: Vec::new(),
             found_by_probe: false,
@@ -189,7 +203,7 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// Returns a blocking failure for an orphan (a running resource that is no longer configured) if the cluster
     /// options forbid stopping orphans.
-    fn orphan_blocking_failure(&self, history: &ResourceHistory<'a>) -> Option<ClaimFailure> {
+    fn orphan_blocking_failure(&self, history: &ResourceOperationHistory<'a>) -> Option<ClaimFailure> {
         if history.primitive_index.is_some() || self.stops_orphans() {
             return None;
         }
@@ -204,7 +218,7 @@ impl<'a> StatusReader<'_, 'a> {
     }
 
     /// Whether the operation history records a different resource agent than the configured one.
-    fn has_other_agent(&self, history: &ResourceHistory<'_>) -> bool {
+    fn has_resource_agent_changed(&self, history: &ResourceOperationHistory<'_>) -> bool {
         let Some(primitive) = self.context.services.primitives.get(history.primitive_id) else { return false };
         if primitive.is_bundle_part() {
             return false;
@@ -229,12 +243,12 @@ impl<'a> StatusReader<'_, 'a> {
     }
 
     /// Stores a definition for an orphan (a running resource that is no longer configured), and returns its digest.
-    fn store_orphan_definition(&mut self, history: &ResourceHistory<'a>) -> Digest {
+    fn store_orphan_definition(&mut self, history: &ResourceOperationHistory<'a>) -> Digest {
         let class = history.element.attr("class").unwrap_or("ocf");
         let agent = agent_ref(class, history.element.attr("provider"), history.element.attr("type").unwrap_or(""));
         let resource = Resource {
-            operations: crate::config::operations::to_spec_operations(&[], self.context.fencing_enabled),
-            failure: FailurePolicy { threshold: INFINITE_FAILURES, timeout: Duration::ZERO },
+            operations: crate::config::operations::to_hafen_operations(&[], self.context.fencing_enabled),
+            failure: FailurePolicy { threshold: INFINITE_FAIL_COUNT, timeout: Duration::ZERO },
             stickiness: 0,
             target_role: TargetRole::Stopped,
             managed: self.stops_orphans(),
@@ -247,7 +261,7 @@ impl<'a> StatusReader<'_, 'a> {
     }
 }
 
-fn claim_failure(failure: HistoryFailure) -> ClaimFailure {
+fn to_claim_failure(failure: FailedHistoryOperation) -> ClaimFailure {
     ClaimFailure {
         action: failure.action,
         kind: failure.kind,
@@ -260,7 +274,7 @@ fn claim_failure(failure: HistoryFailure) -> ClaimFailure {
 
 /// Assigns numbers to the replicas of anonymous clones.
 #[derive(Default)]
-struct InstanceNumbering<'a> {
+struct ReplicaNumberAllocator<'a> {
     /// The replica numbers assigned so far. The key is the clone id, the node index, and the position among the clone's
     /// replicas on that node.
     assigned_numbers: BTreeMap<(&'a str, usize, usize), u32>,
@@ -270,8 +284,14 @@ struct InstanceNumbering<'a> {
     replica_counts: BTreeMap<(&'a str, usize), usize>,
 }
 
-impl<'a> InstanceNumbering<'a> {
-    fn number_for(&mut self, clone: &'a str, member: &'a str, node: usize, recorded_number: Option<u32>) -> u32 {
+impl<'a> ReplicaNumberAllocator<'a> {
+    fn assign_replica_number(
+        &mut self,
+        clone: &'a str,
+        member: &'a str,
+        node: usize,
+        recorded_number: Option<u32>,
+    ) -> u32 {
         let position_on_node = self.replica_counts.entry((member, node)).or_default();
         let slot = (clone, node, *position_on_node);
         *position_on_node += 1;

@@ -1,6 +1,6 @@
 //! Reads the operation history of one resource on one node: whether it runs there, in which role, and what failed.
 //!
-//! The `lrm_rsc_op` entries of one `lrm_resource` are condensed into a [`HistorySummary`].
+//! The `lrm_rsc_op` entries of one `lrm_resource` are condensed into a [`OperationHistorySummary`].
 //!
 //! Semantics as in Pacemaker Explained, "Action history", and Pacemaker Administration, "agents": the entries are read
 //! in the order of their calls. An unexpected result is a failure, and `on-fail` decides its consequence. A later
@@ -18,14 +18,14 @@ use std::collections::BTreeMap;
 
 /// The state of one resource on one node, derived from its operation history (`lrm_resource`).
 #[derive(Debug, Clone)]
-pub(crate) struct HistorySummary<'a> {
+pub(crate) struct OperationHistorySummary<'a> {
     /// The role in which the resource runs on this node. `None` if it is stopped.
     pub role: Option<Role>,
     /// Whether the history shows the state of the resource at all. If not, the resource still needs a probe.
-    pub is_known: bool,
+    pub is_resource_state_known: bool,
     pub pending_action: Option<ActionKind>,
     /// A failure that no later successful operation has cleared, with its consequence.
-    pub failure: Option<HistoryFailure>,
+    pub failure: Option<FailedHistoryOperation>,
     /// Whether a failure bans the resource from this node, regardless of the fail count.
     pub is_banned: bool,
     /// Whether a fatal failure bans the resource from all nodes.
@@ -41,21 +41,21 @@ pub(crate) struct HistorySummary<'a> {
     /// When the resource started or last changed its state, in seconds since 1970.
     pub changed_at: i64,
     /// Whether the history contains an operation other than a probe.
-    pub has_non_probe_entry: bool,
+    pub has_non_probe_operation: bool,
     /// Whether the running resource needs a restart or a reload to get the configured parameters. `None` if its
     /// parameters are up to date.
-    pub parameter_change: Option<ParameterChange>,
+    pub action_for_changed_params: Option<ActionForChangedParams>,
 }
 
 /// What is necessary to apply changed parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ParameterChange {
+pub(crate) enum ActionForChangedParams {
     Restart,
     Reload,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct HistoryFailure {
+pub(crate) struct FailedHistoryOperation {
     pub action: ActionKind,
     pub kind: FailureKind,
     pub on_fail: OnFail,
@@ -81,7 +81,7 @@ pub(crate) enum MigrationStatus {
 
 /// The configuration that is needed to interpret an operation history.
 #[derive(Clone, Copy)]
-pub(crate) struct HistoryContext<'c> {
+pub(crate) struct OperationHistoryContext<'c> {
     pub operations: &'c [CibOperation],
     pub fencing_enabled: bool,
     pub is_promotable: bool,
@@ -111,7 +111,7 @@ struct LrmOperation<'a> {
 
 impl LrmOperation<'_> {
     /// Whether the agent ran to its end, so that its exit code counts.
-    fn was_executed(&self) -> bool {
+    fn agent_ran_to_completion(&self) -> bool {
         matches!(self.op_status, OpStatus::Done | OpStatus::Error)
     }
 
@@ -119,7 +119,7 @@ impl LrmOperation<'_> {
     fn effective_rc(&self) -> i32 {
         match self.rc {
             // If the agent could not be executed properly, its exit code does not mean success.
-            ocf::SUCCESS | ocf::DEGRADED if !self.was_executed() => ocf::ERR_GENERIC,
+            ocf::SUCCESS | ocf::DEGRADED if !self.agent_ran_to_completion() => ocf::ERR_GENERIC,
             ocf::DEGRADED => ocf::SUCCESS,
             ocf::DEGRADED_PROMOTED => ocf::RUNNING_PROMOTED,
             rc => rc,
@@ -137,7 +137,7 @@ impl LrmOperation<'_> {
 
     /// The configured operation with the same name and interval. The settings of a recurring monitor therefore do not
     /// apply to a probe.
-    fn configured_op<'c>(&self, context: &HistoryContext<'c>) -> Option<&'c CibOperation> {
+    fn configured_op<'c>(&self, context: &OperationHistoryContext<'c>) -> Option<&'c CibOperation> {
         let name = self.name();
         context.operations.iter().find(|op| op.name == name && op.interval_ms == self.interval_ms)
     }
@@ -161,7 +161,7 @@ fn parse_expected_rc(key: &str) -> Option<i32> {
 }
 
 /// Reads an `lrm_rsc_op` entry. Returns `None` if its operation does not affect the state of the resource.
-fn read_entry(element: XmlElement<'_>) -> Option<LrmOperation<'_>> {
+fn read_lrm_operation(element: XmlElement<'_>) -> Option<LrmOperation<'_>> {
     let interval_ms = parse_or_default(element.attr("interval"));
     let action = match element.attr("operation")? {
         "monitor" if interval_ms == 0 => ActionKind::Probe,
@@ -183,18 +183,22 @@ fn read_entry(element: XmlElement<'_>) -> Option<LrmOperation<'_>> {
 }
 
 /// The entries of a history, oldest first.
-fn read_entries<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
-    let mut entries: Vec<LrmOperation<'a>> = resource.children_named("lrm_rsc_op").filter_map(read_entry).collect();
+fn read_lrm_operations<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
+    let mut entries: Vec<LrmOperation<'a>> =
+        resource.children_named("lrm_rsc_op").filter_map(read_lrm_operation).collect();
     // Sort by call id. A pending operation has a negative call id, and is the newest. A recurring operation and the
     // entry of its last failure share one call id, so the timestamp breaks ties.
     entries.sort_by_key(|entry| (if entry.call_id < 0 { i64::MAX } else { entry.call_id }, entry.timestamp));
     entries
 }
 
-pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContext<'_>) -> HistorySummary<'a> {
-    let mut summary = HistorySummary {
+pub(crate) fn read_history<'a>(
+    resource: XmlElement<'a>,
+    context: &OperationHistoryContext<'_>,
+) -> OperationHistorySummary<'a> {
+    let mut summary = OperationHistorySummary {
         role: None,
-        is_known: false,
+        is_resource_state_known: false,
         pending_action: None,
         failure: None,
         is_banned: false,
@@ -204,22 +208,25 @@ pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContex
         migration: None,
         last_result: (ActionKind::Probe, ExecStatus::Exited(ocf::SUCCESS)),
         changed_at: 0,
-        has_non_probe_entry: false,
-        parameter_change: None,
+        has_non_probe_operation: false,
+        action_for_changed_params: None,
     };
-    let entries = read_entries(resource);
+    let entries = read_lrm_operations(resource);
     for entry in &entries {
-        summary.apply_entry(entry, context);
+        summary.apply_lrm_operation(entry, context);
     }
     if summary.role.is_some() {
-        summary.parameter_change = detect_param_change(&entries, context);
+        summary.action_for_changed_params = detect_param_change(&entries, context);
     }
     summary
 }
 
 /// Compares the parameters that the resource was started with with the configured ones, by their digest (Pacemaker
 /// Explained, `op-digest`).
-fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_>) -> Option<ParameterChange> {
+fn detect_param_change(
+    entries: &[LrmOperation<'_>],
+    context: &OperationHistoryContext<'_>,
+) -> Option<ActionForChangedParams> {
     let params = context.params?;
     let last_start_index =
         entries.iter().rposition(|entry| entry.is_start() && entry.op_status != OpStatus::Cancelled).unwrap_or(0);
@@ -229,9 +236,9 @@ fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_
         if !has_digest {
             continue;
         }
-        match param_change_since(entry, params, context) {
-            Some(ParameterChange::Restart) => return Some(ParameterChange::Restart),
-            Some(ParameterChange::Reload) => change = Some(ParameterChange::Reload),
+        match compare_entry_param_digests(entry, params, context) {
+            Some(ActionForChangedParams::Restart) => return Some(ActionForChangedParams::Restart),
+            Some(ActionForChangedParams::Reload) => change = Some(ActionForChangedParams::Reload),
             None => {}
         }
     }
@@ -239,11 +246,11 @@ fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_
 }
 
 /// Compares the digests of one entry with the configured parameters.
-fn param_change_since(
+fn compare_entry_param_digests(
     entry: &LrmOperation<'_>,
     resource_params: &BTreeMap<&str, &str>,
-    context: &HistoryContext<'_>,
-) -> Option<ParameterChange> {
+    context: &OperationHistoryContext<'_>,
+) -> Option<ActionForChangedParams> {
     let op_params = entry.configured_op(context).map(|op| &op.params);
     let mut params = resource_params.clone();
     for (name, value) in op_params.into_iter().flatten() {
@@ -256,7 +263,8 @@ fn param_change_since(
     // Secret parameters are masked in the CIB and cannot be compared. Parameters that the fencer itself reads are not
     // passed to the fence agent.
     let secret_names: Vec<&str> = entry.element.attr("op-secure-params").unwrap_or("").split_whitespace().collect();
-    let has_masked_secret = secret_names.iter().any(|name| params.get(name).is_some_and(|value| is_masked(value)));
+    let has_masked_secret =
+        secret_names.iter().any(|name| params.get(name).is_some_and(|value| is_masked_with_asterisks(value)));
     let is_public = |name: &str| {
         let is_fencer_param = context.is_fence_device && name.starts_with(FENCER_PARAM_PREFIX);
         !is_fencer_param && !secret_names.contains(&name)
@@ -272,7 +280,7 @@ fn param_change_since(
         |name: &str| op_params.is_some_and(|params| params.contains_key(name)) || restart_names.contains(&name);
     let can_reload = entry.op_status != OpStatus::Pending
         && digest_matches(entry.element.attr("op-restart-digest"), &params, forces_restart);
-    Some(if can_reload { ParameterChange::Reload } else { ParameterChange::Restart })
+    Some(if can_reload { ActionForChangedParams::Reload } else { ActionForChangedParams::Restart })
 }
 
 /// Whether `recorded` equals the digest of `params`. Only the parameters whose name passes `is_included` are hashed.
@@ -283,7 +291,7 @@ fn digest_matches(recorded: Option<&str>, params: &BTreeMap<&str, &str>, is_incl
 }
 
 /// Whether the CIB shows asterisks instead of the value.
-fn is_masked(value: &str) -> bool {
+fn is_masked_with_asterisks(value: &str) -> bool {
     !value.is_empty() && value.chars().all(|c| c == '*')
 }
 
@@ -310,18 +318,19 @@ fn params_digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String
     format!("{:x}", md5::Md5::digest(text.as_bytes()))
 }
 
-impl<'a> HistorySummary<'a> {
-    /// Whether the history has a failure or a ban that must be stored in the state's failure records (`OpRecord`).
+impl<'a> OperationHistorySummary<'a> {
+    /// Whether the history has a failure or a ban that must be stored in the state's failure records
+    /// (`OperationHistory`).
     pub fn has_failure_to_record(&self) -> bool {
         self.is_banned || self.is_banned_everywhere || self.failure.is_some()
     }
 
-    fn apply_entry(&mut self, entry: &LrmOperation<'a>, context: &HistoryContext<'_>) {
+    fn apply_lrm_operation(&mut self, entry: &LrmOperation<'a>, context: &OperationHistoryContext<'_>) {
         if entry.op_status == OpStatus::Cancelled {
             return;
         }
         if entry.op_status == OpStatus::Pending {
-            return self.apply_pending(entry, context);
+            return self.apply_pending_operation(entry, context);
         }
         let is_probe = entry.action == ActionKind::Probe;
         let expected_rc = entry.expected_rc.unwrap_or(if is_probe { ocf::NOT_RUNNING } else { ocf::SUCCESS });
@@ -331,29 +340,30 @@ impl<'a> HistorySummary<'a> {
         let rc = entry.effective_rc();
         let is_unmanaged_and_stopped = context.is_unmanaged && rc == ocf::NOT_RUNNING;
         // An execution error or an error exit code is a failure, even if it equals the expected exit code.
-        let is_error = !entry.was_executed() || !matches!(rc, ocf::SUCCESS | ocf::NOT_RUNNING | ocf::RUNNING_PROMOTED);
+        let is_error =
+            !entry.agent_ran_to_completion() || !matches!(rc, ocf::SUCCESS | ocf::NOT_RUNNING | ocf::RUNNING_PROMOTED);
         if !is_error && (rc == expected_rc || is_unmanaged_and_stopped || is_probe) {
-            return self.apply_success(entry, rc);
+            return self.apply_successful_operation(entry, rc);
         }
         if context.failure_expiry_cutoff.is_some_and(|until| entry.timestamp <= until) {
-            self.is_known = true;
+            self.is_resource_state_known = true;
             return;
         }
         if is_probe && (matches!(rc, ocf::ERR_ARGS | ocf::ERR_INSTALLED) || entry.op_status == OpStatus::NotInstalled) {
             // The node lacks what the resource needs, so the resource does not run there.
-            self.is_known = true;
+            self.is_resource_state_known = true;
             self.not_installed = true;
             return;
         }
-        let on_fail = on_fail_of(entry, context);
+        let on_fail = on_fail_policy_for(entry, context);
         if on_fail == OnFail::Ignore {
             self.has_ignored_failure = true;
-            return self.apply_success(entry, expected_rc);
+            return self.apply_successful_operation(entry, expected_rc);
         }
-        self.apply_failure(entry, rc, on_fail, context);
+        self.apply_failed_operation(entry, rc, on_fail, context);
     }
 
-    fn apply_pending(&mut self, entry: &LrmOperation<'a>, context: &HistoryContext<'_>) {
+    fn apply_pending_operation(&mut self, entry: &LrmOperation<'a>, context: &OperationHistoryContext<'_>) {
         let active_role = if context.is_promotable { Role::Unpromoted } else { Role::Started };
         match entry.action {
             ActionKind::Start => self.role = Some(active_role),
@@ -366,7 +376,7 @@ impl<'a> HistorySummary<'a> {
             ActionKind::Probe | ActionKind::Monitor | ActionKind::Stop | ActionKind::Demote => return,
             ActionKind::Notify | ActionKind::Reload => return,
         }
-        self.is_known = true;
+        self.is_resource_state_known = true;
         self.pending_action = Some(entry.action);
     }
 
@@ -377,8 +387,8 @@ impl<'a> HistorySummary<'a> {
         self.migration = peer.map(|peer| MigrationRecord { peer, is_outgoing, status, timestamp: entry.timestamp });
     }
 
-    fn apply_success(&mut self, entry: &LrmOperation<'a>, rc: i32) {
-        self.is_known = true;
+    fn apply_successful_operation(&mut self, entry: &LrmOperation<'a>, rc: i32) {
+        self.is_resource_state_known = true;
         self.pending_action = None;
         let mut clears_failure = false;
         match entry.action {
@@ -421,7 +431,7 @@ impl<'a> HistorySummary<'a> {
             ActionKind::Notify | ActionKind::Reload => {}
         }
         if entry.action != ActionKind::Probe {
-            self.has_non_probe_entry = true;
+            self.has_non_probe_operation = true;
         }
         if !matches!(entry.action, ActionKind::Monitor) {
             self.changed_at = entry.timestamp;
@@ -435,9 +445,15 @@ impl<'a> HistorySummary<'a> {
         }
     }
 
-    fn apply_failure(&mut self, entry: &LrmOperation<'a>, rc: i32, on_fail: OnFail, context: &HistoryContext<'_>) {
-        self.is_known = true;
-        self.has_non_probe_entry = true;
+    fn apply_failed_operation(
+        &mut self,
+        entry: &LrmOperation<'a>,
+        rc: i32,
+        on_fail: OnFail,
+        context: &OperationHistoryContext<'_>,
+    ) {
+        self.is_resource_state_known = true;
+        self.has_non_probe_operation = true;
         self.pending_action = None;
         let active_role = Some(self.role.unwrap_or(Role::Started));
         self.role = match (entry.action, rc) {
@@ -467,7 +483,7 @@ impl<'a> HistorySummary<'a> {
         } else if entry.is_hard_error() {
             self.is_banned = true;
         }
-        let failure = HistoryFailure { action: entry.action, kind, on_fail, rc, timestamp: entry.timestamp };
+        let failure = FailedHistoryOperation { action: entry.action, kind, on_fail, rc, timestamp: entry.timestamp };
         if self.failure.is_none_or(|previous| on_fail_severity(previous.on_fail) <= on_fail_severity(on_fail)) {
             self.failure = Some(failure);
         }
@@ -490,7 +506,7 @@ pub(crate) fn on_fail_severity(on_fail: OnFail) -> u8 {
 }
 
 /// The consequence of a failed operation.
-fn on_fail_of(entry: &LrmOperation<'_>, context: &HistoryContext<'_>) -> OnFail {
+fn on_fail_policy_for(entry: &LrmOperation<'_>, context: &OperationHistoryContext<'_>) -> OnFail {
     if let Some(on_fail) = entry.configured_op(context).and_then(|op| op.on_fail) {
         return on_fail;
     }

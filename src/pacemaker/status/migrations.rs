@@ -7,15 +7,15 @@
 //! Clones are skipped, because their replicas are never migrated.
 
 use super::history::{MigrationRecord, MigrationStatus};
-use super::{ResourceHistory, StatusReader, incarnation};
+use super::{ResourceOperationHistory, StatusReader, incarnation};
 use hafen_model::{ActionKind, NodeId, Role};
 use hafen_state::{ClaimFailure, ClaimKey, FailureKind, Membership, Phase, ProbeKey};
 
 impl<'a> StatusReader<'_, 'a> {
     /// Combines what both nodes report about one migration.
-    pub(crate) fn merge_migration(
+    pub(crate) fn merge_migration_reports(
         &mut self,
-        histories: &[ResourceHistory<'a>],
+        histories: &[ResourceOperationHistory<'a>],
         history_index: usize,
         migration: MigrationRecord<'a>,
     ) {
@@ -34,7 +34,7 @@ impl<'a> StatusReader<'_, 'a> {
             if migration.timestamp > 0 && peer.summary.changed_at > 0 {
                 peer.summary.changed_at > migration.timestamp
             } else {
-                peer.summary.has_non_probe_entry
+                peer.summary.has_non_probe_operation
             }
         });
         let incoming_migration =
@@ -45,33 +45,33 @@ impl<'a> StatusReader<'_, 'a> {
             // The resource is stopped on the source node, so it may run on the destination. If the destination has no
             // history for the resource, an operator has cleaned it up, and a probe will find out whether it runs there.
             if is_destination_online && !has_destination_newer_entry && peer_history.is_some() {
-                self.ensure_claim(history, &destination_key, Phase::Running);
+                self.ensure_migration_destination_claim(history, &destination_key, Phase::Running);
             }
             return;
         }
         match incoming_migration.map(|incoming_migration| incoming_migration.status) {
-            Some(MigrationStatus::Failed) => self.fail_migration(&source_key, ActionKind::MigrateTo),
+            Some(MigrationStatus::Failed) => self.mark_migration_failed(&source_key, ActionKind::MigrateTo),
             // `migrate_from` succeeded on the destination. Only the stop on the source node is still due.
-            Some(MigrationStatus::Succeeded) => self.set_phase(&source_key, Phase::Stopping),
+            Some(MigrationStatus::Succeeded) => self.set_claim_phase(&source_key, Phase::Stopping),
             None if has_destination_newer_entry || !is_destination_online => {
-                self.fail_migration(&source_key, ActionKind::MigrateTo)
+                self.mark_migration_failed(&source_key, ActionKind::MigrateTo)
             }
             None if peer_history.is_none() => {}
             // `migrate_to` failed and the destination recorded no `migrate_from`, so the instance may run on either
             // node.
             None if migration.status == MigrationStatus::Failed => {
-                self.ensure_claim(history, &destination_key, Phase::Running);
-                self.fail_migration(&destination_key, ActionKind::MigrateFrom);
+                self.ensure_migration_destination_claim(history, &destination_key, Phase::Running);
+                self.mark_migration_failed(&destination_key, ActionKind::MigrateFrom);
             }
             // The migration is still under way.
             Some(MigrationStatus::Pending) | None => {
-                self.set_phase(&source_key, Phase::MigratingTo);
-                self.ensure_claim(history, &destination_key, Phase::MigratingFrom);
+                self.set_claim_phase(&source_key, Phase::MigratingTo);
+                self.ensure_migration_destination_claim(history, &destination_key, Phase::MigratingFrom);
             }
         }
     }
 
-    fn fail_migration(&mut self, key: &ClaimKey, action: ActionKind) {
+    fn mark_migration_failed(&mut self, key: &ClaimKey, action: ActionKind) {
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.failure.get_or_insert(ClaimFailure {
                 action,
@@ -84,7 +84,7 @@ impl<'a> StatusReader<'_, 'a> {
         }
     }
 
-    fn set_phase(&mut self, key: &ClaimKey, phase: Phase) {
+    fn set_claim_phase(&mut self, key: &ClaimKey, phase: Phase) {
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.phase = phase;
         }
@@ -92,7 +92,12 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// Sets the phase of the migration destination's claim. If that claim does not exist, creates it from the source
     /// node's history.
-    fn ensure_claim(&mut self, history: &ResourceHistory<'a>, key: &ClaimKey, phase: Phase) {
+    fn ensure_migration_destination_claim(
+        &mut self,
+        history: &ResourceOperationHistory<'a>,
+        key: &ClaimKey,
+        phase: Phase,
+    ) {
         if !self.state.claims.contains_key(key) {
             let mut claim = self.build_claim(history, Role::Started);
             claim.incarnation = incarnation(key.node.as_str());
@@ -101,6 +106,6 @@ impl<'a> StatusReader<'_, 'a> {
             let probe_key = ProbeKey { resource: key.instance.resource.clone(), node: key.node.clone() };
             self.state.probes.remove(&probe_key);
         }
-        self.set_phase(key, phase);
+        self.set_claim_phase(key, phase);
     }
 }

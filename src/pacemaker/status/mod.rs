@@ -2,7 +2,7 @@
 //!
 //! The result is a [`State`] as if hafen had managed this cluster. A running resource becomes a claim, and a resource
 //! that was seen stopped becomes a probe result. Fail counts and their consequences become failure records
-//! (`OpRecord`).
+//! (`OperationHistory`).
 //!
 //! Invariants: every claim has a definition; in a cloned group, all members on one node have the same replica number.
 //!
@@ -29,20 +29,20 @@ use hafen_model::{
     ResourceId, Spec,
 };
 use hafen_state::{
-    ClaimKey, FEATURE_LEVEL, Membership, NodeDocument, NodeState, Override, OverrideKind, OverrideScope, State,
+    ClaimKey, FEATURE_LEVEL, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StoredNodeManifest,
     Suspicion,
 };
-use history::{HistoryContext, HistorySummary};
-use nodes::{CibNodeCondition, ImportedNode};
+use history::{OperationHistoryContext, OperationHistorySummary};
+use nodes::{CibNodeStatus, ImportedNode};
 use primitive_index::{ConfiguredPrimitive, PrimitiveIndex};
 use sections::{lrm_resources, node_states};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The log index given to all imported claims and probes. An imported state has no real Raft log.
-pub(super) const IMPORT_INDEX: LogIndex = LogIndex(1);
+pub(super) const PLACEHOLDER_LOG_INDEX: LogIndex = LogIndex(1);
 /// The author of the imported overrides.
-const OVERRIDE_AUTHOR: &str = "the CIB";
+const IMPORTED_OVERRIDE_AUTHOR: &str = "the CIB";
 
 pub(super) struct StatusReader<'s, 'a> {
     pub spec: &'s Spec,
@@ -52,13 +52,13 @@ pub(super) struct StatusReader<'s, 'a> {
     pub state: State,
     primitives: PrimitiveIndex<'s, 'a>,
     /// The id and the made-up incarnation (boot id and daemon run) of each entry of `nodes`, in the same order.
-    node_identities: Vec<(NodeId, Incarnation)>,
+    node_ids_and_boots: Vec<(NodeId, Incarnation)>,
     /// Whether the cluster option `maintenance-mode` is set.
     in_maintenance: bool,
 }
 
 /// An operation history (`lrm_resource`), with the node and the resource that it belongs to.
-pub(super) struct ResourceHistory<'a> {
+pub(super) struct ResourceOperationHistory<'a> {
     pub node_index: usize,
     /// The name of the primitive, without the replica number (`:N`).
     pub primitive_id: &'a str,
@@ -66,11 +66,11 @@ pub(super) struct ResourceHistory<'a> {
     /// The position of the primitive in the [`PrimitiveIndex`], or `None` if the primitive is not configured.
     pub primitive_index: Option<usize>,
     pub element: XmlElement<'a>,
-    pub summary: HistorySummary<'a>,
+    pub summary: OperationHistorySummary<'a>,
 }
 
 /// The primitive and replica that the id of an `lrm_resource` refers to.
-struct ResolvedId<'a> {
+struct ResolvedLrmResourceId<'a> {
     primitive_id: &'a str,
     instance_number: Option<u32>,
     /// The position of the primitive in the [`PrimitiveIndex`], or `None` if the primitive is not configured.
@@ -81,14 +81,14 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     pub fn new(spec: &'s Spec, context: &'s ImportContext<'s, 'a>, nodes: &'s mut Vec<ImportedNode<'a>>) -> Self {
         let mut state = State {
             feature_level: FEATURE_LEVEL,
-            index: IMPORT_INDEX,
+            index: PLACEHOLDER_LOG_INDEX,
             now_ms: seconds_to_ms(context.now.unwrap_or(0)),
             ..State::default()
         };
         state.store_spec_definitions(spec);
         let primitives = PrimitiveIndex::new(&spec.resources, context.services, &state);
-        let names = nodes.iter().map(|node| context.facts[node.facts_index].name);
-        let node_identities = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
+        let names = nodes.iter().map(|node| context.facts[node.node_properties_index].name);
+        let node_ids_and_boots = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
         let in_maintenance = context.options.bool_or(&["maintenance-mode"], false);
         Self {
             spec,
@@ -97,7 +97,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             bundle_part_aliases: bundle_part_aliases(context.bundles),
             state,
             primitives,
-            node_identities,
+            node_ids_and_boots,
             in_maintenance,
         }
     }
@@ -107,7 +107,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         self.mark_unclean_nodes(&histories);
         // An unclean node will be fenced, so its failed resources only need a restart, whatever `on-fail` says.
         for history in &mut histories {
-            if self.nodes[history.node_index].condition == CibNodeCondition::Unclean
+            if self.nodes[history.node_index].condition == CibNodeStatus::Unclean
                 && let Some(failure) = &mut history.summary.failure
             {
                 failure.on_fail = OnFail::Restart;
@@ -118,36 +118,36 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         self.add_fail_counts(&histories);
         for history in &histories {
             if history.primitive_index.is_some() && history.summary.has_failure_to_record() {
-                self.add_lasting_failure(history);
+                self.record_lasting_failure_effects(history);
             }
         }
         self.add_claims(&histories);
-        self.copy_container_scores(&histories);
+        self.copy_promotion_scores_to_hosts(&histories);
         self.state
     }
 
     /// The name of the node at this index of `nodes`.
     fn node_name(&self, node_index: usize) -> &'a str {
-        self.context.facts[self.nodes[node_index].facts_index].name
+        self.context.facts[self.nodes[node_index].node_properties_index].name
     }
 
     /// Resolves the id of a primitive, of a bundle's replica, or of a clone's instance (`id:N`).
-    fn resolve_id(&self, id: &'a str) -> ResolvedId<'a> {
+    fn resolve_lrm_resource_id(&self, id: &'a str) -> ResolvedLrmResourceId<'a> {
         if let Some(index) = self.primitives.index_of(id) {
-            return ResolvedId { primitive_id: id, instance_number: None, primitive_index: Some(index) };
+            return ResolvedLrmResourceId { primitive_id: id, instance_number: None, primitive_index: Some(index) };
         }
         let Some((primitive_id, number)) = self.bundle_part_aliases.get(id).copied().or_else(|| split_instance_id(id))
         else {
-            return ResolvedId { primitive_id: id, instance_number: None, primitive_index: None };
+            return ResolvedLrmResourceId { primitive_id: id, instance_number: None, primitive_index: None };
         };
-        ResolvedId {
+        ResolvedLrmResourceId {
             primitive_id,
             instance_number: Some(number),
             primitive_index: self.primitives.index_of(primitive_id),
         }
     }
 
-    fn read_histories(&self) -> Vec<ResourceHistory<'a>> {
+    fn read_histories(&self) -> Vec<ResourceOperationHistory<'a>> {
         let history_count = self.nodes.iter().flat_map(|node| lrm_resources(node.state_element)).count();
         let mut histories = Vec::with_capacity(history_count);
         // Read the cluster nodes first: their histories show which remote nodes are connected.
@@ -157,14 +157,14 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             let node = &self.nodes[node_index];
             // Without fencing nobody can find out what still runs on a lost node, so its resources are assumed to be
             // stopped.
-            if !self.context.fencing_enabled && self.is_lost(&histories, node) {
+            if !self.context.fencing_enabled && self.is_node_lost(&histories, node) {
                 continue;
             }
             for element in lrm_resources(node.state_element) {
                 histories.push(self.read_resource_history(
                     element,
                     node_index,
-                    self.removed_replica_number(element, node),
+                    self.replica_number_of_removed_bundle_node(element, node),
                 ));
             }
         }
@@ -178,11 +178,11 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         histories
     }
 
-    fn is_lost(&self, histories: &[ResourceHistory<'a>], node: &ImportedNode<'a>) -> bool {
+    fn is_node_lost(&self, histories: &[ResourceOperationHistory<'a>], node: &ImportedNode<'a>) -> bool {
         if node.is_remote {
-            return !self.is_connected(histories, node);
+            return !self.is_remote_node_connected(histories, node);
         }
-        matches!(node.condition, CibNodeCondition::Offline | CibNodeCondition::Unclean)
+        matches!(node.condition, CibNodeStatus::Offline | CibNodeStatus::Unclean)
     }
 
     pub(super) fn read_resource_history(
@@ -190,12 +190,13 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         element: XmlElement<'a>,
         node_index: usize,
         replica_number: Option<u32>,
-    ) -> ResourceHistory<'a> {
-        let ResolvedId { primitive_id, instance_number, primitive_index } = self.resolve_id(element.id());
+    ) -> ResourceOperationHistory<'a> {
+        let ResolvedLrmResourceId { primitive_id, instance_number, primitive_index } =
+            self.resolve_lrm_resource_id(element.id());
         let instance_number = replica_number.or(instance_number);
         let configured = primitive_index.map(|index| &self.primitives[index]);
         let primitive = configured.map(|configured| configured.primitive);
-        let history_context = HistoryContext {
+        let history_context = OperationHistoryContext {
             operations: primitive.map_or(&[], |primitive| primitive.operations.as_slice()),
             fencing_enabled: self.context.fencing_enabled,
             is_promotable: configured.is_some_and(ConfiguredPrimitive::is_promotable),
@@ -206,7 +207,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             failure_expiry_cutoff: configured.and_then(|configured| self.failure_expiry_cutoff(configured.resource)),
         };
         let summary = history::read_history(element, &history_context);
-        ResourceHistory { node_index, primitive_id, instance_number, primitive_index, element, summary }
+        ResourceOperationHistory { node_index, primitive_id, instance_number, primitive_index, element, summary }
     }
 
     fn is_unmanaged(&self, configured: Option<&ConfiguredPrimitive<'_, '_>>, node: usize) -> bool {
@@ -223,7 +224,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     /// Marks an offline node as unclean if a managed resource last ran there: nobody knows whether it still does.
-    fn mark_unclean_nodes(&mut self, histories: &[ResourceHistory<'a>]) {
+    fn mark_unclean_nodes(&mut self, histories: &[ResourceOperationHistory<'a>]) {
         if !self.context.fencing_enabled {
             return;
         }
@@ -232,34 +233,34 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 .configured_primitive(history)
                 .is_none_or(|configured| configured.resource.managed && !configured.resource.maintenance);
             let node = &mut self.nodes[history.node_index];
-            if node.condition == CibNodeCondition::Offline && is_managed && !node.in_maintenance {
-                node.condition = CibNodeCondition::Unclean;
+            if node.condition == CibNodeStatus::Offline && is_managed && !node.in_maintenance {
+                node.condition = CibNodeStatus::Unclean;
             }
         }
     }
 
     fn add_node_states(&mut self) {
         for (node_index, node) in self.nodes.iter().enumerate() {
-            let facts = &self.context.facts[node.facts_index];
-            if node.state_element.is_none() && node.condition == CibNodeCondition::Offline {
+            let facts = &self.context.facts[node.node_properties_index];
+            if node.state_element.is_none() && node.condition == CibNodeStatus::Offline {
                 continue;
             }
-            let (id, incarnation) = self.node_identities[node_index].clone();
-            let mut document = NodeDocument::from_spec(self.spec, &id);
+            let (id, incarnation) = self.node_ids_and_boots[node_index].clone();
+            let mut document = StoredNodeManifest::from_spec(self.spec, &id);
             if document.is_none() && !node.is_configured {
-                document = Some(Arc::new(removed_remote_document(facts.name)));
+                document = Some(Arc::new(document_for_removed_remote_node(facts.name)));
             }
             let fenced_boots = node.is_fenced.then_some(incarnation.boot.clone()).into_iter().collect();
             let membership = match node.condition {
-                CibNodeCondition::Online => Membership::Online,
-                CibNodeCondition::Pending => Membership::Joining,
+                CibNodeStatus::Online => Membership::Online,
+                CibNodeStatus::Pending => Membership::Joining,
                 // Without fencing nobody can prove that an unclean node is off, so Pacemaker just assumes it.
-                CibNodeCondition::Unclean if !self.context.fencing_enabled => Membership::Left,
-                CibNodeCondition::Unclean => Membership::Suspect,
-                CibNodeCondition::Offline => Membership::Left,
+                CibNodeStatus::Unclean if !self.context.fencing_enabled => Membership::Left,
+                CibNodeStatus::Unclean => Membership::Suspect,
+                CibNodeStatus::Offline => Membership::Left,
             };
             let mut suspicion = None;
-            if node.condition == CibNodeCondition::Unclean {
+            if node.condition == CibNodeStatus::Unclean {
                 let boot = incarnation.boot.clone();
                 suspicion =
                     Some(Suspicion { number: 1, boot, since_ms: self.state.now_ms, reason: "not heard".into() });
@@ -267,7 +268,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
             let state = NodeState {
                 membership,
-                joined_at: IMPORT_INDEX,
+                joined_at: PLACEHOLDER_LOG_INDEX,
                 feature_level: FEATURE_LEVEL,
                 recipient: None,
                 attributes: self.with_unnumbered_promotion_scores(&facts.transient_attrs),
@@ -306,7 +307,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     fn add_overrides(&mut self) {
         let mut overrides = Vec::new();
         for node in self.nodes.iter() {
-            let scope = OverrideScope::Node(NodeId::new(self.context.facts[node.facts_index].name));
+            let scope = OverrideScope::Node(NodeId::new(self.context.facts[node.node_properties_index].name));
             if node.is_shutting_down {
                 overrides.push((scope.clone(), OverrideKind::Shutdown, "shutdown"));
             }
@@ -326,7 +327,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             overrides.push((OverrideScope::Cluster, OverrideKind::Maintenance, "maintenance-mode"));
         }
         if self.context.options.bool_or(&["stop-all-resources"], false) {
-            for resource_name in &self.context.services.top_level_ids {
+            for resource_name in &self.context.services.top_level_resource_ids {
                 overrides.push((
                     OverrideScope::Resource(ResourceId::new(*resource_name)),
                     OverrideKind::Stop,
@@ -342,7 +343,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     pub(super) fn claim_key(&self, resource: &str, number: Option<u32>, node: usize) -> ClaimKey {
         let configured_id = self.primitives.get(resource).map(|configured| configured.id.clone());
         let resource = configured_id.unwrap_or_else(|| ResourceId::new(resource));
-        ClaimKey { instance: InstanceId { resource, number }, node: self.node_identities[node].0.clone() }
+        ClaimKey { instance: InstanceId { resource, number }, node: self.node_ids_and_boots[node].0.clone() }
     }
 
     pub(super) fn is_cloned(&self, primitive_id: &str) -> bool {
@@ -353,7 +354,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         self.primitives.get(primitive_id).is_some_and(ConfiguredPrimitive::is_unique)
     }
 
-    fn configured_primitive(&self, history: &ResourceHistory<'_>) -> Option<&ConfiguredPrimitive<'s, 'a>> {
+    fn configured_primitive(&self, history: &ResourceOperationHistory<'_>) -> Option<&ConfiguredPrimitive<'s, 'a>> {
         history.primitive_index.map(|primitive_index| &self.primitives[primitive_index])
     }
 }
@@ -365,9 +366,9 @@ fn split_instance_id(id: &str) -> Option<(&str, u32)> {
 }
 
 /// The document of a remote node that is only in the status section.
-fn removed_remote_document(name: &str) -> NodeDocument {
+fn document_for_removed_remote_node(name: &str) -> StoredNodeManifest {
     let node = NodeDefinition { connection: Some(name.into()), ..NodeDefinition::new(NodeRole::Remote) };
-    NodeDocument { node, devices: BTreeMap::new() }
+    StoredNodeManifest { node, devices: BTreeMap::new() }
 }
 
 /// Adds an override under the next free id.
@@ -380,7 +381,7 @@ pub(super) fn add_override(
 ) {
     let id = OverrideId(state.last_override.0 + 1);
     state.last_override = id;
-    let by = OVERRIDE_AUTHOR.into();
+    let by = IMPORTED_OVERRIDE_AUTHOR.into();
     state.overrides.insert(id, Override { scope, kind, by, reason: reason.into(), since_ms: state.now_ms, expires_ms });
 }
 

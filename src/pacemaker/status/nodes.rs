@@ -1,7 +1,7 @@
 //! Nodes: their attributes and their condition.
 //!
-//! This module reads the `nodes` section and the `node_state` entries. Each node gets a [`CibNodeFacts`], which rules
-//! can test, and an [`ImportedNode`], from which the spec and the state are built.
+//! This module reads the `nodes` section and the `node_state` entries. Each node gets a [`CibNodeProperties`], which
+//! rules can test, and an [`ImportedNode`], from which the spec and the state are built.
 //!
 //! Semantics as in Pacemaker Explained, "Node State" and "Special node attributes": which nodes are online, which are
 //! pending, and which must be fenced.
@@ -10,9 +10,9 @@
 //! resource may still run there.
 
 use super::sections::{lrm_resources, node_states};
-use crate::config::options::{CibOptions, IdResolver};
-use crate::config::resources::CibServices;
-use crate::config::rules::{CibNodeFacts, CibRuleInput, is_true};
+use crate::config::options::{CibOptions, IdRefResolver};
+use crate::config::resources::CibResources;
+use crate::config::rules::{CibNodeProperties, CibRuleInput, is_true};
 use crate::values::{parse_bool, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::Score;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The state of a node as Pacemaker sees it: online, pending, unclean or offline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CibNodeCondition {
+pub(crate) enum CibNodeStatus {
     Online,
     /// The node is up but has not finished joining the cluster. It gets no new resources and is not fenced.
     Pending,
@@ -31,11 +31,11 @@ pub(crate) enum CibNodeCondition {
 }
 
 pub(crate) struct ImportedNode<'a> {
-    pub facts_index: usize,
+    pub node_properties_index: usize,
     pub element: XmlElement<'a>,
     /// The `node_state` element of the node. `None` if the status section has none.
     pub state_element: Option<XmlElement<'a>>,
-    pub condition: CibNodeCondition,
+    pub condition: CibNodeStatus,
     /// Whether this is a Pacemaker remote node or guest node, rather than a full member of the cluster.
     pub is_remote: bool,
     /// Whether the node is defined in the `configuration` section. Otherwise it appears only in the status section.
@@ -51,14 +51,14 @@ pub(crate) struct ImportedNode<'a> {
 /// Reads all nodes: first the configured ones, then remote nodes that appear only in the status section. If the CIB has
 /// no status section, all nodes count as online.
 pub(crate) fn read_nodes<'a>(
-    id_resolver: &IdResolver<'a>,
+    id_ref_resolver: &IdRefResolver<'a>,
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
     options: &CibOptions<'a>,
     dc_uuid: Option<&str>,
-    services: &CibServices<'a>,
+    services: &CibResources<'a>,
     now: Option<i64>,
-) -> (Vec<CibNodeFacts<'a>>, Vec<ImportedNode<'a>>) {
+) -> (Vec<CibNodeProperties<'a>>, Vec<ImportedNode<'a>>) {
     let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
     let states: BTreeMap<&str, XmlElement<'a>> = node_states(status).map(|state| (state.id(), state)).collect();
     let states_by_name: BTreeMap<&str, XmlElement<'a>> =
@@ -69,7 +69,7 @@ pub(crate) fn read_nodes<'a>(
         let is_remote = kind != CibNodeKind::Cluster;
         let state = states.get(element.id()).or_else(|| states_by_name.get(name)).copied();
         let transient_attributes = state.and_then(|state| state.child("transient_attributes"));
-        let facts = CibNodeFacts {
+        let facts = CibNodeProperties {
             name,
             id: element.id(),
             kind: kind.as_str(),
@@ -77,19 +77,21 @@ pub(crate) fn read_nodes<'a>(
             site: None,
             is_dc: dc_uuid == Some(element.id()),
             permanent_attrs: if has_node_element {
-                id_resolver.block_values(element, "instance_attributes", &rule_input)
+                id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", &rule_input)
             } else {
                 BTreeMap::new()
             },
             transient_attrs: transient_attributes
-                .map(|attrs| id_resolver.block_values(attrs, "instance_attributes", &rule_input))
+                .map(|attrs| id_ref_resolver.merge_nvpair_blocks(attrs, "instance_attributes", &rule_input))
                 .unwrap_or_default(),
         };
         let is_shutting_down = facts.attribute("shutdown").is_some_and(|value| value != "0");
         let mut capacity = BTreeMap::new();
         if uses_utilization(options) {
             let blocks = [transient_attributes, Some(element)].into_iter().flatten();
-            for (name, value) in blocks.flat_map(|owner| id_resolver.block_values(owner, "utilization", &rule_input)) {
+            for (name, value) in
+                blocks.flat_map(|owner| id_ref_resolver.merge_nvpair_blocks(owner, "utilization", &rule_input))
+            {
                 if let Ok(value) = value.trim().parse() {
                     capacity.entry(name.to_owned()).or_insert(value);
                 }
@@ -97,18 +99,18 @@ pub(crate) fn read_nodes<'a>(
         }
         // Mark a remote node as online here. The planner later derives its real status from its connection resource.
         let condition = if is_remote || status.is_none() {
-            CibNodeCondition::Online
+            CibNodeStatus::Online
         } else {
-            node_condition(state, &facts, is_shutting_down, options, now)
+            determine_node_status(state, &facts, is_shutting_down, options, now)
         };
         imported_nodes.push(ImportedNode {
-            facts_index: all_facts.len(),
+            node_properties_index: all_facts.len(),
             element,
             state_element: state,
             condition,
             is_remote,
             is_configured: true,
-            is_fenced: is_remote && state.is_some_and(|state| is_attribute_up(state, "node_fenced")),
+            is_fenced: is_remote && state.is_some_and(|state| is_node_state_flag_set(state, "node_fenced")),
             is_shutting_down,
             in_standby: is_true(facts.attribute("standby")),
             in_maintenance: is_true(facts.attribute("maintenance")),
@@ -116,7 +118,7 @@ pub(crate) fn read_nodes<'a>(
         });
         all_facts.push(facts);
     }
-    let connections = connection_names(&states);
+    let connections = remote_connection_names(&states);
     for state in states.values() {
         let name = node_name(*state);
         let is_remote = is_true(state.attr("remote_node")) || connections.contains(name);
@@ -125,23 +127,23 @@ pub(crate) fn read_nodes<'a>(
             continue;
         }
         imported_nodes.push(ImportedNode {
-            facts_index: all_facts.len(),
+            node_properties_index: all_facts.len(),
             element: *state,
             state_element: Some(*state),
-            condition: CibNodeCondition::Online,
+            condition: CibNodeStatus::Online,
             is_remote: true,
             is_configured: false,
-            is_fenced: is_attribute_up(*state, "node_fenced"),
+            is_fenced: is_node_state_flag_set(*state, "node_fenced"),
             is_shutting_down: false,
             in_standby: false,
             in_maintenance: false,
             capacity: BTreeMap::new(),
         });
-        all_facts.push(CibNodeFacts {
+        all_facts.push(CibNodeProperties {
             name,
             id: state.id(),
             kind: CibNodeKind::Remote.as_str(),
-            ..CibNodeFacts::default()
+            ..CibNodeProperties::default()
         });
     }
     (all_facts, imported_nodes)
@@ -178,7 +180,7 @@ struct ConfiguredNode<'a> {
 }
 
 /// The members of the cluster, then the nodes that are reached through a connection.
-fn configured_nodes<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) -> Vec<ConfiguredNode<'a>> {
+fn configured_nodes<'a>(configuration: XmlElement<'a>, services: &CibResources<'a>) -> Vec<ConfiguredNode<'a>> {
     let mut nodes = Vec::new();
     let mut non_members = Vec::new();
     for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
@@ -210,7 +212,7 @@ fn node_name(element: XmlElement<'_>) -> &str {
 }
 
 /// The names of all connections that appear in the history of any node.
-fn connection_names<'a>(states: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
+fn remote_connection_names<'a>(states: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     for state in states.values() {
         for element in lrm_resources(Some(*state)) {
@@ -233,74 +235,66 @@ pub(crate) fn fencing_enabled(options: &CibOptions<'_>) -> bool {
 
 /// Whether an attribute of a `node_state`, such as `in_ccm`, is set to "up". Pacemaker writes that as `true`, `online`,
 /// or a positive Unix time.
-fn is_attribute_up(state: XmlElement<'_>, name: &str) -> bool {
+fn is_node_state_flag_set(state: XmlElement<'_>, name: &str) -> bool {
     state.attr(name).is_some_and(|value| {
         value == "online" || parse_bool(value).unwrap_or_else(|| value.parse::<i64>().is_ok_and(|since| since > 0))
     })
 }
 
-fn node_condition(
+fn determine_node_status(
     state: Option<XmlElement<'_>>,
-    facts: &CibNodeFacts<'_>,
+    facts: &CibNodeProperties<'_>,
     is_shutting_down: bool,
     options: &CibOptions<'_>,
     now: Option<i64>,
-) -> CibNodeCondition {
+) -> CibNodeStatus {
     let is_fencing_enabled = fencing_enabled(options);
     let Some(state) = state else {
         let fences_at_startup = is_fencing_enabled && options.bool_or(&["startup-fencing"], true);
-        return if fences_at_startup { CibNodeCondition::Unclean } else { CibNodeCondition::Offline };
+        return if fences_at_startup { CibNodeStatus::Unclean } else { CibNodeStatus::Offline };
     };
-    let is_corosync_member = is_attribute_up(state, "in_ccm");
-    let is_controller_up = is_attribute_up(state, "crmd");
+    let is_corosync_member = is_node_state_flag_set(state, "in_ccm");
+    let is_controller_up = is_node_state_flag_set(state, "crmd");
     let join_state = state.attr("join");
     let expected_state = state.attr("expected");
     if !is_fencing_enabled {
         if is_corosync_member && is_controller_up && join_state == Some("member") {
-            return CibNodeCondition::Online;
+            return CibNodeStatus::Online;
         }
         let has_lost_controller = is_corosync_member && !is_controller_up && expected_state == Some("member");
-        return if has_lost_controller && !is_shutting_down {
-            CibNodeCondition::Unclean
-        } else {
-            CibNodeCondition::Offline
-        };
+        return if has_lost_controller && !is_shutting_down { CibNodeStatus::Unclean } else { CibNodeStatus::Offline };
     }
     if is_shutting_down {
-        return if is_controller_up { CibNodeCondition::Online } else { CibNodeCondition::Offline };
+        return if is_controller_up { CibNodeStatus::Online } else { CibNodeStatus::Offline };
     }
     if state.attr("in_ccm").is_none() || join_state == Some("banned") {
-        return CibNodeCondition::Unclean;
+        return CibNodeStatus::Unclean;
     }
     let is_present = is_corosync_member || is_controller_up;
     if is_fencing_requested(facts) {
-        return if join_state == Some("down") && !is_present {
-            CibNodeCondition::Offline
-        } else {
-            CibNodeCondition::Unclean
-        };
+        return if join_state == Some("down") && !is_present { CibNodeStatus::Offline } else { CibNodeStatus::Unclean };
     }
     if matches!(expected_state, None | Some("down")) {
-        return if is_present { pending_condition(state, options, now) } else { CibNodeCondition::Offline };
+        return if is_present { status_of_pending_node(state, options, now) } else { CibNodeStatus::Offline };
     }
     if !is_corosync_member || !is_controller_up {
-        return CibNodeCondition::Unclean;
+        return CibNodeStatus::Unclean;
     }
     match join_state {
-        Some("member") => CibNodeCondition::Online,
-        Some("pending" | "down") => pending_condition(state, options, now),
-        Some(_) | None => CibNodeCondition::Unclean,
+        Some("member") => CibNodeStatus::Online,
+        Some("pending" | "down") => status_of_pending_node(state, options, now),
+        Some(_) | None => CibNodeStatus::Unclean,
     }
 }
 
 /// Whether the node attribute `terminate` asks for the node to be fenced.
-fn is_fencing_requested(facts: &CibNodeFacts<'_>) -> bool {
+fn is_fencing_requested(facts: &CibNodeProperties<'_>) -> bool {
     let terminate = facts.attribute("terminate");
     is_true(terminate) || terminate.and_then(parse_score).is_some_and(|score| score > Score::ZERO)
 }
 
 /// The condition of a pending node. It becomes unclean after `node-pending-timeout`.
-fn pending_condition(state: XmlElement<'_>, options: &CibOptions<'_>, now: Option<i64>) -> CibNodeCondition {
+fn status_of_pending_node(state: XmlElement<'_>, options: &CibOptions<'_>, now: Option<i64>) -> CibNodeStatus {
     let timeout_ms = options.duration_ms(&["node-pending-timeout"]).unwrap_or(0);
     let member_since = state
         .attr("in_ccm")
@@ -309,25 +303,25 @@ fn pending_condition(state: XmlElement<'_>, options: &CibOptions<'_>, now: Optio
     let has_timed_out = member_since
         .zip(now)
         .is_some_and(|(member_since, now)| now >= member_since.saturating_add_unsigned(timeout_ms / 1000));
-    if timeout_ms > 0 && has_timed_out { CibNodeCondition::Unclean } else { CibNodeCondition::Pending }
+    if timeout_ms > 0 && has_timed_out { CibNodeStatus::Unclean } else { CibNodeStatus::Pending }
 }
 
 /// The score that a node's `#health…` attributes add for every resource on that node (Pacemaker Explained, "Tracking
 /// Node Health").
-pub(crate) fn node_health_score(facts: &CibNodeFacts<'_>, options: &CibOptions<'_>) -> Score {
-    let Some(scores) = HealthScores::from_options(options) else { return Score::ZERO };
+pub(crate) fn node_health_score(facts: &CibNodeProperties<'_>, options: &CibOptions<'_>) -> Score {
+    let Some(scores) = NodeHealthScores::from_options(options) else { return Score::ZERO };
     let transient_only_names = facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name));
     let mut sum = scores.base;
     for name in facts.permanent_attrs.keys().chain(transient_only_names) {
         if name.starts_with("#health") {
-            sum += scores.score_of(facts.attribute(name).unwrap_or(""));
+            sum += scores.score_of_health_value(facts.attribute(name).unwrap_or(""));
         }
     }
     sum
 }
 
 /// The scores that `node-health-strategy` gives to the colours of health attributes.
-struct HealthScores {
+struct NodeHealthScores {
     red: Score,
     yellow: Score,
     green: Score,
@@ -335,7 +329,7 @@ struct HealthScores {
     base: Score,
 }
 
-impl HealthScores {
+impl NodeHealthScores {
     const DEFAULT: Self = Self { red: Score::NEVER, yellow: Score::ZERO, green: Score::ZERO, base: Score::ZERO };
 
     /// Reads the health scores from the cluster options. Returns `None` if the cluster ignores node health.
@@ -353,7 +347,7 @@ impl HealthScores {
         }
     }
 
-    fn score_of(&self, value: &str) -> Score {
+    fn score_of_health_value(&self, value: &str) -> Score {
         match value {
             "red" => self.red,
             "yellow" => self.yellow,

@@ -5,7 +5,7 @@
 //! The histories of all nodes name the same thousands of primitives in the same order. So the index remembers which
 //! primitive was looked up after which, and tries that one first.
 
-use crate::config::resources::{CibPrimitive, CibServices};
+use crate::config::resources::{CibPrimitive, CibResources};
 use hafen_model::{CloneSpec, Digest, Resource, ResourceId};
 use hafen_state::State;
 use std::cell::Cell;
@@ -41,13 +41,13 @@ pub(crate) struct PrimitiveIndex<'s, 'a> {
     entries: Vec<ConfiguredPrimitive<'s, 'a>>,
     /// A lookup cache. Entry `i` is the index of the primitive that was most recently looked up right after primitive
     /// `i`.
-    next_lookup_hints: Vec<Cell<usize>>,
+    predicted_next_lookups: Vec<Cell<usize>>,
     last_lookup_index: Cell<usize>,
 }
 
 impl<'s, 'a> PrimitiveIndex<'s, 'a> {
     /// Builds the index. `state` must contain the definitions of `resources`.
-    pub fn new(resources: &'s BTreeMap<ResourceId, Resource>, services: &'s CibServices<'a>, state: &State) -> Self {
+    pub fn new(resources: &'s BTreeMap<ResourceId, Resource>, services: &'s CibResources<'a>, state: &State) -> Self {
         let mut names = Vec::new();
         let mut entries = Vec::new();
         let connection = crate::config::resources::remote_connection_agent();
@@ -66,8 +66,8 @@ impl<'s, 'a> PrimitiveIndex<'s, 'a> {
                 recovers_via_container: resource.inside.is_some() || resource.agent == connection,
             });
         }
-        let next_lookup_hints = (0..names.len()).map(|index| Cell::new(index + 1)).collect();
-        Self { names, entries, next_lookup_hints, last_lookup_index: Cell::new(0) }
+        let predicted_next_lookups = (0..names.len()).map(|index| Cell::new(index + 1)).collect();
+        Self { names, entries, predicted_next_lookups, last_lookup_index: Cell::new(0) }
     }
 
     pub fn get(&self, name: &str) -> Option<&ConfiguredPrimitive<'s, 'a>> {
@@ -76,7 +76,7 @@ impl<'s, 'a> PrimitiveIndex<'s, 'a> {
 
     /// The position of a primitive in the sorted list of names. `None` if it is not configured.
     pub fn index_of(&self, name: &str) -> Option<usize> {
-        let hint = self.next_lookup_hints.get(self.last_lookup_index.get())?;
+        let hint = self.predicted_next_lookups.get(self.last_lookup_index.get())?;
         if self.names.get(hint.get()) != Some(&name) {
             hint.set(self.names.binary_search(&name).ok()?);
         }

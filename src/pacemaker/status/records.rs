@@ -1,16 +1,17 @@
-//! Converts fail counts, and failures with lasting consequences, to the failure records (`OpRecord`) of the state.
+//! Converts fail counts, and failures with lasting consequences, to the failure records (`OperationHistory`) of the
+//! state.
 
-use super::{ResourceHistory, StatusReader};
-use crate::config::resources::INFINITE_FAILURES;
+use super::{ResourceOperationHistory, StatusReader};
+use crate::config::resources::INFINITE_FAIL_COUNT;
 use crate::values::{parse_score, seconds_to_ms};
 use hafen_model::{ActionKind, ExecStatus, NodeId, OnFail};
-use hafen_state::{ClaimKey, OpRecord};
+use hafen_state::{ClaimKey, OperationHistory};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 impl<'a> StatusReader<'_, 'a> {
     /// Records the node attributes `fail-count-ID#OPERATION` and `last-failure-ID#OPERATION`.
-    pub(super) fn add_fail_counts(&mut self, histories: &[ResourceHistory<'a>]) {
+    pub(super) fn add_fail_counts(&mut self, histories: &[ResourceOperationHistory<'a>]) {
         let now_ms = self.state.now_ms;
         let ignored_resources: BTreeSet<&str> = histories
             .iter()
@@ -18,10 +19,10 @@ impl<'a> StatusReader<'_, 'a> {
             .map(|history| history.primitive_id)
             .collect();
         for node_index in 0..self.nodes.len() {
-            let facts = &self.context.facts[self.nodes[node_index].facts_index];
+            let facts = &self.context.facts[self.nodes[node_index].node_properties_index];
             for (name, value) in facts.transient_attrs.iter().chain(&facts.permanent_attrs) {
                 let Some(suffix) = name.strip_prefix("fail-count-") else { continue };
-                let id = self.resolve_id(suffix.split_once('#').map_or(suffix, |(id, _)| id));
+                let id = self.resolve_lrm_resource_id(suffix.split_once('#').map_or(suffix, |(id, _)| id));
                 // Skip resources that are not configured, and resources whose failures are ignored (`on-fail=ignore`).
                 if id.primitive_index.is_none() || ignored_resources.contains(id.primitive_id) {
                     continue;
@@ -32,9 +33,9 @@ impl<'a> StatusReader<'_, 'a> {
                     Some(0) | None => now_ms,
                     Some(seconds) => seconds.saturating_mul(1000),
                 };
-                let key = self.record_key(id.primitive_id, id.instance_number, node_index);
-                let record = self.record_mut(key, (ActionKind::Monitor, ExecStatus::Failed));
-                record.fail_count = record.fail_count.saturating_add(count).min(INFINITE_FAILURES);
+                let key = self.failure_record_key(id.primitive_id, id.instance_number, node_index);
+                let record = self.failure_record_mut(key, (ActionKind::Monitor, ExecStatus::Failed));
+                record.fail_count = record.fail_count.saturating_add(count).min(INFINITE_FAIL_COUNT);
                 record.last_failure_ms = record.last_failure_ms.max(failed_at_ms);
             }
         }
@@ -42,13 +43,13 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// Records the consequences of a failure that remain after the instance is stopped: bans, a blocked promotion, and
     /// `on-fail` values such as `stop` or `standby`.
-    pub(super) fn add_lasting_failure(&mut self, history: &ResourceHistory<'a>) {
+    pub(super) fn record_lasting_failure_effects(&mut self, history: &ResourceOperationHistory<'a>) {
         let now_ms = self.state.now_ms;
         let summary = &history.summary;
-        let key = self.record_key(history.primitive_id, history.instance_number, history.node_index);
+        let key = self.failure_record_key(history.primitive_id, history.instance_number, history.node_index);
         for node_index in self.banned_nodes(history) {
             let node = NodeId::new(self.node_name(node_index));
-            let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
+            let record = self.failure_record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
             record.moved = true;
             // Use the current time as the time of the failure, so that the planner does not treat the ban as expired.
             // Failures that had expired were already skipped when the history was read.
@@ -57,13 +58,13 @@ impl<'a> StatusReader<'_, 'a> {
         let Some(failure) = summary.failure else { return };
         if failure.action == ActionKind::Promote {
             // After a failed promotion the instance is not promoted again until an operator cleans up.
-            let record = self.record_mut(key.clone(), summary.last_result);
+            let record = self.failure_record_mut(key.clone(), summary.last_result);
             record.demoted = true;
             record.last_failure_ms = now_ms;
         }
         let record = match failure.on_fail {
             OnFail::Standby | OnFail::Move if self.is_in_container(history.primitive_id) => return,
-            OnFail::Stop | OnFail::Standby | OnFail::Move => self.record_mut(key, summary.last_result),
+            OnFail::Stop | OnFail::Standby | OnFail::Move => self.failure_record_mut(key, summary.last_result),
             OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote | OnFail::Fence => return,
         };
         record.stopped |= failure.on_fail == OnFail::Stop;
@@ -74,7 +75,7 @@ impl<'a> StatusReader<'_, 'a> {
     }
 
     /// The indexes of the nodes from which the failures in a history ban the resource.
-    fn banned_nodes(&self, history: &ResourceHistory<'a>) -> Range<usize> {
+    fn banned_nodes(&self, history: &ResourceOperationHistory<'a>) -> Range<usize> {
         if history.summary.is_banned_everywhere {
             return 0..self.nodes.len();
         }
@@ -88,7 +89,7 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// The key of a failure record in `State::history`. All instances of an anonymous clone on a node share the record
     /// of instance 0.
-    fn record_key(&self, primitive_id: &str, instance_number: Option<u32>, node_index: usize) -> ClaimKey {
+    fn failure_record_key(&self, primitive_id: &str, instance_number: Option<u32>, node_index: usize) -> ClaimKey {
         let number = if self.is_unique(primitive_id) {
             Some(instance_number.unwrap_or(0))
         } else if self.is_cloned(primitive_id) {
@@ -99,7 +100,7 @@ impl<'a> StatusReader<'_, 'a> {
         self.claim_key(primitive_id, number, node_index)
     }
 
-    fn record_mut(&mut self, key: ClaimKey, last_result: (ActionKind, ExecStatus)) -> &mut OpRecord {
-        self.state.history.entry(key).or_insert_with(|| OpRecord::new(last_result.0, last_result.1))
+    fn failure_record_mut(&mut self, key: ClaimKey, last_result: (ActionKind, ExecStatus)) -> &mut OperationHistory {
+        self.state.history.entry(key).or_insert_with(|| OperationHistory::new(last_result.0, last_result.1))
     }
 }

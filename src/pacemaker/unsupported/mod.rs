@@ -1,6 +1,6 @@
 //! Reports every element, attribute and setting of a CIB that the import does not use.
 //!
-//! Each report (an `ImportLoss`) says whether the omission can change a plan. Names that `known_names` lists as
+//! Each report (an `ImportOmission`) says whether the omission can change a plan. Names that `known_names` lists as
 //! harmless are not reported.
 //!
 //! Three kinds of omissions can change a plan: names that `known_names` marks as `Unsupported`, invalid values of known
@@ -11,42 +11,42 @@
 //! entries of operation histories are not checked at all.
 
 use crate::known_names::{
-    COMMON_ATTRS, CibValueType, NameSupport, cluster_option_support, element_schema, meta_attribute_support,
+    COMMON_ATTRS, CibValueType, ImportSupport, cluster_option_support, element_schema, meta_attribute_support,
     op_setting_support,
 };
-use crate::loss::LossCollector;
+use crate::loss::OmissionCollector;
 use crate::values::{parse_bool, parse_duration_ms, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::CHECK_LEVEL_VARIABLE;
 
 /// Reports everything below an element that the import does not use.
-pub(super) fn report_unused_content(root: XmlElement<'_>, losses: &mut LossCollector) {
-    check_element(root, "", losses);
+pub(super) fn report_unimported_content(root: XmlElement<'_>, losses: &mut OmissionCollector) {
+    report_unsupported_in_element(root, "", losses);
 }
 
 /// Checks an element and its descendants. `owner_tag` is the tag of the nearest ancestor that is not a block of
 /// settings, such as `op` for the `meta_attributes` of an operation.
-fn check_element(element: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector) {
+fn report_unsupported_in_element(element: XmlElement<'_>, owner_tag: &str, losses: &mut OmissionCollector) {
     let tag = element.tag();
     let Some(schema) = element_schema(tag) else { return };
     for name in element.attr_names() {
         if COMMON_ATTRS.contains(&name)
             || schema.imported_attrs.contains(&name)
-            || schema.harmless_attrs.contains(&name)
+            || schema.safely_ignored_attrs.contains(&name)
         {
             continue;
         }
         let mut support = if tag == "op" { op_setting_support(name) } else { None };
         if support.is_none() && schema.unsupported_attrs.contains(&name) {
-            support = Some(NameSupport::Unsupported);
+            support = Some(ImportSupport::Unsupported);
         }
         report_unsupported_name(element, name, support, losses);
     }
-    check_attr_values(element, losses);
+    report_unparsable_attr_values(element, losses);
     let is_settings_block =
         matches!(tag, "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization");
     if is_settings_block && let Some(rule) = element.child("rule").filter(|rule| depends_on_node_or_time(*rule)) {
-        losses.add_plan_changing(rule, "the settings under this rule are imported as they apply now");
+        losses.add_plan_changing_omission(rule, "the settings under this rule are imported as they apply now");
     }
     for child in element.children() {
         match child.tag() {
@@ -54,38 +54,43 @@ fn check_element(element: XmlElement<'_>, owner_tag: &str, losses: &mut LossColl
             _ if matches!(tag, "resources" | "constraints") && !schema.children.contains(&child.tag()) => {}
             "acls" | "alerts" => {
                 for entry in child.children() {
-                    losses.add_harmless(entry, "it has no counterpart; no plan asks for it");
+                    losses.add_harmless_omission(entry, "it has no counterpart; no plan asks for it");
                 }
             }
             "lrm_rsc_op" | "lrm_agents" => {}
-            "lrm_resource" if tag == "lrm_resources" && is_ordinary_lrm_resource(child) => {}
-            "nvpair" => check_nvpair(child, tag, owner_tag, losses),
+            "lrm_resource" if tag == "lrm_resources" && lrm_resource_is_fully_supported(child) => {}
+            "nvpair" => report_unsupported_nvpair(child, tag, owner_tag, losses),
             child_tag if schema.children.contains(&child_tag) => {
-                check_element(child, if is_settings_block { owner_tag } else { tag }, losses)
+                report_unsupported_in_element(child, if is_settings_block { owner_tag } else { tag }, losses)
             }
-            child_tag => losses.add_plan_changing(child, format!("a `{child_tag}` here has no counterpart")),
+            child_tag => losses.add_plan_changing_omission(child, format!("a `{child_tag}` here has no counterpart")),
         }
     }
 }
 
 /// Whether an `lrm_resource` has only the usual attributes and children, and so needs no further check. This is a fast
 /// path, because operation histories make up most of a large CIB.
-fn is_ordinary_lrm_resource(element: XmlElement<'_>) -> bool {
+fn lrm_resource_is_fully_supported(element: XmlElement<'_>) -> bool {
     element.attr_names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
         && element.children().all(|child| child.tag() == "lrm_rsc_op")
 }
 
 /// Checks one `nvpair`, and reports it if its name is not supported or its value is invalid.
-fn check_nvpair(element: XmlElement<'_>, block_tag: &str, owner_tag: &str, losses: &mut LossCollector) {
+fn report_unsupported_nvpair(
+    element: XmlElement<'_>,
+    block_tag: &str,
+    owner_tag: &str,
+    losses: &mut OmissionCollector,
+) {
     let (Some(name), Some(value)) = (element.attr("name"), element.attr("value")) else {
         if element.attr("id-ref").is_none() {
-            losses.add_harmless(element, "it has no name and value");
+            losses.add_harmless_omission(element, "it has no name and value");
         }
         return;
     };
     for attribute in element.attr_names().filter(|attribute| !COMMON_ATTRS.contains(attribute) && *attribute != "value")
     {
-        losses.add_harmless(element, format!("nobody reads `{attribute}`"));
+        losses.add_harmless_omission(element, format!("nobody reads `{attribute}`"));
     }
     let support = match (block_tag, owner_tag) {
         ("cluster_property_set", _) => cluster_option_support(name),
@@ -93,31 +98,45 @@ fn check_nvpair(element: XmlElement<'_>, block_tag: &str, owner_tag: &str, losse
         ("meta_attributes", _) => meta_attribute_support(name),
         ("instance_attributes", "op") if name == CHECK_LEVEL_VARIABLE => {
             if value.trim().parse::<u32>().is_err() {
-                losses
-                    .add_harmless(element, format!("`{value}` is no depth, so the agent decides how deeply it looks"));
+                losses.add_harmless_omission(
+                    element,
+                    format!("`{value}` is no depth, so the agent decides how deeply it looks"),
+                );
             }
             return;
         }
         ("instance_attributes", "op") => match op_setting_support(name) {
             Some(support) => Some(support),
-            None => return losses.add_harmless(element, format!("the parameter `{name}` of this operation alone")),
+            None => {
+                return losses
+                    .add_harmless_omission(element, format!("the parameter `{name}` of this operation alone"));
+            }
         },
         ("utilization", _) if value.trim().parse::<i64>().is_err() => {
-            return losses.add_plan_changing(element, format!("`{value}` is no number"));
+            return losses.add_plan_changing_omission(element, format!("`{value}` is no number"));
         }
         // Parameters and node attributes may have any name.
         (_, _) => return,
     };
     match support {
-        Some(NameSupport::Imported(value_type)) => check_value(element, name, value, value_type, losses),
+        Some(ImportSupport::Imported(value_type)) => report_unparsable_value(element, name, value, value_type, losses),
         support => report_unsupported_name(element, name, support, losses),
     }
 }
 
 /// Reports a value that does not have the format of its setting.
-fn check_value(element: XmlElement<'_>, name: &str, value: &str, value_type: CibValueType, losses: &mut LossCollector) {
+fn report_unparsable_value(
+    element: XmlElement<'_>,
+    name: &str,
+    value: &str,
+    value_type: CibValueType,
+    losses: &mut OmissionCollector,
+) {
     if !is_parsable(value_type, value) {
-        losses.add_plan_changing(element, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
+        losses.add_plan_changing_omission(
+            element,
+            format!("`{value}` cannot be read, so what is usual for `{name}` counts"),
+        );
     }
 }
 
@@ -125,13 +144,15 @@ fn check_value(element: XmlElement<'_>, name: &str, value: &str, value_type: Cib
 fn report_unsupported_name(
     element: XmlElement<'_>,
     name: &str,
-    support: Option<NameSupport>,
-    losses: &mut LossCollector,
+    support: Option<ImportSupport>,
+    losses: &mut OmissionCollector,
 ) {
     match support {
-        Some(NameSupport::Imported(_) | NameSupport::Harmless) => {}
-        Some(NameSupport::Unsupported) => losses.add_plan_changing(element, format!("`{name}` has no counterpart")),
-        None => losses.add_harmless(element, format!("`{name}` is unknown and has no effect")),
+        Some(ImportSupport::Imported(_) | ImportSupport::Harmless) => {}
+        Some(ImportSupport::Unsupported) => {
+            losses.add_plan_changing_omission(element, format!("`{name}` has no counterpart"))
+        }
+        None => losses.add_harmless_omission(element, format!("`{name}` is unknown and has no effect")),
     }
 }
 
@@ -145,7 +166,7 @@ fn is_parsable(value_type: CibValueType, value: &str) -> bool {
 }
 
 /// Checks the attributes whose values have a fixed format.
-fn check_attr_values(element: XmlElement<'_>, losses: &mut LossCollector) {
+fn report_unparsable_attr_values(element: XmlElement<'_>, losses: &mut OmissionCollector) {
     let typed_attrs: &[(&str, CibValueType)] = match element.tag() {
         "op" => &[
             ("interval", CibValueType::Duration),
@@ -165,7 +186,7 @@ fn check_attr_values(element: XmlElement<'_>, losses: &mut LossCollector) {
     };
     for (name, value_type) in typed_attrs {
         if let Some(value) = element.attr(name) {
-            check_value(element, name, value, *value_type, losses);
+            report_unparsable_value(element, name, value, *value_type, losses);
         }
     }
 }

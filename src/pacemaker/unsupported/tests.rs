@@ -1,7 +1,7 @@
 //! Everything that is not reported as left out has an effect: without it, the import gives another cluster.
 
 use crate::known_names::{
-    COMMON_ATTRS, NameSupport, cluster_option_support, element_schema, meta_attribute_support, op_setting_support,
+    COMMON_ATTRS, ImportSupport, cluster_option_support, element_schema, meta_attribute_support, op_setting_support,
 };
 use crate::xml::{XmlElement, XmlTree};
 use crate::{CibImport, import};
@@ -44,7 +44,7 @@ fn is_harmless_setting(el: XmlElement<'_>) -> bool {
     let name = el.attr("name").unwrap_or("");
     el.tag() == "nvpair"
         && [cluster_option_support(name), meta_attribute_support(name), op_setting_support(name)]
-            .contains(&Some(NameSupport::Harmless))
+            .contains(&Some(ImportSupport::Harmless))
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn everything_not_reported_as_a_loss_has_an_effect() {
             unread.push(format!("{} {}", el.tag(), el.id()));
         }
         for (name, _) in el.attrs().filter(|(name, _)| !COMMON_ATTRS.contains(name)) {
-            let harmless = element_schema(el.tag()).is_some_and(|shape| shape.harmless_attrs.contains(&name));
+            let harmless = element_schema(el.tag()).is_some_and(|shape| shape.safely_ignored_attrs.contains(&name));
             if !harmless && el.tag() != "lrm_rsc_op" && has_no_effect(Omission::Attribute(el.index(), name)) {
                 unread.push(format!("{} {}: {name}", el.tag(), el.id()));
             }
@@ -105,5 +105,5 @@ fn unread_settings_are_reported_and_significant_ones_make_the_import_lossy() {
     for (entry, lossy) in expected {
         assert!(reported.contains(&(entry.to_owned(), lossy)), "{entry}\n{reported:#?}");
     }
-    assert!(imported.is_lossy() && !import(CIB, None).unwrap().is_lossy());
+    assert!(imported.has_plan_changing_omission() && !import(CIB, None).unwrap().has_plan_changing_omission());
 }

@@ -22,7 +22,7 @@ pub const MAX_XML_BYTES: usize = 256 * 1024 * 1024;
 const MAX_DEPTH: usize = 64;
 /// If an element has at most this many attributes, duplicates are found by comparing pairs of attributes, which needs
 /// no allocation.
-const MAX_PAIRWISE_ATTRS: usize = 32;
+const MAX_ATTRS_FOR_PAIRWISE_COMPARISON: usize = 32;
 
 /// Why a text cannot be read as XML, and where.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -35,7 +35,7 @@ pub struct XmlError {
 
 impl XmlError {
     fn at(text: &str, offset: usize, kind: XmlErrorKind) -> Self {
-        Self { line: line_of(text, offset), kind }
+        Self { line: line_number_at(text, offset), kind }
     }
 }
 
@@ -79,7 +79,7 @@ struct ElementData<'a> {
     first_child: Option<u32>,
     next_sibling: Option<u32>,
     /// The byte offset in the document at which the element's start tag ends.
-    tag_end: usize,
+    start_tag_end_offset: usize,
 }
 
 /// An attribute, as positions in the text. A large CIB has hundreds of thousands of attributes, so this struct is kept
@@ -87,9 +87,9 @@ struct ElementData<'a> {
 struct XmlAttribute {
     key_offset: u32,
     key_len: u16,
-    /// See [`hash_name`].
+    /// See [`hash_attr_name`].
     name_hash: u8,
-    /// The value contains references such as `&lt;`. Then `value_offset` is an index into `XmlTree::unescaped`.
+    /// The value contains references such as `&lt;`. Then `value_offset` is an index into `XmlTree::unescaped_values`.
     is_escaped: bool,
     value_offset: u32,
     value_len: u32,
@@ -98,20 +98,20 @@ struct XmlAttribute {
 /// A one-byte hash of an attribute name. An attribute lookup compares the hashes first, so it seldom has to compare the
 /// names themselves.
 #[inline]
-fn hash_name(name: &[u8]) -> u8 {
+fn hash_attr_name(name: &[u8]) -> u8 {
     let first_and_last = name.first().zip(name.last());
     first_and_last.map_or(0, |(first, last)| first.wrapping_mul(7).wrapping_add(*last).wrapping_add(name.len() as u8))
 }
 
 /// The stack of elements whose end tag has not been read: the index of each, and that of its last child so far.
-type OpenElements = Vec<(u32, Option<u32>)>;
+type UnclosedElementStack = Vec<(u32, Option<u32>)>;
 
 /// A document. Element 0 is the root.
 pub struct XmlTree<'a> {
     text: &'a str,
     elements: Vec<ElementData<'a>>,
     attrs: Vec<XmlAttribute>,
-    unescaped: Vec<String>,
+    unescaped_values: Vec<String>,
 }
 
 /// One element of a [`XmlTree`].
@@ -136,14 +136,14 @@ impl<'a> XmlTree<'a> {
         // A typical CIB has one element in 120 bytes, and one attribute in 20.
         let elements = Vec::with_capacity(text.len() / 120);
         let attrs = Vec::with_capacity(text.len() / 20);
-        Self { text, elements, attrs, unescaped: Vec::new() }
+        Self { text, elements, attrs, unescaped_values: Vec::new() }
     }
 
     /// Parses with `quick-xml`. Unlike the fast parser, it handles all XML syntax and reports errors.
     fn parse_with_quick_xml(text: &'a str) -> Result<Self, XmlError> {
         let mut tree = Self::empty(text);
         let mut reader = Reader::from_str(text);
-        let mut open_elements = OpenElements::new();
+        let mut open_elements = UnclosedElementStack::new();
         loop {
             let event = reader
                 .read_event()
@@ -176,38 +176,44 @@ impl<'a> XmlTree<'a> {
         Ok(tree)
     }
 
-    /// Adds the element and the attributes of a start tag that ends at the offset `tag_end`.
+    /// Adds the element and the attributes of a start tag that ends at the offset `start_tag_end_offset`.
     fn add_start_tag(
         &mut self,
-        open_elements: &mut OpenElements,
+        open_elements: &mut UnclosedElementStack,
         start: &BytesStart<'_>,
-        tag_end: usize,
+        start_tag_end_offset: usize,
         is_open: bool,
     ) -> Result<(), XmlErrorKind> {
         // The parser's event does not live as long as the tree. So borrow the start tag from the document text instead
         // of from the event.
         let closing_len = if is_open { ">".len() } else { "/>".len() };
-        let content_start = tag_end.checked_sub(start.len() + closing_len).ok_or(XmlErrorKind::NotXml)?;
-        let content = self.text.get(content_start..tag_end - closing_len).ok_or(XmlErrorKind::NotXml)?;
+        let content_start = start_tag_end_offset.checked_sub(start.len() + closing_len).ok_or(XmlErrorKind::NotXml)?;
+        let content = self.text.get(content_start..start_tag_end_offset - closing_len).ok_or(XmlErrorKind::NotXml)?;
         let name_len = start.name().0.len();
         let first_attr = self.attrs.len();
         self.add_attributes(content, name_len)?;
         self.check_duplicate_attrs(first_attr)?;
-        self.add_element(open_elements, &content[..name_len], first_attr, tag_end, is_open)
+        self.add_element(open_elements, &content[..name_len], first_attr, start_tag_end_offset, is_open)
     }
 
     /// Adds an element whose attributes have been added from the index `first_attr` on.
     fn add_element(
         &mut self,
-        open_elements: &mut OpenElements,
+        open_elements: &mut UnclosedElementStack,
         tag: &'a str,
         first_attr: usize,
-        tag_end: usize,
+        start_tag_end_offset: usize,
         is_open: bool,
     ) -> Result<(), XmlErrorKind> {
         let index = u32::try_from(self.elements.len()).map_err(|_| XmlErrorKind::TooManyElements)?;
         let attr_range = (first_attr as u32, self.attrs.len() as u32);
-        self.elements.push(ElementData { tag, attr_range, first_child: None, next_sibling: None, tag_end });
+        self.elements.push(ElementData {
+            tag,
+            attr_range,
+            first_child: None,
+            next_sibling: None,
+            start_tag_end_offset,
+        });
         match open_elements.last_mut() {
             Some((parent, last_child)) => match last_child.replace(index) {
                 Some(sibling) => self.elements[sibling as usize].next_sibling = Some(index),
@@ -234,16 +240,16 @@ impl<'a> XmlTree<'a> {
             let QName(key) = attribute.key;
             let key_len = u16::try_from(key.len()).map_err(|_| XmlErrorKind::AttributeNameTooLong)?;
             let mut attr = XmlAttribute {
-                key_offset: self.offset_of(key),
+                key_offset: self.byte_offset_in_text(key),
                 key_len,
-                name_hash: hash_name(key),
+                name_hash: hash_attr_name(key),
                 is_escaped: attribute.value.contains(&b'&'),
-                value_offset: self.offset_of(&attribute.value),
+                value_offset: self.byte_offset_in_text(&attribute.value),
                 value_len: attribute.value.len() as u32,
             };
             if attr.is_escaped {
-                attr.value_offset = self.unescaped.len() as u32;
-                self.unescaped.push(attribute.unescape_value().map_err(XmlErrorKind::syntax)?.into_owned());
+                attr.value_offset = self.unescaped_values.len() as u32;
+                self.unescaped_values.push(attribute.unescape_value().map_err(XmlErrorKind::syntax)?.into_owned());
             }
             self.attrs.push(attr);
         }
@@ -252,14 +258,14 @@ impl<'a> XmlTree<'a> {
 
     /// Refuses an element that has an attribute twice. Its attributes begin at the index `first_attr`.
     fn check_duplicate_attrs(&self, first_attr: usize) -> Result<(), XmlErrorKind> {
-        match self.find_duplicate(&self.attrs[first_attr..]) {
+        match self.find_duplicate_attr(&self.attrs[first_attr..]) {
             Some(attr) => Err(XmlErrorKind::DuplicateAttribute(self.key(attr).to_owned())),
             None => Ok(()),
         }
     }
 
-    fn find_duplicate<'b>(&self, attrs: &'b [XmlAttribute]) -> Option<&'b XmlAttribute> {
-        if attrs.len() > MAX_PAIRWISE_ATTRS {
+    fn find_duplicate_attr<'b>(&self, attrs: &'b [XmlAttribute]) -> Option<&'b XmlAttribute> {
+        if attrs.len() > MAX_ATTRS_FOR_PAIRWISE_COMPARISON {
             let mut seen_keys = std::collections::BTreeSet::new();
             return attrs.iter().find(|attr| !seen_keys.insert(self.key(attr)));
         }
@@ -274,7 +280,7 @@ impl<'a> XmlTree<'a> {
     }
 
     /// The offset of a slice within the text. It fits into 32 bits, because `MAX_XML_BYTES` is far below that limit.
-    fn offset_of(&self, part: &[u8]) -> u32 {
+    fn byte_offset_in_text(&self, part: &[u8]) -> u32 {
         (part.as_ptr().addr() - self.text.as_ptr().addr()) as u32
     }
 
@@ -286,7 +292,7 @@ impl<'a> XmlTree<'a> {
     #[inline]
     fn value(&'a self, attr: &XmlAttribute) -> &'a str {
         if attr.is_escaped {
-            return &self.unescaped[attr.value_offset as usize];
+            return &self.unescaped_values[attr.value_offset as usize];
         }
         &self.text[attr.value_offset as usize..][..attr.value_len as usize]
     }
@@ -314,8 +320,8 @@ impl<'a> XmlTree<'a> {
         }
         for (index, value) in changes {
             self.attrs[index].is_escaped = true;
-            self.attrs[index].value_offset = self.unescaped.len() as u32;
-            self.unescaped.push(value);
+            self.attrs[index].value_offset = self.unescaped_values.len() as u32;
+            self.unescaped_values.push(value);
         }
     }
 }
@@ -335,7 +341,7 @@ impl<'a> XmlElement<'a> {
     #[inline(always)]
     pub fn attr(self, name: &str) -> Option<&'a str> {
         let tree = self.tree;
-        let name_hash = hash_name(name.as_bytes());
+        let name_hash = hash_attr_name(name.as_bytes());
         for attr in self.raw_attrs() {
             if attr.name_hash == name_hash && name == tree.key(attr) {
                 return Some(tree.value(attr));
@@ -381,7 +387,7 @@ impl<'a> XmlElement<'a> {
 
     /// The byte offset in the document at which the element's start tag ends.
     pub fn offset(self) -> usize {
-        self.data().tag_end.min(self.tree.text.len())
+        self.data().start_tag_end_offset.min(self.tree.text.len())
     }
 
     /// The element's index in the tree. It is unique within the document.
@@ -390,7 +396,7 @@ impl<'a> XmlElement<'a> {
     }
 }
 
-fn line_of(text: &str, offset: usize) -> usize {
+fn line_number_at(text: &str, offset: usize) -> usize {
     1 + text.as_bytes()[..offset.min(text.len())].iter().filter(|byte| **byte == b'\n').count()
 }
 
@@ -405,7 +411,7 @@ mod tests {
         let root = tree.root();
         assert_eq!((root.tag(), root.attr("x")), ("a", Some("1 < 2")));
         assert_eq!(root.children().map(XmlElement::tag).collect::<Vec<_>>(), ["b", "c"]);
-        assert_eq!(root.child("c").map(|c| (c.attr("y"), line_of(text, c.offset()))), Some((Some("z"), 3)));
+        assert_eq!(root.child("c").map(|c| (c.attr("y"), line_number_at(text, c.offset()))), Some((Some("z"), 3)));
     }
 
     #[test]

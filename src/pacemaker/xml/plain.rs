@@ -7,7 +7,7 @@
 //! the template. Such an element reuses the template's name positions instead of storing its own. Later name
 //! comparisons then read the same few bytes of the text, which stay in the CPU cache.
 
-use super::{MAX_DEPTH, OpenElements, XmlAttribute, XmlTree, hash_name};
+use super::{MAX_DEPTH, UnclosedElementStack, XmlAttribute, XmlTree, hash_attr_name};
 
 /// For each byte value, whether this fast parser accepts it in a tag or attribute name.
 const IS_NAME_BYTE: [bool; 256] = {
@@ -23,7 +23,7 @@ const IS_NAME_BYTE: [bool; 256] = {
 pub(super) fn parse_fast(text: &str) -> Option<XmlTree<'_>> {
     let bytes = text.as_bytes();
     let mut tree = XmlTree::empty(text);
-    let mut open_elements = OpenElements::new();
+    let mut open_elements = UnclosedElementStack::new();
     let mut position = 0;
     let mut last_at_depth = [None; MAX_DEPTH + 1];
     loop {
@@ -47,7 +47,7 @@ pub(super) fn parse_fast(text: &str) -> Option<XmlTree<'_>> {
 /// previous element at the same depth.
 fn read_start_tag(
     tree: &mut XmlTree<'_>,
-    open_elements: &mut OpenElements,
+    open_elements: &mut UnclosedElementStack,
     start: usize,
     template: Option<usize>,
 ) -> Option<usize> {
@@ -58,7 +58,7 @@ fn read_start_tag(
     if let Some(template) = template.map(|index| &tree.elements[index]).filter(|template| template.tag == tag) {
         tag = template.tag;
         for index in template.attr_range.0..template.attr_range.1 {
-            let Some(attr) = match_template_attr(&tree.attrs[index as usize], text.as_bytes(), position) else { break };
+            let Some(attr) = read_predicted_attr(&tree.attrs[index as usize], text.as_bytes(), position) else { break };
             position = (attr.value_offset + attr.value_len) as usize + 1;
             tree.attrs.push(attr);
         }
@@ -83,7 +83,7 @@ fn read_start_tag(
 /// Reads the attribute that follows the space at `position`. Returns `None` unless it has the same name as `template`
 /// and its value has no entity reference such as `&lt;`.
 #[inline]
-fn match_template_attr(template: &XmlAttribute, bytes: &[u8], position: usize) -> Option<XmlAttribute> {
+fn read_predicted_attr(template: &XmlAttribute, bytes: &[u8], position: usize) -> Option<XmlAttribute> {
     let prefix = &bytes[template.key_offset as usize - 1..][..usize::from(template.key_len) + " =\"".len()];
     let rest = bytes[position..].strip_prefix(prefix)?;
     let length = find_quote_or_ampersand(rest).filter(|length| rest[*length] == b'"')?;
@@ -106,13 +106,14 @@ fn read_attribute(tree: &mut XmlTree<'_>, start: usize) -> Option<usize> {
     let mut value_offset = position;
     if is_escaped {
         length = tree.text[position..].find('"')?;
-        value_offset = tree.unescaped.len();
-        tree.unescaped.push(quick_xml::escape::unescape(&tree.text[position..position + length]).ok()?.into_owned());
+        value_offset = tree.unescaped_values.len();
+        tree.unescaped_values
+            .push(quick_xml::escape::unescape(&tree.text[position..position + length]).ok()?.into_owned());
     }
     tree.attrs.push(XmlAttribute {
         key_offset: start as u32,
         key_len: u16::try_from(key.len()).ok()?,
-        name_hash: hash_name(key),
+        name_hash: hash_attr_name(key),
         is_escaped,
         value_offset: value_offset as u32,
         value_len: length as u32,

@@ -1,24 +1,24 @@
 //! Carries out plans on a copy of the state, as if every step succeeded.
 //!
 //! One round: assign, order, and treat the ready steps as done. Rounds repeat until nothing is left, at most
-//! [`ROUNDS_PER_RESOURCE`] for each resource.
+//! [`MAX_ROUNDS_PER_RESOURCE`] for each resource.
 
 use crate::assign;
-use crate::explain::file_reports::{predict_file_reports, report_files_applied};
+use crate::explain::file_reports::{predict_file_reports, record_files_applied};
 use crate::explain::timeline::{TimeEstimate, Timeline, step_duration};
 use crate::order::graph::{Graph, Step, StepKind};
-use crate::order::order_without_notices;
+use crate::order::order_without_notifications;
 use crate::place::fencing::FenceDecision;
-use hafen_model::compat::RELEASED_PROBE_TEXT;
+use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::{ActionKind, CloneSpec, Epoch, InstanceDefinition, MonitorResult, NodeId, ResourceId, Role, Spec};
 use hafen_state::query::definition_with_clone;
-use hafen_state::{Claim, ClaimKey, Membership, NodeDocument, Phase, Probe, ProbeKey, State};
+use hafen_state::{Claim, ClaimKey, Membership, Phase, Probe, ProbeKey, State, StoredNodeManifest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The limit of rounds per resource. A plan needs far fewer: one round per step of the longest chain of orders, stops
 /// and starts. The limit ends a prediction that would alternate forever.
-const ROUNDS_PER_RESOURCE: usize = 8;
+const MAX_ROUNDS_PER_RESOURCE: usize = 8;
 
 /// A copy of the state in which steps count as done without a cluster. Shows what a plan leads to.
 pub struct DryRun<'a> {
@@ -39,7 +39,7 @@ pub struct DryRunRound {
     pub waves: Vec<Vec<Step>>,
     pub fence_decisions: Vec<FenceDecision>,
     /// Silent nodes that must be proven off, by whatever evidence.
-    pub awaited_nodes: BTreeSet<NodeId>,
+    pub nodes_to_prove_off: BTreeSet<NodeId>,
     /// The graph that the steps come from.
     pub graph: Graph,
 }
@@ -53,7 +53,7 @@ impl<'a> DryRun<'a> {
         for (name, node) in &mut dry_run.state.nodes {
             if let Some(document) = spec.nodes.get(name) {
                 let devices = spec.devices.clone();
-                node.document = Some(Arc::new(NodeDocument { node: document.clone(), devices }));
+                node.document = Some(Arc::new(StoredNodeManifest { node: document.clone(), devices }));
             }
         }
         dry_run.state.awaited_monitors.clear();
@@ -64,12 +64,12 @@ impl<'a> DryRun<'a> {
     /// Computes and commits the assignment, then treats every ready step as done. Returns false if nothing was left to
     /// do.
     pub fn round(&mut self) -> bool {
-        self.run_waves(1)
+        self.plan_and_simulate_waves(1)
     }
 
     /// Plans once, then treats up to `max_waves` waves of steps as done. Returns false if nothing was left to do.
-    fn run_waves(&mut self, max_waves: usize) -> bool {
-        let DryRunRound { assignment_changed, waves, fence_decisions, awaited_nodes: _, graph } = self.decide();
+    fn plan_and_simulate_waves(&mut self, max_waves: usize) -> bool {
+        let DryRunRound { assignment_changed, waves, fence_decisions, nodes_to_prove_off: _, graph } = self.decide();
         // Fencing a node changes the rest of the plan, so run only one wave and then plan again.
         let max_waves = if fence_decisions.is_empty() { max_waves } else { 1 };
         let mut steps: Vec<Step> = waves.into_iter().take(max_waves).flatten().collect();
@@ -93,8 +93,8 @@ impl<'a> DryRun<'a> {
     /// Repeats planning and simulating until nothing is left to do. Returns false if it gave up at the limit of rounds,
     /// which a normal plan never reaches.
     pub fn finish(&mut self) -> bool {
-        let max_rounds = 100 + ROUNDS_PER_RESOURCE * (self.spec.resources.len() + self.state.claims.len());
-        (0..max_rounds).any(|_| !self.run_waves(usize::MAX))
+        let max_rounds = 100 + MAX_ROUNDS_PER_RESOURCE * (self.spec.resources.len() + self.state.claims.len());
+        (0..max_rounds).any(|_| !self.plan_and_simulate_waves(usize::MAX))
     }
 
     /// Commits the assignment, and returns what can be done now without doing it.
@@ -102,7 +102,7 @@ impl<'a> DryRun<'a> {
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
         // A prediction does not show the `notify` operations of clones, so do not plan them.
-        let graph = order_without_notices(self.spec, &self.state);
+        let graph = order_without_notifications(self.spec, &self.state);
         let mut waves = graph.waves();
         // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
         if let Some(probe_wave) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
@@ -112,7 +112,7 @@ impl<'a> DryRun<'a> {
             assignment_changed,
             waves,
             fence_decisions: assignment.fence,
-            awaited_nodes: assignment.awaited,
+            nodes_to_prove_off: assignment.awaited,
             graph,
         }
     }
@@ -125,7 +125,7 @@ impl<'a> DryRun<'a> {
             StepKind::Start => self.apply_start(key),
             StepKind::Stop => {
                 self.state.claims.remove(&key);
-                self.record_probe(&key, RELEASED_PROBE_TEXT);
+                self.record_probe(&key, CLAIM_RELEASED_PROBE_TEXT);
             }
             StepKind::Promote => self.set_role(&key, Role::Promoted),
             StepKind::Demote => self.set_role(&key, Role::Unpromoted),
@@ -185,7 +185,7 @@ impl<'a> DryRun<'a> {
         if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
             self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
         }
-        report_files_applied(self.spec, &mut self.state, &key);
+        record_files_applied(self.spec, &mut self.state, &key);
         self.state.record_role_change(self.spec, &key, ActionKind::Start);
     }
 
@@ -201,7 +201,7 @@ impl<'a> DryRun<'a> {
             claim.definition = digest;
             claim.phase = Phase::Running;
         }
-        report_files_applied(self.spec, &mut self.state, key);
+        record_files_applied(self.spec, &mut self.state, key);
     }
 
     fn apply_migrate_to(&mut self, key: &ClaimKey) {
@@ -229,7 +229,7 @@ impl<'a> DryRun<'a> {
             self.state.claims_of(&key.instance.resource).map(|(other, _)| other.clone()).collect();
         for other in claim_keys.into_iter().filter(|other| other.instance == key.instance && other != key) {
             self.state.claims.remove(&other);
-            self.record_probe(&other, RELEASED_PROBE_TEXT);
+            self.record_probe(&other, CLAIM_RELEASED_PROBE_TEXT);
         }
         if let Some(claim) = self.state.claims.get_mut(key) {
             claim.phase = Phase::Running;
@@ -254,7 +254,7 @@ mod tests {
     /// The plans that are made until nothing is left to do.
     fn count_plans(world: &TestCluster) -> usize {
         let mut dry_run = DryRun::new(&world.spec, &world.state);
-        (1..100).find(|_| !dry_run.run_waves(usize::MAX)).expect("it ends")
+        (1..100).find(|_| !dry_run.plan_and_simulate_waves(usize::MAX)).expect("it ends")
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub fn predict_file_reports(spec: &Spec, state: &mut State) {
         }
         let files_differ = match previous_spec.files.of_resource(resource) {
             Some(previous_file_set) => {
-                previous_file_set.sample_digest(node, role) != file_set.sample_digest(node, role)
+                previous_file_set.sample_rendering_digest(node, role) != file_set.sample_rendering_digest(node, role)
             }
             None => file_set.files().next().is_some(),
         };
@@ -33,7 +33,7 @@ pub fn predict_file_reports(spec: &Spec, state: &mut State) {
 }
 
 /// Records the file report that a node would send after it starts or reloads an instance.
-pub fn report_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
+pub fn record_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
     if !state.file_reports.is_empty() && state.file_reports.contains_key(&FileSetId::from(&key.instance.resource)) {
         record_file_report(spec, state, key, FileStatus::Ready);
     }

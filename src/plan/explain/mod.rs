@@ -18,7 +18,7 @@ pub mod unplaced;
 use super::order;
 use super::place::assign::assign;
 use crate::InstanceVerdict;
-use crate::index::{NodeIdx, ResourceIdx, UnitIdx};
+use crate::index::{NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::evictions::solve_placement;
 use crate::place::nodes::{NodeAvailability, UnavailableReason};
@@ -93,11 +93,11 @@ pub struct ScoreContribution {
 pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Explanation> {
     let ctx = PlanContext::new(spec, state);
     let first_member = ctx.first_member_of(resource)?;
-    let unit = ctx.unit_of_resource[first_member];
+    let unit = ctx.placement_unit_of[first_member];
     let orderings = order_edges(&ctx);
     let placer = solve_placement(&ctx, &orderings, Some(unit));
     let first_id = ctx.resources[first_member].id;
-    let traced_parts = placer.trace.iter().flat_map(|trace| &trace.node_parts);
+    let traced_parts = placer.trace.iter().flat_map(|trace| &trace.node_score_parts);
     let mut score_parts: Vec<(NodeIdx, Score, ScoreSource<'_>)> = Vec::new();
     visit_score_parts(&ctx, first_member, &mut |node, score, source| score_parts.push((node, score, source)));
     score_parts.extend(traced_parts.cloned());
@@ -110,12 +110,12 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
         let Some(entry) = nodes.get_mut(ctx.nodes[node].id) else { continue };
         entry.score += score;
         let causes = match source {
-            ScoreSource::Dependant(name) => dependant_contributions(&placer, unit, first_member, name, node),
+            ScoreSource::Dependant(name) => scores_from_colocated_resources(&placer, unit, first_member, name, node),
             _ => Vec::new(),
         };
         entry
             .contributions
-            .push(ScoreContribution { because: causes, ..to_contribution(spec, first_id, score, &source) });
+            .push(ScoreContribution { because: causes, ..to_score_contribution(spec, first_id, score, &source) });
     }
     let instances = explain_instances(spec, state, &ctx, resource);
     for instance in instances.iter().filter(|explained| &explained.instance.resource == ctx.resources[first_member].id)
@@ -130,20 +130,25 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
     Some(Explanation { resource: resource.clone(), origin, instances, nodes, promotion })
 }
 
-fn to_contribution(spec: &Spec, resource: &ResourceId, score: Score, source: &ScoreSource<'_>) -> ScoreContribution {
+fn to_score_contribution(
+    spec: &Spec,
+    resource: &ResourceId,
+    score: Score,
+    source: &ScoreSource<'_>,
+) -> ScoreContribution {
     ScoreContribution {
         score,
-        what: describe_source(source),
-        origin: origin_of_source(spec, resource, source).cloned(),
+        what: describe_score_source(source),
+        origin: origin_of_score_source(spec, resource, source).cloned(),
         because: Vec::new(),
     }
 }
 
 /// The scores that the resources colocated with `unit` give to `node`. With a `name`, these are the dependants of that
 /// colocation. Without one, they are the other members of the group.
-fn dependant_contributions(
+fn scores_from_colocated_resources(
     placer: &Placer<'_, '_>,
-    unit: UnitIdx,
+    unit: PlacementUnitIdx,
     first_member: ResourceIdx,
     name: Option<&str>,
     node: NodeIdx,
@@ -152,7 +157,7 @@ fn dependant_contributions(
     let mut dependants: Vec<ResourceIdx> = match (name, ctx.resources[first_member].group) {
         (None, Some(group)) => ctx.members(group),
         _ => {
-            let colocations = placer.dependant_edges[unit]
+            let colocations = placer.colocations_of_dependants[unit]
                 .iter()
                 .map(|colocation| &placer.colocations[*colocation])
                 .filter(|colocation| colocation.name == name);
@@ -166,7 +171,7 @@ fn dependant_contributions(
         visit_score_parts(ctx, dependant, &mut |scored_node, score, source| {
             // Skip the bans of unavailable nodes. The scores of the explained resource already list them.
             if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
-                let contribution = to_contribution(ctx.spec, resource, score, &source);
+                let contribution = to_score_contribution(ctx.spec, resource, score, &source);
                 contributions
                     .push(ScoreContribution { what: format!("{resource}: {}", contribution.what), ..contribution });
             }
@@ -175,14 +180,14 @@ fn dependant_contributions(
     contributions
 }
 
-fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: UnitIdx) -> Vec<PromotionExplanation> {
+fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: PlacementUnitIdx) -> Vec<PromotionExplanation> {
     let ctx = placer.ctx;
     let PlacementUnit::Clone(clone) = ctx.units[unit] else { return Vec::new() };
     if ctx.clones[clone].spec.promotable.is_none() {
         return Vec::new();
     }
     let mut explanations = Vec::new();
-    for (number, score_parts) in placer.trace.iter().flat_map(|trace| &trace.promotion_parts) {
+    for (number, score_parts) in placer.trace.iter().flat_map(|trace| &trace.promotion_score_parts) {
         let instance = placer.placements[unit].iter().flatten().find(|instance| instance.number == *number);
         let Some(instance) = instance else { continue };
         let Some(first_member) = placer.ctx.first_member_of_unit(unit) else { continue };
@@ -195,7 +200,7 @@ fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: UnitIdx) -> Vec
             promoted: instance.is_promoted,
             contributions: score_parts
                 .iter()
-                .map(|(delta, source)| to_contribution(spec, id, *delta, source))
+                .map(|(delta, source)| to_score_contribution(spec, id, *delta, source))
                 .collect(),
         });
     }
@@ -234,7 +239,7 @@ fn explain_instances(
 }
 
 /// A part of a score in words. The text follows a node's name or stands alone.
-pub fn describe_source(source: &ScoreSource<'_>) -> String {
+pub fn describe_score_source(source: &ScoreSource<'_>) -> String {
     match source {
         ScoreSource::Unavailable(UnavailableReason::NoNodeDocument) => "has no Node document".into(),
         ScoreSource::Unavailable(UnavailableReason::Witness) => "is a witness".into(),
@@ -251,9 +256,9 @@ pub fn describe_source(source: &ScoreSource<'_>) -> String {
         }
         ScoreSource::Unavailable(UnavailableReason::Maintenance) => "is in maintenance".into(),
         ScoreSource::Unavailable(UnavailableReason::ToBeFenced) => "is to be fenced".into(),
-        ScoreSource::Unavailable(UnavailableReason::Unconnected) => "is not connected".into(),
+        ScoreSource::Unavailable(UnavailableReason::RemoteNodeDisconnected) => "is not connected".into(),
         ScoreSource::Unavailable(UnavailableReason::Remote) => "is a remote node, which may not run this".into(),
-        ScoreSource::OptIn => "is not named by any Location (`symmetric: false`)".into(),
+        ScoreSource::NotOptedIn => "is not named by any Location (`symmetric: false`)".into(),
         ScoreSource::Location(name) => format!("Location {name}"),
         ScoreSource::Stickiness => "stickiness".into(),
         ScoreSource::Override(override_entry) => format!("asked for by {}", describe_override(override_entry)),
@@ -263,16 +268,16 @@ pub fn describe_source(source: &ScoreSource<'_>) -> String {
         ScoreSource::NotInstalled("") => "lacks what the agent needs".into(),
         ScoreSource::NotInstalled(reason) => format!("cannot run it: {reason}"),
         ScoreSource::FilesInvalid(reason) => format!("its files cannot be used there: {reason}"),
-        ScoreSource::AwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
+        ScoreSource::RejoinAwaitsPrimary => "its copy is behind, and its `rejoin` needs a promoted one".into(),
         ScoreSource::Diverged => {
             "its replica may have writes that the primary lacks, and waits for `hafen rejoin`".into()
         }
-        ScoreSource::DiskBusy(busy_disk) => busy_disk.to_string(),
+        ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("its copy of {disk} {problem}"),
         ScoreSource::BuiltinPromotionScore => "has the data".into(),
         ScoreSource::Capacity => "has no room".into(),
-        ScoreSource::Primary(Some(name)) => format!("Colocation {name}"),
-        ScoreSource::Primary(None) => "the member before it in its group".into(),
+        ScoreSource::ColocatedWith(Some(name)) => format!("Colocation {name}"),
+        ScoreSource::ColocatedWith(None) => "the member before it in its group".into(),
         ScoreSource::PromotionScore(Some(name)) => format!("promotion score (attribute {name})"),
         ScoreSource::PromotionScore(None) => "no promotion score".into(),
         ScoreSource::PromotionBanned(reason) => format!("is not to be promoted: {reason}"),
@@ -291,14 +296,20 @@ pub fn describe_override(override_entry: &Override) -> String {
 }
 
 /// The manifest line that causes a part of a score.
-pub fn origin_of_source<'a>(spec: &'a Spec, resource: &ResourceId, source: &ScoreSource<'_>) -> Option<&'a Origin> {
+pub fn origin_of_score_source<'a>(
+    spec: &'a Spec,
+    resource: &ResourceId,
+    source: &ScoreSource<'_>,
+) -> Option<&'a Origin> {
     match source {
         ScoreSource::Location(name) => spec.origin(Kind::Location, name),
-        ScoreSource::Primary(Some(name)) | ScoreSource::Dependant(Some(name)) => spec.origin(Kind::Colocation, name),
-        ScoreSource::Primary(None) | ScoreSource::Dependant(None) => {
+        ScoreSource::ColocatedWith(Some(name)) | ScoreSource::Dependant(Some(name)) => {
+            spec.origin(Kind::Colocation, name)
+        }
+        ScoreSource::ColocatedWith(None) | ScoreSource::Dependant(None) => {
             spec.group_of(resource).and_then(|group| spec.origin(Kind::Group, group.as_str()))
         }
-        ScoreSource::OptIn => {
+        ScoreSource::NotOptedIn => {
             spec.origins.iter().find(|(object, _)| object.kind == Kind::Cluster).map(|(_, origin)| origin)
         }
         ScoreSource::Stickiness
@@ -308,7 +319,7 @@ pub fn origin_of_source<'a>(spec: &'a Spec, resource: &ResourceId, source: &Scor
         | ScoreSource::StartFailed { .. } => spec.origin(Kind::Resource, resource.as_str()),
         ScoreSource::PromotionBanned(_)
         | ScoreSource::FilesInvalid(_)
-        | ScoreSource::AwaitsPrimary
+        | ScoreSource::RejoinAwaitsPrimary
         | ScoreSource::Diverged
         | ScoreSource::DiskBusy(_)
         | ScoreSource::DiskReplicaUnusable(..)

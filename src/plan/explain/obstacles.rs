@@ -8,7 +8,7 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
-use crate::explain::{describe_override, describe_source, origin_of_source};
+use crate::explain::{describe_override, describe_score_source, origin_of_score_source};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
@@ -16,7 +16,7 @@ use crate::place::nodes::UnavailableReason;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
-use hafen_state::{BusyDisk, State};
+use hafen_state::{DiskBusyReason, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -55,7 +55,7 @@ impl fmt::Display for ObstacleHint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObstacleCause {
     /// The resource itself may not run there.
-    Itself,
+    ResourceItself,
     /// The node is banned for a colocated resource or for another member of the group.
     Colocated,
 }
@@ -65,8 +65,10 @@ pub fn obstacles_on_node(spec: &Spec, state: &State, resource: &ResourceId, node
     let ctx = PlanContext::new(spec, state);
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let members = ctx.members(resource);
-    let obstacles_by_node = direct_obstacles(&ctx, &members, Some(node_index));
-    add_indirect_obstacles(&ctx, &members, Some(node_index), obstacles_by_node).remove(&node_index).unwrap_or_default()
+    let obstacles_by_node = obstacles_from_own_bans(&ctx, &members, Some(node_index));
+    add_capacity_and_colocation_obstacles(&ctx, &members, Some(node_index), obstacles_by_node)
+        .remove(&node_index)
+        .unwrap_or_default()
 }
 
 /// Finds the placement obstacles of many resources, and indexes the spec and the state only once.
@@ -82,16 +84,16 @@ impl<'a> ObstacleFinder<'a> {
     pub fn by_node(&self, resource: &ResourceId) -> BTreeMap<NodeId, Vec<PlacementObstacle>> {
         let ctx = &self.0;
         let members = ctx.members(resource);
-        let mut obstacles = direct_obstacles(ctx, &members, None);
+        let mut obstacles = obstacles_from_own_bans(ctx, &members, None);
         if obstacles.len() < ctx.nodes.len() {
-            obstacles = add_indirect_obstacles(ctx, &members, None, obstacles);
+            obstacles = add_capacity_and_colocation_obstacles(ctx, &members, None, obstacles);
         }
         obstacles.into_iter().map(|(node, obstacles)| (ctx.nodes[node].id.clone(), obstacles)).collect()
     }
 }
 
 /// The bans in the scores of `members` themselves, by node. With `only_node`, other nodes are skipped.
-fn direct_obstacles(
+fn obstacles_from_own_bans(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],
     only_node: Option<NodeIdx>,
@@ -105,7 +107,7 @@ fn direct_obstacles(
                     member,
                     node,
                     &source,
-                    ObstacleCause::Itself,
+                    ObstacleCause::ResourceItself,
                 ));
             }
         });
@@ -114,7 +116,7 @@ fn direct_obstacles(
 }
 
 /// Adds missing capacity and, for nodes that have no other obstacle, the obstacles of colocated resources.
-fn add_indirect_obstacles(
+fn add_capacity_and_colocation_obstacles(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],
     only_node: Option<NodeIdx>,
@@ -123,8 +125,8 @@ fn add_indirect_obstacles(
     let mut colocated_obstacles: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
     let orderings = order_edges(ctx);
     for &member in members {
-        let placer = solve_placement(ctx, &orderings, Some(ctx.unit_of_resource[member]));
-        for (node, delta, source) in placer.trace.iter().flat_map(|trace| &trace.node_parts) {
+        let placer = solve_placement(ctx, &orderings, Some(ctx.placement_unit_of[member]));
+        for (node, delta, source) in placer.trace.iter().flat_map(|trace| &trace.node_score_parts) {
             if only_node.is_none_or(|only_node| only_node == *node) && delta.is_never() {
                 if matches!(source, ScoreSource::Capacity) {
                     obstacles_by_node.entry(*node).or_default().push(to_obstacle(
@@ -132,7 +134,7 @@ fn add_indirect_obstacles(
                         member,
                         *node,
                         source,
-                        ObstacleCause::Itself,
+                        ObstacleCause::ResourceItself,
                     ));
                 } else {
                     colocated_obstacles.entry(*node).or_default().push(to_obstacle(
@@ -159,7 +161,7 @@ pub fn can_fail_over(spec: &Spec, state: &State, resource: &ResourceId) -> bool 
 }
 
 /// Resources that the manifests alone let run on more than one node. Faster than asking for each one.
-pub fn resources_with_failover(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
+pub fn resources_that_can_fail_over(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
     let ctx = PlanContext::new(spec, state);
     let movable_resources = ctx.resources.indexes().filter(|resource| has_several_eligible_nodes(&ctx, *resource));
     movable_resources.map(|resource| ctx.resources[resource].id.clone()).collect()
@@ -201,7 +203,7 @@ pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
 }
 
 /// The resources that may run on this node, but neither run nor are assigned there.
-pub fn standby_resources(spec: &Spec, state: &State, node: &NodeId) -> Vec<ResourceId> {
+pub fn resources_node_could_take_over(spec: &Spec, state: &State, node: &NodeId) -> Vec<ResourceId> {
     let ctx = PlanContext::new(spec, state);
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let assigned_here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
@@ -241,7 +243,7 @@ fn to_obstacle(
 ) -> PlacementObstacle {
     let resource = ctx.resources[member].id;
     let node = ctx.nodes[node].id;
-    let origin = origin_of_source(ctx.spec, resource, source);
+    let origin = origin_of_score_source(ctx.spec, resource, source);
     PlacementObstacle {
         reason: describe_obstacle(resource, node, source),
         origin: origin.cloned(),
@@ -252,8 +254,10 @@ fn to_obstacle(
 
 fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<'_>) -> String {
     match source {
-        ScoreSource::Unavailable(_) => format!("{node} {}", describe_source(source)),
-        ScoreSource::OptIn => format!("no Location of {resource} names {node}, and the cluster is not `symmetric`"),
+        ScoreSource::Unavailable(_) => format!("{node} {}", describe_score_source(source)),
+        ScoreSource::NotOptedIn => {
+            format!("no Location of {resource} names {node}, and the cluster is not `symmetric`")
+        }
         ScoreSource::Location(location) => format!("Location {location} keeps {resource} off {node}"),
         ScoreSource::Override(override_entry) => {
             format!("{} keeps {resource} off {node}", describe_override(override_entry))
@@ -264,17 +268,17 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
         ScoreSource::NotInstalled("") => format!("{node} lacks what the agent of {resource} needs"),
         ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {text}"),
         ScoreSource::Diverged => format!("{resource} on {node} may have writes that the primary lacks"),
-        ScoreSource::DiskBusy(busy_disk) => busy_disk.to_string(),
-        ScoreSource::AwaitsPrimary => format!("{resource} is behind on {node}, and no copy is promoted"),
+        ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
+        ScoreSource::RejoinAwaitsPrimary => format!("{resource} is behind on {node}, and no copy is promoted"),
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of {disk} on {node} {problem}"),
         ScoreSource::Capacity => format!("{node} has no room for {resource}"),
-        ScoreSource::Primary(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
+        ScoreSource::ColocatedWith(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
             format!("Colocation {colocation} keeps {resource} off {node}")
         }
         ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
             format!("{resource} is not to be promoted on {node}")
         }
-        ScoreSource::Primary(None)
+        ScoreSource::ColocatedWith(None)
         | ScoreSource::Dependant(None)
         | ScoreSource::FilesInvalid(_)
         | ScoreSource::BuiltinPromotionScore
@@ -289,7 +293,7 @@ fn obstacle_hint(
     origin: Option<&Origin>,
 ) -> ObstacleHint {
     let advice = match source {
-        ScoreSource::OptIn | ScoreSource::Location(_) | ScoreSource::Capacity => {
+        ScoreSource::NotOptedIn | ScoreSource::Location(_) | ScoreSource::Capacity => {
             return ObstacleHint::ChangeManifests(origin.cloned());
         }
         ScoreSource::Unavailable(unavailability) => unavailability_hint(node, unavailability),
@@ -299,17 +303,17 @@ fn obstacle_hint(
         }
         ScoreSource::NotInstalled(_) => format!("install it there, then `hafen cleanup {resource}`"),
         ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` drops them"),
-        ScoreSource::DiskBusy(BusyDisk::InUse { user, .. }) => {
+        ScoreSource::DiskBusy(DiskBusyReason::InUse { user, .. }) => {
             format!("`hafen vm reboot {user}` starts it with the disks of its document")
         }
-        ScoreSource::DiskBusy(BusyDisk::BeingDestroyed(_)) | ScoreSource::DiskReplicaUnusable(..) => {
+        ScoreSource::DiskBusy(DiskBusyReason::BeingDestroyed(_)) | ScoreSource::DiskReplicaUnusable(..) => {
             "`hafen vm disk list`".to_owned()
         }
-        ScoreSource::AwaitsPrimary => format!("`hafen why {resource}`"),
+        ScoreSource::RejoinAwaitsPrimary => format!("`hafen why {resource}`"),
         ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
             format!("`hafen why {resource}` tells more")
         }
-        ScoreSource::Primary(_)
+        ScoreSource::ColocatedWith(_)
         | ScoreSource::Dependant(_)
         | ScoreSource::FilesInvalid(_)
         | ScoreSource::BuiltinPromotionScore
@@ -327,7 +331,9 @@ fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) ->
         }
         UnavailableReason::Drained(_) => format!("`hafen undrain {node}` lets it run resources again"),
         UnavailableReason::Standby(resource) => format!("`hafen cleanup {resource} --node {node}` ends the standby"),
-        UnavailableReason::Unconnected => format!("`hafen why` its connection tells why {node} is not reached"),
+        UnavailableReason::RemoteNodeDisconnected => {
+            format!("`hafen why` its connection tells why {node} is not reached")
+        }
         UnavailableReason::Remote => "let a node of the cluster itself run it".to_owned(),
         UnavailableReason::Maintenance => {
             "`hafen maintenance off` ends it (`--node` and `--resource` as it was begun)".to_owned()
@@ -346,7 +352,7 @@ mod tests {
         let mut w = TestCluster::new(&["n1", "n2", "n3"]);
         w.add_resources(&["db", "web"]).add_running(&["db@n1"]).probe_all();
         w.add_location("db", "n3", Strength::Forbidden, 1);
-        let standby_on = |w: &TestCluster, node: &str| standby_resources(&w.spec, &w.state, &node.into());
+        let standby_on = |w: &TestCluster, node: &str| resources_node_could_take_over(&w.spec, &w.state, &node.into());
         assert_eq!(standby_on(&w, "n1"), ["web".into()]);
         assert_eq!(standby_on(&w, "n2"), ["db".into(), "web".into()]);
         assert_eq!(standby_on(&w, "n3"), ["web".into()]);

@@ -69,13 +69,13 @@ pub fn predict_with_outages(spec: &Spec, state: &State) -> Prediction {
     dry_run.timeline = Some(Timeline::default());
     dry_run.finish();
     let timeline = dry_run.timeline.take().unwrap_or_default();
-    let mut actions = combine_steps(spec, dry_run.done, state);
-    link_dependencies(&mut actions, &timeline);
+    let mut actions = combine_steps_into_actions(spec, dry_run.done, state);
+    set_action_predecessors(&mut actions, &timeline);
     Prediction { actions, outages: timeline.outages(state) }
 }
 
 /// Combines the stop and the start of an instance into one action. Leaves out probes and clone notifications.
-fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<PredictedAction> {
+fn combine_steps_into_actions(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<PredictedAction> {
     let mut actions: Vec<PredictedAction> = Vec::new();
     let mut unpaired_stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();
     let mut claimed_nodes: BTreeMap<&InstanceId, Vec<&NodeId>> = BTreeMap::new();
@@ -101,7 +101,7 @@ fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<Pr
         };
         let ClaimKey { instance: id, node } = step.key;
         let instance = if kind == PredictedKind::Fence { None } else { Some(id.clone()) };
-        // `link_dependencies` fills in `after`.
+        // `set_action_predecessors` fills in `after`.
         let mut action = PredictedAction {
             kind,
             instance,
@@ -121,7 +121,7 @@ fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<Pr
             }
         } else if kind == PredictedKind::Start {
             if let Some(position) = unpaired_stops.get_mut(&id).and_then(VecDeque::pop_front) {
-                add_start_to_stop(&mut actions[position], action);
+                merge_start_into_stop(&mut actions[position], action);
                 continue;
             }
             if let Some(&lost_node) =
@@ -140,7 +140,7 @@ fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<Pr
 }
 
 /// Turns a stop into a restart or a move.
-fn add_start_to_stop(stop: &mut PredictedAction, start: PredictedAction) {
+fn merge_start_into_stop(stop: &mut PredictedAction, start: PredictedAction) {
     stop.takes = stop.takes.plus(start.takes);
     if stop.node == start.node {
         stop.kind = PredictedKind::Restart;
@@ -151,15 +151,15 @@ fn add_start_to_stop(stop: &mut PredictedAction, start: PredictedAction) {
 }
 
 /// Fills in which earlier actions must come before each action.
-fn link_dependencies(actions: &mut [PredictedAction], timeline: &Timeline) {
+fn set_action_predecessors(actions: &mut [PredictedAction], timeline: &Timeline) {
     let mut positions_by_instance: BTreeMap<Option<InstanceId>, Vec<u32>> = BTreeMap::new();
     for (action, position) in actions.iter().zip(0..) {
         positions_by_instance.entry(action.instance.clone()).or_default().push(position);
     }
     let mut dependency_pairs: BTreeSet<(u32, u32)> = BTreeSet::new();
-    for (before, after) in timeline.ordered_pairs() {
-        if let Some(before) = position_of_step(actions, &positions_by_instance, before)
-            && let Some(after) = position_of_step(actions, &positions_by_instance, after)
+    for (before, after) in timeline.step_dependency_pairs() {
+        if let Some(before) = action_index_of_step(actions, &positions_by_instance, before)
+            && let Some(after) = action_index_of_step(actions, &positions_by_instance, after)
         {
             dependency_pairs.insert((after, before));
         }
@@ -170,17 +170,21 @@ fn link_dependencies(actions: &mut [PredictedAction], timeline: &Timeline) {
 }
 
 /// The position of the action that a step is a part of.
-fn position_of_step(
+fn action_index_of_step(
     actions: &[PredictedAction],
     positions_by_instance: &BTreeMap<Option<InstanceId>, Vec<u32>>,
     step: &StepId,
 ) -> Option<u32> {
     let instance = if matches!(step.kind, StepKind::Fence { .. }) { None } else { Some(step.key.instance.clone()) };
-    positions_by_instance.get(&instance)?.iter().copied().find(|position| has_step(&actions[*position as usize], step))
+    positions_by_instance
+        .get(&instance)?
+        .iter()
+        .copied()
+        .find(|position| action_includes_step(&actions[*position as usize], step))
 }
 
 /// Whether a step is a part of this action.
-fn has_step(action: &PredictedAction, StepId { kind, key }: &StepId) -> bool {
+fn action_includes_step(action: &PredictedAction, StepId { kind, key }: &StepId) -> bool {
     let kind_matches = match kind {
         StepKind::Probe | StepKind::Notify { .. } => false,
         StepKind::Start | StepKind::Stop => matches!(

@@ -3,9 +3,9 @@
 //! The search looks for one change, or else a pair of changes, to the spec or the state after which [`assign()`] places
 //! the resource on that node. It tests each change by planning with it, and concludes nothing from scores.
 //!
-//! A search makes at most [`MAX_TRIAL_PLANS`] plans with hypothetical changes, plus two plans of the unchanged input,
-//! so that it costs a running cluster little. Changes that concern the resource itself are tried first. An empty answer
-//! means that none of the tried changes is enough, not that no change is.
+//! A search makes at most [`MAX_HYPOTHETICAL_PLANS`] plans with hypothetical changes, plus two plans of the unchanged
+//! input, so that it costs a running cluster little. Changes that concern the resource itself are tried first. An empty
+//! answer means that none of the tried changes is enough, not that no change is.
 
 use crate::assign;
 use crate::explain::describe_override;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 /// The maximum number of plans with hypothetical changes in one search. A plan of a large cluster takes about 15 ms,
 /// and the search may run on the leader.
-const MAX_TRIAL_PLANS: usize = 64;
+const MAX_HYPOTHETICAL_PLANS: usize = 64;
 
 /// One change to the spec or the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ enum HypotheticalEdit {
     BringOnline,
     ClearFailures,
     ClearStickiness,
-    SetStarted,
+    SetTargetRoleStarted,
     ClearUtilization,
     /// Drains the node to which the resource is assigned now.
     DrainNode(NodeId),
@@ -62,7 +62,7 @@ pub fn changes_to_run_on(
     node: &NodeId,
     has_time_left: &dyn Fn() -> bool,
 ) -> (Vec<Vec<SuggestedChange>>, SearchCoverage) {
-    let query = PlacementQuery { spec, state, related_names: related_names(spec, resource), node };
+    let query = WantedPlacement { spec, state, related_resource_ids: related_resource_ids(spec, resource), node };
     if query.members().next().is_none() || !spec.nodes.contains_key(node) || query.is_placed_on_node(spec, state) {
         return (Vec::new(), SearchCoverage::Complete);
     }
@@ -70,7 +70,7 @@ pub fn changes_to_run_on(
     let mut search = SuggestionSearch {
         query: &query,
         has_time_left,
-        tries_left: MAX_TRIAL_PLANS,
+        tries_left: MAX_HYPOTHETICAL_PLANS,
         coverage: SearchCoverage::Complete,
         sufficient_changes: Vec::new(),
     };
@@ -87,9 +87,9 @@ pub fn changes_to_run_on(
     (search.sufficient_changes, search.coverage)
 }
 
-/// Tries edits until [`MAX_TRIAL_PLANS`] or the caller's time limit is reached.
+/// Tries edits until [`MAX_HYPOTHETICAL_PLANS`] or the caller's time limit is reached.
 struct SuggestionSearch<'a> {
-    query: &'a PlacementQuery<'a>,
+    query: &'a WantedPlacement<'a>,
     has_time_left: &'a dyn Fn() -> bool,
     tries_left: usize,
     coverage: SearchCoverage,
@@ -117,15 +117,15 @@ impl SuggestionSearch<'_> {
 }
 
 /// The question why a resource does not run on a node.
-struct PlacementQuery<'a> {
+struct WantedPlacement<'a> {
     spec: &'a Spec,
     state: &'a State,
     /// The resource, its members, and the group and clone that it belongs to.
-    related_names: BTreeSet<ResourceId>,
+    related_resource_ids: BTreeSet<ResourceId>,
     node: &'a NodeId,
 }
 
-fn related_names(spec: &Spec, resource: &ResourceId) -> BTreeSet<ResourceId> {
+fn related_resource_ids(spec: &Spec, resource: &ResourceId) -> BTreeSet<ResourceId> {
     let mut names: BTreeSet<ResourceId> = [resource.clone()].into();
     names.extend(spec.primitives_of(resource).into_iter().cloned());
     for name in names.clone() {
@@ -135,10 +135,10 @@ fn related_names(spec: &Spec, resource: &ResourceId) -> BTreeSet<ResourceId> {
     names
 }
 
-impl<'a> PlacementQuery<'a> {
-    /// The primitives among `related_names`.
+impl<'a> WantedPlacement<'a> {
+    /// The primitives among `related_resource_ids`.
     fn members(&self) -> impl Iterator<Item = &ResourceId> {
-        self.related_names.iter().filter(|name| self.spec.resources.contains_key(*name))
+        self.related_resource_ids.iter().filter(|name| self.spec.resources.contains_key(*name))
     }
 
     fn is_placed_on_node(&self, spec: &Spec, state: &State) -> bool {
@@ -163,7 +163,7 @@ impl<'a> PlacementQuery<'a> {
         {
             let is_related = match (&override_entry.scope, &override_entry.kind) {
                 (OverrideScope::Node(node), _) => node == self.node,
-                (OverrideScope::Resource(name), _) => self.related_names.contains(name),
+                (OverrideScope::Resource(name), _) => self.related_resource_ids.contains(name),
                 (OverrideScope::Cluster, _) => true,
             };
             if is_related {
@@ -173,24 +173,28 @@ impl<'a> PlacementQuery<'a> {
             }
         }
         if self.members().any(|member| self.spec.resources[member].target_role == TargetRole::Stopped) {
-            edits.push(HypotheticalEdit::SetStarted);
+            edits.push(HypotheticalEdit::SetTargetRoleStarted);
         }
         if self
             .state
             .history
             .keys()
-            .any(|key| &key.node == self.node && self.related_names.contains(&key.instance.resource))
+            .any(|key| &key.node == self.node && self.related_resource_ids.contains(&key.instance.resource))
         {
             edits.push(HypotheticalEdit::ClearFailures);
         }
         for (name, location) in &self.spec.locations {
             let edit = HypotheticalEdit::RemoveLocation(name.clone());
-            if self.related_names.contains(&location.resource) { edits.push(edit) } else { unrelated_edits.push(edit) }
+            if self.related_resource_ids.contains(&location.resource) {
+                edits.push(edit)
+            } else {
+                unrelated_edits.push(edit)
+            }
         }
         for (name, colocation) in &self.spec.colocations {
             let edit = HypotheticalEdit::RemoveColocation(name.clone());
             let ends = [&colocation.resource.resource, &colocation.with.resource];
-            if ends.into_iter().any(|end| self.related_names.contains(end)) {
+            if ends.into_iter().any(|end| self.related_resource_ids.contains(end)) {
                 edits.push(edit)
             } else {
                 unrelated_edits.push(edit)
@@ -202,7 +206,7 @@ impl<'a> PlacementQuery<'a> {
         }
         let placements = assign(self.spec, self.state).placements;
         let current_nodes =
-            placements.into_iter().filter(|(instance, _)| self.related_names.contains(&instance.resource));
+            placements.into_iter().filter(|(instance, _)| self.related_resource_ids.contains(&instance.resource));
         let current_nodes: BTreeSet<NodeId> = current_nodes.filter_map(|(_, assigned)| Some(assigned?.node)).collect();
         edits.extend(
             current_nodes.into_iter().filter(|current_node| current_node != self.node).map(HypotheticalEdit::DrainNode),
@@ -229,15 +233,17 @@ impl<'a> PlacementQuery<'a> {
                 }
             }
             HypotheticalEdit::ClearFailures => {
-                state
-                    .history
-                    .retain(|key, _| &key.node != self.node || !self.related_names.contains(&key.instance.resource));
+                state.history.retain(|key, _| {
+                    &key.node != self.node || !self.related_resource_ids.contains(&key.instance.resource)
+                });
             }
-            HypotheticalEdit::ClearStickiness => self.change_members(spec, |resource| resource.stickiness = 0),
-            HypotheticalEdit::SetStarted => {
-                self.change_members(spec, |resource| resource.target_role = TargetRole::Started)
+            HypotheticalEdit::ClearStickiness => self.edit_member_resources(spec, |resource| resource.stickiness = 0),
+            HypotheticalEdit::SetTargetRoleStarted => {
+                self.edit_member_resources(spec, |resource| resource.target_role = TargetRole::Started)
             }
-            HypotheticalEdit::ClearUtilization => self.change_members(spec, |resource| resource.utilization.clear()),
+            HypotheticalEdit::ClearUtilization => {
+                self.edit_member_resources(spec, |resource| resource.utilization.clear())
+            }
             HypotheticalEdit::DrainNode(current_node) => {
                 let drain = Override {
                     scope: OverrideScope::Node(current_node.clone()),
@@ -252,9 +258,9 @@ impl<'a> PlacementQuery<'a> {
         }
     }
 
-    fn change_members(&self, spec: &mut Spec, change: impl Fn(&mut Resource)) {
+    fn edit_member_resources(&self, spec: &mut Spec, change: impl Fn(&mut Resource)) {
         for (name, resource) in &mut spec.resources {
-            if self.related_names.contains(name) {
+            if self.related_resource_ids.contains(name) {
                 change(resource);
             }
         }
@@ -276,7 +282,7 @@ impl<'a> PlacementQuery<'a> {
                 format!("if its failures on {node} were forgotten (`hafen cleanup {name}`)")
             }
             HypotheticalEdit::ClearStickiness => "if it did not stick to where it is (`stickiness: 0`)".to_owned(),
-            HypotheticalEdit::SetStarted => "if it were wanted (`targetRole: Started`)".to_owned(),
+            HypotheticalEdit::SetTargetRoleStarted => "if it were wanted (`targetRole: Started`)".to_owned(),
             HypotheticalEdit::ClearUtilization => format!("if {node} had room for it"),
             HypotheticalEdit::DrainNode(current_node) => format!("if it could not run on {current_node}"),
         };
@@ -288,7 +294,7 @@ impl<'a> PlacementQuery<'a> {
         match edit {
             HypotheticalEdit::RemoveLocation(name) => self.spec.origin(Kind::Location, name),
             HypotheticalEdit::RemoveColocation(name) => self.spec.origin(Kind::Colocation, name),
-            HypotheticalEdit::ClearStickiness | HypotheticalEdit::SetStarted => {
+            HypotheticalEdit::ClearStickiness | HypotheticalEdit::SetTargetRoleStarted => {
                 self.spec.origin(Kind::Resource, self.members().next()?.as_str())
             }
             HypotheticalEdit::ClearUtilization => self.spec.origin(Kind::Node, self.node.as_str()),
@@ -303,7 +309,7 @@ impl<'a> PlacementQuery<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Planning, TestCluster};
+    use crate::testing::{TestCluster, TestClusterPlanning};
     use hafen_model::Strength;
 
     fn suggestions_for(world: &TestCluster, resource: &str, node: &str) -> Vec<String> {

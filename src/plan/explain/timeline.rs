@@ -110,7 +110,7 @@ pub struct Timeline {
     /// By instance: when its latest step ends.
     last_end_by_instance: BTreeMap<InstanceId, TimelinePoint>,
     /// The time at which the last of all steps so far ends.
-    latest_end: TimelinePoint,
+    last_step_end_time: TimelinePoint,
     steps: Vec<TimedStep>,
 }
 
@@ -121,7 +121,7 @@ impl Timeline {
             self.predecessors.entry(step_id(after)).or_default().insert(step_id(before));
         }
         let is_first_round = self.seen_steps.is_empty() && self.steps.is_empty();
-        let previous_end = self.latest_end;
+        let previous_end = self.last_step_end_time;
         for (step, duration) in steps.iter().zip(durations) {
             let id = step_id(step);
             let predecessor_ends =
@@ -133,7 +133,7 @@ impl Timeline {
             let round_start = (!is_first_round && !self.seen_steps.contains(&id)).then_some(&previous_end);
             let begins_at = predecessor_ends.chain(instance_end).chain(round_start).max().copied().unwrap_or_default();
             let ends_at = begins_at.plus(*duration);
-            self.latest_end = self.latest_end.max(ends_at);
+            self.last_step_end_time = self.last_step_end_time.max(ends_at);
             self.last_end_by_instance.insert(step.key.instance.clone(), ends_at);
             self.end_times.insert(id, ends_at);
             self.steps.push(TimedStep { kind: step.kind.clone(), key: step.key.clone(), begins_at, ends_at });
@@ -142,7 +142,7 @@ impl Timeline {
     }
 
     /// Pairs of steps, of which the first had to be done before the second.
-    pub fn ordered_pairs(&self) -> impl Iterator<Item = (&StepId, &StepId)> {
+    pub fn step_dependency_pairs(&self) -> impl Iterator<Item = (&StepId, &StepId)> {
         self.predecessors
             .iter()
             .flat_map(|(after, predecessors)| predecessors.iter().map(move |before| (before, after)))
@@ -172,7 +172,7 @@ impl Timeline {
                     continue;
                 };
                 let promotions = resource_steps.iter().copied().filter(|step| step.kind == StepKind::Promote);
-                outages.push(PredictedOutage::new(key, claim.role, time_until_done(demoted_at, promotions)));
+                outages.push(PredictedOutage::new(key, claim.role, time_until_next_step_ends(demoted_at, promotions)));
                 continue;
             }
             let Some(down_at) = down_at else { continue };
@@ -180,7 +180,7 @@ impl Timeline {
                 .iter()
                 .copied()
                 .filter(|step| step.kind == StepKind::Start && step.key.instance == key.instance);
-            let lasts = time_until_done(down_at, starts);
+            let lasts = time_until_next_step_ends(down_at, starts);
             let mut claims = initial_state.claims_of(&key.instance.resource);
             let runs_elsewhere = claims.any(|(other, _)| other != key && other.instance == key.instance);
             // If the instance also runs on another node, stopping it on this one is no outage.
@@ -198,7 +198,10 @@ fn begin_time_of(steps: &[&TimedStep], kind: &StepKind, key: &ClaimKey) -> Optio
 }
 
 /// The time from `start` until the end of the first step in `steps` that begins at or after `start`.
-fn time_until_done<'s>(start: TimelinePoint, mut steps: impl Iterator<Item = &'s TimedStep>) -> Option<TimeEstimate> {
+fn time_until_next_step_ends<'s>(
+    start: TimelinePoint,
+    mut steps: impl Iterator<Item = &'s TimedStep>,
+) -> Option<TimeEstimate> {
     Some(steps.find(|step| step.begins_at.ms >= start.ms)?.ends_at.since(start))
 }
 
@@ -212,7 +215,7 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
         StepKind::Probe | StepKind::Notify { .. } => return TimeEstimate::default(),
         StepKind::Fence { node } => {
             let measured = state.longest_fence_duration(node);
-            return measured_or_timeout(measured, spec.cluster.fencing.timeout);
+            return measured_duration_or_timeout(measured, spec.cluster.fencing.timeout);
         }
         StepKind::Start => ActionKind::Start,
         StepKind::Stop => ActionKind::Stop,
@@ -229,13 +232,13 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
     let operations = resource.map(|resource| &resource.operations);
     let operation_spec =
         operations.and_then(|operations| operations.get(&operation).or_else(|| operations.get(&OpName::Start)));
-    measured_or_timeout(
+    measured_duration_or_timeout(
         state.longest_duration(name, action),
         operation_spec.map_or(Duration::ZERO, |operation| operation.timeout),
     )
 }
 
-fn measured_or_timeout(measured: Option<Duration>, timeout: Duration) -> TimeEstimate {
+fn measured_duration_or_timeout(measured: Option<Duration>, timeout: Duration) -> TimeEstimate {
     let basis = if measured.is_some() { EstimateSource::Measured } else { EstimateSource::TimeOut };
     TimeEstimate { ms: u64::try_from(measured.unwrap_or(timeout).as_millis()).unwrap_or(u64::MAX), basis }
 }

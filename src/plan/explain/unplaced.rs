@@ -7,7 +7,7 @@ use hafen_state::{Phase, State};
 use std::collections::BTreeMap;
 
 /// The maximum number of reasons in the text that explains why no replica is promoted.
-const MAX_REASONS: usize = 3;
+const MAX_UNPROMOTED_REASONS_SHOWN: usize = 3;
 
 /// A resource whose replicas run, while none of them is to be promoted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub fn unpromoted_resources(spec: &Spec, state: &State, assignment: &ProposedAss
             let Some(since_ms) = running_claims.map(|(_, claim)| claim.since_ms).min() else { continue };
             unpromoted.push(UnpromotedResource {
                 resource: resource.clone(),
-                reason: unpromoted_reasons(spec, state, resource),
+                reason: describe_why_not_promoted(spec, state, resource),
                 since_ms,
             });
         }
@@ -58,13 +58,13 @@ fn is_promoted_somewhere(state: &State, assignment: &ProposedAssignment, resourc
         || placements.any(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.role == Role::Promoted))
 }
 
-fn unpromoted_reasons(spec: &Spec, state: &State, resource: &ResourceId) -> String {
+fn describe_why_not_promoted(spec: &Spec, state: &State, resource: &ResourceId) -> String {
     let instances = super::explain(spec, state, resource).map(|explanation| explanation.promotion).unwrap_or_default();
     let messages = instances.iter().flat_map(|instance| {
         let negative_parts = instance.contributions.iter().filter(|contribution| contribution.score < Score::ZERO);
         negative_parts.map(move |contribution| format!("{}: {}", instance.node, contribution.what))
     });
-    let messages: Vec<String> = messages.take(MAX_REASONS).collect();
+    let messages: Vec<String> = messages.take(MAX_UNPROMOTED_REASONS_SHOWN).collect();
     if messages.is_empty() { "no copy may be promoted".to_owned() } else { messages.join("; ") }
 }
 
@@ -97,7 +97,7 @@ pub fn unplaced_instances(assignment: &ProposedAssignment) -> BTreeMap<&Instance
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Planning, TestCluster};
+    use crate::testing::{TestCluster, TestClusterPlanning};
     use hafen_model::{Promotable, Strength};
 
     #[test]

@@ -31,13 +31,13 @@ struct RequirementStatus {
 /// The key that pairs the steps of an order's `first` resource with those of its `then` resource. The order applies
 /// between steps with equal keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PairingKey {
+enum StepPairingKey {
     InstanceNumber(Option<u32>),
     Node(NodeIdx),
     Any,
 }
 
-impl PairingKey {
+impl StepPairingKey {
     fn new(ordering: &OrderEdge, intents: &InstanceIntents<'_>, instance: InstanceIdx, node: NodeIdx) -> Self {
         match ordering.pairing {
             InstancePairing::SameInstance => Self::InstanceNumber(intents.instances[instance].id.number),
@@ -53,42 +53,43 @@ impl StepGraphBuilder<'_, '_> {
         if self.steps_by_resource[ordering.first].is_empty() {
             return;
         }
-        let first_kind = step_kind_of(ordering.first_action);
-        let then_kind = step_kind_of(ordering.then_action);
-        let first_reverse_kind = step_kind_of(ordering.first_action.opposite());
-        let then_reverse_kind = step_kind_of(ordering.then_action.opposite());
+        let first_kind = step_kind_for_order_action(ordering.first_action);
+        let then_kind = step_kind_for_order_action(ordering.then_action);
+        let first_reverse_kind = step_kind_for_order_action(ordering.first_action.opposite());
+        let then_reverse_kind = step_kind_for_order_action(ordering.then_action.opposite());
         let propagates_restart = ordering.is_requirement() && ordering.symmetric;
         let edge_strength =
             if ordering.strength == OrderStrength::Required { EdgeStrength::Required } else { EdgeStrength::OrderOnly };
         // If `first` has several replicas or alternatives, `then` needs only one of them, so no single edge is
         // required.
-        let has_alternatives = ordering.alternatives_id.is_some()
+        let has_alternatives = ordering.alternatives_group_id.is_some()
             || (ordering.pairing == InstancePairing::All && self.ctx.resources[ordering.first].clone.is_some());
         let start_strength =
             if ordering.is_requirement() && has_alternatives { EdgeStrength::OrderOnly } else { edge_strength };
         let intents = self.intents;
         if propagates_restart {
-            self.block_stops_of_required(ordering);
+            self.block_stops_of_required_resource(ordering);
         }
         let mut then_steps = self.steps_of(ordering.then);
-        then_steps.sort_by_key(|then| PairingKey::new(ordering, intents, then.instance, then.node));
+        then_steps.sort_by_key(|then| StepPairingKey::new(ordering, intents, then.instance, then.node));
         for first in self.steps_of(ordering.first) {
-            let key = PairingKey::new(ordering, intents, first.instance, first.node);
-            let start =
-                then_steps.partition_point(|then| PairingKey::new(ordering, intents, then.instance, then.node) < key);
+            let key = StepPairingKey::new(ordering, intents, first.instance, first.node);
+            let start = then_steps
+                .partition_point(|then| StepPairingKey::new(ordering, intents, then.instance, then.node) < key);
             for then in then_steps[start..]
                 .iter()
-                .take_while(|then| PairingKey::new(ordering, intents, then.instance, then.node) == key)
+                .take_while(|then| StepPairingKey::new(ordering, intents, then.instance, then.node) == key)
             {
-                if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_as(&then_kind) {
+                if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_by_order_on(&then_kind) {
                     self.add_edge(first.vertex, then.vertex, start_strength);
                 }
                 // A promoted replica may stop without a demote step of its own.
-                let first_goes_down = first.kind.takes_down(&first_reverse_kind)
+                let first_goes_down = first.kind.counts_as_stop_or_demote(&first_reverse_kind)
                     || (first_reverse_kind == StepKind::Demote && first.kind == StepKind::Stop);
                 if ordering.symmetric
                     && first_goes_down
-                    && (then.kind == then_reverse_kind || self.migrates_away_from(ordering, &first, then))
+                    && (then.kind == then_reverse_kind
+                        || self.migrates_away_from_required_resource(ordering, &first, then))
                 {
                     // Add the edge even if the log already records that `first` is stopping. That log entry may have
                     // been committed late, or together with a claim for `then`, so `then` may still need `first`. The
@@ -106,11 +107,16 @@ impl StepGraphBuilder<'_, '_> {
     /// Whether step `then` migrates an instance away from a required resource that step `first` stops or demotes. The
     /// required resource must stay until the instance has arrived on its target. If it is a clone, only its replica on
     /// the source node counts.
-    fn migrates_away_from(&self, ordering: &OrderEdge, first: &InstanceStep, then: &InstanceStep) -> bool {
+    fn migrates_away_from_required_resource(
+        &self,
+        ordering: &OrderEdge,
+        first: &InstanceStep,
+        then: &InstanceStep,
+    ) -> bool {
         let claims = &self.intents.instances[then.instance].claims;
         let is_migration = matches!(then.kind, StepKind::MigrateTo | StepKind::MigrateFrom);
-        let first_goes_down =
-            matches!(first.kind, StepKind::Stop | StepKind::Demote) && !self.ctx.quirks.has(Quirk::MigrationAsMove);
+        let first_goes_down = matches!(first.kind, StepKind::Stop | StepKind::Demote)
+            && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
         is_migration
             && first_goes_down
             && ordering.then_runs_on_top_of_first()
@@ -122,38 +128,44 @@ impl StepGraphBuilder<'_, '_> {
     ///
     /// In hafen it always does. Outside of groups, Pacemaker lets the required resource stop in two cases: the instance
     /// is unmanaged and has not failed, or the order names a group or a clone.
-    fn blocks_stop(&self, ordering: &OrderEdge, live_claim: &LiveClaim<'_>, reason: &Reason) -> bool {
+    fn blocks_stop_of_required_resource(
+        &self,
+        ordering: &OrderEdge,
+        live_claim: &LiveClaim<'_>,
+        reason: &Reason,
+    ) -> bool {
         let is_only_unmanaged = *reason == Reason::Unmanaged && live_claim.claim.failure.is_none();
         !self.ctx.quirks.has(Quirk::RestartPropagation)
             || ordering.pairing == InstancePairing::SameInstance
-            || (ordering.is_between_named_primitives && !is_only_unmanaged)
+            || (ordering.names_primitives_directly && !is_only_unmanaged)
     }
 
     /// Blocks the stop of a resource if an instance that needs it cannot be stopped.
-    fn block_stops_of_required(&mut self, ordering: &OrderEdge) {
+    fn block_stops_of_required_resource(&mut self, ordering: &OrderEdge) {
         let intents = self.intents;
-        let mut unstoppable_reasons: BTreeMap<PairingKey, &Reason> = BTreeMap::new();
+        let mut unstoppable_reasons: BTreeMap<StepPairingKey, &Reason> = BTreeMap::new();
         for &then in &intents.by_resource[ordering.then] {
             for (live_claim, disposition) in &intents.instances[then].claims {
                 if let ClaimDisposition::LeaveAlone(reason) = disposition
-                    && self.blocks_stop(ordering, live_claim, reason)
+                    && self.blocks_stop_of_required_resource(ordering, live_claim, reason)
                 {
                     unstoppable_reasons
-                        .entry(PairingKey::new(ordering, intents, then, live_claim.node))
+                        .entry(StepPairingKey::new(ordering, intents, then, live_claim.node))
                         .or_insert(reason);
                 }
             }
         }
-        let reverse_kind = step_kind_of(ordering.first_action.opposite());
+        let reverse_kind = step_kind_for_order_action(ordering.first_action.opposite());
         // For Pacemaker, starting a group member would restart the later members. If one of those cannot be stopped,
         // the start is blocked too.
         let blocks_starts =
             self.ctx.quirks.has(Quirk::RestartPropagation) && ordering.pairing == InstancePairing::SameInstance;
         for first in self.steps_of(ordering.first) {
-            let is_affected = first.kind.takes_down(&reverse_kind) || (blocks_starts && first.kind == StepKind::Start);
+            let is_affected =
+                first.kind.counts_as_stop_or_demote(&reverse_kind) || (blocks_starts && first.kind == StepKind::Start);
             if is_affected
                 && let Some(&reason) =
-                    unstoppable_reasons.get(&PairingKey::new(ordering, intents, first.instance, first.node))
+                    unstoppable_reasons.get(&StepPairingKey::new(ordering, intents, first.instance, first.node))
             {
                 self.block_step(first.vertex, InstanceVerdict::Blocked(reason.clone()));
             }
@@ -163,17 +175,17 @@ impl StepGraphBuilder<'_, '_> {
     /// Blocks starts and promotions whose mandatory predecessor neither runs nor is going to.
     pub(super) fn block_unmet_requirements(&mut self, orderings: &[OrderEdge]) {
         for alternatives in group_requirement_alternatives(orderings) {
-            self.block_unless_one_is_met(&alternatives);
+            self.block_unless_any_order_met(&alternatives);
         }
     }
 
-    fn block_unless_one_is_met(&mut self, alternatives: &[&OrderEdge]) {
+    fn block_unless_any_order_met(&mut self, alternatives: &[&OrderEdge]) {
         let intents = self.intents;
-        let then_kind = step_kind_of(alternatives[0].then_action);
+        let then_kind = step_kind_for_order_action(alternatives[0].then_action);
         let mut waiting_steps = self.steps_of(alternatives[0].then);
         waiting_steps.retain(|step| {
             let is_running_start = then_kind == StepKind::Start && self.graph.graph[step.vertex].is_running;
-            step.kind.is_delayed_as(&then_kind) && !is_running_start
+            step.kind.is_delayed_by_order_on(&then_kind) && !is_running_start
         });
         if waiting_steps.is_empty() {
             return;
@@ -183,7 +195,7 @@ impl StepGraphBuilder<'_, '_> {
         // An order with `InstancePairing::All` has the same status for every waiting step, so compute it once.
         let mut shared_status = RequirementStatus::default();
         for ordering in alternatives.iter().filter(|ordering| ordering.pairing == InstancePairing::All) {
-            self.add_to_status(ordering, &intents.by_resource[ordering.first], &mut shared_status);
+            self.update_requirement_status(ordering, &intents.by_resource[ordering.first], &mut shared_status);
         }
         if shared_status.is_satisfied {
             return;
@@ -192,7 +204,7 @@ impl StepGraphBuilder<'_, '_> {
             let mut status = shared_status.clone();
             for (ordering, predecessors) in alternatives.iter().zip(&predecessors) {
                 if ordering.pairing != InstancePairing::All {
-                    self.add_to_status(
+                    self.update_requirement_status(
                         ordering,
                         predecessors.predecessors_of(intents, then.instance, then.node),
                         &mut status,
@@ -217,7 +229,12 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Updates `status` for one order constraint. The order is satisfied if enough of `predecessors` already run.
     /// Otherwise this records the steps that will start or promote enough of them.
-    fn add_to_status(&self, ordering: &OrderEdge, predecessors: &[InstanceIdx], status: &mut RequirementStatus) {
+    fn update_requirement_status(
+        &self,
+        ordering: &OrderEdge,
+        predecessors: &[InstanceIdx],
+        status: &mut RequirementStatus,
+    ) {
         let min_instances = ordering.min_instances.unwrap_or(1) as usize;
         let intents = predecessors.iter().map(|first| &self.intents.instances[*first]);
         let running_count = intents.filter(|intent| intent.stays_up(self.ctx, ordering.waits_for_promotion())).count();
@@ -235,7 +252,7 @@ impl StepGraphBuilder<'_, '_> {
     /// The step that starts or promotes an instance on its assigned node.
     fn start_or_promote_step(&self, ordering: &OrderEdge, first: InstanceIdx) -> Option<StepIdx> {
         let (node, _) = self.intents.instances[first].assigned?;
-        let kind = step_kind_of(ordering.first_action);
+        let kind = step_kind_for_order_action(ordering.first_action);
         let mut steps = self.steps_by_instance[first].iter().map(|step| &self.instance_steps[*step]);
         steps.find(|step| step.kind.satisfies_order_on(&kind) && step.node == node).map(|step| step.vertex)
     }
@@ -246,8 +263,8 @@ impl StepGraphBuilder<'_, '_> {
             if !resource_info.clone.is_some_and(|clone| self.ctx.clones[clone].spec.ordered) {
                 continue;
             }
-            let starts = self.vertices_in_instance_order(resource, &StepKind::Start);
-            let mut stops = self.vertices_in_instance_order(resource, &StepKind::Stop);
+            let starts = self.steps_sorted_by_instance(resource, &StepKind::Start);
+            let mut stops = self.steps_sorted_by_instance(resource, &StepKind::Stop);
             stops.reverse();
             stops.sort_by_key(|vertex| !self.graph.graph[*vertex].is_running);
             for pair in starts.windows(2).chain(stops.windows(2)) {
@@ -258,7 +275,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The steps of this `kind` for a resource. Steps that have begun come first; within each part they are sorted by
     /// instance.
-    fn vertices_in_instance_order(&self, resource: ResourceIdx, kind: &StepKind) -> Vec<StepIdx> {
+    fn steps_sorted_by_instance(&self, resource: ResourceIdx, kind: &StepKind) -> Vec<StepIdx> {
         let mut steps = self.steps_of(resource);
         steps.retain(|step| step.kind == *kind);
         steps.sort_by_key(|step| (!self.graph.graph[step.vertex].is_running, step.instance));
@@ -283,7 +300,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 }
 
-fn step_kind_of(action: OrderAction) -> StepKind {
+fn step_kind_for_order_action(action: OrderAction) -> StepKind {
     match action {
         OrderAction::Start => StepKind::Start,
         OrderAction::Stop => StepKind::Stop,

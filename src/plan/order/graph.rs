@@ -66,7 +66,7 @@ pub enum StepKind {
 /// Operations of one kind, such as starts, on replicas of one clone. They can begin as soon as all replicas have been
 /// notified of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PendingAnnouncement {
+pub struct PendingCloneNotification {
     pub resource: ResourceId,
     pub operation: ActionKind,
     pub keys: Vec<ClaimKey>,
@@ -98,13 +98,13 @@ impl StepKind {
     }
 
     /// Whether an order that delays actions of this `kind` also delays this step. `MigrateTo` counts as a start.
-    pub fn is_delayed_as(&self, kind: &StepKind) -> bool {
+    pub fn is_delayed_by_order_on(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateTo)
     }
 
     /// Whether this step counts as a stop or demotion of this `kind`, so that dependants must stop first. `MigrateTo`
     /// counts as a stop.
-    pub fn takes_down(&self, kind: &StepKind) -> bool {
+    pub fn counts_as_stop_or_demote(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Stop && *self == Self::MigrateTo)
     }
 }
@@ -118,7 +118,7 @@ pub struct StepVertex {
     /// The node of this step is already carrying it out.
     pub is_running: bool,
     /// Whether the replicas of the step's clone must be notified before the step, and that notification has not begun.
-    pub is_unannounced: bool,
+    pub needs_clone_notification: bool,
 }
 
 impl StepVertex {
@@ -136,7 +136,7 @@ impl StepVertex {
     }
 
     /// Whether the result of the step is known without a new plan.
-    fn is_predictable(&self) -> bool {
+    fn has_predictable_result(&self) -> bool {
         matches!(
             self.step.kind,
             StepKind::Probe | StepKind::Start | StepKind::Stop | StepKind::Promote | StepKind::Demote
@@ -159,16 +159,16 @@ impl StepGraph {
     pub fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
         // Skip the edge only if it repeats the newest incoming edge, which petgraph returns first. `dedup_edges`
         // removes all other duplicates later.
-        let newest_edge = self.graph.edges_directed(graph_index(after), Direction::Incoming).next();
+        let newest_edge = self.graph.edges_directed(to_petgraph_index(after), Direction::Incoming).next();
         if newest_edge.is_none_or(|edge| (step_index(edge.source()), *edge.weight()) != (before, strength)) {
-            self.graph.add_edge(graph_index(before), graph_index(after), strength);
+            self.graph.add_edge(to_petgraph_index(before), to_petgraph_index(after), strength);
         }
     }
 
     /// The direct predecessors of a vertex.
     pub fn predecessors(&self, vertex: StepIdx) -> impl Iterator<Item = (StepIdx, EdgeStrength)> {
         self.graph
-            .edges_directed(graph_index(vertex), Direction::Incoming)
+            .edges_directed(to_petgraph_index(vertex), Direction::Incoming)
             .map(|edge| (step_index(edge.source()), *edge.weight()))
     }
 
@@ -198,13 +198,13 @@ impl StepGraph {
 impl Index<StepIdx> for StepGraph {
     type Output = StepVertex;
     fn index(&self, vertex: StepIdx) -> &StepVertex {
-        &self.graph[graph_index(vertex)]
+        &self.graph[to_petgraph_index(vertex)]
     }
 }
 
 impl IndexMut<StepIdx> for StepGraph {
     fn index_mut(&mut self, vertex: StepIdx) -> &mut StepVertex {
-        &mut self.graph[graph_index(vertex)]
+        &mut self.graph[to_petgraph_index(vertex)]
     }
 }
 
@@ -241,11 +241,11 @@ impl Graph {
 
     /// The clone operations for which `node` must request a notification of the replicas. These are the node's steps
     /// that wait for nothing but that notification. Each is grouped with the same operation on other nodes.
-    pub fn pending_announcements(&self, node: &NodeId) -> Vec<PendingAnnouncement> {
+    pub fn pending_clone_notifications(&self, node: &NodeId) -> Vec<PendingCloneNotification> {
         let mut groups: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
-        for vertex in
-            self.index.values().filter(|vertex| self.graph[**vertex].is_unannounced && self.is_unobstructed(**vertex))
-        {
+        for vertex in self.index.values().filter(|vertex| {
+            self.graph[**vertex].needs_clone_notification && self.has_no_blocker_or_predecessor(**vertex)
+        }) {
             let step = &self.graph[*vertex].step;
             if let Some(operation) = step.kind.operation() {
                 groups.entry((&step.key.instance.resource, operation)).or_default().push(step.key.clone());
@@ -268,7 +268,7 @@ impl Graph {
             .into_iter()
             .map(|((resource, operation), keys)| {
                 let planned = planned.get(resource).cloned().unwrap_or_default();
-                PendingAnnouncement { resource: resource.clone(), operation, keys, planned }
+                PendingCloneNotification { resource: resource.clone(), operation, keys, planned }
             })
             .collect()
     }
@@ -359,7 +359,7 @@ impl Graph {
     }
 
     /// Instances that should start and will not: their start is blocked, or must come after a blocked step.
-    pub fn stuck(&self) -> BTreeSet<InstanceId> {
+    pub fn instances_with_blocked_start(&self) -> BTreeSet<InstanceId> {
         let steps = self.transitively_blocked_steps().into_iter().map(|vertex| &self.graph[vertex].step);
         steps.filter(|step| step.kind == StepKind::Start).map(|step| step.key.instance.clone()).collect()
     }
@@ -386,12 +386,16 @@ impl Graph {
             });
             waves.push(wave.iter().map(|vertex| self.graph[*vertex].step.clone()).collect());
             let mut next_wave: Vec<StepIdx> = Vec::new();
-            wave.retain(|vertex| self.graph[*vertex].is_predictable());
+            wave.retain(|vertex| self.graph[*vertex].has_predictable_result());
             for successor in wave.iter().filter_map(|vertex| successors.get(vertex)).flatten() {
                 let Some(count) = predecessors_left.get_mut(successor) else { continue };
                 *count -= 1;
                 let vertex = &self.graph[*successor];
-                if *count == 0 && vertex.is_predictable() && vertex.blocker.is_none() && !vertex.is_unannounced {
+                if *count == 0
+                    && vertex.has_predictable_result()
+                    && vertex.blocker.is_none()
+                    && !vertex.needs_clone_notification
+                {
                     next_wave.push(*successor);
                 }
             }
@@ -407,12 +411,12 @@ impl Graph {
 
     /// Whether a step can be done now.
     pub fn is_ready(&self, vertex: StepIdx) -> bool {
-        !self.graph[vertex].is_unannounced && self.is_unobstructed(vertex)
+        !self.graph[vertex].needs_clone_notification && self.has_no_blocker_or_predecessor(vertex)
     }
 
     /// Whether a step has neither a blocker nor a predecessor. The replicas of its clone may still have to be notified
     /// of it.
-    pub fn is_unobstructed(&self, vertex: StepIdx) -> bool {
+    pub fn has_no_blocker_or_predecessor(&self, vertex: StepIdx) -> bool {
         self.graph[vertex].blocker.is_none() && self.graph.predecessors(vertex).next().is_none()
     }
 
@@ -438,7 +442,7 @@ impl Graph {
     }
 }
 
-fn graph_index(vertex: StepIdx) -> NodeIndex {
+fn to_petgraph_index(vertex: StepIdx) -> NodeIndex {
     NodeIndex::new(vertex.index())
 }
 

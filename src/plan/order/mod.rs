@@ -33,28 +33,28 @@ use hafen_state::{ClaimKey, State};
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {
-    build_graph(&PlanContext::new(spec, state), NoticeMode::Plan)
+    build_graph(&PlanContext::new(spec, state), CloneNotificationMode::Plan)
 }
 
 /// Like [`order`], but without the steps that notify the replicas of a clone. Used for predictions, and by a node that
 /// acts without the cluster.
-pub fn order_without_notices(spec: &Spec, state: &State) -> Graph {
-    build_graph(&PlanContext::new(spec, state), NoticeMode::Omit)
+pub fn order_without_notifications(spec: &Spec, state: &State) -> Graph {
+    build_graph(&PlanContext::new(spec, state), CloneNotificationMode::Omit)
 }
 
-/// Like [`order_without_notices`], but takes a [`PlanContext`] that the caller has already built.
-pub fn order_with_context(ctx: &PlanContext<'_>) -> Graph {
-    build_graph(ctx, NoticeMode::Omit)
+/// Like [`order_without_notifications`], but takes a [`PlanContext`] that the caller has already built.
+pub fn order_steps_with_context(ctx: &PlanContext<'_>) -> Graph {
+    build_graph(ctx, CloneNotificationMode::Omit)
 }
 
 /// Whether the replicas of clones with `notify` are notified of operations.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum NoticeMode {
+enum CloneNotificationMode {
     Plan,
     Omit,
 }
 
-fn build_graph(ctx: &PlanContext<'_>, notices: NoticeMode) -> Graph {
+fn build_graph(ctx: &PlanContext<'_>, notices: CloneNotificationMode) -> Graph {
     let orderings = order_edges(ctx);
     let intents = decide_intents(ctx, &orderings);
     let mut builder = StepGraphBuilder {
@@ -67,14 +67,14 @@ fn build_graph(ctx: &PlanContext<'_>, notices: NoticeMode) -> Graph {
         probes_by_resource: IndexVec::filled(Vec::new(), ctx.resources.len()),
     };
     builder.add_steps();
-    builder.add_instance_edges();
-    builder.add_limit_edges();
+    builder.add_edges_within_instances();
+    builder.add_clone_limit_edges();
     builder.add_probe_and_fence_edges();
-    builder.add_rename_edges();
+    builder.add_renamed_resource_edges();
     for ordering in orderings.iter().filter(|ordering| ordering.strength != OrderStrength::Serialize) {
         builder.add_order_edges(ordering);
     }
-    builder.add_remote_edges();
+    builder.add_remote_connection_edges();
     builder.block_unmet_requirements(&orderings);
     builder.add_ordered_clone_edges();
     let mut soft_edges = builder.orphan_stop_edges();
@@ -82,8 +82,8 @@ fn build_graph(ctx: &PlanContext<'_>, notices: NoticeMode) -> Graph {
         builder.collect_serialize_edges(ordering, &mut soft_edges);
     }
     builder.add_soft_edges(&soft_edges);
-    if notices == NoticeMode::Plan {
-        builder.add_notice_edges();
+    if notices == CloneNotificationMode::Plan {
+        builder.add_clone_notification_edges();
     }
     builder.graph.graph.dedup_edges();
     builder.set_verdicts();
@@ -140,7 +140,12 @@ impl StepGraphBuilder<'_, '_> {
             return *vertex;
         }
         let step = Step { kind: kind.clone(), key: key.clone(), reason };
-        let vertex = self.graph.graph.add_vertex(StepVertex { step, blocker: None, is_running, is_unannounced: false });
+        let vertex = self.graph.graph.add_vertex(StepVertex {
+            step,
+            blocker: None,
+            is_running,
+            needs_clone_notification: false,
+        });
         self.graph.index.insert((kind, key), vertex);
         vertex
     }

@@ -12,17 +12,17 @@ use crate::index::StepIdx;
 use crate::order::StepGraphBuilder;
 use crate::order::graph::StepKind;
 use hafen_model::{ActionKind, Epoch, Reason, ResourceId};
-use hafen_state::{ClaimKey, NoticeProgress, NoticeStage};
+use hafen_state::{ClaimKey, CloneNotificationStage, NotifiedOperationProgress};
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
-    pub(super) fn add_notice_edges(&mut self) {
+    pub(super) fn add_clone_notification_edges(&mut self) {
         let state = self.ctx.state;
         let mut has_notify_by_resource: BTreeMap<&ResourceId, bool> = BTreeMap::new();
         let mut notice_by_operation: BTreeMap<(ActionKind, &ClaimKey), Epoch> = BTreeMap::new();
         for (notice_id, notice) in &state.notices {
             let pending_members =
-                notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
+                notice.members.iter().filter(|(_, member)| matches!(member, NotifiedOperationProgress::Pending(_)));
             for (key, _) in pending_members {
                 notice_by_operation.entry((notice.operation, key)).or_insert(*notice_id);
             }
@@ -37,15 +37,17 @@ impl StepGraphBuilder<'_, '_> {
                 continue;
             }
             let notice = notice_by_operation.get(&(operation, &vertex.step.key)).copied();
-            vertex.is_unannounced = notice.is_none();
+            vertex.needs_clone_notification = notice.is_none();
             // A step that a notice has announced waits until the replicas have answered that notice. Other steps wait
             // until the replicas have been notified of the earlier operations.
             steps_by_notice.entry((resource.clone(), notice)).or_default().push(step.vertex);
         }
         for (notice_id, notice) in &state.notices {
             let waiting_steps = match notice.stage {
-                NoticeStage::Before => steps_by_notice.get(&(notice.resource.clone(), Some(*notice_id))),
-                NoticeStage::Doing | NoticeStage::After => steps_by_notice.get(&(notice.resource.clone(), None)),
+                CloneNotificationStage::Before => steps_by_notice.get(&(notice.resource.clone(), Some(*notice_id))),
+                CloneNotificationStage::Doing | CloneNotificationStage::After => {
+                    steps_by_notice.get(&(notice.resource.clone(), None))
+                }
             };
             let conflicting_kinds = match notice.operation {
                 ActionKind::Start => Some((StepKind::Start, StepKind::Promote)),
@@ -54,13 +56,13 @@ impl StepGraphBuilder<'_, '_> {
             };
             if let Some((first, then)) = conflicting_kinds {
                 let pending_members =
-                    notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
+                    notice.members.iter().filter(|(_, member)| matches!(member, NotifiedOperationProgress::Pending(_)));
                 let announced_steps =
                     pending_members.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
                 // Wait only for announced steps that have no other predecessor. Such a predecessor could be the
                 // conflicting start or promotion itself, which would deadlock.
                 let unobstructed_steps: Vec<StepIdx> =
-                    announced_steps.copied().filter(|step| self.graph.is_unobstructed(*step)).collect();
+                    announced_steps.copied().filter(|step| self.graph.has_no_blocker_or_predecessor(*step)).collect();
                 for &step in steps_by_notice.get(&(notice.resource.clone(), None)).into_iter().flatten() {
                     if self.graph.graph[step].step.kind == then {
                         for &first in &unobstructed_steps {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 impl StepGraphBuilder<'_, '_> {
     /// After a rename, makes the resource under the new name wait until it has stopped under the old name. Its probes
     /// wait too, because they would find the old instance running.
-    pub(super) fn add_rename_edges(&mut self) {
+    pub(super) fn add_renamed_resource_edges(&mut self) {
         let ctx = self.ctx;
         if ctx.orphan_claims.is_empty() {
             return;

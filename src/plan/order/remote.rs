@@ -6,17 +6,17 @@
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
 use crate::order::graph::StepKind;
-use crate::pacemaker::remote::RemoteAccess;
+use crate::pacemaker::remote::RemoteNodeAccess;
 
 impl StepGraphBuilder<'_, '_> {
-    pub(super) fn add_remote_edges(&mut self) {
-        if self.ctx.nodes.iter().all(|node_info| node_info.remote_access.is_none()) {
+    pub(super) fn add_remote_connection_edges(&mut self) {
+        if self.ctx.nodes.iter().all(|node_info| node_info.remote_node_access.is_none()) {
             return;
         }
         for step in self.instance_steps.clone() {
-            let Some(access) = self.ctx.nodes[step.node].remote_access else { continue };
+            let Some(access) = self.ctx.nodes[step.node].remote_node_access else { continue };
             let is_start_or_promote = matches!(step.kind, StepKind::Start | StepKind::Promote);
-            if access.is_container_reset
+            if access.is_container_stopping
                 && !is_start_or_promote
                 && let Some(container) = access.container
             {
@@ -33,7 +33,7 @@ impl StepGraphBuilder<'_, '_> {
         }
         for resource in self.probes_by_resource.indexes() {
             for (node, probe) in self.probes_by_resource[resource].clone() {
-                let Some(access) = self.ctx.nodes[node].remote_access else { continue };
+                let Some(access) = self.ctx.nodes[node].remote_node_access else { continue };
                 for (kind, connection) in self.connection_steps(node, access) {
                     if kind == StepKind::Start {
                         self.add_required_edge(connection, probe);
@@ -58,7 +58,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// The start and stop steps of a node's connection.
-    fn connection_steps(&self, node: NodeIdx, access: RemoteAccess) -> Vec<(StepKind, StepIdx)> {
+    fn connection_steps(&self, node: NodeIdx, access: RemoteNodeAccess) -> Vec<(StepKind, StepIdx)> {
         if let Some(connection) = access.connection {
             return self.steps_of(connection).into_iter().map(|step| (step.kind, step.vertex)).collect();
         }

@@ -57,25 +57,26 @@ impl StepGraphBuilder<'_, '_> {
         let mut ready_vertices: BTreeSet<_> = graph
             .vertices()
             .filter(|vertex| hard_in_degree[*vertex] == 0)
-            .map(|vertex| ReadyVertex::new(graph, vertex, soft_in_degree[vertex]))
+            .map(|vertex| TopologicalSortCandidate::new(graph, vertex, soft_in_degree[vertex]))
             .collect();
         let mut ranks = IndexVec::filled(usize::MAX, vertex_count);
         let mut next_rank = 0;
-        while let Some(ReadyVertex { vertex, .. }) = ready_vertices.pop_first() {
+        while let Some(TopologicalSortCandidate { vertex, .. }) = ready_vertices.pop_first() {
             ranks[vertex] = next_rank;
             next_rank += 1;
             for &after in &soft_successors[vertex] {
                 let remaining_soft_edges = &mut soft_in_degree[after];
-                let was_ready = ready_vertices.remove(&ReadyVertex::new(graph, after, *remaining_soft_edges));
+                let was_ready =
+                    ready_vertices.remove(&TopologicalSortCandidate::new(graph, after, *remaining_soft_edges));
                 *remaining_soft_edges -= 1;
                 if was_ready {
-                    ready_vertices.insert(ReadyVertex::new(graph, after, *remaining_soft_edges));
+                    ready_vertices.insert(TopologicalSortCandidate::new(graph, after, *remaining_soft_edges));
                 }
             }
             for &after in &hard_successors[vertex] {
                 hard_in_degree[after] -= 1;
                 if hard_in_degree[after] == 0 {
-                    ready_vertices.insert(ReadyVertex::new(graph, after, soft_in_degree[after]));
+                    ready_vertices.insert(TopologicalSortCandidate::new(graph, after, soft_in_degree[after]));
                 }
             }
         }
@@ -86,13 +87,13 @@ impl StepGraphBuilder<'_, '_> {
 /// A vertex in the topological sort whose required predecessors all have a rank. The vertex that gets the next rank
 /// sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct ReadyVertex {
+struct TopologicalSortCandidate {
     has_soft_predecessors: bool,
     has_not_begun: bool,
     vertex: StepIdx,
 }
 
-impl ReadyVertex {
+impl TopologicalSortCandidate {
     fn new(graph: &StepGraph, vertex: StepIdx, soft_in_degree: usize) -> Self {
         Self { has_soft_predecessors: soft_in_degree > 0, has_not_begun: !graph[vertex].is_running, vertex }
     }

@@ -10,7 +10,7 @@ use crate::place::context::LiveClaim;
 use crate::place::nodes::NodeAvailability;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, MultipleActive, Reason, Role};
-use hafen_state::{Claim, ClaimKey, FailureKind, Phase, SECTIONS_LEVEL};
+use hafen_state::{Claim, ClaimKey, FailureKind, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL};
 
 impl StepGraphBuilder<'_, '_> {
     /// Adds the probes that are missing, and the steps of every instance.
@@ -30,35 +30,39 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
         for instance in self.intents.instances.indexes() {
-            self.add_claim_steps(instance);
+            self.add_steps_for_existing_claims(instance);
             self.add_start_steps(instance);
         }
     }
 
-    fn add_claim_steps(&mut self, instance: InstanceIdx) {
+    fn add_steps_for_existing_claims(&mut self, instance: InstanceIdx) {
         let intents = self.intents;
         for (live_claim, disposition) in &intents.instances[instance].claims {
             match disposition {
                 ClaimDisposition::Stay
-                    if !self.ctx.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase.is_migrating() =>
+                    if !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart)
+                        && live_claim.claim.phase.is_migrating() =>
                 {
                     self.continue_migration(instance, live_claim)
                 }
-                ClaimDisposition::Stay => self.add_steps_to_stay(instance, live_claim),
+                ClaimDisposition::Stay => self.add_steps_for_staying_instance(instance, live_claim),
                 ClaimDisposition::Stop(reason)
-                    if !self.ctx.quirks.has(Quirk::MigrationAsMove) && intents.instances[instance].migrates_live =>
+                    if !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart)
+                        && intents.instances[instance].migrates_live =>
                 {
                     self.add_migration_steps(instance, live_claim, reason);
                 }
                 ClaimDisposition::Stop(reason) => self.add_stop_steps(instance, live_claim, reason),
-                ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt | ClaimDisposition::AwaitEvidence => {}
+                ClaimDisposition::LeaveAlone(_)
+                | ClaimDisposition::AdoptWhereFound
+                | ClaimDisposition::AwaitNodeProvenOff => {}
             }
         }
     }
 
     /// Adds the steps of an instance that stays on its node: an operation that is under way, a reload, or a change of
     /// role.
-    fn add_steps_to_stay(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
+    fn add_steps_for_staying_instance(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
         let intent = &self.intents.instances[instance];
         let is_promoted = live_claim.claim.role == Role::Promoted;
         let phase = live_claim.claim.phase;
@@ -68,7 +72,7 @@ impl StepGraphBuilder<'_, '_> {
         let is_definition_changed =
             intent.resource.is_some_and(|resource| !self.ctx.has_current_definition(resource, live_claim.claim));
         // Reload changed files only when no promotion or demotion is pending, because that may be an urgent failover.
-        let must_reload_files = is_promoted == intent.wants_promoted()
+        let must_reload_files = is_promoted == intent.should_be_in_promoted_role()
             && intent.resource.is_some_and(|resource| self.ctx.must_reload_files(resource, live_claim));
         if phase == Phase::Reloading || (phase == Phase::Running && (is_definition_changed || must_reload_files)) {
             let has_file_set = intent.resource.is_some_and(|resource| self.ctx.resources[resource].file_set.is_some());
@@ -82,7 +86,7 @@ impl StepGraphBuilder<'_, '_> {
         if phase == Phase::Demoting {
             self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason.clone(), true);
         }
-        if intent.wants_promoted() {
+        if intent.should_be_in_promoted_role() {
             if !is_promoted || phase == Phase::Demoting {
                 self.add_step(StepKind::Promote, instance, live_claim.node, reason, phase == Phase::Promoting);
             }
@@ -103,7 +107,7 @@ impl StepGraphBuilder<'_, '_> {
 
         match claim.phase {
             Phase::Stopping => {
-                let retry_reason = self.pending_cleanup_failure(live_claim);
+                let retry_reason = self.failed_migration_cleanup_reason(live_claim);
                 self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), retry_reason.is_none());
                 if let Some(reason) = retry_reason
                     && let Some(vertex) = self.stop_step_of(live_claim.key)
@@ -137,7 +141,13 @@ impl StepGraphBuilder<'_, '_> {
                 for (source, disposition) in
                     self.intents.instances[instance].claims.iter().filter(|(other, _)| other.node != live_claim.node)
                 {
-                    self.wait_for_source(instance, StepKind::Stop, live_claim.node, source.node, Some(disposition));
+                    self.wait_for_migration_source(
+                        instance,
+                        StepKind::Stop,
+                        live_claim.node,
+                        source.node,
+                        Some(disposition),
+                    );
                 }
             }
         }
@@ -155,18 +165,18 @@ impl StepGraphBuilder<'_, '_> {
             claimed_definition.is_some_and(|definition| matches!(definition.resource.agent, AgentRef::Systemd { .. }));
         claim.may_be_promoted()
             && still_runs
-            && (!is_systemd_unit || self.ctx.quirks.has(Quirk::IgnoresStartDefinition))
+            && (!is_systemd_unit || self.ctx.quirks.has(Quirk::IgnoresDefinitionUsedAtStart))
     }
 
     /// The reason why a stop is blocked, if the stop cleans up after a migration, has failed, and is waiting for its
     /// retry.
-    fn pending_cleanup_failure(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
+    fn failed_migration_cleanup_reason(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
         let state = self.ctx.state;
         let record = state.history.get(live_claim.key).filter(|record| record.last_action == ActionKind::Stop)?;
         let awaits_retry = live_claim.claim.is_migration_cleanup()
             && record.retry_ms > state.now_ms
-            && !self.ctx.quirks.has(Quirk::MigrationAsMove);
-        if !awaits_retry || state.feature_level < SECTIONS_LEVEL {
+            && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
+        if !awaits_retry || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return None;
         }
         let failure = live_claim.claim.failure.as_ref()?;
@@ -202,7 +212,7 @@ impl StepGraphBuilder<'_, '_> {
                 self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left_source);
                 let source = intent.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
                 if !has_left_source && let Some(node) = source {
-                    self.wait_for_source(instance, StepKind::MigrateFrom, live_claim.node, node, None);
+                    self.wait_for_migration_source(instance, StepKind::MigrateFrom, live_claim.node, node, None);
                 }
             }
             // The source node has finished its part and waits for the target node.
@@ -219,7 +229,7 @@ impl StepGraphBuilder<'_, '_> {
     /// Makes a step on the target of a migration wait for the source. If the source is silent, the instance may still
     /// arrive until the source is proven off. If the source cannot stop the instance, an operator must resolve that
     /// first.
-    fn wait_for_source(
+    fn wait_for_migration_source(
         &mut self,
         instance: InstanceIdx,
         kind: StepKind,
@@ -229,7 +239,7 @@ impl StepGraphBuilder<'_, '_> {
     ) {
         let Some(vertex) = self.find_step(instance, &kind, node) else { return };
         if self.ctx.nodes[source].availability != NodeAvailability::Online
-            || matches!(disposition, Some(ClaimDisposition::AwaitEvidence))
+            || matches!(disposition, Some(ClaimDisposition::AwaitNodeProvenOff))
         {
             self.wait_for_fencing(source, vertex);
         } else if let Some(ClaimDisposition::LeaveAlone(reason)) = disposition {
@@ -241,7 +251,7 @@ impl StepGraphBuilder<'_, '_> {
     fn add_start_steps(&mut self, instance: InstanceIdx) {
         let intent = &self.intents.instances[instance];
         // A preview of Pacemaker's plan uses a stop and a start instead, which `transition` combines into a migration.
-        if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationAsMove) {
+        if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
             return;
         }
         let Some(resource) = intent.resource else { return };
@@ -257,13 +267,13 @@ impl StepGraphBuilder<'_, '_> {
             Some(
                 ClaimDisposition::Stay
                 | ClaimDisposition::LeaveAlone(_)
-                | ClaimDisposition::Adopt
-                | ClaimDisposition::AwaitEvidence,
+                | ClaimDisposition::AdoptWhereFound
+                | ClaimDisposition::AwaitNodeProvenOff,
             ) => false,
         };
         // Do not start the instance while it stays on another node, or was found there.
         let runs_elsewhere = intent.claims.iter().any(|(live_claim, disposition)| {
-            *disposition == ClaimDisposition::Adopt
+            *disposition == ClaimDisposition::AdoptWhereFound
                 || (live_claim.node != node && *disposition == ClaimDisposition::Stay)
         });
         if !should_start
@@ -290,13 +300,13 @@ impl StepGraphBuilder<'_, '_> {
             is_banned |= scored_node == node
                 && delta.is_never()
                 && !is_retry_due
-                && !self.ctx.is_ban_waived(resource, scored_node, &source);
+                && !self.ctx.is_migration_ban_ignored(resource, scored_node, &source);
         });
         is_banned
     }
 
     /// Orders the steps of each instance among themselves.
-    pub(super) fn add_instance_edges(&mut self) {
+    pub(super) fn add_edges_within_instances(&mut self) {
         for instance in self.steps_by_instance.indexes() {
             for earlier in self.steps_by_instance[instance].clone() {
                 for later in self.steps_by_instance[instance].clone() {

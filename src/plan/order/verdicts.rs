@@ -17,8 +17,8 @@ impl StepGraphBuilder<'_, '_> {
         for intent in &self.intents.instances {
             let claim_verdict = intent.claims.iter().find_map(|(live_claim, disposition)| match disposition {
                 ClaimDisposition::LeaveAlone(reason) => Some(InstanceVerdict::Blocked(reason.clone())),
-                ClaimDisposition::Adopt => Some(InstanceVerdict::Wait(Reason::Placed)),
-                ClaimDisposition::AwaitEvidence => Some(unclean_node_verdict(self.ctx, live_claim.node)),
+                ClaimDisposition::AdoptWhereFound => Some(InstanceVerdict::Wait(Reason::Placed)),
+                ClaimDisposition::AwaitNodeProvenOff => Some(unclean_node_verdict(self.ctx, live_claim.node)),
                 ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
             });
             let awaits_start = intent.assigned.is_some() && intent.claims.is_empty();

@@ -18,7 +18,7 @@ use hafen_model::{FenceWhen, Reason, Requires};
 impl StepGraphBuilder<'_, '_> {
     /// Makes the start or promotion of a replica wait for the stop or demotion of another replica, if the clone's
     /// limits allow no additional one.
-    pub(super) fn add_limit_edges(&mut self) {
+    pub(super) fn add_clone_limit_edges(&mut self) {
         let ctx = self.ctx;
         for resource in ctx.resources.indexes() {
             if ctx.resources[resource].clone.is_none() || self.steps_by_resource[resource].is_empty() {
@@ -29,7 +29,8 @@ impl StepGraphBuilder<'_, '_> {
             let mut steps = self.steps_of(resource);
             steps.sort_by_key(|step| step.node);
             let stops: Vec<InstanceStep> = steps.iter().filter(|step| step.kind == StepKind::Stop).cloned().collect();
-            let demotions: Vec<InstanceStep> = steps.iter().filter(|step| self.ends_promotion(step)).cloned().collect();
+            let demotions: Vec<InstanceStep> =
+                steps.iter().filter(|step| self.stops_or_demotes_promoted_replica(step)).cloned().collect();
             for later in steps {
                 let (predecessors, waits_for_all_nodes) = match later.kind {
                     StepKind::Start => {
@@ -55,7 +56,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Whether a step stops or demotes a replica that may be promoted.
-    fn ends_promotion(&self, step: &InstanceStep) -> bool {
+    fn stops_or_demotes_promoted_replica(&self, step: &InstanceStep) -> bool {
         let mut claims = self.intents.instances[step.instance].claims.iter();
         matches!(step.kind, StepKind::Stop | StepKind::Demote)
             && claims.any(|(live_claim, _)| live_claim.node == step.node && live_claim.claim.may_be_promoted())
@@ -66,7 +67,7 @@ impl StepGraphBuilder<'_, '_> {
     fn at_instance_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let Some(clone) = resource_info.clone else { return true };
-        let predates_clone = !self.ctx.quirks.has(Quirk::IgnoresStartDefinition)
+        let predates_clone = !self.ctx.quirks.has(Quirk::IgnoresDefinitionUsedAtStart)
             && resource_info.claims.iter().any(|live_claim| live_claim.key.instance.number.is_none());
         predates_clone || resource_info.claims.len() >= self.ctx.clones[clone].max_instances
     }
@@ -97,7 +98,7 @@ impl StepGraphBuilder<'_, '_> {
             for &node in &ctx.resources[resource].unprobed_nodes {
                 for start in &starts {
                     // For Pacemaker, an instance that already has a claim does not wait for probes.
-                    let skips_probes = ctx.quirks.has(Quirk::NothingIsUnknown)
+                    let skips_probes = ctx.quirks.has(Quirk::AssumesPendingActionsSucceed)
                         && !self.intents.instances[start.instance].claims.is_empty();
                     if start.kind != StepKind::Promote
                         && !skips_probes
@@ -107,7 +108,7 @@ impl StepGraphBuilder<'_, '_> {
                     }
                 }
             }
-            self.wait_for_claims(resource, &starts);
+            self.wait_for_conflicting_claims(resource, &starts);
         }
     }
 
@@ -122,7 +123,7 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
             // For Pacemaker the node is fenced first, so there is nothing to probe.
-            NodeAvailability::Suspect if self.ctx.quirks.has(Quirk::NothingIsUnknown) => {}
+            NodeAvailability::Suspect if self.ctx.quirks.has(Quirk::AssumesPendingActionsSucceed) => {}
             NodeAvailability::Suspect => self.wait_for_fencing(node, start),
             NodeAvailability::Joining => {
                 self.block_step(start, InstanceVerdict::Wait(Reason::NotProbed { node: node_info.id.clone() }))
@@ -133,7 +134,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Makes starts wait for conflicting claims that no step ends: those on unclean nodes, and those that the planner
     /// leaves alone. Also blocks starts that lack the quorum, fencing or a supported feature.
-    pub(super) fn wait_for_claims(&mut self, resource: ResourceIdx, starts: &[InstanceStep]) {
+    pub(super) fn wait_for_conflicting_claims(&mut self, resource: ResourceIdx, starts: &[InstanceStep]) {
         let ctx = self.ctx;
         let intents = self.intents;
         let resource_info = &ctx.resources[resource];
@@ -145,10 +146,10 @@ impl StepGraphBuilder<'_, '_> {
             .flat_map(|instance| intents.instances[*instance].claims.iter().map(move |claim| (*instance, claim)));
         let unstoppable_claims: Vec<(InstanceIdx, &(LiveClaim<'_>, ClaimDisposition))> = claims
             .filter(|(_, (_, disposition))| {
-                matches!(disposition, ClaimDisposition::AwaitEvidence | ClaimDisposition::LeaveAlone(_))
+                matches!(disposition, ClaimDisposition::AwaitNodeProvenOff | ClaimDisposition::LeaveAlone(_))
             })
             .collect();
-        let unfenced_reason = self.unfenced_node_reason(resource);
+        let unfenced_reason = self.unfenceable_node_block_reason(resource);
         let is_frozen_by_quorum_loss = ctx.is_frozen_by_quorum_loss(resource);
         for start in starts {
             // An instance that holds a claim is already counted in the limit.
@@ -175,11 +176,11 @@ impl StepGraphBuilder<'_, '_> {
                     continue;
                 }
                 match disposition {
-                    ClaimDisposition::AwaitEvidence => self.wait_for_fencing(live_claim.node, start.vertex),
+                    ClaimDisposition::AwaitNodeProvenOff => self.wait_for_fencing(live_claim.node, start.vertex),
                     ClaimDisposition::LeaveAlone(reason) => {
                         self.block_step(start.vertex, InstanceVerdict::Blocked(reason.clone()))
                     }
-                    ClaimDisposition::Stay | ClaimDisposition::Stop(_) | ClaimDisposition::Adopt => {}
+                    ClaimDisposition::Stay | ClaimDisposition::Stop(_) | ClaimDisposition::AdoptWhereFound => {}
                 }
             }
             if let Some(reason) = &unfenced_reason {
@@ -203,7 +204,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Why a resource that requires fencing cannot start. With `fencing.when: Always`, every lost node must be proven
     /// off first, whatever ran there. Returns the reason if that is impossible for some node.
-    pub(super) fn unfenced_node_reason(&self, resource: ResourceIdx) -> Option<Reason> {
+    pub(super) fn unfenceable_node_block_reason(&self, resource: ResourceIdx) -> Option<Reason> {
         let fencing = &self.ctx.spec.cluster.fencing;
         let requires_fencing =
             matches!(self.ctx.resources[resource].spec.requires, Requires::Fencing | Requires::Unfencing);

@@ -12,7 +12,7 @@ const REMOTE_HOST_PENALTY: i64 = 10_000;
 impl Placer<'_, '_> {
     /// For each bundle replica that has no node, adds the replica's connection resource to the load of some node. The
     /// connection does not start, but Pacemaker counts it too, and the load breaks ties between nodes.
-    pub fn reserve_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
+    pub fn count_load_of_unplaced_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
         let Some(connection) = self.ctx.clones[clone].connection else { return };
         for number in 0..self.ctx.clones[clone].max_instances as u32 {
             if instances.iter().any(|instance| instance.number == Some(number) && instance.node.is_some()) {
@@ -42,7 +42,7 @@ impl Placer<'_, '_> {
 /// Makes a container prefer cluster nodes, because no connection into it can be made from a remote node.
 pub fn penalize_remote_hosts(ctx: &PlanContext<'_>, scores: &mut NodeScores) {
     for (node, node_info) in ctx.nodes.iter_enumerated() {
-        if node_info.remote_access.is_some() {
+        if node_info.remote_node_access.is_some() {
             scores[node] += Score::new(-REMOTE_HOST_PENALTY);
         }
     }

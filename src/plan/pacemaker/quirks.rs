@@ -17,36 +17,36 @@ pub enum Quirk {
     NegativeScoreBans,
     /// Running instances reserve no capacity: whichever resource is placed first takes it. Large resources are not
     /// placed first.
-    NoReservations,
+    NoCapacityReservations,
     /// The first members of a group start even if later members cannot. So constraints on later members do not affect
     /// the first ones.
-    PartialGroups,
+    GroupsMayStartPartially,
     /// Colocations apply by kind and name of their resources, not by strength.
-    ColocationsByName,
+    ColocationsSortedByName,
     /// Each replica of a clone is scored and placed separately. It also counts separately for colocated resources.
-    PerInstanceScores,
+    ReplicasScoredSeparately,
     /// Colocated resources pass their location preferences on by Pacemaker's rules, which also round scaled scores
     /// differently.
-    DependantPreferences,
+    ColocatedPreferenceScaling,
     /// Colocations of the promoted role also affect where replicas run, and whether they may be promoted.
-    PromotionColocations,
+    PromotedColocationsAffectPlacement,
 
     /// A live migration is planned as a stop and a start, and one that has begun always goes on.
-    MigrationAsMove,
+    MigrationPlannedAsStopStart,
     /// The planner never waits for an unknown outcome: a start that has begun counts as successful, and a lost node
     /// needs no probe.
-    NothingIsUnknown,
+    AssumesPendingActionsSucceed,
     /// Failed instances count as active, and all instances of a resource that is active twice are treated alike.
-    MultipleActiveAsWhole,
+    MultipleActiveAffectsAllInstances,
     /// Restarts spread along order constraints by Pacemaker's rules. For example, even the first start of a resource
     /// restarts the resources that require it.
     RestartPropagation,
     /// It does not matter whether an instance was started as a clone, as promotable, or as a systemd unit.
-    IgnoresStartDefinition,
+    IgnoresDefinitionUsedAtStart,
     /// Only active, managed resources are sticky. The committed assignment is ignored, so there is no drift either.
     StickyOnlyWhileActive,
     /// A colocation with the promoted role implies no order.
-    NoImpliedOrders,
+    NoOrderFromPromotedColocation,
 
     /// A resource that is migrating sticks to neither node. Applies only in a preview with `scoring: Pacemaker`.
     NotStickyWhileMigrating,
@@ -56,38 +56,38 @@ pub enum Quirk {
 #[derive(Debug, Clone, Copy)]
 pub struct Quirks {
     uses_pacemaker_scoring: bool,
-    is_preview: bool,
+    is_transition_preview: bool,
 }
 
 impl Quirks {
     /// The quirks with which a cluster runs this spec.
     pub fn for_cluster(spec: &Spec) -> Self {
-        Self { uses_pacemaker_scoring: spec.cluster.scoring == Scoring::Pacemaker, is_preview: false }
+        Self { uses_pacemaker_scoring: spec.cluster.scoring == Scoring::Pacemaker, is_transition_preview: false }
     }
 
     /// The quirks for a preview of what Pacemaker would do.
-    pub fn for_preview(spec: &Spec) -> Self {
-        Self { is_preview: true, ..Self::for_cluster(spec) }
+    pub fn for_transition_preview(spec: &Spec) -> Self {
+        Self { is_transition_preview: true, ..Self::for_cluster(spec) }
     }
 
     #[inline(always)]
     pub fn has(self, quirk: Quirk) -> bool {
         match quirk {
             Quirk::NegativeScoreBans
-            | Quirk::NoReservations
-            | Quirk::PartialGroups
-            | Quirk::ColocationsByName
-            | Quirk::PerInstanceScores
-            | Quirk::DependantPreferences
-            | Quirk::PromotionColocations => self.uses_pacemaker_scoring,
-            Quirk::MigrationAsMove
-            | Quirk::NothingIsUnknown
-            | Quirk::MultipleActiveAsWhole
+            | Quirk::NoCapacityReservations
+            | Quirk::GroupsMayStartPartially
+            | Quirk::ColocationsSortedByName
+            | Quirk::ReplicasScoredSeparately
+            | Quirk::ColocatedPreferenceScaling
+            | Quirk::PromotedColocationsAffectPlacement => self.uses_pacemaker_scoring,
+            Quirk::MigrationPlannedAsStopStart
+            | Quirk::AssumesPendingActionsSucceed
+            | Quirk::MultipleActiveAffectsAllInstances
             | Quirk::RestartPropagation
-            | Quirk::IgnoresStartDefinition
+            | Quirk::IgnoresDefinitionUsedAtStart
             | Quirk::StickyOnlyWhileActive
-            | Quirk::NoImpliedOrders => self.is_preview,
-            Quirk::NotStickyWhileMigrating => self.is_preview && self.uses_pacemaker_scoring,
+            | Quirk::NoOrderFromPromotedColocation => self.is_transition_preview,
+            Quirk::NotStickyWhileMigrating => self.is_transition_preview && self.uses_pacemaker_scoring,
         }
     }
 }

@@ -38,19 +38,19 @@ const RECONNECT_INTERVAL_PARAM: &str = "reconnect_interval";
 
 /// How a remote node is reached.
 #[derive(Debug, Clone, Copy)]
-pub struct RemoteAccess {
+pub struct RemoteNodeAccess {
     /// The connection resource; None: it is not in the spec any more.
     pub connection: Option<ResourceIdx>,
     /// For a Pacemaker guest node: the container resource that it runs inside.
     pub container: Option<ResourceIdx>,
     /// Whether the guest node's container has stopped or will stop, which ends everything on the guest node.
-    pub is_container_reset: bool,
+    pub is_container_stopping: bool,
 }
 
 /// What is known of a remote node before anything is placed.
-struct RemoteStatus {
+struct RemoteNodeStatus {
     node: NodeIdx,
-    access: RemoteAccess,
+    access: RemoteNodeAccess,
     /// Whether the node's connection resource runs without a failure. For a guest node, its container must do so too.
     is_connected: bool,
     /// Whether a managed resource has a claim on the node.
@@ -65,35 +65,35 @@ struct RemoteStatus {
 pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
     mark_containers_to_restart(ctx);
     let remote_nodes: Vec<NodeIdx> =
-        ctx.nodes.indexes().filter(|node| ctx.nodes[*node].remote_access.is_some()).collect();
+        ctx.nodes.indexes().filter(|node| ctx.nodes[*node].remote_node_access.is_some()).collect();
     if remote_nodes.is_empty() {
         return;
     }
     if ctx.state.is_from_live_cluster() {
         // In a running cluster hafen cannot start anything on remote nodes.
         for node in remote_nodes {
-            ctx.nodes[node].unavailability.get_or_insert(UnavailableReason::Unconnected);
+            ctx.nodes[node].unavailability.get_or_insert(UnavailableReason::RemoteNodeDisconnected);
         }
         return;
     }
     let has_claims = nodes_with_claims(ctx);
-    let statuses: Vec<RemoteStatus> =
+    let statuses: Vec<RemoteNodeStatus> =
         remote_nodes.into_iter().filter_map(|node| remote_status(ctx, node, has_claims[node])).collect();
     for status in &statuses {
-        apply_failures(ctx, status);
+        apply_remote_node_failures(ctx, status);
         let node_info = &mut ctx.nodes[status.node];
         if node_info.unavailability.is_none() {
-            node_info.unavailability = Some(UnavailableReason::Unconnected);
+            node_info.unavailability = Some(UnavailableReason::RemoteNodeDisconnected);
         }
     }
     let will_connect_flags = connections_that_will_run(ctx, &statuses);
     for (status, will_connect) in statuses.iter().zip(will_connect_flags) {
-        set_availability(ctx, status, will_connect);
+        set_remote_node_availability(ctx, status, will_connect);
     }
     let nodes = &ctx.nodes;
     for resource_info in &mut ctx.resources {
         resource_info.unprobed_nodes.retain(|node| {
-            nodes[*node].remote_access.is_none() || nodes[*node].availability != NodeAvailability::Absent
+            nodes[*node].remote_node_access.is_none() || nodes[*node].availability != NodeAvailability::Absent
         });
     }
 }
@@ -102,11 +102,13 @@ pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
 fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
     for clone in &ctx.clones {
         let container = clone.connection.and_then(|connection| ctx.resources[connection].container);
-        let Some((container, inner_resource)) = container.zip(clone.inner_resource) else { continue };
+        let Some((container, resource_inside_container)) = container.zip(clone.resource_inside_container) else {
+            continue;
+        };
         // Find the replicas whose inner resource has a failure that requires fencing. The node to fence is the guest
         // node inside the container, so the container restarts instead.
 
-        let instance_numbers: Vec<Option<u32>> = ctx.resources[inner_resource]
+        let instance_numbers: Vec<Option<u32>> = ctx.resources[resource_inside_container]
             .claims
             .iter()
             .filter(|live_claim| live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence))
@@ -137,12 +139,12 @@ fn nodes_with_claims(ctx: &PlanContext<'_>) -> IndexVec<NodeIdx, bool> {
 }
 
 /// Collects what is known about a remote node. None: the node is not remote, or has no entry in the state.
-fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Option<RemoteStatus> {
+fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Option<RemoteNodeStatus> {
     let node_info = &ctx.nodes[node];
-    let access = node_info.remote_access?;
+    let access = node_info.remote_node_access?;
     let node_state = node_info.state?;
     let mut status =
-        RemoteStatus { node, access, is_connected: false, has_claims, is_lost: false, is_proven_off: false };
+        RemoteNodeStatus { node, access, is_connected: false, has_claims, is_lost: false, is_proven_off: false };
     let Some(connection) = access.connection else {
         // The node was removed from the spec with its connection. It exists as long as that connection runs.
         let name = node_info.document.and_then(|document| document.connection.as_ref());
@@ -167,13 +169,13 @@ fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Opti
         let is_ending = container_info.claims.iter().any(|live_claim| {
             live_claim.claim.failure.is_some() || (was_connected && ctx.nodes[live_claim.node].is_unclean())
         });
-        status.access.is_container_reset = container_info.is_managed
+        status.access.is_container_stopping = container_info.is_managed
             && (is_ending || must_restart || (has_claims && !status.is_connected) || has_fencing_failure);
     } else {
         status.is_proven_off = node_state.fenced_boots.contains(&node_state.incarnation.boot);
         status.has_claims = has_claims && !status.is_proven_off;
         let connection_broke =
-            failures_on_clean_nodes(ctx, connection).any(|failure| has_claims || is_disconnect(failure));
+            failures_on_clean_nodes(ctx, connection).any(|failure| has_claims || failed_after_connecting(failure));
         // If fencing is disabled, the node does not count as lost, because connecting again is the only way to recover
         // it.
         status.is_lost = connection_info.is_managed
@@ -196,17 +198,17 @@ fn failures_on_clean_nodes<'a>(ctx: &PlanContext<'a>, resource: ResourceIdx) -> 
 }
 
 /// Whether a connection failed after it was established.
-fn is_disconnect(failure: &ClaimFailure) -> bool {
+fn failed_after_connecting(failure: &ClaimFailure) -> bool {
     !matches!(failure.action, ActionKind::Start | ActionKind::Probe)
 }
 
 /// Applies the consequences of failures and shutdowns before the connections are placed.
-fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
+fn apply_remote_node_failures(ctx: &mut PlanContext<'_>, status: &RemoteNodeStatus) {
     let id = ctx.nodes[status.node].id.clone();
-    ctx.nodes[status.node].remote_access = Some(status.access);
+    ctx.nodes[status.node].remote_node_access = Some(status.access);
     // Do not reconnect to a node that is being shut down.
-    let is_shutting_down = ctx.nodes[status.node].evacuating_override() == Some(&OverrideKind::Shutdown);
-    if status.access.is_container_reset
+    let is_shutting_down = ctx.nodes[status.node].node_evacuation_override() == Some(&OverrideKind::Shutdown);
+    if status.access.is_container_stopping
         && let Some(container) = status.access.container
     {
         ctx.resources[container].instances_to_restart.push(None);
@@ -216,8 +218,10 @@ fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
     {
         let resource_info = &mut ctx.resources[connection];
 
-        let has_failed =
-            resource_info.claims.iter().any(|live_claim| live_claim.claim.failure.as_ref().is_some_and(is_disconnect));
+        let has_failed = resource_info
+            .claims
+            .iter()
+            .any(|live_claim| live_claim.claim.failure.as_ref().is_some_and(failed_after_connecting));
         let delays_reconnect =
             resource_info.spec.params.get(RECONNECT_INTERVAL_PARAM).is_some_and(|interval| interval.trim() != "0");
         if has_failed && delays_reconnect {
@@ -229,28 +233,28 @@ fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
 }
 
 /// Whether the connection of each node is going to run.
-fn connections_that_will_run(ctx: &PlanContext<'_>, statuses: &[RemoteStatus]) -> Vec<bool> {
+fn connections_that_will_run(ctx: &PlanContext<'_>, statuses: &[RemoteNodeStatus]) -> Vec<bool> {
     let mut placer = Placer::new(ctx, None);
     placer.place_connections();
     statuses
         .iter()
-        .map(|status| status.access.connection.is_some_and(|connection| will_run(&placer, connection)))
+        .map(|status| status.access.connection.is_some_and(|connection| connection_will_run(&placer, connection)))
         .collect()
 }
 
-fn will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool {
+fn connection_will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool {
     let ctx = placer.ctx;
     let has_failed =
         ctx.resources[connection].claims.first().is_some_and(|live_claim| live_claim.claim.failure.is_some());
     // Having a node does not prove that the connection runs: a pinned instance keeps its node even if it has failed or
     // the node is lost.
-    placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| {
+    placer.placements[ctx.placement_unit_of[connection]].iter().flatten().any(|instance| {
         instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_pinned && has_failed)
     })
 }
 
 /// Whether a remote node may still run resources, and cannot be reached to find out.
-fn remains_unreachable(ctx: &PlanContext<'_>, status: &RemoteStatus, will_connect: bool) -> bool {
+fn remains_unreachable(ctx: &PlanContext<'_>, status: &RemoteNodeStatus, will_connect: bool) -> bool {
     let Some(connection) = status.access.connection else { return false };
     if status.access.container.is_some() {
         return false;
@@ -272,12 +276,12 @@ fn remains_unreachable(ctx: &PlanContext<'_>, status: &RemoteStatus, will_connec
     status.has_claims || has_failed || has_unprobed_resources
 }
 
-fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_connect: bool) {
+fn set_remote_node_availability(ctx: &mut PlanContext<'_>, status: &RemoteNodeStatus, will_connect: bool) {
     let depends_on_connection =
-        matches!(ctx.nodes[status.node].unavailability, Some(UnavailableReason::Unconnected) | None);
+        matches!(ctx.nodes[status.node].unavailability, Some(UnavailableReason::RemoteNodeDisconnected) | None);
     let availability = if remains_unreachable(ctx, status, will_connect) {
         NodeAvailability::Suspect
-    } else if will_connect || status.is_connected || (status.access.is_container_reset && status.has_claims) {
+    } else if will_connect || status.is_connected || (status.access.is_container_stopping && status.has_claims) {
         NodeAvailability::Online
     } else {
         NodeAvailability::Absent
@@ -289,7 +293,7 @@ fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_conne
     }
     node_info.unavailability = match availability {
         NodeAvailability::Online if will_connect && depends_on_connection => None,
-        NodeAvailability::Online if depends_on_connection => Some(UnavailableReason::Unconnected),
+        NodeAvailability::Online if depends_on_connection => Some(UnavailableReason::RemoteNodeDisconnected),
         NodeAvailability::Suspect | NodeAvailability::Joining | NodeAvailability::Absent if depends_on_connection => {
             Some(UnavailableReason::NotOnline(availability))
         }
@@ -303,10 +307,10 @@ impl PlanContext<'_> {
     /// The Pacemaker guest nodes that this plan proves off by stopping their container or fencing its host.
     pub fn guest_nodes_being_reset(&self) -> impl Iterator<Item = NodeIdx> {
         self.nodes.indexes().filter(|node| {
-            let Some(access) = self.nodes[*node].remote_access else { return false };
+            let Some(access) = self.nodes[*node].remote_node_access else { return false };
             let container_claims = access.container.into_iter().flat_map(|container| &self.resources[container].claims);
             let mut hosts = container_claims.map(|live_claim| &self.nodes[live_claim.node]);
-            access.is_container_reset
+            access.is_container_stopping
                 && hosts.all(|host| !host.is_unclean() || host.fence_method == FenceMethod::Device)
         })
     }
@@ -316,8 +320,8 @@ impl PlanContext<'_> {
     pub fn bundle_replicas_being_reset(&self) -> Vec<NodeId> {
         let mut reset_nodes = Vec::new();
         for clone_info in &self.clones {
-            let (Some((name, bundle)), Some(connection), Some(inner_resource)) =
-                (clone_info.bundle, clone_info.connection, clone_info.inner_resource)
+            let (Some((name, bundle)), Some(connection), Some(resource_inside_container)) =
+                (clone_info.bundle, clone_info.connection, clone_info.resource_inside_container)
             else {
                 continue;
             };
@@ -338,7 +342,8 @@ impl PlanContext<'_> {
                         live_claim.claim.failure.is_some() || must_restart
                     }
                 });
-                let container_is_gone = claims.is_empty() && !self.claims_of(inner_resource, Some(number)).is_empty();
+                let container_is_gone =
+                    claims.is_empty() && !self.claims_of(resource_inside_container, Some(number)).is_empty();
                 if container_is_gone || is_ending {
                     reset_nodes.push(NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, number)));
                 }
@@ -349,9 +354,11 @@ impl PlanContext<'_> {
 
     /// Whether restarting the container resolves a failure for which the claim's node would otherwise be fenced.
     pub fn is_fixed_by_container_restart(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
-        let is_inner_resource =
-            self.resources[resource].clone.is_some_and(|clone| self.clones[clone].inner_resource == Some(resource));
-        is_inner_resource || self.nodes[live_claim.node].remote_access.is_some_and(|access| access.is_container_reset)
+        let is_inner_resource = self.resources[resource]
+            .clone
+            .is_some_and(|clone| self.clones[clone].resource_inside_container == Some(resource));
+        is_inner_resource
+            || self.nodes[live_claim.node].remote_node_access.is_some_and(|access| access.is_container_stopping)
     }
 
     /// Whether this instance must restart because something inside it failed.

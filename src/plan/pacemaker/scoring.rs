@@ -3,12 +3,12 @@
 //!
 //! They were derived from Pacemaker's results, by `make conformance-random`.
 
-use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, UnitIdx};
+use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::Placer;
-use crate::place::placer::preferences::{ColocationWalk, PreferenceUse};
+use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use crate::place::placer::primaries::{ColocationFilter, ColocationPass};
 use hafen_model::{ResourceId, Score, Spec};
 
@@ -16,21 +16,21 @@ use hafen_model::{ResourceId, Score, Spec};
 pub fn sort_colocations_by_name(
     ctx: &PlanContext<'_>,
     colocations: &IndexVec<ColocationIdx, ColocationEdge<'_>>,
-    primary_edges: &mut IndexVec<UnitIdx, Vec<ColocationIdx>>,
-    dependant_edges: &mut IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    colocations_as_dependant: &mut IndexVec<PlacementUnitIdx, Vec<ColocationIdx>>,
+    colocations_of_dependants: &mut IndexVec<PlacementUnitIdx, Vec<ColocationIdx>>,
 ) {
-    for edges in primary_edges {
+    for edges in colocations_as_dependant {
         edges.sort_by_key(|edge| {
             let colocation = &colocations[*edge];
-            (colocation.priority_sort_key(ctx), name_sort_key(ctx, colocation))
+            (colocation.priority_sort_key(ctx), colocation_name_sort_key(ctx, colocation))
         });
     }
-    for edges in dependant_edges {
+    for edges in colocations_of_dependants {
         edges.sort_by_key(|edge| {
             let colocation = &colocations[*edge];
             // Colocations with a whole group apply after colocations with only its first member.
-            let names @ [_, (primary_kind, _)] = name_sort_key(ctx, colocation);
-            (colocation.priority_sort_key(ctx), primary_kind == ResourceKind::Group, names)
+            let names @ [_, (colocated_with_kind, _)] = colocation_name_sort_key(ctx, colocation);
+            (colocation.priority_sort_key(ctx), colocated_with_kind == ResourceKind::Group, names)
         });
     }
 }
@@ -45,15 +45,15 @@ enum ResourceKind {
 }
 
 /// The sort key of a colocation: the kind and name of its dependant, then the kind and name of its `with` resource.
-fn name_sort_key<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> [(ResourceKind, &'a str); 2] {
+fn colocation_name_sort_key<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> [(ResourceKind, &'a str); 2] {
     let names = match edge.name.and_then(|name| ctx.spec.colocations.get(name)) {
         Some(colocation) => [&colocation.resource.resource, &colocation.with.resource],
-        None => [unit_name(ctx, edge.dependant), unit_name(ctx, edge.primary)],
+        None => [unit_name(ctx, edge.dependant), unit_name(ctx, edge.colocated_with)],
     };
     names.map(|name| (resource_kind(ctx.spec, name), name.as_str()))
 }
 
-fn unit_name<'a>(ctx: &PlanContext<'a>, unit: UnitIdx) -> &'a ResourceId {
+fn unit_name<'a>(ctx: &PlanContext<'a>, unit: PlacementUnitIdx) -> &'a ResourceId {
     match ctx.units[unit] {
         PlacementUnit::Clone(clone) => ctx.clones[clone].id,
         PlacementUnit::Primitive(resource) => ctx.resources[resource].id,
@@ -72,7 +72,7 @@ fn resource_kind(spec: &Spec, name: &ResourceId) -> ResourceKind {
 /// The order in which Pacemaker applies the colocations of a placement unit. Usually there is a single pass, whatever
 /// their strength. For the first member of a group, the preferences of the later members apply before advisory
 /// colocations.
-pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: UnitIdx) -> &'static [ColocationPass] {
+pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: PlacementUnitIdx) -> &'static [ColocationPass] {
     if let PlacementUnit::Primitive(resource) = ctx.units[unit]
         && ctx.resources[resource].position_in_group == 0
         && ctx.resources[resource].group.is_some_and(|group| ctx.members(group).len() > 1)
@@ -88,9 +88,8 @@ pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: UnitIdx) -> &'stat
 /// Whether Pacemaker lets a colocation of the promoted role also decide where the replicas run. If it has the choice,
 /// Pacemaker avoids nodes where a replica could not be promoted.
 pub fn promotion_colocation_affects_placement(ctx: &PlanContext<'_>, colocation: &ColocationEdge<'_>) -> bool {
-    let primary_is_clone =
-        matches!(ctx.units[colocation.primary], PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
-    colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone)
+    let with_resource_is_clone = matches!(ctx.units[colocation.colocated_with], PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
+    colocation.score < Score::ZERO || (colocation.score.is_infinite() && with_resource_is_clone)
 }
 
 /// Multiplies a score by `factor` and rounds as Pacemaker does. If a non-zero score would round to zero, the result is
@@ -106,20 +105,25 @@ impl Placer<'_, '_> {
     ///
     /// The replicas count in the order in which they were placed. A replica without a node lowers the score of every
     /// node. If the dependant is an interleaved clone, only the replica on its best node counts.
-    pub fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Option<Vec<NodeScores>> {
+    pub fn per_replica_score_deltas(
+        &self,
+        colocation: &ColocationEdge<'_>,
+        scores: &NodeScores,
+    ) -> Option<Vec<NodeScores>> {
         let ctx = self.ctx;
-        let PlacementUnit::Clone(primary) = ctx.units[colocation.primary] else { return None };
-        if colocation.score.is_infinite() || colocation.primary_role.is_some() || colocation.node_label.is_some() {
+        let PlacementUnit::Clone(colocated_with) = ctx.units[colocation.colocated_with] else { return None };
+        if colocation.score.is_infinite() || colocation.colocated_with_role.is_some() || colocation.node_label.is_some()
+        {
             return None;
         }
-        let satisfying_nodes = self.nodes_satisfying(colocation);
-        let mut nodes = self.clone_node_order[colocation.primary].clone();
+        let satisfying_nodes = self.nodes_satisfying_colocation(colocation);
+        let mut nodes = self.replica_nodes_in_placement_order[colocation.colocated_with].clone();
         nodes.retain(|node| satisfying_nodes[*node]);
         let mut unplaced_count = 0;
         if matches!(ctx.units[colocation.dependant], PlacementUnit::Clone(clone) if ctx.clones[clone].spec.interleave) {
             nodes = Vec::from_iter(nodes.into_iter().min_by(|a, b| self.compare_nodes(*a, *b, scores, None)));
         } else if colocation.score > Score::ZERO {
-            unplaced_count = ctx.clones[primary].max_instances.saturating_sub(nodes.len());
+            unplaced_count = ctx.clones[colocated_with].max_instances.saturating_sub(nodes.len());
         }
         let mut deltas_per_replica = Vec::new();
         for node in nodes {
@@ -135,16 +139,22 @@ impl Placer<'_, '_> {
 
     /// What the resources that are colocated with a clone add to its promotion score on each node. Only their positive
     /// preferences count.
-    pub fn promotion_scores_from_dependants(&self, unit: UnitIdx) -> NodeScores {
+    pub fn promotion_scores_from_dependants(&self, unit: PlacementUnitIdx) -> NodeScores {
         let mut promotion_scores = self.ctx.zero_scores();
-        for &edge in &self.dependant_edges[unit] {
+        for &edge in &self.colocations_of_dependants[unit] {
             let colocation = &self.colocations[edge];
             if !self.counts_dependant_preferences(colocation) {
                 continue;
             }
             let mut preferences = self.ctx.zero_scores();
             let mut walk = ColocationWalk::new(unit);
-            self.add_preferences(PreferenceUse::Ranking, colocation, colocation.factor(), &mut preferences, &mut walk);
+            self.add_colocated_preferences(
+                ColocatedPreferenceEffect::Ranking,
+                colocation,
+                colocation.factor(),
+                &mut preferences,
+                &mut walk,
+            );
             for (sum, preference) in promotion_scores.iter_mut().zip(preferences) {
                 *sum += preference.max(Score::ZERO);
             }
@@ -154,7 +164,7 @@ impl Placer<'_, '_> {
 
     /// Applies the colocations again before the next replica is placed. Pacemaker ignores a colocation that would ban
     /// all free nodes, and the free nodes change with each replica.
-    pub fn rescore_free_nodes(&mut self, unit: UnitIdx, free_node_scores: NodeScores) -> NodeScores {
+    pub fn rescore_free_nodes(&mut self, unit: PlacementUnitIdx, free_node_scores: NodeScores) -> NodeScores {
         let trace = self.trace.take();
         let mut scores = self.combined_scores(unit, free_node_scores);
         self.trace = trace;
@@ -168,14 +178,14 @@ impl Placer<'_, '_> {
 
     /// Whether `unit` is an interleaved clone that must stay apart from another clone. In Pacemaker all its replicas
     /// then avoid the same single node.
-    pub fn is_interleaved_and_anti_colocated(&self, unit: UnitIdx) -> bool {
+    pub fn is_interleaved_and_anti_colocated(&self, unit: PlacementUnitIdx) -> bool {
         let units = &self.ctx.units;
-        let mut colocations = self.primary_edges[unit].iter().map(|edge| &self.colocations[*edge]);
+        let mut colocations = self.colocations_as_dependant[unit].iter().map(|edge| &self.colocations[*edge]);
         matches!(units[unit], PlacementUnit::Clone(clone) if self.ctx.clones[clone].spec.interleave)
             && colocations.any(|colocation| {
                 colocation.score.is_never()
                     && colocation.dependant_role.is_none()
-                    && matches!(units[colocation.primary], PlacementUnit::Clone(_))
+                    && matches!(units[colocation.colocated_with], PlacementUnit::Clone(_))
             })
     }
 
@@ -208,34 +218,36 @@ impl Placer<'_, '_> {
         is_satisfied: bool,
         has_agent_score: bool,
     ) -> Score {
-        let primary_is_clone = matches!(self.ctx.units[colocation.primary], PlacementUnit::Clone(_));
-        let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::NothingIsUnknown);
+        let with_resource_is_clone = matches!(self.ctx.units[colocation.colocated_with], PlacementUnit::Clone(_));
+        let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
         if colocation.score.is_infinite() {
             if !is_satisfied {
                 return Score::NEVER;
             }
-            return if may_promote && !primary_is_clone { Score::INFINITY } else { Score::ZERO };
+            return if may_promote && !with_resource_is_clone { Score::INFINITY } else { Score::ZERO };
         }
-        let has_spare_nodes = match self.ctx.units[colocation.dependant] {
-            PlacementUnit::Clone(clone) => self.has_spare_nodes(clone),
+        let has_more_nodes_than_replicas = match self.ctx.units[colocation.dependant] {
+            PlacementUnit::Clone(clone) => self.has_more_nodes_than_replicas(clone),
             PlacementUnit::Primitive(_) => false,
         };
-        let direct_score = if is_satisfied && has_spare_nodes && may_promote { colocation.score } else { Score::ZERO };
-        if has_agent_score { direct_score + self.primary_suitability(colocation, node) } else { direct_score }
+        let direct_score =
+            if is_satisfied && has_more_nodes_than_replicas && may_promote { colocation.score } else { Score::ZERO };
+        if has_agent_score { direct_score + self.score_from_colocated_resource(colocation, node) } else { direct_score }
     }
 
     /// The score that a colocation's `with` resource gives to `node`, scaled by the colocation. If the `with` resource
     /// is a group, the scores of its later members are added unscaled.
-    fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
+    fn score_from_colocated_resource(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
         let ctx = self.ctx;
-        let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {
-            (PlacementUnit::Primitive(_), Some(group)) => ctx.members(group),
-            (PlacementUnit::Primitive(_) | PlacementUnit::Clone(_), _) => vec![colocation.primary_resource],
-        };
+        let members =
+            match (ctx.units[colocation.colocated_with], ctx.resources[colocation.colocated_with_resource].group) {
+                (PlacementUnit::Primitive(_), Some(group)) => ctx.members(group),
+                (PlacementUnit::Primitive(_) | PlacementUnit::Clone(_), _) => vec![colocation.colocated_with_resource],
+            };
         let mut sum = Score::ZERO;
         for (position, member) in members.into_iter().enumerate() {
             let factor = if position == 0 { colocation.factor() } else { 1.0 };
-            if let Some(&score) = self.final_scores[ctx.unit_of_resource[member]].get(node) {
+            if let Some(&score) = self.final_scores[ctx.placement_unit_of[member]].get(node) {
                 sum += self.scale_preference(score, factor);
             }
         }

@@ -13,8 +13,8 @@
 
 use crate::index::{IndexVec, ResourceIdx, StepIdx};
 use crate::order::graph::{Graph, StepKind};
-use crate::order::order_with_context;
-use crate::pacemaker::names::{DisplayNames, InstanceDisplay};
+use crate::order::order_steps_with_context;
+use crate::pacemaker::names::{DisplayNames, InstanceOutputNames};
 use crate::pacemaker::quirks::Quirks;
 use crate::pacemaker::sequence::{SequencedEntry, sequence_entries};
 use crate::place::assign::{ProposedAssignment, assign_with_context};
@@ -127,7 +127,7 @@ pub enum TransitionOp {
 /// Plans once and follows that plan to its end.
 pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     let mut ctx = PlanContext::new(spec, state);
-    ctx.quirks = Quirks::for_preview(spec);
+    ctx.quirks = Quirks::for_transition_preview(spec);
     let assignment = assign_with_context(&ctx);
     // Commit into a state that holds only the assignment. Nothing else changes, and cloning the whole state would be
     // expensive.
@@ -138,9 +138,9 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     let mut fenced = nodes_to_fence(&ctx, &assignment.placements);
     fenced.extend(ctx.guest_nodes_being_reset().map(|node| ctx.nodes[node].id.clone()));
     fenced.extend(ctx.bundle_replicas_being_reset());
-    let graph = order_with_context(&ctx);
+    let graph = order_steps_with_context(&ctx);
     let blocked = graph.transitively_blocked_steps();
-    let requirements = start_requirements(&ctx);
+    let requirements = resources_required_for_start(&ctx);
     let mut plan = TransitionPlan { ctx: &ctx, requirements, fenced: &fenced, instances: BTreeMap::new() };
     for (key, claim) in &state.claims {
         plan.instances.entry(&key.instance).or_default().claims.push((key, claim));
@@ -233,7 +233,7 @@ impl InstanceTransition<'_> {
         claim.phase == Phase::Stopping && self.claims.len() > 1
     }
 
-    fn key_in_phase(&self, phase: Phase) -> Option<&ClaimKey> {
+    fn claim_key_in_phase(&self, phase: Phase) -> Option<&ClaimKey> {
         self.claims.iter().find(|(_, claim)| claim.phase == phase).map(|(key, _)| *key)
     }
 }
@@ -243,17 +243,17 @@ impl TransitionPlan<'_, '_> {
         let mut roles: BTreeMap<String, BTreeMap<NodeId, Vec<Role>>> = BTreeMap::new();
         let mut actions = Vec::new();
         let mut reasons = Vec::new();
-        let mut entry_by_step = self.fence_entries(graph);
+        let mut entry_by_step = self.entry_indexes_of_fencings(graph);
         let names = DisplayNames::new(self.ctx.spec);
         for (id, instance) in &self.instances {
-            let display = names.display_of(id, self.is_globally_unique(id));
+            let display = names.instance_display(id, self.is_globally_unique(id));
             let is_promotable = self.is_promotable(id) && display.has_role;
-            if let Some(name) = &display.placement_name {
+            if let Some(name) = &display.name_in_placements {
                 for (node, role) in self.final_placements(instance, is_promotable) {
                     roles.entry(name.clone()).or_default().entry(node).or_default().push(role);
                 }
             }
-            for action in self.actions(&display.action_name, is_promotable, instance) {
+            for action in self.actions(&display.name_in_actions, is_promotable, instance) {
                 let steps: Vec<&PlannedStep<'_>> = instance.steps_of(&action).collect();
                 let Some(action) = action_for_display(action, &display) else { continue };
                 let entry = self.fenced.len() + actions.len();
@@ -286,7 +286,7 @@ impl TransitionPlan<'_, '_> {
     }
 
     /// Maps each fencing step to the index of its node in `fenced`.
-    fn fence_entries(&self, graph: &Graph) -> BTreeMap<StepIdx, usize> {
+    fn entry_indexes_of_fencings(&self, graph: &Graph) -> BTreeMap<StepIdx, usize> {
         let mut entries = BTreeMap::new();
         for (vertex, step) in graph.indexed_steps() {
             if let StepKind::Fence { node } = &step.kind
@@ -336,15 +336,15 @@ impl TransitionPlan<'_, '_> {
             if !self.claim_ends(instance, key) && migration_source != Some(&key.node) {
                 placements.push((
                     key.node.clone(),
-                    self.role_after(instance, &key.node, current_role_of(claim), initial_role),
+                    self.role_after_transition(instance, &key.node, current_role_of(claim), initial_role),
                 ));
             }
         }
         if let Some(start) = instance.planned_start().filter(|start| !start.is_blocked) {
-            let role = if self.promoted_by_next_plan(instance, start.node) {
+            let role = if self.is_promotion_left_to_next_plan(instance, start.node) {
                 initial_role
             } else {
-                self.role_after(instance, start.node, initial_role, initial_role)
+                self.role_after_transition(instance, start.node, initial_role, initial_role)
             };
             placements.push((start.node.clone(), role));
         }
@@ -353,7 +353,7 @@ impl TransitionPlan<'_, '_> {
 
     /// Whether a promoted replica restarts only because a resource that it requires does. Pacemaker then promotes it
     /// again only in the next plan.
-    fn promoted_by_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
+    fn is_promotion_left_to_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
         let ctx = self.ctx;
         if ctx.spec.cluster.scoring != Scoring::Pacemaker || self.fenced.contains(node) {
             return false;
@@ -368,7 +368,7 @@ impl TransitionPlan<'_, '_> {
     }
 
     /// The role of an instance on a node at the end of the plan. A demotion leads to `initial_role`.
-    fn role_after(
+    fn role_after_transition(
         &self,
         instance: &InstanceTransition<'_>,
         node: &NodeId,
@@ -394,8 +394,8 @@ impl TransitionPlan<'_, '_> {
 
     /// The source and target node of a live migration that an earlier plan began and that this plan lets finish.
     fn ongoing_migration<'i>(&self, instance: &'i InstanceTransition<'_>) -> Option<(&'i NodeId, &'i NodeId)> {
-        let from = instance.key_in_phase(Phase::MigratingTo)?;
-        let to = instance.key_in_phase(Phase::MigratingFrom)?;
+        let from = instance.claim_key_in_phase(Phase::MigratingTo)?;
+        let to = instance.claim_key_in_phase(Phase::MigratingFrom)?;
         (!self.claim_ends(instance, from) && !self.claim_ends(instance, to)).then_some((&from.node, &to.node))
     }
 
@@ -455,7 +455,7 @@ impl TransitionPlan<'_, '_> {
             }
             if let Some(start) = start {
                 let action = TransitionAction::new(TransitionOp::Start, name, None, Some(start.node));
-                let to_role = Some(self.role_after(instance, start.node, initial_role, initial_role));
+                let to_role = Some(self.role_after_transition(instance, start.node, initial_role, initial_role));
                 actions.push(TransitionAction { to_role, blocked: true, ..action });
             }
         }
@@ -467,10 +467,11 @@ impl TransitionPlan<'_, '_> {
                 let action = TransitionAction::new(TransitionOp::Stop, name, Some(&key.node), None);
                 actions.push(TransitionAction { blocked: true, ..action });
             }
-            if let Some(op) = in_place_op(instance, key, claim) {
+            if let Some(op) = role_change_or_reload_op(instance, key, claim) {
                 let mut action = TransitionAction::new(op, name, Some(&key.node), Some(&key.node));
                 action.from_role = Some(current_role_of(claim));
-                action.to_role = Some(self.role_after(instance, &key.node, current_role_of(claim), initial_role));
+                action.to_role =
+                    Some(self.role_after_transition(instance, &key.node, current_role_of(claim), initial_role));
                 actions.push(action);
             }
         }
@@ -499,7 +500,7 @@ impl TransitionPlan<'_, '_> {
             Some(claim_on_target) if !is_multiply_active => Some(claim_on_target),
             Some(_) | None => ending_claims.first(),
         };
-        let final_role = self.role_after(instance, node, initial_role, initial_role);
+        let final_role = self.role_after_transition(instance, node, initial_role, initial_role);
         let op = match source_claim {
             Some(_) if self.can_migrate(instance, &mut Vec::new()) => TransitionOp::Migrate,
             None if final_role == Role::Promoted => TransitionOp::Promote,
@@ -521,10 +522,10 @@ impl TransitionPlan<'_, '_> {
 }
 
 /// Rewrites an action for output; None: the action is left out.
-fn action_for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Option<TransitionAction> {
-    if let Some(inner_node) = &display.inner_node {
+fn action_for_display(mut action: TransitionAction, display: &InstanceOutputNames) -> Option<TransitionAction> {
+    if let Some(bundle_guest_node) = &display.bundle_guest_node {
         for node in [&mut action.from, &mut action.to].into_iter().flatten() {
-            node.clone_from(inner_node);
+            node.clone_from(bundle_guest_node);
         }
     }
     if !display.has_role {
@@ -545,7 +546,7 @@ fn action_for_display(mut action: TransitionAction, display: &InstanceDisplay) -
 }
 
 /// The promotion, demotion or reload of an instance that keeps running on its node, if one is planned.
-fn in_place_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim) -> Option<TransitionOp> {
+fn role_change_or_reload_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim) -> Option<TransitionOp> {
     // A step that is already under way is not part of this plan.
     let promotes = instance.performs_step(&StepKind::Promote, &key.node) && claim.phase != Phase::Promoting;
     let demotes = instance.performs_step(&StepKind::Demote, &key.node) && claim.role == Role::Promoted;
@@ -576,14 +577,14 @@ fn current_role_of(claim: &Claim) -> Role {
 }
 
 /// For each resource: the required resources whose restart or move would keep it from migrating live.
-fn start_requirements(ctx: &PlanContext<'_>) -> IndexVec<ResourceIdx, Vec<ResourceIdx>> {
+fn resources_required_for_start(ctx: &PlanContext<'_>) -> IndexVec<ResourceIdx, Vec<ResourceIdx>> {
     let mut requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>> = IndexVec::filled(Vec::new(), ctx.resources.len());
     let ordered_names: BTreeSet<&ResourceId> = ctx.spec.orders.values().map(|order| &order.then.resource).collect();
     for ordering in order_edges(ctx) {
         let then = &ctx.resources[ordering.then];
         // In Pacemaker, a resource that a whole group requires does not keep the group's members from migrating.
         let is_implied_by_group =
-            then.group.is_some() && !ordering.is_between_named_primitives && !ordered_names.contains(then.id);
+            then.group.is_some() && !ordering.names_primitives_directly && !ordered_names.contains(then.id);
         let is_ignored = is_implied_by_group && ctx.spec.cluster.scoring == Scoring::Pacemaker;
         if ordering.then_action == OrderAction::Start && ordering.is_requirement() && !is_ignored {
             requirements[ordering.then].push(ordering.first);

@@ -13,12 +13,12 @@ use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
-use crate::place::fencing::{FenceDecision, awaited_nodes, decide_fencing, unclean_node_verdict};
+use crate::place::fencing::{FenceDecision, decide_fencing, nodes_to_prove_off, unclean_node_verdict};
 use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::requirements::{PlacedPredecessors, preconditions};
 use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
-use hafen_state::{AssignChange, AssignedPlacement, Assignment, Phase, State};
+use hafen_state::{AssignedPlacement, Assignment, AssignmentChange, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of [`assign`]: the node and role of every instance, and the nodes to fence. It is not committed yet.
@@ -45,24 +45,24 @@ pub fn assign_with_context(ctx: &PlanContext<'_>) -> ProposedAssignment {
     let placer = solve_placement(ctx, &orderings, None);
     let placements = collect_placements(&placer, &orderings);
     let fence_decisions = decide_fencing(ctx, &placements);
-    let awaited_nodes = awaited_nodes(ctx, &placements);
+    let nodes_to_prove_off = nodes_to_prove_off(ctx, &placements);
     let verdicts = collect_verdicts(&placer, &placements);
-    ProposedAssignment { placements, fence: fence_decisions, awaited: awaited_nodes, verdicts }
+    ProposedAssignment { placements, fence: fence_decisions, awaited: nodes_to_prove_off, verdicts }
 }
 
 impl ProposedAssignment {
     /// The differences from the committed assignment, for `Command::Assign`.
-    pub fn changes(&self, state: &State) -> Vec<AssignChange> {
-        let mut changes: Vec<AssignChange> = self
+    pub fn changes(&self, state: &State) -> Vec<AssignmentChange> {
+        let mut changes: Vec<AssignmentChange> = self
             .placements
             .iter()
             .filter(|(id, assigned)| {
                 !is_same_placement(state.assignment.get(id).map(|committed| &committed.to), assigned.as_ref())
             })
-            .map(|(id, assigned)| AssignChange { instance: id.clone(), to: assigned.clone() })
+            .map(|(id, assigned)| AssignmentChange { instance: id.clone(), to: assigned.clone() })
             .collect();
         let removed_instances = state.assignment.keys().filter(|id| !self.placements.contains_key(id));
-        changes.extend(removed_instances.map(|id| AssignChange { instance: id.clone(), to: None }));
+        changes.extend(removed_instances.map(|id| AssignmentChange { instance: id.clone(), to: None }));
         changes
     }
 
@@ -143,8 +143,9 @@ fn node_of_member(
         return None;
     }
     let node = instance.node?;
-    let is_connection = ctx.resources[member].clone.is_some_and(|clone| ctx.clones[clone].connection == Some(member));
-    Some(if is_connection { instance.connection_node.unwrap_or(node) } else { node })
+    let is_remote_connection_resource =
+        ctx.resources[member].clone.is_some_and(|clone| ctx.clones[clone].connection == Some(member));
+    Some(if is_remote_connection_resource { instance.connection_node.unwrap_or(node) } else { node })
 }
 
 fn role_of(ctx: &PlanContext<'_>, resource: ResourceIdx, instance: &PlacedInstance) -> Role {
@@ -188,7 +189,7 @@ fn collect_verdicts(
     for live_claim in &ctx.orphan_claims {
         let lost_node_verdict = lost_claim_verdict(ctx, live_claim);
         let is_left_alone =
-            ctx.state.is_unmanaged_under(ctx.spec, &live_claim.key.instance.resource, &live_claim.key.node);
+            ctx.state.is_unmanaged_in_spec(ctx.spec, &live_claim.key.instance.resource, &live_claim.key.node);
         let verdict = if is_left_alone { InstanceVerdict::Blocked(Reason::Unmanaged) } else { InstanceVerdict::Act };
         verdicts.insert(live_claim.key.instance.clone(), lost_node_verdict.unwrap_or(verdict));
     }

@@ -9,11 +9,11 @@
 //!
 //! Without capacities and strategies this module has no effect.
 
-use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::placer::Placer;
 use crate::place::placer::preferences::ColocationWalk;
-use crate::place::reservations::{CapacityAmounts, add_amounts};
+use crate::place::reservations::{CapacityAmounts, add_capacity_amounts};
 use crate::place::score::{ScoreSource, add_scores, visit_score_parts};
 use hafen_model::{Placement, Score};
 use std::cmp::Reverse;
@@ -43,7 +43,7 @@ impl<'a> Placer<'_, 'a> {
     /// The largest unit comes first. Units of equal size are sorted by the score of their current node, highest first.
     /// With `scoring: Pacemaker` the size is ignored. Remaining ties are broken by the scores of all nodes, compared in
     /// order of node name (with `Balanced`: from the emptiest node on).
-    pub fn capacity_sort_key(&self, unit: UnitIdx) -> Vec<Reverse<Score>> {
+    pub fn capacity_sort_key(&self, unit: PlacementUnitIdx) -> Vec<Reverse<Score>> {
         let ctx = self.ctx;
         if ctx.spec.cluster.placement == Placement::Spread {
             return Vec::new();
@@ -54,14 +54,14 @@ impl<'a> Placer<'_, 'a> {
             Some(group) if ctx.resources[first_member].clone.is_none() => ctx.members(group),
             Some(_) | None => vec![first_member],
         };
-        let scores = self.sorting_scores(members.last().copied().unwrap_or(first_member));
+        let scores = self.scores_for_capacity_sort(members.last().copied().unwrap_or(first_member));
         let mut nodes: Vec<NodeIdx> = ctx.nodes.indexes().collect();
         if ctx.spec.cluster.placement == Placement::Balanced {
             nodes.sort_by_cached_key(|node| self.count_emptier_nodes(*node));
         }
         let mut key = Vec::with_capacity(nodes.len() + 2);
-        if !ctx.quirks.has(Quirk::NoReservations) {
-            key.push(Reverse(self.capacity_share(unit)));
+        if !ctx.quirks.has(Quirk::NoCapacityReservations) {
+            key.push(Reverse(self.share_of_cluster_capacity(unit)));
         }
         key.push(Reverse(self.current_node_score(&members, &scores)));
         key.extend(nodes.into_iter().map(|node| Reverse(scores[node])));
@@ -81,12 +81,12 @@ impl<'a> Placer<'_, 'a> {
 
     /// The share of the cluster's capacity that a placement unit needs together with everything that must run with it,
     /// in millionths. If it needs several kinds of capacity, such as CPU and memory, the largest share counts.
-    fn capacity_share(&self, unit: UnitIdx) -> Score {
+    fn share_of_cluster_capacity(&self, unit: PlacementUnitIdx) -> Score {
         if !self.ctx.uses_capacity {
             return Score::ZERO;
         }
         let mut largest_share = None;
-        for (kind, amount) in self.total_demand(&self.colocated_units(unit, ColocationSearchScope::Unplaced)) {
+        for (kind, amount) in self.total_capacity_demand(&self.colocated_units(unit, ColocationSearchScope::Unplaced)) {
             let total_capacity: i128 =
                 self.ctx.nodes.iter().map(|node_info| i128::from(node_info.capacity(kind))).sum();
             let share = i128::from(amount) * i128::from(Score::INFINITY.value()) / total_capacity.max(1);
@@ -98,34 +98,41 @@ impl<'a> Placer<'_, 'a> {
     /// The node scores of a resource for [`Self::capacity_sort_key`]. They are its own scores plus the scaled scores of
     /// the resources that it is colocated with. The bans of unavailable nodes are left out of its own scores, but not
     /// out of the scores of those other resources.
-    fn sorting_scores(&self, resource: ResourceIdx) -> NodeScores {
+    fn scores_for_capacity_sort(&self, resource: ResourceIdx) -> NodeScores {
         let mut scores = self.ctx.zero_scores();
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if !matches!(source, ScoreSource::Unavailable(_)) {
                 scores[node] += delta;
             }
         });
-        let unit = self.ctx.unit_of_resource[resource];
-        self.add_scaled_primaries(unit, 1.0, &mut scores, &mut ColocationWalk::new(unit));
+        let unit = self.ctx.placement_unit_of[resource];
+        self.add_scores_of_followed_units(unit, 1.0, &mut scores, &mut ColocationWalk::new(unit));
         scores
     }
 
     /// Adds the scores of the placement units that `unit` is colocated with, and follows their colocations recursively.
     /// Skips an addition that would ban every node.
-    fn add_scaled_primaries(&self, unit: UnitIdx, factor: f64, scores: &mut NodeScores, walk: &mut ColocationWalk) {
-        for colocation in self.primary_edges[unit].iter().map(|colocation| self.colocations[*colocation]) {
-            if !self.counts_dependant_preferences(&colocation) || !walk.try_enter(colocation.primary) {
+    fn add_scores_of_followed_units(
+        &self,
+        unit: PlacementUnitIdx,
+        factor: f64,
+        scores: &mut NodeScores,
+        walk: &mut ColocationWalk,
+    ) {
+        for colocation in self.colocations_as_dependant[unit].iter().map(|colocation| self.colocations[*colocation]) {
+            if !self.counts_dependant_preferences(&colocation) || !walk.try_enter(colocation.colocated_with) {
                 continue;
             }
             let factor = factor * colocation.factor();
-            let primary_scores = self.unit_base_scores(colocation.primary);
+            let colocated_scores = self.unit_base_scores(colocation.colocated_with);
             let mut next_scores = scores.clone();
             for (node, score) in next_scores.iter_enumerated_mut() {
-                *score += self.scale_preference(self.score_by_label(&colocation, &primary_scores, node), factor);
+                *score += self
+                    .scale_preference(self.best_score_with_same_label(&colocation, &colocated_scores, node), factor);
             }
             if self.has_allowed_node(&next_scores) || !self.has_allowed_node(scores) {
                 *scores = next_scores;
-                self.add_scaled_primaries(colocation.primary, factor, scores, walk);
+                self.add_scores_of_followed_units(colocation.colocated_with, factor, scores, walk);
             }
             walk.leave();
         }
@@ -133,16 +140,16 @@ impl<'a> Placer<'_, 'a> {
 
     /// Bans the nodes that lack room for a placement unit together with everything that must run with it. For a clone,
     /// one replica counts. If that would ban every node, only the unit's first member must fit.
-    pub fn capacity_bans(&self, unit: UnitIdx, scores: &NodeScores) -> CapacityBans {
+    pub fn capacity_bans(&self, unit: PlacementUnitIdx, scores: &NodeScores) -> CapacityBans {
         let colocated_units = self.colocated_units(unit, ColocationSearchScope::Unplaced);
-        let total_demand = self.total_demand(&colocated_units);
-        let deltas = self.ban_full_nodes(&total_demand, &colocated_units);
+        let total_capacity_demand = self.total_capacity_demand(&colocated_units);
+        let deltas = self.ban_full_nodes(&total_capacity_demand, &colocated_units);
         if self.has_allowed_node(&add_scores(scores, &deltas)) {
             return CapacityBans { deltas, emptiest_node: None };
         }
         let first_member = self.ctx.first_member_of_unit(unit);
         let own_demand = first_member.into_iter().flat_map(|member| self.ctx.utilization(member)).collect();
-        let emptiest_node = if total_demand.is_empty() {
+        let emptiest_node = if total_capacity_demand.is_empty() {
             None
         } else {
             self.allowed_nodes(scores).min_by_key(|node| self.count_emptier_nodes(*node))
@@ -151,11 +158,11 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Bans the nodes that are too full for `demand`. What `own_units` have reserved counts as free.
-    fn ban_full_nodes(&self, demand: &CapacityAmounts<'a>, own_units: &[UnitIdx]) -> NodeScores {
-        let reserved_by_own_units = self.reservations.amounts_of_units(self.ctx, own_units);
+    fn ban_full_nodes(&self, demand: &CapacityAmounts<'a>, own_units: &[PlacementUnitIdx]) -> NodeScores {
+        let reserved_by_own_units = self.reservations.capacity_reserved_by_units(self.ctx, own_units);
         let mut deltas = self.ctx.zero_scores();
         for (node, delta) in deltas.iter_enumerated_mut() {
-            if !self.demand_fits(demand, node, reserved_by_own_units.get(&node)) {
+            if !self.has_capacity_for_demand(demand, node, reserved_by_own_units.get(&node)) {
                 *delta = Score::NEVER;
             }
         }
@@ -164,7 +171,7 @@ impl<'a> Placer<'_, 'a> {
 
     /// Records whether a placement unit has an instance that fits on no node. `scores` are the unit's scores before
     /// full nodes were banned.
-    pub fn record_capacity_shortage(&mut self, unit: UnitIdx, scores: &NodeScores, lacks_capacity: bool) {
+    pub fn record_capacity_shortage(&mut self, unit: PlacementUnitIdx, scores: &NodeScores, lacks_capacity: bool) {
         self.capacity_shortages.remove(&unit);
         if lacks_capacity && self.has_allowed_node(scores) {
             let nodes = self.allowed_nodes(scores).collect();
@@ -177,7 +184,7 @@ impl<'a> Placer<'_, 'a> {
         let other_nodes = self.ctx.nodes.indexes();
         other_nodes
             .filter(|other| {
-                self.count_kinds_with_more_free(*other, node) > self.count_kinds_with_more_free(node, *other)
+                self.count_capacity_kinds_more_free(*other, node) > self.count_capacity_kinds_more_free(node, *other)
             })
             .count()
     }
@@ -185,47 +192,50 @@ impl<'a> Placer<'_, 'a> {
     /// Whether a node has room for one more resource.
     pub fn has_capacity_for(&self, resource: ResourceIdx, node: NodeIdx) -> bool {
         let demand: CapacityAmounts<'a> = self.ctx.utilization(resource).collect();
-        self.demand_fits(&demand, node, None)
+        self.has_capacity_for_demand(&demand, node, None)
     }
 
     /// For how many kinds of capacity node `a` has more left than node `b`.
-    pub fn count_kinds_with_more_free(&self, a: NodeIdx, b: NodeIdx) -> usize {
+    pub fn count_capacity_kinds_more_free(&self, a: NodeIdx, b: NodeIdx) -> usize {
         let documents = [a, b].into_iter().filter_map(|node| self.ctx.nodes[node].document);
         let kinds: BTreeSet<&String> = documents.flat_map(|document| document.capacity.keys()).collect();
-        kinds.into_iter().filter(|kind| self.free_amount(a, kind) > self.free_amount(b, kind)).count()
+        kinds
+            .into_iter()
+            .filter(|kind| self.free_capacity_of_kind(a, kind) > self.free_capacity_of_kind(b, kind))
+            .count()
     }
 
-    fn free_amount(&self, node: NodeIdx, kind: &str) -> i64 {
-        self.ctx.nodes[node].capacity(kind).saturating_sub(self.used_amount(node, kind))
+    fn free_capacity_of_kind(&self, node: NodeIdx, kind: &str) -> i64 {
+        self.ctx.nodes[node].capacity(kind).saturating_sub(self.used_capacity_of_kind(node, kind))
     }
 
-    fn used_amount(&self, node: NodeIdx, kind: &str) -> i64 {
+    fn used_capacity_of_kind(&self, node: NodeIdx, kind: &str) -> i64 {
         self.used_capacity[node].get(kind).copied().unwrap_or(0)
     }
 
     /// How much capacity one replica of each of these placement units needs.
-    fn total_demand(&self, units: &[UnitIdx]) -> CapacityAmounts<'a> {
+    fn total_capacity_demand(&self, units: &[PlacementUnitIdx]) -> CapacityAmounts<'a> {
         let mut demand = CapacityAmounts::new();
         for &unit in units {
             for member in self.ctx.members_of_unit(unit) {
-                add_amounts(&mut demand, self.ctx.utilization(member));
+                add_capacity_amounts(&mut demand, self.ctx.utilization(member));
             }
         }
         demand
     }
 
     /// A placement unit, and the units that must run with it.
-    pub fn colocated_units(&self, unit: UnitIdx, scope: ColocationSearchScope) -> Vec<UnitIdx> {
+    pub fn colocated_units(&self, unit: PlacementUnitIdx, scope: ColocationSearchScope) -> Vec<PlacementUnitIdx> {
         let mut units = vec![unit];
         let mut visited = BTreeSet::from([unit]);
         let mut next_index = 0;
         while let Some(&unit) = units.get(next_index) {
-            let colocations = self.primary_edges[unit]
+            let colocations = self.colocations_as_dependant[unit]
                 .iter()
-                .chain(&self.dependant_edges[unit])
+                .chain(&self.colocations_of_dependants[unit])
                 .map(|colocation| self.colocations[*colocation]);
             for colocation in colocations.filter(|colocation| colocation.score.is_infinite()) {
-                let other = if colocation.dependant == unit { colocation.primary } else { colocation.dependant };
+                let other = if colocation.dependant == unit { colocation.colocated_with } else { colocation.dependant };
                 if (scope == ColocationSearchScope::All || self.placements[other].is_none()) && visited.insert(other) {
                     units.push(other);
                 }
@@ -237,7 +247,7 @@ impl<'a> Placer<'_, 'a> {
 
     /// Whether a node has room for `demand`. Its room is the capacity that is neither used nor reserved, plus
     /// `freed_capacity`.
-    pub fn demand_fits(
+    pub fn has_capacity_for_demand(
         &self,
         demand: &CapacityAmounts<'a>,
         node: NodeIdx,
@@ -246,7 +256,7 @@ impl<'a> Placer<'_, 'a> {
         demand.iter().all(|(kind, amount)| {
             let total_capacity = self.ctx.nodes[node].capacity(kind);
             let unavailable_amount =
-                self.used_amount(node, kind).saturating_add(self.reservations.amount_on(node, kind));
+                self.used_capacity_of_kind(node, kind).saturating_add(self.reservations.reserved_amount_on(node, kind));
             let freed_capacity =
                 freed_capacity.and_then(|freed_capacity| freed_capacity.get(kind)).copied().unwrap_or(0);
             *amount <= total_capacity.saturating_sub(unavailable_amount).saturating_add(freed_capacity)

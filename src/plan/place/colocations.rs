@@ -5,26 +5,26 @@
 //!
 //! Deliberately absent: the effect of a colocation on the scores (see `placer`).
 
-use crate::index::{ColocationIdx, IndexVec, ResourceIdx, UnitIdx};
+use crate::index::{ColocationIdx, IndexVec, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use hafen_model::{Colocation, Influence, ResourceId, Role, Score};
 use std::cmp::Reverse;
 
-/// A colocation between two placement units. The `dependant` is placed relative to the unit in `primary` (Pacemaker's
-/// `rsc` and `with-rsc`).
+/// A colocation between two placement units. The `dependant` is placed relative to the unit in `colocated_with`
+/// (Pacemaker's `rsc` and `with-rsc`).
 #[derive(Debug, Clone, Copy)]
 pub struct ColocationEdge<'a> {
     /// The name of the colocation in the spec; None: a group or a container implies it.
     pub name: Option<&'a str>,
-    pub dependant: UnitIdx,
-    pub primary: UnitIdx,
+    pub dependant: PlacementUnitIdx,
+    pub colocated_with: PlacementUnitIdx,
     /// The member of the colocation's `with` side that must run. It matters for a cloned group, where one member may be
     /// down while others run.
-    pub primary_resource: ResourceIdx,
+    pub colocated_with_resource: ResourceIdx,
     pub score: Score,
     pub dependant_role: Option<Role>,
-    pub primary_role: Option<Role>,
+    pub colocated_with_role: Option<Role>,
     /// The node label or attribute by which the colocation compares nodes: any node with the same value counts as the
     /// same place. None: only the very same node counts.
     pub node_label: Option<&'a str>,
@@ -45,13 +45,13 @@ impl ColocationEdge<'_> {
 
     /// Sorts colocations: the strongest first, then by priority, then by the order of the resources' documents.
     pub fn strength_sort_key(&self, ctx: &PlanContext<'_>) -> impl Ord + use<> {
-        let ranks = [ctx.manifest_position(self.dependant), ctx.manifest_position(self.primary)];
+        let ranks = [ctx.manifest_position(self.dependant), ctx.manifest_position(self.colocated_with)];
         (Reverse(self.score.value().abs()), self.priority_sort_key(ctx), ranks)
     }
 
     /// Sorts colocations by the priority of the dependant, then by that of the `with` resource, the highest first.
     pub fn priority_sort_key(&self, ctx: &PlanContext<'_>) -> [Option<Reverse<i32>>; 2] {
-        [self.dependant, self.primary]
+        [self.dependant, self.colocated_with]
             .map(|unit| Some(Reverse(ctx.resources[ctx.first_member_of_unit(unit)?].spec.priority)))
     }
 }
@@ -62,15 +62,15 @@ impl<'a> PlanContext<'a> {
     pub fn colocation_edges(&self) -> IndexVec<ColocationIdx, ColocationEdge<'a>> {
         let mut edges = Vec::new();
         for (name, colocation) in &self.spec.colocations {
-            self.add_explicit_edges(name, colocation, &mut edges);
+            self.add_declared_colocation(name, colocation, &mut edges);
         }
-        for (contained, container) in self.containment_pairs() {
-            edges.push(self.implied_edge(contained, container, Influence::Always));
+        for (contained, container) in self.resource_container_pairs() {
+            edges.push(self.implied_colocation(contained, container, Influence::Always));
         }
         for group in self.spec.groups.keys() {
             for pair in self.members(group).windows(2) {
                 if self.resources[pair[0]].clone.is_none() {
-                    edges.push(self.implied_edge(pair[1], pair[0], self.resources[pair[1]].spec.influence));
+                    edges.push(self.implied_colocation(pair[1], pair[0], self.resources[pair[1]].spec.influence));
                 }
             }
         }
@@ -78,17 +78,17 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Adds the edges for one colocation of the spec.
-    fn add_explicit_edges(&self, name: &'a str, colocation: &'a Colocation, edges: &mut Vec<ColocationEdge<'a>>) {
+    fn add_declared_colocation(&self, name: &'a str, colocation: &'a Colocation, edges: &mut Vec<ColocationEdge<'a>>) {
         let score = colocation.strength.score(colocation.weight);
         let Some(dependant) = self.first_member_of(&colocation.resource.resource) else { return };
-        let Some(primary) = self.primary_member(&colocation.with.resource, score) else { return };
+        let Some(colocated_with) = self.member_to_colocate_with(&colocation.with.resource, score) else { return };
         let dependant_group = self.resources[dependant].group;
-        let is_within_group = dependant_group.is_some() && dependant_group == self.resources[primary].group;
+        let is_within_group = dependant_group.is_some() && dependant_group == self.resources[colocated_with].group;
         // The members of a group run together anyway.
-        let is_redundant = self.unit_of_resource[dependant] == self.unit_of_resource[primary]
+        let is_redundant = self.placement_unit_of[dependant] == self.placement_unit_of[colocated_with]
             || (is_within_group && score > Score::ZERO);
         // A colocation with a role that the `with` resource can never have is ignored.
-        let has_impossible_role = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(primary);
+        let has_impossible_role = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(colocated_with);
         if is_redundant || has_impossible_role {
             return;
         }
@@ -96,9 +96,9 @@ impl<'a> PlanContext<'a> {
             name: Some(name),
             score,
             dependant_role: colocation.resource.role,
-            primary_role: colocation.with.role,
+            colocated_with_role: colocation.with.role,
             node_label: colocation.node_label.as_deref(),
-            ..self.implied_edge(dependant, primary, colocation.influence)
+            ..self.implied_colocation(dependant, colocated_with, colocation.influence)
         };
         edges.push(edge);
 
@@ -108,61 +108,71 @@ impl<'a> PlanContext<'a> {
         }
         // A mandatory colocation of any group member also applies to the first member, so that the group stays
         // together.
-        if !self.quirks.has(Quirk::PartialGroups)
+        if !self.quirks.has(Quirk::GroupsMayStartPartially)
             && let Some(first_member) = self.first_member_of(group)
             && first_member != dependant
         {
-            edges.push(ColocationEdge { dependant: self.unit_of_resource[first_member], has_influence: false, ..edge });
+            edges.push(ColocationEdge {
+                dependant: self.placement_unit_of[first_member],
+                has_influence: false,
+                ..edge
+            });
         }
         // A mandatory colocation of a group applies to every member. The later members follow the first one, which may
         // be unmanaged and so stay on a node that violates the colocation.
         if self.spec.groups.contains_key(&colocation.resource.resource) {
             for member in self.members(&colocation.resource.resource).into_iter().skip(1) {
-                edges.push(ColocationEdge { dependant: self.unit_of_resource[member], has_influence: false, ..edge });
+                edges.push(ColocationEdge { dependant: self.placement_unit_of[member], has_influence: false, ..edge });
             }
         }
     }
 
-    /// The member of the group `primary` to which a colocation refers. It is the last member if the score is infinite,
-    /// otherwise the first.
-    fn primary_member(&self, primary: &ResourceId, score: Score) -> Option<ResourceIdx> {
+    /// The member of the group `colocated_with` to which a colocation refers. It is the last member if the score is
+    /// infinite, otherwise the first.
+    fn member_to_colocate_with(&self, colocated_with: &ResourceId, score: Score) -> Option<ResourceIdx> {
         // For Pacemaker, a replica of a cloned group counts as running as soon as its first member runs.
-        let follows_first_member = self.quirks.has(Quirk::PartialGroups) && self.spec.clones.contains_key(primary);
+        let follows_first_member =
+            self.quirks.has(Quirk::GroupsMayStartPartially) && self.spec.clones.contains_key(colocated_with);
         if score.is_infinite() && !follows_first_member {
-            self.last_member_of(primary)
+            self.last_member_of(colocated_with)
         } else {
-            self.first_member_of(primary)
+            self.first_member_of(colocated_with)
         }
     }
 
     /// The mandatory colocation that a group or a container implies.
-    fn implied_edge(&self, dependant: ResourceIdx, primary: ResourceIdx, influence: Influence) -> ColocationEdge<'a> {
+    fn implied_colocation(
+        &self,
+        dependant: ResourceIdx,
+        colocated_with: ResourceIdx,
+        influence: Influence,
+    ) -> ColocationEdge<'a> {
         ColocationEdge {
             name: None,
-            dependant: self.unit_of_resource[dependant],
-            primary: self.unit_of_resource[primary],
-            primary_resource: primary,
+            dependant: self.placement_unit_of[dependant],
+            colocated_with: self.placement_unit_of[colocated_with],
+            colocated_with_resource: colocated_with,
             score: Score::INFINITY,
             dependant_role: None,
-            primary_role: None,
+            colocated_with_role: None,
             node_label: None,
-            has_influence: self.has_influence(influence, primary),
+            has_influence: self.has_influence(influence, colocated_with),
         }
     }
 
     /// Pairs of a resource and the container that it runs inside, if they belong to different placement units.
-    pub fn containment_pairs(&self) -> impl Iterator<Item = (ResourceIdx, ResourceIdx)> {
+    pub fn resource_container_pairs(&self) -> impl Iterator<Item = (ResourceIdx, ResourceIdx)> {
         let pairs = self
             .resources
             .iter_enumerated()
             .filter_map(|(resource, resource_info)| Some((resource, resource_info.container?)));
-        pairs.filter(|(resource, container)| self.unit_of_resource[*resource] != self.unit_of_resource[*container])
+        pairs.filter(|(resource, container)| self.placement_unit_of[*resource] != self.placement_unit_of[*container])
     }
 
-    fn has_influence(&self, influence: Influence, primary: ResourceIdx) -> bool {
+    fn has_influence(&self, influence: Influence, colocated_with: ResourceIdx) -> bool {
         match influence {
             Influence::Always => true,
-            Influence::WhileStopped => self.resources[primary].claims.is_empty(),
+            Influence::WhileStopped => self.resources[colocated_with].claims.is_empty(),
         }
     }
 }

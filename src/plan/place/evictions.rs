@@ -8,34 +8,34 @@
 //! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then evicts instances from
 //! one node at a time.
 
-use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::capacity::ColocationSearchScope;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use crate::place::placer::Placer;
 use crate::place::requirements::enforce_requirements;
-use crate::place::reservations::{CapacityAmounts, Reservation, add_amounts};
+use crate::place::reservations::{CapacityAmounts, Reservation, add_capacity_amounts};
 use hafen_model::planted::{Planted, planted};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many alternative placements one plan may try. Each try costs as much as a whole plan.
-const MAX_TRIAL_PLACEMENTS: usize = 32;
+const MAX_ALTERNATIVE_PLACEMENTS: usize = 32;
 /// How often a placement may be repeated until it is stable. An instance that moves frees capacity, which may attract
 /// other instances in the next pass.
-const MAX_PLACEMENT_REPEATS: usize = 8;
+const MAX_PLACEMENT_PASSES: usize = 8;
 
 /// Places every placement unit, and revokes placements with unmet requirements. `traced_unit` is the one `explain` asks
 /// about.
 pub fn solve_placement<'w, 'a>(
     ctx: &'w PlanContext<'a>,
     orderings: &[OrderEdge],
-    traced_unit: Option<UnitIdx>,
+    traced_unit: Option<PlacementUnitIdx>,
 ) -> Placer<'w, 'a> {
-    let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_TRIAL_PLACEMENTS };
+    let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_ALTERNATIVE_PLACEMENTS };
     let placer = Placer::new(ctx, traced_unit);
-    let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoReservations);
+    let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoCapacityReservations);
     if !uses_reservations || planted(Planted::MovedServiceEvicts) {
         return search.run_placer(placer, &[]);
     }
@@ -46,32 +46,32 @@ pub fn solve_placement<'w, 'a>(
         return best_placement;
     }
     let packed = Placer::new(ctx, None).reserve_for_remaining_resources(&current_reservations);
-    let packed = search.repeat_until_stable(search.place_with(&packed), packed);
-    if packed.improves_on(&best_placement) {
+    let packed = search.repeat_until_stable(search.place_with_reservations(&packed), packed);
+    if packed.should_replace_placement(&best_placement) {
         best_placement = packed;
     }
-    while let Some(better_placement) = search.evict_for_unplaced(&best_placement) {
+    while let Some(better_placement) = search.evict_for_unplaced_instances(&best_placement) {
         best_placement = better_placement;
     }
     if best_placement.units_lacking_capacity().is_empty() {
         return best_placement;
     }
     // A placement from scratch may pack better than any change to one node.
-    let unreserved_placement = search.place_with(&[]);
-    if unreserved_placement.improves_on(&best_placement) { unreserved_placement } else { best_placement }
+    let unreserved_placement = search.place_with_reservations(&[]);
+    if unreserved_placement.should_replace_placement(&best_placement) { unreserved_placement } else { best_placement }
 }
 
-/// Searches for a placement that runs more instances by evicting some. It tries at most [`MAX_TRIAL_PLACEMENTS`]
+/// Searches for a placement that runs more instances by evicting some. It tries at most [`MAX_ALTERNATIVE_PLACEMENTS`]
 /// placements.
 struct EvictionSearch<'w, 'a, 'l> {
     ctx: &'w PlanContext<'a>,
     orderings: &'l [OrderEdge],
-    traced_unit: Option<UnitIdx>,
+    traced_unit: Option<PlacementUnitIdx>,
     tries_left: usize,
 }
 
 impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
-    fn place_with(&self, reservations: &[Reservation]) -> Placer<'w, 'a> {
+    fn place_with_reservations(&self, reservations: &[Reservation]) -> Placer<'w, 'a> {
         self.run_placer(Placer::new(self.ctx, self.traced_unit), reservations)
     }
 
@@ -85,30 +85,30 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
     /// Repeats a placement until every instance stays on the node where its capacity is reserved. This ensures that the
     /// next plan has the same result.
     fn repeat_until_stable(&self, mut placer: Placer<'w, 'a>, mut reservations: Vec<Reservation>) -> Placer<'w, 'a> {
-        for _ in 0..MAX_PLACEMENT_REPEATS {
-            let placed_reservations = placer.placed_reservations();
-            if reservations.iter().all(|reservation| placed_reservations.binary_search(reservation).is_ok()) {
+        for _ in 0..MAX_PLACEMENT_PASSES {
+            let reservations_of_placed = placer.reservations_of_placed();
+            if reservations.iter().all(|reservation| reservations_of_placed.binary_search(reservation).is_ok()) {
                 break;
             }
-            placer = self.place_with(&placed_reservations);
-            reservations = placed_reservations;
+            placer = self.place_with_reservations(&reservations_of_placed);
+            reservations = reservations_of_placed;
         }
         placer
     }
 
     /// Tries to evict instances so that a placement unit without capacity gets a node, the most important unit first.
     /// Returns a placement that runs more instances than `current_placement`, if it finds one.
-    fn evict_for_unplaced(&mut self, current_placement: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
-        let placed_reservations = current_placement.placed_reservations();
+    fn evict_for_unplaced_instances(&mut self, current_placement: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
+        let reservations_of_placed = current_placement.reservations_of_placed();
         for unit in current_placement.units_lacking_capacity() {
             let mut best_placement: Option<Placer<'w, 'a>> = None;
             for eviction in
-                current_placement.evictions_for(unit, &placed_reservations).into_iter().take(self.tries_left)
+                current_placement.evictions_for(unit, &reservations_of_placed).into_iter().take(self.tries_left)
             {
                 self.tries_left -= 1;
-                let reservations = eviction.reservations(&placed_reservations);
-                let candidate = self.repeat_until_stable(self.place_with(&reservations), reservations);
-                if candidate.improves_on(current_placement)
+                let reservations = eviction.reservations(&reservations_of_placed);
+                let candidate = self.repeat_until_stable(self.place_with_reservations(&reservations), reservations);
+                if candidate.should_replace_placement(current_placement)
                     && best_placement.as_ref().is_none_or(|best_placement| candidate.is_better_than(best_placement))
                 {
                     best_placement = Some(candidate);
@@ -129,9 +129,9 @@ struct Eviction {
 }
 
 impl Eviction {
-    fn reservations(&self, placed_reservations: &[Reservation]) -> Vec<Reservation> {
+    fn reservations(&self, reservations_of_placed: &[Reservation]) -> Vec<Reservation> {
         let staying_instances =
-            placed_reservations.iter().filter(|reservation| !self.leaving_instances.contains(reservation));
+            reservations_of_placed.iter().filter(|reservation| !self.leaving_instances.contains(reservation));
         staying_instances.chain(&self.arriving_instances).copied().collect()
     }
 }
@@ -139,19 +139,19 @@ impl Eviction {
 impl<'a> Placer<'_, 'a> {
     /// The placement units that have no node only because capacity is lacking, the most important first. Units that
     /// still wait for fencing are left out, because they need no capacity yet.
-    fn units_lacking_capacity(&self) -> Vec<UnitIdx> {
+    fn units_lacking_capacity(&self) -> Vec<PlacementUnitIdx> {
         let ctx = self.ctx;
         let mut first_members: Vec<ResourceIdx> =
             self.capacity_shortages.keys().filter_map(|unit| self.ctx.first_member_of_unit(*unit)).collect();
         first_members.retain(|first_member| !ctx.awaits_fencing(*first_member));
         first_members.sort_by_key(|first_member| {
-            (Reverse(ctx.priority(*first_member)), ctx.manifest_position(ctx.unit_of_resource[*first_member]))
+            (Reverse(ctx.priority(*first_member)), ctx.manifest_position(ctx.placement_unit_of[*first_member]))
         });
-        first_members.into_iter().map(|first_member| ctx.unit_of_resource[first_member]).collect()
+        first_members.into_iter().map(|first_member| ctx.placement_unit_of[first_member]).collect()
     }
 
     /// The ways to make room for a placement unit on one node, those with the fewest leaving instances first.
-    fn evictions_for(&self, unit: UnitIdx, placed_reservations: &[Reservation]) -> Vec<Eviction> {
+    fn evictions_for(&self, unit: PlacementUnitIdx, reservations_of_placed: &[Reservation]) -> Vec<Eviction> {
         let ctx = self.ctx;
         let Some(priority) = self.ctx.first_member_of_unit(unit).map(|first_member| ctx.priority(first_member)) else {
             return Vec::new();
@@ -163,9 +163,9 @@ impl<'a> Placer<'_, 'a> {
         for &node in self.capacity_shortages.get(&unit).into_iter().flatten() {
             let mut arriving_instances: Vec<Reservation> =
                 members.iter().map(|&resource| Reservation { resource, node }).collect();
-            arriving_instances.retain(|reservation| placed_reservations.binary_search(reservation).is_err());
+            arriving_instances.retain(|reservation| reservations_of_placed.binary_search(reservation).is_err());
             let mut evictable_reservations: Vec<Reservation> =
-                placed_reservations.iter().filter(|reservation| reservation.node == node).copied().collect();
+                reservations_of_placed.iter().filter(|reservation| reservation.node == node).copied().collect();
             evictable_reservations.retain(|reservation| {
                 !members.contains(&reservation.resource) && self.may_evict(*reservation, priority)
             });
@@ -176,9 +176,11 @@ impl<'a> Placer<'_, 'a> {
                     ctx.total_utilization(reservation.resource),
                 )
             });
-            for leaving_instances in
-                self.sufficient_eviction_sets(&evictable_reservations, &ctx.total_amounts(&arriving_instances), node)
-            {
+            for leaving_instances in self.sufficient_eviction_sets(
+                &evictable_reservations,
+                &ctx.total_reserved_capacity(&arriving_instances),
+                node,
+            ) {
                 evictions.push(Eviction { leaving_instances, arriving_instances: arriving_instances.clone() });
             }
         }
@@ -200,8 +202,8 @@ impl<'a> Placer<'_, 'a> {
         let mut eviction_sets = Vec::new();
         let mut seen_sizes = BTreeSet::new();
         for &reservation in evictable_reservations {
-            let freed_capacity = ctx.total_amounts(&[reservation]);
-            if self.demand_fits(demand, node, Some(&freed_capacity))
+            let freed_capacity = ctx.total_reserved_capacity(&[reservation]);
+            if self.has_capacity_for_demand(demand, node, Some(&freed_capacity))
                 && seen_sizes.insert((ctx.priority(reservation.resource), freed_capacity))
             {
                 eviction_sets.push(vec![reservation]);
@@ -209,8 +211,8 @@ impl<'a> Placer<'_, 'a> {
         }
         let mut freed_capacity = CapacityAmounts::new();
         for (last_index, reservation) in evictable_reservations.iter().enumerate() {
-            add_amounts(&mut freed_capacity, ctx.utilization(reservation.resource));
-            if self.demand_fits(demand, node, Some(&freed_capacity)) {
+            add_capacity_amounts(&mut freed_capacity, ctx.utilization(reservation.resource));
+            if self.has_capacity_for_demand(demand, node, Some(&freed_capacity)) {
                 if last_index > 0 {
                     eviction_sets.push(evictable_reservations[..=last_index].to_vec());
                 }
@@ -224,7 +226,7 @@ impl<'a> Placer<'_, 'a> {
     /// priority is lower, or if the priorities are equal and another node has room for it.
     fn may_evict(&self, Reservation { resource, node }: Reservation, priority: i32) -> bool {
         let ctx = self.ctx;
-        let is_pinned = self.placements[ctx.unit_of_resource[resource]]
+        let is_pinned = self.placements[ctx.placement_unit_of[resource]]
             .iter()
             .flatten()
             .any(|instance| instance.is_pinned && instance.node == Some(node));
@@ -239,11 +241,11 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// How many instances have a node, for each priority. Instances that wait for fencing are not counted.
-    fn count_by_priority(&self) -> BTreeMap<i32, usize> {
+    fn placed_count_by_priority(&self) -> BTreeMap<i32, usize> {
         let ctx = self.ctx;
         let mut counts: BTreeMap<i32, usize> =
             ctx.resources.indexes().map(|resource| (ctx.priority(resource), 0)).collect();
-        for Reservation { resource, node } in self.placed_reservations() {
+        for Reservation { resource, node } in self.reservations_of_placed() {
             if !ctx.awaits_fencing(resource) || ctx.runs_on(resource, node) {
                 *counts.entry(ctx.priority(resource)).or_default() += 1;
             }
@@ -253,21 +255,21 @@ impl<'a> Placer<'_, 'a> {
 
     /// Whether more instances have a node than in `other`, counted from the highest priority down.
     fn places_more_instances_than(&self, other: &Self) -> bool {
-        self.count_by_priority().values().rev().gt(other.count_by_priority().values().rev())
+        self.placed_count_by_priority().values().rev().gt(other.placed_count_by_priority().values().rev())
     }
 
     /// Whether this placement should replace `other`. It must run more instances. It may stop a running instance only
     /// in favour of an instance with a higher priority.
-    fn improves_on(&self, other: &Self) -> bool {
-        let own_counts = self.count_by_priority();
-        let other_counts = other.count_by_priority();
+    fn should_replace_placement(&self, other: &Self) -> bool {
+        let own_counts = self.placed_count_by_priority();
+        let other_counts = other.placed_count_by_priority();
         let Some((gained_priority, _)) =
             own_counts.iter().rev().find(|(priority, count)| other_counts[*priority] != **count)
         else {
             return false;
         };
-        let new_counts = self.count_by_resource();
-        let old_counts = other.count_by_resource();
+        let new_counts = self.placed_count_by_resource();
+        let old_counts = other.placed_count_by_resource();
         let mut stopped_resources = new_counts
             .indexes()
             .filter(|resource| new_counts[*resource] < old_counts[*resource] && other.keeps_running(*resource));
@@ -275,9 +277,9 @@ impl<'a> Placer<'_, 'a> {
             && stopped_resources.all(|resource| self.ctx.priority(resource) < *gained_priority)
     }
 
-    fn count_by_resource(&self) -> IndexVec<ResourceIdx, usize> {
+    fn placed_count_by_resource(&self) -> IndexVec<ResourceIdx, usize> {
         let mut counts = IndexVec::filled(0, self.ctx.resources.len());
-        for Reservation { resource, .. } in self.placed_reservations() {
+        for Reservation { resource, .. } in self.reservations_of_placed() {
             counts[resource] += 1;
         }
         counts
@@ -286,19 +288,20 @@ impl<'a> Placer<'_, 'a> {
     /// Whether an instance of the resource goes on running where it is.
     fn keeps_running(&self, resource: ResourceIdx) -> bool {
         let mut nodes =
-            self.placements[self.ctx.unit_of_resource[resource]].iter().flatten().filter_map(|instance| instance.node);
+            self.placements[self.ctx.placement_unit_of[resource]].iter().flatten().filter_map(|instance| instance.node);
         nodes.any(|node| self.ctx.runs_on(resource, node))
     }
 
     /// Whether this placement runs more instances than `other`, or equally many with fewer moves.
     fn is_better_than(&self, other: &Self) -> bool {
         self.places_more_instances_than(other)
-            || (!other.places_more_instances_than(self) && self.undisturbed_count() > other.undisturbed_count())
+            || (!other.places_more_instances_than(self)
+                && self.unmoved_instance_count() > other.unmoved_instance_count())
     }
 
     /// How many running instances stay where they are.
-    fn undisturbed_count(&self) -> usize {
-        self.placed_reservations()
+    fn unmoved_instance_count(&self) -> usize {
+        self.reservations_of_placed()
             .iter()
             .filter(|reservation| self.ctx.runs_on(reservation.resource, reservation.node))
             .count()
@@ -306,9 +309,12 @@ impl<'a> Placer<'_, 'a> {
 }
 
 impl<'a> PlanContext<'a> {
-    fn total_amounts(&self, reservations: &[Reservation]) -> CapacityAmounts<'a> {
+    fn total_reserved_capacity(&self, reservations: &[Reservation]) -> CapacityAmounts<'a> {
         let mut amounts = CapacityAmounts::new();
-        add_amounts(&mut amounts, reservations.iter().flat_map(|reservation| self.utilization(reservation.resource)));
+        add_capacity_amounts(
+            &mut amounts,
+            reservations.iter().flat_map(|reservation| self.utilization(reservation.resource)),
+        );
         amounts
     }
 }

@@ -21,7 +21,7 @@ use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, is_watchdog};
 use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
 use hafen_state::{
-    AssignedPlacement, ClaimKey, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope, PAUSE_BETWEEN_CYCLES_MS,
+    AssignedPlacement, ClaimKey, FENCING_RETRY_PAUSE_MS, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,30 +51,31 @@ pub fn decide_fencing(
     if !ctx.nodes.iter().any(NodeInfo::needs_fence_attempt) {
         return decisions;
     }
-    let dependencies = NodeDependencies::new(ctx, placements);
-    let doubtful_devices = DoubtfulDevices::new(ctx);
+    let dependencies = ServicesDependingOnNodes::new(ctx, placements);
+    let doubtful_devices = UnreliableFenceDevices::new(ctx);
     for (node, node_info) in ctx.nodes.iter_enumerated() {
         if node_info.needs_fence_attempt()
             && let Some(reason) = fencing_reason(ctx, &dependencies, node)
         {
-            decisions.extend(next_attempt(ctx, &dependencies, &doubtful_devices, node, reason));
+            decisions.extend(next_fence_attempt(ctx, &dependencies, &doubtful_devices, node, reason));
         }
     }
     decisions
 }
 
 /// The fencing devices whose report "off" is no evidence, each with the reason.
-struct DoubtfulDevices {
-    untrusted_devices: BTreeMap<DeviceId, String>,
+struct UnreliableFenceDevices {
+    unreliable_fence_devices: BTreeMap<DeviceId, String>,
     /// The fencing devices that may switch off another node's machine. They are never used.
     shared_devices: BTreeMap<DeviceId, String>,
 }
 
-impl DoubtfulDevices {
+impl UnreliableFenceDevices {
     fn new(ctx: &PlanContext<'_>) -> Self {
-        let untrusted_devices = ctx.state.untrusted_devices();
-        let shared_devices = if untrusted_devices.is_empty() { BTreeMap::new() } else { ctx.spec.shared_devices() };
-        Self { untrusted_devices, shared_devices }
+        let unreliable_fence_devices = ctx.state.unreliable_fence_devices();
+        let shared_devices =
+            if unreliable_fence_devices.is_empty() { BTreeMap::new() } else { ctx.spec.shared_devices() };
+        Self { unreliable_fence_devices, shared_devices }
     }
 }
 
@@ -87,7 +88,7 @@ pub fn nodes_to_fence(
     if !ctx.nodes.iter().any(NodeInfo::needs_fence_attempt) {
         return nodes;
     }
-    let dependencies = NodeDependencies::new(ctx, placements);
+    let dependencies = ServicesDependingOnNodes::new(ctx, placements);
     for (node, node_info) in ctx.nodes.iter_enumerated() {
         if node_info.needs_fence_attempt() && fencing_reason(ctx, &dependencies, node).is_some() {
             nodes.insert(node_info.id.clone());
@@ -97,7 +98,7 @@ pub fn nodes_to_fence(
 }
 
 /// Silent nodes that must be proven off because something depends on them. Any kind of evidence counts.
-pub fn awaited_nodes(
+pub fn nodes_to_prove_off(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
@@ -110,7 +111,7 @@ pub fn awaited_nodes(
     if suspect_nodes.peek().is_none() {
         return awaited_node_ids;
     }
-    let dependencies = NodeDependencies::new(ctx, placements);
+    let dependencies = ServicesDependingOnNodes::new(ctx, placements);
     for (node, node_info) in suspect_nodes {
         // A node for which fencing was requested must be proven off too, even if nothing depends on it.
         let is_fencing_requested = ctx.state.fence_request_reason(node_info.id).is_some();
@@ -122,40 +123,40 @@ pub fn awaited_nodes(
 }
 
 /// For each node, the claims and starts that depend on it. They decide whether a lost node must be fenced.
-struct NodeDependencies<'a> {
+struct ServicesDependingOnNodes<'a> {
     /// For each unclean node: one of its claims that another node could take over, if it has any.
-    movable_claim: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
+    claim_that_can_fail_over: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
     /// For each node: one resource that cannot start until the node has reported whether the resource runs there.
-    waiting_resource: IndexVec<NodeIdx, Option<ResourceIdx>>,
+    resource_awaiting_probe: IndexVec<NodeIdx, Option<ResourceIdx>>,
     /// How many claims the node holds.
     claim_count: IndexVec<NodeIdx, usize>,
 }
 
-impl<'a> NodeDependencies<'a> {
+impl<'a> ServicesDependingOnNodes<'a> {
     fn new(ctx: &PlanContext<'a>, placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>) -> Self {
         let node_count = ctx.nodes.len();
         let mut dependencies = Self {
-            movable_claim: IndexVec::filled(None, node_count),
-            waiting_resource: IndexVec::filled(None, node_count),
+            claim_that_can_fail_over: IndexVec::filled(None, node_count),
+            resource_awaiting_probe: IndexVec::filled(None, node_count),
             claim_count: IndexVec::filled(0, node_count),
         };
         for (resource, resource_info) in ctx.resources.iter_enumerated() {
             for live_claim in &resource_info.claims {
                 dependencies.claim_count[live_claim.node] += 1;
-                if dependencies.movable_claim[live_claim.node].is_none()
+                if dependencies.claim_that_can_fail_over[live_claim.node].is_none()
                     && ctx.nodes[live_claim.node].is_unclean()
                     && has_other_eligible_node(ctx, resource, live_claim.node)
                 {
-                    dependencies.movable_claim[live_claim.node] = Some(live_claim.key);
+                    dependencies.claim_that_can_fail_over[live_claim.node] = Some(live_claim.key);
                 }
             }
         }
         for live_claim in &ctx.orphan_claims {
             dependencies.claim_count[live_claim.node] += 1;
         }
-        for resource in waiting_resources(ctx, placements) {
+        for resource in resources_waiting_to_start(ctx, placements) {
             for node in &ctx.resources[resource].unprobed_nodes {
-                dependencies.waiting_resource[*node].get_or_insert(resource);
+                dependencies.resource_awaiting_probe[*node].get_or_insert(resource);
             }
         }
         dependencies
@@ -163,7 +164,7 @@ impl<'a> NodeDependencies<'a> {
 }
 
 /// Why a node must be proven off; None: nothing depends on it.
-fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, node: NodeIdx) -> Option<String> {
+fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &ServicesDependingOnNodes<'_>, node: NodeIdx) -> Option<String> {
     let node_info = &ctx.nodes[node];
     if let Some(reason) = &node_info.fence_reason {
         return Some(reason.clone());
@@ -179,10 +180,10 @@ fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, no
     {
         return Some("it was proven off, but sends heartbeats".into());
     }
-    if let Some(key) = dependencies.movable_claim[node] {
+    if let Some(key) = dependencies.claim_that_can_fail_over[node] {
         return Some(format!("{}; it may run {}", suspicion_reason, key.instance));
     }
-    let resource = dependencies.waiting_resource[node]?;
+    let resource = dependencies.resource_awaiting_probe[node]?;
     Some(format!(
         "{}; {} cannot start before it is certain that it does not run there",
         suspicion_reason, ctx.resources[resource].id
@@ -190,7 +191,7 @@ fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, no
 }
 
 /// Resources with an instance that should start.
-fn waiting_resources(
+fn resources_waiting_to_start(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<ResourceIdx> {
@@ -209,10 +210,10 @@ fn waiting_resources(
 
 /// The next fencing attempt against a node. None if an attempt is still open, the pause between two rounds has not
 /// ended, or no fencing level or executor is available.
-fn next_attempt(
+fn next_fence_attempt(
     ctx: &PlanContext<'_>,
-    dependencies: &NodeDependencies<'_>,
-    doubtful_devices: &DoubtfulDevices,
+    dependencies: &ServicesDependingOnNodes<'_>,
+    doubtful_devices: &UnreliableFenceDevices,
     node: NodeIdx,
     reason: String,
 ) -> Option<FenceDecision> {
@@ -222,17 +223,17 @@ fn next_attempt(
     let boot = &state.incarnation.boot;
     let stored_document = state.document.as_deref();
     let levels = &stored_document.map(|stored_document| &stored_document.node).or(node_info.document)?.fencing;
-    let attempts: Vec<&FenceAttempt> = attempts_against(ctx, node).collect();
-    if attempts.iter().any(|attempt| is_attempt_open(ctx, attempt)) {
+    let attempts: Vec<&FenceAttempt> = fence_attempts_against(ctx, node).collect();
+    if attempts.iter().any(|attempt| is_fence_attempt_in_progress(ctx, attempt)) {
         return None;
     }
-    let level = choose_level(ctx, doubtful_devices, node, levels, &attempts)?;
+    let level = choose_fence_level(ctx, doubtful_devices, node, levels, &attempts)?;
     let failed_executor =
         attempts.iter().rev().find(|attempt| attempt.level as usize == level).map(|attempt| &attempt.executor_node);
-    let executor = choose_executor(ctx, dependencies, node, failed_executor, &levels[level])?;
+    let executor = choose_fence_executor(ctx, dependencies, node, failed_executor, &levels[level])?;
     let policy = &ctx.spec.cluster.fencing;
     let action =
-        if policy.quarantines_after(state.recent_fences(now_ms) + 1) { FencingAction::Off } else { policy.action };
+        if policy.leaves_node_off_after(state.recent_fences(now_ms) + 1) { FencingAction::Off } else { policy.action };
     Some(FenceDecision {
         node: node_info.id.clone(),
         boot: boot.clone(),
@@ -247,7 +248,10 @@ fn next_attempt(
 }
 
 /// The fencing attempts against the current boot of a node, the oldest first.
-fn attempts_against<'a>(ctx: &PlanContext<'a>, node: NodeIdx) -> impl DoubleEndedIterator<Item = &'a FenceAttempt> {
+fn fence_attempts_against<'a>(
+    ctx: &PlanContext<'a>,
+    node: NodeIdx,
+) -> impl DoubleEndedIterator<Item = &'a FenceAttempt> {
     let node_info = &ctx.nodes[node];
     let boot = node_info.state.map(|state| &state.incarnation.boot);
     ctx.state.attempts.values().filter(move |attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot)
@@ -256,30 +260,33 @@ fn attempts_against<'a>(ctx: &PlanContext<'a>, node: NodeIdx) -> impl DoubleEnde
 /// The sort key for the order in which fencing levels are tried. Levels come first if the report "off" of all their
 /// devices counts as evidence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct LevelRank {
-    is_untrusted: bool,
+struct FenceLevelRank {
+    has_unreliable_device: bool,
     level: usize,
 }
 
-impl LevelRank {
-    fn new(doubtful_devices: &DoubtfulDevices, levels: &[Vec<DeviceId>], level: usize) -> Self {
+impl FenceLevelRank {
+    fn new(doubtful_devices: &UnreliableFenceDevices, levels: &[Vec<DeviceId>], level: usize) -> Self {
         let mut devices = levels.get(level).into_iter().flatten();
-        Self { is_untrusted: devices.any(|device| doubtful_devices.untrusted_devices.contains_key(device)), level }
+        Self {
+            has_unreliable_device: devices.any(|device| doubtful_devices.unreliable_fence_devices.contains_key(device)),
+            level,
+        }
     }
 }
 
 /// The fencing level to try after `attempts`. None if no level is usable, or if all levels were tried and the pause
 /// before the next round has not ended.
-fn choose_level(
+fn choose_fence_level(
     ctx: &PlanContext<'_>,
-    doubtful_devices: &DoubtfulDevices,
+    doubtful_devices: &UnreliableFenceDevices,
     node: NodeIdx,
     levels: &[Vec<DeviceId>],
     attempts: &[&FenceAttempt],
 ) -> Option<usize> {
     let node_info = &ctx.nodes[node];
     let stored_document = node_info.state.and_then(|state| state.document.as_deref());
-    let level_under_test = tested_level(ctx, node_info.id);
+    let level_under_test = fence_level_under_test(ctx, node_info.id);
     let mut usable_levels = Vec::new();
     for (level, devices) in levels.iter().enumerate() {
         // A fencing level may have reported "off" for the node's current boot without being accepted as evidence. A
@@ -294,7 +301,7 @@ fn choose_level(
             && !has_reported_off
             && !has_shared_device
         {
-            usable_levels.push(LevelRank::new(doubtful_devices, levels, level));
+            usable_levels.push(FenceLevelRank::new(doubtful_devices, levels, level));
         }
     }
     usable_levels.sort();
@@ -308,18 +315,18 @@ fn choose_level(
     // node tries the same level at once.
     let now_ms = ctx.state.now_ms;
     let was_executor_lost = last_attempt.outcome.is_none() && now_ms < last_attempt.deadline_ms;
-    let last_rank = LevelRank::new(doubtful_devices, levels, last_attempt.level as usize);
+    let last_rank = FenceLevelRank::new(doubtful_devices, levels, last_attempt.level as usize);
     if let Some(next) =
         usable_levels.iter().find(|rank| **rank > last_rank || (was_executor_lost && **rank == last_rank))
     {
         return Some(next.level);
     }
     let ended_ms = if last_attempt.outcome.is_some() { last_attempt.ended_ms } else { last_attempt.deadline_ms };
-    (now_ms >= ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS)).then_some(first_level)
+    (now_ms >= ended_ms.saturating_add(FENCING_RETRY_PAUSE_MS)).then_some(first_level)
 }
 
 /// The fencing level of `node` that an operator has asked to test, if any.
-fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
+fn fence_level_under_test(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
     ctx.state.overrides.values().find_map(|override_entry| match (&override_entry.scope, &override_entry.kind) {
         (OverrideScope::Node(name), OverrideKind::TestFence { level }) if name == node => Some(*level as usize),
         (OverrideScope::Node(_) | OverrideScope::Resource(_) | OverrideScope::Cluster, _) => None,
@@ -339,10 +346,10 @@ pub fn unclean_node_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVer
 /// The verdict for instances on a node that is to be fenced.
 fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
     let node_info = &ctx.nodes[node];
-    let last_attempt = attempts_against(ctx, node).next_back();
+    let last_attempt = fence_attempts_against(ctx, node).next_back();
     let node = node_info.id.clone();
     if last_attempt.is_none()
-        && let Some(reason) = shared_devices_reason(ctx, node_info.id)
+        && let Some(reason) = shared_fence_device_block_reason(ctx, node_info.id)
     {
         return InstanceVerdict::Blocked(Reason::FencingFailed { node, why: reason });
     }
@@ -356,8 +363,8 @@ fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
 
 /// The reason why a node is not fenced, if each of its fencing levels has a device that may switch off another node's
 /// machine.
-fn shared_devices_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String> {
-    let doubtful_devices = DoubtfulDevices::new(ctx);
+fn shared_fence_device_block_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String> {
+    let doubtful_devices = UnreliableFenceDevices::new(ctx);
     let levels = &ctx.spec.nodes.get(node)?.fencing;
     let mut first_reason = None;
     for level in levels {
@@ -369,7 +376,7 @@ fn shared_devices_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String>
 
 /// Whether a fencing attempt may still succeed: it has no result yet, its deadline has not passed, and the node that
 /// runs its fence agents is still online and has not restarted.
-pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
+pub fn is_fence_attempt_in_progress(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
     let is_executor_online = ctx.node_indexes.get(&attempt.executor_node).is_some_and(|node| {
         let node_info = &ctx.nodes[*node];
         node_info.availability == NodeAvailability::Online
@@ -382,9 +389,9 @@ pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
 ///
 /// It is never the node to be fenced. The criteria, most important first: the node need not be fenced itself; it did
 /// not fail with this fencing level last time; its checks of these devices pass; it is no witness; it holds few claims.
-fn choose_executor(
+fn choose_fence_executor(
     ctx: &PlanContext<'_>,
-    dependencies: &NodeDependencies<'_>,
+    dependencies: &ServicesDependingOnNodes<'_>,
     victim: NodeIdx,
     failed_executor: Option<&NodeId>,
     devices: &[DeviceId],
@@ -413,19 +420,19 @@ mod tests {
     use super::*;
     use crate::assign;
     use crate::testing::TestCluster;
-    use hafen_state::SECTIONS_LEVEL;
+    use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
     use std::sync::Arc;
 
     /// The devices of the first attempt against n2, which runs db and has two levels.
     fn first_attempt_devices(change: impl FnOnce(&mut TestCluster)) -> Option<Vec<DeviceId>> {
         let mut w = TestCluster::new(&["n1", "n2", "n3"]);
         w.add_resources(&["db"]).add_running(&["db@n2"]);
-        w.state.feature_level = SECTIONS_LEVEL;
+        w.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
         let second_device = w.spec.devices["pdu-n2"].clone();
         w.spec.devices.insert("bmc-n2".into(), second_device);
         w.spec.nodes.get_mut("n2").unwrap().fencing = vec![vec!["pdu-n2".into()], vec!["bmc-n2".into()]];
         change(&mut w);
-        w.sync_document("n2");
+        w.sync_node_manifest("n2");
         w.suspect("n2");
         w.state.specs.insert(Default::default(), Arc::new(w.spec.clone()));
         let (revision, accepted_at) = (hafen_model::Revision::new("a".repeat(40)), w.state.index);

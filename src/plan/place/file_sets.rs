@@ -5,29 +5,30 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::score::ScoreSource;
 use hafen_model::{FileStatus, NodeId, Reason, ResourceId, Role, Score, Spec};
-use hafen_state::{BusyDisk, Phase, State};
+use hafen_state::{DiskBusyReason, Phase, State};
 
-/// The built-in promotion score of the last primary. A replica that has caught up gets [`IN_SYNC_SCORE`], which is 50
-/// less. So a Location with the usual weight of 100 moves the promoted role back to its node, while a small weight only
-/// chooses the first primary.
-const PRIMARY_SCORE: i64 = 100;
-const IN_SYNC_SCORE: i64 = 50;
+/// The built-in promotion score of the last primary. A replica that has caught up gets [`IN_SYNC_PROMOTION_SCORE`],
+/// which is 50 less. So a Location with the usual weight of 100 moves the promoted role back to its node, while a small
+/// weight only chooses the first primary.
+const LAST_PRIMARY_PROMOTION_SCORE: i64 = 100;
+const IN_SYNC_PROMOTION_SCORE: i64 = 50;
 /// The penalty for a node on which a resource's files are invalid. It outweighs all usual preferences, but does not ban
 /// the node.
-const INVALID_FILES_SCORE: i64 = -100_000;
+const INVALID_FILES_PENALTY: i64 = -100_000;
 
 impl<'a> PlanContext<'a> {
     /// Whether it is the turn of this claim's node to apply changed files.
     fn is_next_to_update_files(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         let resource_info = &self.resources[resource];
-        let next_node =
-            resource_info.file_update_node.get_or_init(|| self.state.next_node_for_files(self.spec, resource_info.id));
+        let next_node = resource_info
+            .next_node_to_update_files
+            .get_or_init(|| self.state.next_node_to_reload_files(self.spec, resource_info.id));
         next_node.as_ref() == Some(&live_claim.key.node)
     }
 
     /// Whether a running instance applies changed files without a restart.
     fn updates_files_in_place(&self, resource: ResourceIdx) -> bool {
-        self.resources[resource].file_set.is_some_and(|file_set| file_set.on_change.is_in_place())
+        self.resources[resource].file_set.is_some_and(|file_set| file_set.on_change.applies_without_restart())
     }
 
     pub fn must_reload_files(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
@@ -61,7 +62,7 @@ impl<'a> PlanContext<'a> {
                 .primaries
                 .get(id)
                 .is_some_and(|primary| claim.found_by_probe || claim.granted_at < primary.since)
-            && self.state.serving_primary(id).is_some()
+            && self.state.healthy_primary(id).is_some()
     }
 
     fn needs_rejoin(&self, resource: ResourceIdx, node: &NodeId) -> bool {
@@ -96,7 +97,7 @@ impl<'a> PlanContext<'a> {
         let has_data;
         if let Some(primary) = self.state.primaries.get(resource_info.id) {
             is_primary = primary.node.as_ref() == Some(node_id);
-            has_data = self.state.behind_reason(self.spec, resource_info.id, node_id).is_none();
+            has_data = self.state.replica_behind_reason(self.spec, resource_info.id, node_id).is_none();
         } else {
             is_primary = resource_info
                 .claims
@@ -105,9 +106,9 @@ impl<'a> PlanContext<'a> {
             has_data = resource_info.file_set?.promote_if.is_none();
         }
         if is_primary {
-            Some(Score::new(PRIMARY_SCORE))
+            Some(Score::new(LAST_PRIMARY_PROMOTION_SCORE))
         } else if has_data {
-            Some(Score::new(IN_SYNC_SCORE))
+            Some(Score::new(IN_SYNC_PROMOTION_SCORE))
         } else {
             None
         }
@@ -129,42 +130,49 @@ impl<'a> PlanContext<'a> {
                 if let Some(reason) = self.state.file_error(self.spec, file_set, node_info.id)
                     && resource_info.claim_on(node).is_none()
                 {
-                    sink(node, Score::new(INVALID_FILES_SCORE), ScoreSource::FilesInvalid(reason));
+                    sink(node, Score::new(INVALID_FILES_PENALTY), ScoreSource::FilesInvalid(reason));
                 }
             }
         }
     }
 
     /// Calls `sink` with a ban for each node on which the resource could damage replicated data or a guest's disks.
-    pub fn visit_data_bans(&self, resource: ResourceIdx, sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>)) {
+    pub fn visit_data_safety_bans(
+        &self,
+        resource: ResourceIdx,
+        sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
+    ) {
         let resource_info = &self.resources[resource];
         if resource_info.file_set.is_none() {
             return;
         }
-        let busy_disk = self.state.busy_disk(self.spec, resource_info.id).filter(|busy_disk| match busy_disk {
-            // If the guest that uses the disk was removed from git, it is about to release the disk, so no ban is
-            // needed.
-            BusyDisk::InUse { user, .. } => self.resource_indexes.contains_key(user),
-            BusyDisk::BeingDestroyed(_) => true,
-        });
+        let disk_busy_reason =
+            self.state.disk_busy_reason(self.spec, resource_info.id).filter(
+                |disk_busy_reason| match disk_busy_reason {
+                    // If the guest that uses the disk was removed from git, it is about to release the disk, so no ban
+                    // is needed.
+                    DiskBusyReason::InUse { user, .. } => self.resource_indexes.contains_key(user),
+                    DiskBusyReason::BeingDestroyed(_) => true,
+                },
+            );
         let guest = self.spec.guests.all.get(resource_info.id);
         for (node, node_info) in self.nodes.iter_enumerated() {
             let live_claim = resource_info.claim_on(node);
             // `rejoin` may discard the replica's data, so it runs only while a primary can supply the data again.
             if self.needs_rejoin(resource, node_info.id)
                 && !live_claim.is_some_and(|live_claim| live_claim.claim.is_running())
-                && self.state.serving_primary(resource_info.id).is_none()
+                && self.state.healthy_primary(resource_info.id).is_none()
             {
-                sink(node, Score::NEVER, ScoreSource::AwaitsPrimary);
+                sink(node, Score::NEVER, ScoreSource::RejoinAwaitsPrimary);
             }
-            if self.state.has_diverged(self.spec, resource_info.id, node_info.id) {
+            if self.state.has_replica_diverged(self.spec, resource_info.id, node_info.id) {
                 sink(node, Score::NEVER, ScoreSource::Diverged);
             }
             if live_claim.is_some() {
                 continue;
             }
-            if let Some(busy_disk) = busy_disk {
-                sink(node, Score::NEVER, ScoreSource::DiskBusy(busy_disk));
+            if let Some(disk_busy_reason) = disk_busy_reason {
+                sink(node, Score::NEVER, ScoreSource::DiskBusy(disk_busy_reason));
             }
             for disk in guest.into_iter().flat_map(|guest| guest.replicated_disks()) {
                 if let Some(problem) =

@@ -9,14 +9,16 @@
 //! Deliberately absent: the decision to fence a node. It needs the placement (see `fencing`).
 
 use crate::index::{IndexVec, NodeIdx};
-use crate::pacemaker::remote::RemoteAccess;
+use crate::pacemaker::remote::RemoteNodeAccess;
 use crate::place::context::PlanContext;
 use crate::place::reasons::override_reason;
 use crate::place::score::has_other_eligible_node;
 use hafen_model::{
     DeviceId, FenceWhen, FencingDevice, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec,
 };
-use hafen_state::{ClaimFailure, Membership, NodeDocument, NodeState, Override, OverrideKind, OverrideScope, State};
+use hafen_state::{
+    ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State, StoredNodeManifest,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the planner knows about one node.
@@ -38,7 +40,7 @@ pub struct NodeInfo<'a> {
     /// starts anywhere.
     pub can_run_resources: bool,
     /// Set for a remote node, which exists only as long as its connection runs.
-    pub remote_access: Option<RemoteAccess>,
+    pub remote_node_access: Option<RemoteNodeAccess>,
 }
 
 impl NodeInfo<'_> {
@@ -63,11 +65,11 @@ impl NodeInfo<'_> {
 
     /// Whether the node may run the connection to a remote node.
     pub fn can_host_connection(&self) -> bool {
-        self.is_available() && self.remote_access.is_none()
+        self.is_available() && self.remote_node_access.is_none()
     }
 
     /// The kind of the override that makes the node unavailable, if one does.
-    pub fn evacuating_override(&self) -> Option<&OverrideKind> {
+    pub fn node_evacuation_override(&self) -> Option<&OverrideKind> {
         match &self.unavailability {
             Some(UnavailableReason::Drained(override_entry)) => Some(&override_entry.kind),
             _ => None,
@@ -109,7 +111,7 @@ pub enum UnavailableReason<'a> {
     Maintenance,
     ToBeFenced,
     /// A remote node whose connection does not run and is not going to.
-    Unconnected,
+    RemoteNodeDisconnected,
     /// A remote node, but the resource may run only on full cluster members.
     Remote,
 }
@@ -131,9 +133,10 @@ pub enum FenceObstacle {
     FencingDisabled,
     NoDevices,
     /// No resource is managed, so fencing would protect nothing.
-    NothingManaged,
-    /// The end of the node's watchdog lease would be no evidence. The text is from [`State::lease_expiry_wait`].
-    LeaseUnusable(String),
+    NoManagedResources,
+    /// The end of the node's watchdog lease would be no evidence. The text is from
+    /// [`State::watchdog_lease_expiry_wait`].
+    WatchdogLeaseUnusable(String),
 }
 
 impl FenceObstacle {
@@ -143,8 +146,8 @@ impl FenceObstacle {
             Self::NoQuorum => "there is no quorum",
             Self::FencingDisabled => "fencing is disabled",
             Self::NoDevices => "it has no fencing devices",
-            Self::NothingManaged => "nothing is managed",
-            Self::LeaseUnusable(why) => why,
+            Self::NoManagedResources => "nothing is managed",
+            Self::WatchdogLeaseUnusable(why) => why,
         };
         Reason::NotProvenOff { node: node.clone(), why: why.to_owned() }
     }
@@ -230,10 +233,10 @@ fn classify_node<'a>(
         fence_reason: None,
         fence_method: current_fence_method(spec, state, id, availability, document),
         can_run_resources: document.is_none_or(|document| document.role.runs_resources()),
-        remote_access: document.filter(|document| document.role == NodeRole::Remote).map(|_| RemoteAccess {
+        remote_node_access: document.filter(|document| document.role == NodeRole::Remote).map(|_| RemoteNodeAccess {
             connection: None,
             container: None,
-            is_container_reset: false,
+            is_container_stopping: false,
         }),
     }
 }
@@ -256,8 +259,8 @@ fn current_fence_method(
         && availability == NodeAvailability::Suspect
         && state.is_from_live_cluster();
     // If the expiry of the watchdog lease cannot prove the node off, report that instead of waiting forever.
-    if awaits_lease && let Err(error) = state.lease_expiry_wait(id) {
-        return FenceMethod::Impossible(FenceObstacle::LeaseUnusable(error.to_string()));
+    if awaits_lease && let Err(error) = state.watchdog_lease_expiry_wait(id) {
+        return FenceMethod::Impossible(FenceObstacle::WatchdogLeaseUnusable(error.to_string()));
     }
     method
 }
@@ -292,7 +295,7 @@ fn configured_fence_method(
 }
 
 /// Whether a device of a node is its watchdog.
-pub fn is_watchdog(spec: &Spec, stored_document: Option<&NodeDocument>, device: &DeviceId) -> bool {
+pub fn is_watchdog(spec: &Spec, stored_document: Option<&StoredNodeManifest>, device: &DeviceId) -> bool {
     let stored_device = stored_document.and_then(|document| document.devices.get(device));
     stored_device.or_else(|| spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
 }
@@ -314,7 +317,7 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     let must_self_fence = must_fence_own_nodes(ctx);
     for (node, node_info) in ctx.nodes.iter_enumerated_mut() {
         // A Pacemaker guest node is not powered off. Its container is restarted instead.
-        let is_guest = node_info.remote_access.is_some_and(|access| access.container.is_some());
+        let is_guest = node_info.remote_node_access.is_some_and(|access| access.container.is_some());
         if node_info.availability == NodeAvailability::Absent
             || node_info.fence_method != FenceMethod::Device
             || is_guest
@@ -365,7 +368,7 @@ fn skip_fencing_if_unmanaged(ctx: &mut PlanContext<'_>) {
         && !ctx.resources.iter().any(|resource_info| resource_info.is_managed)
     {
         for node_info in ctx.nodes.iter_mut().filter(|node_info| node_info.fence_method == FenceMethod::Device) {
-            node_info.fence_method = FenceMethod::Impossible(FenceObstacle::NothingManaged);
+            node_info.fence_method = FenceMethod::Impossible(FenceObstacle::NoManagedResources);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::index::ResourceIdx;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use hafen_model::{Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
-use hafen_state::SECTIONS_LEVEL;
+use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An action of the primitive `first` comes before an action of the primitive `then`.
@@ -27,13 +27,13 @@ pub struct OrderEdge {
     pub pairing: InstancePairing,
     /// Set if the order constraint lists alternatives for `first`. Edges with the same id are alternatives: one
     /// satisfied edge is enough.
-    pub alternatives_id: Option<usize>,
+    pub alternatives_group_id: Option<usize>,
     /// How many replicas of `first` must run before `then` may start. None: one is enough, but `then` also waits for
     /// replicas that are starting.
     pub min_instances: Option<u32>,
     /// Whether the order constraint names both primitives themselves, not a group or clone that contains them. Also
     /// true for the edges between the members of one group.
-    pub is_between_named_primitives: bool,
+    pub names_primitives_directly: bool,
 }
 
 impl OrderEdge {
@@ -47,9 +47,9 @@ impl OrderEdge {
             strength: OrderStrength::Required,
             symmetric: true,
             pairing,
-            alternatives_id: None,
+            alternatives_group_id: None,
             min_instances: None,
-            is_between_named_primitives: true,
+            names_primitives_directly: true,
         }
     }
 
@@ -98,26 +98,28 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
             }
         }
     }
-    for (contained, container) in ctx.containment_pairs() {
+    for (contained, container) in ctx.resource_container_pairs() {
         orderings.push(OrderEdge::implied(container, contained, InstancePairing::All));
     }
     for (order_index, order) in ctx.spec.orders.values().enumerate() {
-        let alternatives_id = (!order.alternatives.is_empty()).then_some(order_index);
+        let alternatives_group_id = (!order.alternatives.is_empty()).then_some(order_index);
         for first_end in std::iter::once(&order.first).chain(&order.alternatives) {
-            let Some(ordering) = order_edge(ctx, order, first_end, alternatives_id) else { continue };
+            let Some(ordering) = order_edge(ctx, order, first_end, alternatives_group_id) else { continue };
             orderings.push(ordering);
-            add_later_member_edges(ctx, order, ordering, &mut orderings);
+            add_later_group_member_edges(ctx, order, ordering, &mut orderings);
         }
     }
-    if !ctx.quirks.has(Quirk::NoImpliedOrders) && ctx.state.feature_level >= SECTIONS_LEVEL {
-        order_after_promotions(ctx, &mut orderings);
+    if !ctx.quirks.has(Quirk::NoOrderFromPromotedColocation)
+        && ctx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+    {
+        add_orders_after_promotions(ctx, &mut orderings);
     }
     orderings
 }
 
 /// Adds implied orders: a resource that must run with a promoted replica starts after the promotion. No edge is added
 /// if an order in the opposite direction exists.
-fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>) {
+fn add_orders_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>) {
     for colocation in ctx.spec.colocations.values() {
         let needs_same_node = colocation.strength == Strength::Required && colocation.node_label.is_none();
         if !needs_same_node || colocation.with.role != Some(Role::Promoted) || colocation.resource.role.is_some() {
@@ -131,8 +133,8 @@ fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>)
         orderings.push(OrderEdge {
             first_action: OrderAction::Promote,
             strength: OrderStrength::Advisory,
-            is_between_named_primitives: false,
-            ..OrderEdge::implied(first, then, pairing_of(ctx, first, then))
+            names_primitives_directly: false,
+            ..OrderEdge::implied(first, then, instance_pairing_of(ctx, first, then))
         });
     }
 }
@@ -155,7 +157,7 @@ fn order_edge(
     ctx: &PlanContext<'_>,
     order: &Order,
     first_end: &OrderEnd,
-    alternatives_id: Option<usize>,
+    alternatives_group_id: Option<usize>,
 ) -> Option<OrderEdge> {
     // A group has started when its last member has, and has stopped when its first member has.
     let first = if is_start_or_promote(first_end.action) {
@@ -184,10 +186,10 @@ fn order_edge(
         strength: order.strength,
         symmetric: order.symmetric,
         // If the order only needs a minimum number of replicas, it does not matter on which nodes they run.
-        pairing: if min_instances.is_some() { InstancePairing::All } else { pairing_of(ctx, first, then) },
-        alternatives_id,
+        pairing: if min_instances.is_some() { InstancePairing::All } else { instance_pairing_of(ctx, first, then) },
+        alternatives_group_id,
         min_instances,
-        is_between_named_primitives: [&first_end.resource, &order.then.resource]
+        names_primitives_directly: [&first_end.resource, &order.then.resource]
             .into_iter()
             .all(|name| ctx.spec.resources.contains_key(name)),
     })
@@ -196,13 +198,18 @@ fn order_edge(
 /// If a group needs a resource, adds an edge from that resource to each later member of the group. An edge to the first
 /// member alone is not enough: the first member may already run without the resource, or may have stopped before the
 /// other members.
-fn add_later_member_edges(ctx: &PlanContext<'_>, order: &Order, ordering: OrderEdge, orderings: &mut Vec<OrderEdge>) {
+fn add_later_group_member_edges(
+    ctx: &PlanContext<'_>,
+    order: &Order,
+    ordering: OrderEdge,
+    orderings: &mut Vec<OrderEdge>,
+) {
     if !ordering.is_requirement() || ordering.then_action != OrderAction::Start {
         return;
     }
     for member in ctx.members(&order.then.resource) {
         if member != ordering.then && member != ordering.first {
-            orderings.push(OrderEdge { then: member, is_between_named_primitives: false, ..ordering });
+            orderings.push(OrderEdge { then: member, names_primitives_directly: false, ..ordering });
         }
     }
 }
@@ -217,7 +224,7 @@ pub fn group_requirement_alternatives(orderings: &[OrderEdge]) -> Vec<Vec<&Order
     let mut alternative_lists: Vec<Vec<&OrderEdge>> = Vec::new();
     let mut list_indexes = BTreeMap::new();
     for ordering in orderings.iter().filter(|ordering| ordering.is_requirement()) {
-        match ordering.alternatives_id {
+        match ordering.alternatives_group_id {
             None => alternative_lists.push(vec![ordering]),
             Some(order_index) => {
                 let list_index = *list_indexes.entry((order_index, ordering.then)).or_insert(alternative_lists.len());
@@ -231,7 +238,7 @@ pub fn group_requirement_alternatives(orderings: &[OrderEdge]) -> Vec<Vec<&Order
     alternative_lists
 }
 
-fn pairing_of(ctx: &PlanContext<'_>, first: ResourceIdx, then: ResourceIdx) -> InstancePairing {
+fn instance_pairing_of(ctx: &PlanContext<'_>, first: ResourceIdx, then: ResourceIdx) -> InstancePairing {
     match (ctx.resources[first].clone, ctx.resources[then].clone) {
         (Some(a), Some(b)) if a == b => InstancePairing::SameInstance,
         // Only the `interleave` setting of the `then` clone counts, as in Pacemaker.
@@ -256,9 +263,9 @@ mod tests {
             strength: OrderStrength::Required,
             symmetric: true,
             pairing: InstancePairing::All,
-            alternatives_id: Some(0),
+            alternatives_group_id: Some(0),
             min_instances: None,
-            is_between_named_primitives: false,
+            names_primitives_directly: false,
         };
         let orderings = [edge(0, 2), edge(0, 3), edge(1, 2), edge(1, 3)];
         let alternative_lists: Vec<Vec<(usize, usize)>> = group_requirement_alternatives(&orderings)

@@ -7,20 +7,21 @@
 //! The functions here examine the claims of an uncloned resource, or one claim of a clone. They return the pinned
 //! placement with its reason, or None if the scores decide.
 
-use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
 use crate::place::nodes::FenceMethod;
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{ScoreSource, add_scores, has_other_eligible_node, sticky_node, visit_score_parts};
 use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Score};
-use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
+use hafen_state::{OverrideKind, Phase, STORAGE_FORMAT_3_FEATURE_LEVEL};
 
 impl ResourceInfo<'_> {
     /// Whether the resource can migrate live, and the cluster's feature level supports recovery from a failed
     /// migration.
     pub fn can_migrate_live(&self, ctx: &PlanContext<'_>) -> bool {
-        let is_supported = ctx.state.feature_level >= SECTIONS_LEVEL && !ctx.quirks.has(Quirk::MigrationAsMove);
+        let is_supported = ctx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+            && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
         is_supported && self.spec.migratable && self.clone.is_none()
     }
 }
@@ -28,7 +29,7 @@ impl ResourceInfo<'_> {
 impl PlanContext<'_> {
     /// Whether to ignore a ban that comes only from a failed live migration. It is ignored if the resource runs on no
     /// other node, because a failed migration is no reason to leave a resource stopped.
-    pub fn is_ban_waived(&self, resource: ResourceIdx, node: NodeIdx, source: &ScoreSource<'_>) -> bool {
+    pub fn is_migration_ban_ignored(&self, resource: ResourceIdx, node: NodeIdx, source: &ScoreSource<'_>) -> bool {
         let resource_info = &self.resources[resource];
 
         matches!(source, ScoreSource::StartFailed { .. } | ScoreSource::FailureThreshold(_))
@@ -43,14 +44,14 @@ impl PlanContext<'_> {
     /// Whether the instance runs on a clean node, or a probe after a failed migration is about to show if it does.
     fn may_still_run(&self, live_claim: &LiveClaim<'_>) -> bool {
         !self.nodes[live_claim.node].is_unclean()
-            && (live_claim.claim.is_running() || self.state.needs_source_probe(live_claim.key))
+            && (live_claim.claim.is_running() || self.state.needs_migration_source_probe(live_claim.key))
     }
 
     /// The node that an uncloned resource should stick to after a failed move or during the cleanup of a migration.
     /// None: its claims and its assignment decide as usual.
-    fn effective_current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+    fn sticky_node_after_move(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
-        if self.state.feature_level < SECTIONS_LEVEL
+        if self.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
             || self.quirks.has(Quirk::StickyOnlyWhileActive)
             || resource_info.clone.is_some()
             || !resource_info.is_managed
@@ -76,9 +77,9 @@ impl PlanContext<'_> {
             let ran_cleanly = record.fail_count == 0 && record.last_status == ExecStatus::Exited(0);
             if node != live_claim.node
                 && ran_cleanly
-                && let Some(stopped_at) = self.stopped_at(resource, node)
+                && let Some(log_index_of_stop) = self.log_index_of_stop(resource, node)
             {
-                last_stop = last_stop.max(Some((stopped_at, node)));
+                last_stop = last_stop.max(Some((log_index_of_stop, node)));
             }
         }
         last_stop.map(|(_, node)| node)
@@ -86,7 +87,7 @@ impl PlanContext<'_> {
 
     /// The node on which the resource runs after a live migration, while its other claims are still ending.
     fn node_running_after_migration(&self, claims: &[LiveClaim<'_>]) -> Option<NodeIdx> {
-        if let Some(source) = claims.iter().find(|live_claim| self.state.needs_source_probe(live_claim.key)) {
+        if let Some(source) = claims.iter().find(|live_claim| self.state.needs_migration_source_probe(live_claim.key)) {
             return Some(source.node);
         }
         let mut healthy_claims = claims.iter().filter(|live_claim| !live_claim.is_ending());
@@ -104,7 +105,7 @@ impl Placer<'_, '_> {
         let non_migrating_claims =
             resource_info.claims.iter().filter(|live_claim| !self.is_migrating_away(resource, live_claim));
         if let Some(instance) =
-            non_migrating_claims.clone().find_map(|live_claim| self.pin_for_claim(resource, live_claim))
+            non_migrating_claims.clone().find_map(|live_claim| self.pin_if_claim_cannot_end(resource, live_claim))
         {
             return Some(instance);
         }
@@ -118,7 +119,7 @@ impl Placer<'_, '_> {
                 Reason::Unmanaged,
             ));
         }
-        if let Some(node) = self.ctx.drifted_node(resource) {
+        if let Some(node) = self.ctx.node_found_running_unassigned(resource) {
             // Keep the current assignment. A resource that should be stopped has no assignment, and does not get one
             // here.
             return Some(PlacedInstance::pinned(
@@ -152,14 +153,14 @@ impl Placer<'_, '_> {
     /// Moves a resource's stickiness to the node that counts as its current one. Returns the scores and that node.
     pub fn move_stickiness_to_current_node(
         &mut self,
-        unit: UnitIdx,
+        unit: PlacementUnitIdx,
         resource: ResourceIdx,
         own_scores: NodeScores,
     ) -> (NodeScores, Option<NodeIdx>) {
         let ctx = self.ctx;
         let default_sticky_node = sticky_node(ctx, resource);
         let Some(current_node) =
-            ctx.effective_current_node(resource).filter(|current_node| default_sticky_node != Some(*current_node))
+            ctx.sticky_node_after_move(resource).filter(|current_node| default_sticky_node != Some(*current_node))
         else {
             return (own_scores, default_sticky_node.or_else(|| ctx.current_node(resource)));
         };
@@ -169,20 +170,20 @@ impl Placer<'_, '_> {
         if let Some(default_sticky_node) = default_sticky_node {
             deltas[default_sticky_node] = -stickiness;
         }
-        self.trace_deltas(unit, &deltas, &ScoreSource::Stickiness);
+        self.record_score_deltas(unit, &deltas, &ScoreSource::Stickiness);
         (add_scores(&own_scores, &deltas), Some(current_node))
     }
 
-    /// A resource's node scores without the bans that come only from a failed live migration (see `is_ban_waived`).
-    /// None: there is no such ban.
-    pub fn scores_without_waived_bans(&self, resource: ResourceIdx) -> Option<NodeScores> {
+    /// A resource's node scores without the bans that come only from a failed live migration (see
+    /// `is_migration_ban_ignored`). None: there is no such ban.
+    pub fn scores_without_migration_bans(&self, resource: ResourceIdx) -> Option<NodeScores> {
         if !self.ctx.resources[resource].history.iter().any(|(_, record)| record.is_migration_ban()) {
             return None;
         }
         let mut scores = self.ctx.zero_scores();
         let mut has_waived_ban = false;
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
-            if self.ctx.is_ban_waived(resource, node, &source) {
+            if self.ctx.is_migration_ban_ignored(resource, node, &source) {
                 has_waived_ban = true;
             } else {
                 scores[node] += delta;
@@ -197,7 +198,7 @@ impl Placer<'_, '_> {
         let resource_info = &self.ctx.resources[resource];
         let live_claim = resource_info.claims.iter().find(|live_claim| self.ctx.may_still_run(live_claim))?;
         let node_info = &self.ctx.nodes[live_claim.node];
-        let is_node_going_down = node_info.evacuating_override().is_some_and(|kind| *kind != OverrideKind::Drain);
+        let is_node_going_down = node_info.node_evacuation_override().is_some_and(|kind| *kind != OverrideKind::Drain);
         let failed_migration = resource_info
             .history
             .iter()
@@ -212,7 +213,7 @@ impl Placer<'_, '_> {
 
     /// Pins an instance to the node of its claim if nothing can end the claim now. This happens after a blocking
     /// failure, and on a lost node that is not going to be fenced.
-    pub fn pin_for_claim(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
+    pub fn pin_if_claim_cannot_end(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
         let node_info = &self.ctx.nodes[live_claim.node];
         if node_info.is_unclean() && self.is_always_fenced(live_claim.node) {
             return None;

@@ -8,10 +8,10 @@
 //! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
 //! of their node; then replicas that are promoted already come first, then lower numbers.
 
-use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
-use crate::place::placer::preferences::{ColocationWalk, PreferenceUse};
+use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{PromotionBan, ScoreSource, add_scores, score_delta};
 use hafen_model::{
@@ -33,7 +33,7 @@ struct PromotionCandidate {
 
 impl<'a> Placer<'_, 'a> {
     /// Promotes the best replicas of `unit`, if it is a promotable clone. Its replicas must be placed already.
-    pub fn choose_roles(&mut self, unit: UnitIdx) {
+    pub fn choose_roles(&mut self, unit: PlacementUnitIdx) {
         let PlacementUnit::Clone(clone) = self.ctx.units[unit] else { return };
         let Some(promotable) = self.ctx.clones[clone].spec.promotable else { return };
         let Some(mut instances) = self.placements[unit].take() else { return };
@@ -72,9 +72,9 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// The node scores of a clone, including colocations. They are added to the promotion scores to rank the replicas.
-    fn promotion_node_scores(&mut self, unit: UnitIdx, clone: CloneIdx) -> NodeScores {
+    fn promotion_node_scores(&mut self, unit: PlacementUnitIdx, clone: CloneIdx) -> NodeScores {
         let own_scores = self.clone_base_scores(clone);
-        if self.ctx.quirks.has(Quirk::PromotionColocations) {
+        if self.ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement) {
             // For Pacemaker, the resources that this clone is colocated with decide only where its replicas run. They
             // do not affect which replica is promoted.
             return add_scores(&own_scores, &self.promotion_scores_from_dependants(unit));
@@ -89,7 +89,7 @@ impl<'a> Placer<'_, 'a> {
     /// The promotion score of a replica. None: it may not be promoted.
     fn promotion_score(
         &mut self,
-        unit: UnitIdx,
+        unit: PlacementUnitIdx,
         clone: CloneIdx,
         instance: &PlacedInstance,
         node: NodeIdx,
@@ -98,9 +98,9 @@ impl<'a> Placer<'_, 'a> {
         let mut score = Score::ZERO;
         let mut eligibility_score = Score::ZERO;
         let mut traced_parts = Vec::new();
-        self.visit_promotion_parts(unit, clone, instance, node, &mut |delta, source| {
+        self.visit_promotion_score_parts(unit, clone, instance, node, &mut |delta, source| {
             score += delta;
-            if affects_eligibility(self.ctx, delta, &source) {
+            if decides_if_promotable(self.ctx, delta, &source) {
                 eligibility_score += delta;
             }
             if is_traced {
@@ -108,7 +108,7 @@ impl<'a> Placer<'_, 'a> {
             }
         });
         if let Some(trace) = self.trace_of(unit) {
-            trace.promotion_parts.push((instance.number, traced_parts));
+            trace.promotion_score_parts.push((instance.number, traced_parts));
         }
         (eligibility_score >= Score::ZERO).then_some(score)
     }
@@ -127,7 +127,7 @@ impl<'a> Placer<'_, 'a> {
         number: Option<u32>,
     ) -> Option<Score> {
         let ctx = self.ctx;
-        if ctx.spec.files.decides_roles(ctx.resources[member].id) {
+        if ctx.spec.files.hafen_chooses_primary(ctx.resources[member].id) {
             return ctx.builtin_promotion_score(member, node);
         }
         let clone_info = &ctx.clones[clone];
@@ -144,9 +144,9 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Passes every part of a replica's promotion score to the sink.
-    fn visit_promotion_parts(
+    fn visit_promotion_score_parts(
         &self,
-        unit: UnitIdx,
+        unit: PlacementUnitIdx,
         clone: CloneIdx,
         instance: &PlacedInstance,
         node: NodeIdx,
@@ -159,7 +159,7 @@ impl<'a> Placer<'_, 'a> {
         let hafen_decides_roles = self.ctx.clones[clone]
             .members
             .iter()
-            .all(|member| self.ctx.spec.files.decides_roles(self.ctx.resources[*member].id));
+            .all(|member| self.ctx.spec.files.hafen_chooses_primary(self.ctx.resources[*member].id));
         match attribute_score {
             Some(score) if hafen_decides_roles => sink(score, ScoreSource::BuiltinPromotionScore),
             Some(score) => sink(score, ScoreSource::PromotionScore(Some(self.promotion_attribute_names(clone)))),
@@ -198,9 +198,10 @@ impl<'a> Placer<'_, 'a> {
         let Some((name, bundle)) = self.ctx.clones[clone].bundle else {
             return self.ctx.location_selects(location, node, &document.labels);
         };
-        let inner_node = NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, instance.number.unwrap_or(0)));
-        let label_of = |name: &str| (name == "#uname").then_some(inner_node.as_str());
-        location.nodes.matches(&inner_node, &BTreeMap::new(), &label_of, self.ctx.now_secs())
+        let bundle_guest_node =
+            NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, instance.number.unwrap_or(0)));
+        let label_of = |name: &str| (name == "#uname").then_some(bundle_guest_node.as_str());
+        location.nodes.matches(&bundle_guest_node, &BTreeMap::new(), &label_of, self.ctx.now_secs())
     }
 
     /// Why a replica must not be promoted, whatever the scores say.
@@ -221,14 +222,16 @@ impl<'a> Placer<'_, 'a> {
         if ctx.clones[clone].lacks_ticket {
             return Some(PromotionBan::NoTicket);
         }
-        if self.awaits_moved_primary(clone, node) {
-            return Some(PromotionBan::MovePending);
+        if self.awaits_replica_on_move_destination(clone, node) {
+            return Some(PromotionBan::PromotedRoleMovePending);
         }
         if instance.running_member_count < members.len() {
-            return Some(PromotionBan::MembersMissing);
+            return Some(PromotionBan::GroupMembersMissing);
         }
         for &member in members {
-            if let Some(reason) = ctx.state.behind_reason(ctx.spec, ctx.resources[member].id, ctx.nodes[node].id) {
+            if let Some(reason) =
+                ctx.state.replica_behind_reason(ctx.spec, ctx.resources[member].id, ctx.nodes[node].id)
+            {
                 return Some(PromotionBan::Behind(reason));
             }
         }
@@ -238,7 +241,7 @@ impl<'a> Placer<'_, 'a> {
     /// Whether a promotion on `node` must wait, because an operator has moved the promoted role to another node whose
     /// replica is still starting. Without this wait, the replica that starts first would be promoted. Applies only
     /// while no replica is promoted.
-    fn awaits_moved_primary(&self, clone: CloneIdx, node: NodeIdx) -> bool {
+    fn awaits_replica_on_move_destination(&self, clone: CloneIdx, node: NodeIdx) -> bool {
         let ctx = self.ctx;
         let Some(first_member) = ctx.clones[clone].members.first().map(|first_member| &ctx.resources[*first_member])
         else {
@@ -269,19 +272,20 @@ impl<'a> Placer<'_, 'a> {
     /// as `with` resource.
     fn visit_promotion_colocations(
         &self,
-        unit: UnitIdx,
+        unit: PlacementUnitIdx,
         node: NodeIdx,
         has_agent_score: bool,
         sink: &mut impl FnMut(Score, ScoreSource<'a>),
     ) {
-        for &edge in &self.primary_edges[unit] {
+        for &edge in &self.colocations_as_dependant[unit] {
             let colocation = &self.colocations[edge];
-            if colocation.dependant_role != Some(Role::Promoted) || self.placements[colocation.primary].is_none() {
+            if colocation.dependant_role != Some(Role::Promoted) || self.placements[colocation.colocated_with].is_none()
+            {
                 continue;
             }
-            let is_satisfied = self.nodes_satisfying(colocation)[node];
-            let source = ScoreSource::Primary(colocation.name);
-            if self.ctx.quirks.has(Quirk::PromotionColocations) && colocation.score > Score::ZERO {
+            let is_satisfied = self.nodes_satisfying_colocation(colocation)[node];
+            let source = ScoreSource::ColocatedWith(colocation.name);
+            if self.ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement) && colocation.score > Score::ZERO {
                 sink(self.promotion_colocation_score(colocation, node, is_satisfied, has_agent_score), source);
             } else if is_satisfied && !colocation.score.is_infinite() {
                 sink(colocation.score, source);
@@ -290,15 +294,15 @@ impl<'a> Placer<'_, 'a> {
             }
         }
         let mut preferences = self.ctx.zero_scores();
-        for &edge in &self.dependant_edges[unit] {
+        for &edge in &self.colocations_of_dependants[unit] {
             let colocation = &self.colocations[edge];
-            if colocation.primary_role != Some(Role::Promoted) {
+            if colocation.colocated_with_role != Some(Role::Promoted) {
                 continue;
             }
             let previous_score = preferences[node];
             let mut walk = ColocationWalk::new(unit);
-            self.add_preferences(
-                PreferenceUse::Placement,
+            self.add_colocated_preferences(
+                ColocatedPreferenceEffect::Placement,
                 colocation,
                 colocation.factor(),
                 &mut preferences,
@@ -315,7 +319,7 @@ impl<'a> Placer<'_, 'a> {
 /// Whether a replica is promoted now on the node where it is placed. With Pacemaker's scoring, being promoted on any
 /// node counts.
 fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &PlacedInstance) -> bool {
-    let accepts_any_node = ctx.quirks.has(Quirk::PromotionColocations);
+    let accepts_any_node = ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement);
     let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, instance.number));
     claims.any(|live_claim| {
         live_claim.claim.role == Role::Promoted && (accepts_any_node || Some(live_claim.node) == instance.node)
@@ -330,11 +334,11 @@ fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node:
 }
 
 /// Whether a part of a promotion score decides if the replica may be promoted. The other parts only rank the replicas.
-fn affects_eligibility(ctx: &PlanContext<'_>, delta: Score, source: &ScoreSource<'_>) -> bool {
+fn decides_if_promotable(ctx: &PlanContext<'_>, delta: Score, source: &ScoreSource<'_>) -> bool {
     match source {
         ScoreSource::PromotionScore(_) | ScoreSource::BuiltinPromotionScore | ScoreSource::PromotionBanned(_) => true,
         ScoreSource::Location(_) => delta >= Score::ZERO || !ctx.score_allows_placement(delta),
-        ScoreSource::Primary(_) => delta.is_never() || ctx.quirks.has(Quirk::PromotionColocations),
+        ScoreSource::ColocatedWith(_) => delta.is_never() || ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement),
         _ => false,
     }
 }

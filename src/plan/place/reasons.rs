@@ -5,14 +5,14 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use crate::explain::describe_source;
-use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::explain::describe_score_source;
+use crate::index::{IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::Reason;
-use hafen_model::compat::PartnerState;
+use hafen_model::compat::ColocationPartnerState;
 use hafen_state::{Override, OverrideKind};
 
 impl Placer<'_, '_> {
@@ -28,16 +28,18 @@ impl Placer<'_, '_> {
     }
 
     /// Why no node may run a resource, with the reason for each node.
-    pub fn unplaced_reason(&self, unit: UnitIdx, resource: ResourceIdx) -> Reason {
+    pub fn unplaced_reason(&self, unit: PlacementUnitIdx, resource: ResourceIdx) -> Reason {
         if let Some((node, until_ms)) = self.base_scores[resource].backoff {
             return Reason::Backoff { node: self.ctx.nodes[node].id.clone(), until_ms };
         }
-        for edge in
-            self.primary_edges[unit].iter().map(|edge| self.colocations[*edge]).filter(|edge| edge.score.is_infinite())
+        for edge in self.colocations_as_dependant[unit]
+            .iter()
+            .map(|edge| self.colocations[*edge])
+            .filter(|edge| edge.score.is_infinite())
         {
-            if !self.nodes_satisfying(&edge).contains(&true) {
-                let primary = self.ctx.resources[edge.primary_resource].id;
-                return Reason::colocation_partner_missing(primary, PartnerState::RunsNowhere);
+            if !self.nodes_satisfying_colocation(&edge).contains(&true) {
+                let primary = self.ctx.resources[edge.colocated_with_resource].id;
+                return Reason::colocation_partner_missing(primary, ColocationPartnerState::RunsNowhere);
             }
         }
         let mut node_reasons: Vec<String> = Vec::new();
@@ -45,7 +47,7 @@ impl Placer<'_, '_> {
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if delta.is_never() && !has_reason[node] {
                 has_reason[node] = true;
-                node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, describe_source(&source)));
+                node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, describe_score_source(&source)));
             }
         });
         for (node, has_reason) in has_reason.iter_enumerated() {
@@ -102,18 +104,18 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
                 Reason::Threshold { node: node_info.id.clone(), failures: 1 }
             }
             ScoreSource::Unavailable(_)
-            | ScoreSource::OptIn
+            | ScoreSource::NotOptedIn
             | ScoreSource::Location(_)
             | ScoreSource::Stickiness
             | ScoreSource::NotInstalled(_)
             | ScoreSource::FilesInvalid(_)
-            | ScoreSource::AwaitsPrimary
+            | ScoreSource::RejoinAwaitsPrimary
             | ScoreSource::Diverged
             | ScoreSource::DiskBusy(_)
             | ScoreSource::DiskReplicaUnusable(..)
             | ScoreSource::BuiltinPromotionScore
             | ScoreSource::Capacity
-            | ScoreSource::Primary(_)
+            | ScoreSource::ColocatedWith(_)
             | ScoreSource::Dependant(_)
             | ScoreSource::PromotionScore(_)
             | ScoreSource::PromotionBanned(_) => Reason::BetterNode { from: node_info.id.clone() },

@@ -6,14 +6,14 @@
 //!
 //! Invariant: afterwards no instance is assigned whose mandatory predecessor is assigned nowhere.
 
-use crate::index::{ColocationIdx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::index::{ColocationIdx, IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use crate::place::placer::{PlacedInstance, Placer};
-use hafen_model::compat::PartnerState;
+use hafen_model::compat::ColocationPartnerState;
 use hafen_model::{OrderAction, Reason, Role};
-use hafen_state::{Precondition, PreconditionPhase};
+use hafen_state::{Precondition, RequiredInstanceState};
 use std::collections::BTreeSet;
 
 /// Revokes placements and promotions whose requirements are not met, and repeats until nothing changes.
@@ -25,7 +25,7 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
         group_requirement_alternatives(orderings).into_iter().map(PlacementRule::Order).collect();
     let available_nodes = placer.ctx.nodes.iter_enumerated().filter(|(_, node_info)| node_info.is_available());
     rules.extend(available_nodes.filter_map(|(node, node_info)| {
-        Some(PlacementRule::RemoteConnection(node, node_info.remote_access?.connection?))
+        Some(PlacementRule::RemoteConnection(node, node_info.remote_node_access?.connection?))
     }));
     rules.extend(
         placer
@@ -34,13 +34,14 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
             .filter(|edge| placer.colocations[*edge].score.is_infinite())
             .map(PlacementRule::Colocation),
     );
-    if !placer.ctx.quirks.has(Quirk::PartialGroups) {
+    if !placer.ctx.quirks.has(Quirk::GroupsMayStartPartially) {
         let groups = placer.ctx.spec.groups.keys().map(|group| placer.ctx.members(group));
-        rules.extend(groups.filter(|members| members.len() > 1).map(PlacementRule::WholeGroup));
+        rules.extend(groups.filter(|members| members.len() > 1).map(PlacementRule::AllGroupMembersRun));
     }
-    let mut rules_by_unit: IndexVec<UnitIdx, Vec<usize>> = IndexVec::filled(Vec::new(), placer.ctx.units.len());
+    let mut rules_by_unit: IndexVec<PlacementUnitIdx, Vec<usize>> =
+        IndexVec::filled(Vec::new(), placer.ctx.units.len());
     for (rule_index, rule) in rules.iter().enumerate() {
-        for unit in rule.input_units(placer) {
+        for unit in rule.units_depended_on(placer) {
             rules_by_unit[unit].push(rule_index);
         }
     }
@@ -71,33 +72,33 @@ enum PlacementRule<'l> {
     /// A remote node needs its connection.
     RemoteConnection(NodeIdx, ResourceIdx),
     /// The members of a group start only if all of them can run. Members that were already running keep running.
-    WholeGroup(Vec<ResourceIdx>),
+    AllGroupMembersRun(Vec<ResourceIdx>),
 }
 
 impl PlacementRule<'_> {
     /// The placement units that the rule depends on.
-    fn input_units(&self, placer: &Placer<'_, '_>) -> Vec<UnitIdx> {
+    fn units_depended_on(&self, placer: &Placer<'_, '_>) -> Vec<PlacementUnitIdx> {
         match self {
             Self::Order(alternatives) => {
-                alternatives.iter().map(|ordering| placer.ctx.unit_of_resource[ordering.first]).collect()
+                alternatives.iter().map(|ordering| placer.ctx.placement_unit_of[ordering.first]).collect()
             }
-            Self::Colocation(edge) => vec![placer.colocations[*edge].primary],
-            Self::RemoteConnection(_, connection) => vec![placer.ctx.unit_of_resource[*connection]],
-            Self::WholeGroup(members) => {
-                let units: BTreeSet<UnitIdx> =
-                    members.iter().map(|member| placer.ctx.unit_of_resource[*member]).collect();
+            Self::Colocation(edge) => vec![placer.colocations[*edge].colocated_with],
+            Self::RemoteConnection(_, connection) => vec![placer.ctx.placement_unit_of[*connection]],
+            Self::AllGroupMembersRun(members) => {
+                let units: BTreeSet<PlacementUnitIdx> =
+                    members.iter().map(|member| placer.ctx.placement_unit_of[*member]).collect();
                 units.into_iter().collect()
             }
         }
     }
 
     /// Applies the rule. Returns the placement units that lost an instance or a promotion.
-    fn enforce(&self, placer: &mut Placer<'_, '_>) -> Vec<UnitIdx> {
+    fn enforce(&self, placer: &mut Placer<'_, '_>) -> Vec<PlacementUnitIdx> {
         match self {
             Self::Order(alternatives) => enforce_order(placer, alternatives).into_iter().collect(),
             Self::Colocation(edge) => enforce_colocation(placer, *edge).into_iter().collect(),
-            Self::RemoteConnection(node, connection) => enforce_connection(placer, *node, *connection),
-            Self::WholeGroup(members) => enforce_whole_group(placer, members),
+            Self::RemoteConnection(node, connection) => revoke_on_disconnected_node(placer, *node, *connection),
+            Self::AllGroupMembersRun(members) => prevent_partial_group_start(placer, members),
         }
     }
 }
@@ -113,14 +114,19 @@ pub fn preconditions(
     let mut before_promote = Vec::new();
     let mut satisfied_alternatives_ids = BTreeSet::new();
     for (ordering, predecessors) in requirements {
-        if ordering.alternatives_id.is_some() && satisfied_alternatives_ids.contains(&ordering.alternatives_id) {
+        if ordering.alternatives_group_id.is_some()
+            && satisfied_alternatives_ids.contains(&ordering.alternatives_group_id)
+        {
             continue;
         }
         let Some((number, node)) = predecessors.predecessor_for(ordering, instance) else { continue };
-        satisfied_alternatives_ids.insert(ordering.alternatives_id);
+        satisfied_alternatives_ids.insert(ordering.alternatives_group_id);
         let first_id = placer.ctx.instance_id(ordering.first, number);
-        let phase =
-            if ordering.waits_for_promotion() { PreconditionPhase::Promoted } else { PreconditionPhase::Running };
+        let phase = if ordering.waits_for_promotion() {
+            RequiredInstanceState::Promoted
+        } else {
+            RequiredInstanceState::Running
+        };
         let precondition = Precondition { instance: first_id, node: Some(placer.ctx.nodes[node].id.clone()), phase };
         let action_preconditions = match ordering.then_action {
             OrderAction::Promote => &mut before_promote,
@@ -141,7 +147,7 @@ pub struct PlacedPredecessors {
 
 impl PlacedPredecessors {
     pub fn new(placer: &Placer<'_, '_>, ordering: &OrderEdge) -> Self {
-        let unit = placer.ctx.unit_of_resource[ordering.first];
+        let unit = placer.ctx.placement_unit_of[ordering.first];
         let position = placer.ctx.position_in_unit(ordering.first);
         let running_instances = placer.placements[unit].iter().flatten().filter(|instance| {
             instance.running_member_count > position && (!ordering.waits_for_promotion() || instance.is_promoted)
@@ -176,18 +182,21 @@ impl PlacedPredecessors {
     }
 }
 
-fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Option<UnitIdx> {
+fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Option<PlacementUnitIdx> {
     let ctx = placer.ctx;
     let ordering = alternatives.first()?;
     let predecessors: Vec<(&OrderEdge, PlacedPredecessors)> =
         alternatives.iter().map(|ordering| (*ordering, PlacedPredecessors::new(placer, ordering))).collect();
-    let revocation =
-        if ordering.then_action == OrderAction::Promote { Revocation::Promotion } else { Revocation::Placement };
+    let revocation = if ordering.then_action == OrderAction::Promote {
+        RevocationScope::Promotion
+    } else {
+        RevocationScope::Placement
+    };
     let make_reason = || Reason::After {
         instance: ctx.representative_instance(ordering.first),
         role: ordering.waits_for_promotion().then_some(Role::Promoted),
     };
-    let unit = ctx.unit_of_resource[ordering.then];
+    let unit = ctx.placement_unit_of[ordering.then];
     revoke_placements(placer, unit, ctx.position_in_unit(ordering.then), revocation, make_reason, |instance| {
         let has_predecessor = predecessors
             .iter()
@@ -197,43 +206,55 @@ fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Op
     })
 }
 
-/// Whether an instance already runs on its assigned node. With `Revocation::Promotion`, it must also be promoted there.
+/// Whether an instance already runs on its assigned node. With `RevocationScope::Promotion`, it must also be promoted
+/// there.
 fn runs_as_placed(
     ctx: &PlanContext<'_>,
     resource: ResourceIdx,
     instance: &PlacedInstance,
-    revocation: Revocation,
+    revocation: RevocationScope,
 ) -> bool {
     ctx.claims_of(resource, instance.number).iter().any(|live_claim| {
         Some(live_claim.node) == instance.node
             && !live_claim.is_ending()
-            && (revocation == Revocation::Placement || live_claim.claim.role == Role::Promoted)
+            && (revocation == RevocationScope::Placement || live_claim.claim.role == Role::Promoted)
     })
 }
 
-fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: ColocationIdx) -> Option<UnitIdx> {
+fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: ColocationIdx) -> Option<PlacementUnitIdx> {
     let ctx = placer.ctx;
     let colocation = placer.colocations[edge];
-    let satisfying_nodes = placer.nodes_satisfying(&colocation);
-    let make_reason =
-        || Reason::colocation_partner_missing(ctx.resources[colocation.primary_resource].id, PartnerState::NotOnNode);
-    let revocation =
-        if colocation.dependant_role == Some(Role::Promoted) { Revocation::Promotion } else { Revocation::Placement };
+    let satisfying_nodes = placer.nodes_satisfying_colocation(&colocation);
+    let make_reason = || {
+        Reason::colocation_partner_missing(
+            ctx.resources[colocation.colocated_with_resource].id,
+            ColocationPartnerState::NotOnNode,
+        )
+    };
+    let revocation = if colocation.dependant_role == Some(Role::Promoted) {
+        RevocationScope::Promotion
+    } else {
+        RevocationScope::Placement
+    };
     revoke_placements(placer, colocation.dependant, 0, revocation, make_reason, |instance| {
         instance.node.is_none_or(|node| satisfying_nodes[node])
     })
 }
 
 /// Revokes everything that was placed on a remote node whose connection will not run.
-fn enforce_connection(placer: &mut Placer<'_, '_>, node: NodeIdx, connection: ResourceIdx) -> Vec<UnitIdx> {
+fn revoke_on_disconnected_node(
+    placer: &mut Placer<'_, '_>,
+    node: NodeIdx,
+    connection: ResourceIdx,
+) -> Vec<PlacementUnitIdx> {
     let ctx = placer.ctx;
-    if placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| instance.node.is_some()) {
+    if placer.placements[ctx.placement_unit_of[connection]].iter().flatten().any(|instance| instance.node.is_some()) {
         return Vec::new();
     }
     let make_reason = || Reason::NoNode { why: format!("{} is not connected", ctx.nodes[node].id) };
     let mut changed_units = Vec::new();
     for unit in ctx.units.indexes() {
-        changed_units.extend(revoke_placements(placer, unit, 0, Revocation::Placement, make_reason, |instance| {
+        changed_units.extend(revoke_placements(placer, unit, 0, RevocationScope::Placement, make_reason, |instance| {
             instance.node != Some(node)
         }));
     }
@@ -242,27 +263,28 @@ fn enforce_connection(placer: &mut Placer<'_, '_>, node: NodeIdx, connection: Re
 
 /// Keeps a group from starting in part. If a member that should run has no node, this revokes the placements of the
 /// members that were not running before.
-fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Vec<UnitIdx> {
+fn prevent_partial_group_start(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Vec<PlacementUnitIdx> {
     let ctx = placer.ctx;
     if ctx.resources[members[0]].clone.is_some() {
-        return enforce_whole_cloned_group(placer, members).into_iter().collect();
+        return prevent_partial_replica_start(placer, members).into_iter().collect();
     }
     let missing_member = members.iter().find(|member| {
-        let mut instances = placer.placements[ctx.unit_of_resource[**member]].iter().flatten();
+        let mut instances = placer.placements[ctx.placement_unit_of[**member]].iter().flatten();
         ctx.resources[**member].stop_reason.is_none()
             && !instances.any(|instance| instance.node.is_some() || instance.is_pinned)
     });
     let Some(&missing_member) = missing_member else { return Vec::new() };
-    let reason = Reason::colocation_partner_missing(ctx.resources[missing_member].id, PartnerState::RunsNowhere);
+    let reason =
+        Reason::colocation_partner_missing(ctx.resources[missing_member].id, ColocationPartnerState::RunsNowhere);
     let mut changed_units = Vec::new();
     for &member in members {
         if !was_running_before(ctx, member, None) {
-            let unit = ctx.unit_of_resource[member];
+            let unit = ctx.placement_unit_of[member];
             changed_units.extend(revoke_placements(
                 placer,
                 unit,
                 0,
-                Revocation::Placement,
+                RevocationScope::Placement,
                 || reason.clone(),
                 |_| false,
             ));
@@ -273,17 +295,18 @@ fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> 
 
 /// Keeps the replicas of a cloned group from starting in part. Revokes each replica that was not running before and
 /// lacks a member that should run.
-fn enforce_whole_cloned_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Option<UnitIdx> {
+fn prevent_partial_replica_start(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Option<PlacementUnitIdx> {
     let ctx = placer.ctx;
-    let unit = ctx.unit_of_resource[members[0]];
+    let unit = ctx.placement_unit_of[members[0]];
     let missing_member =
         placer.placements[unit].iter().flatten().find_map(|instance| first_missing_member(ctx, members, instance))?;
-    let reason = Reason::colocation_partner_missing(ctx.resources[missing_member].id, PartnerState::RunsNowhere);
+    let reason =
+        Reason::colocation_partner_missing(ctx.resources[missing_member].id, ColocationPartnerState::RunsNowhere);
     revoke_placements(
         placer,
         unit,
         0,
-        Revocation::Placement,
+        RevocationScope::Placement,
         || reason.clone(),
         |instance| {
             first_missing_member(ctx, members, instance).is_none()
@@ -312,7 +335,7 @@ fn was_running_before(ctx: &PlanContext<'_>, resource: ResourceIdx, number: Opti
 
 /// What a replica loses if a requirement is not met.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Revocation {
+enum RevocationScope {
     Placement,
     Promotion,
 }
@@ -321,24 +344,24 @@ enum Revocation {
 /// only the members from `from_position` on lose their node. Returns the placement unit if anything changed.
 fn revoke_placements(
     placer: &mut Placer<'_, '_>,
-    unit: UnitIdx,
+    unit: PlacementUnitIdx,
     from_position: usize,
-    revocation: Revocation,
+    revocation: RevocationScope,
     make_reason: impl Fn() -> Reason,
     is_satisfied: impl Fn(&PlacedInstance) -> bool,
-) -> Option<UnitIdx> {
+) -> Option<PlacementUnitIdx> {
     let mut changed_unit = None;
     for instance in placer.placements[unit].iter_mut().flatten() {
         let is_affected = !instance.is_pinned
             && instance.node.is_some()
             && instance.running_member_count > from_position
-            && (revocation == Revocation::Placement || instance.is_promoted);
+            && (revocation == RevocationScope::Placement || instance.is_promoted);
         if !is_affected || is_satisfied(instance) {
             continue;
         }
         changed_unit = Some(unit);
         instance.is_promoted = false;
-        if revocation == Revocation::Placement {
+        if revocation == RevocationScope::Placement {
             instance.running_member_count = from_position;
             if from_position == 0 {
                 instance.node = None;

@@ -4,7 +4,7 @@
 //! healthy one whose turn comes later. For the same reason, a unit avoids nodes from which a `Forbidden` colocation
 //! would evict a running service.
 
-use crate::index::{ColocationIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{ColocationIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::Placer;
@@ -26,35 +26,39 @@ pub struct Reservation {
 /// The reservations of the placement units that are not placed yet.
 #[derive(Default)]
 pub struct Reservations<'a> {
-    by_unit: BTreeMap<UnitIdx, Vec<Reservation>>,
+    by_unit: BTreeMap<PlacementUnitIdx, Vec<Reservation>>,
     by_node: BTreeMap<NodeIdx, CapacityAmounts<'a>>,
 }
 
 impl<'a> Reservations<'a> {
     /// How much of a node's capacity is reserved.
-    pub fn amount_on(&self, node: NodeIdx, kind: &str) -> i64 {
+    pub fn reserved_amount_on(&self, node: NodeIdx, kind: &str) -> i64 {
         self.by_node.get(&node).and_then(|amounts| amounts.get(kind)).copied().unwrap_or(0)
     }
 
     /// How much these placement units have reserved, by node.
-    pub fn amounts_of_units(&self, ctx: &PlanContext<'a>, units: &[UnitIdx]) -> BTreeMap<NodeIdx, CapacityAmounts<'a>> {
+    pub fn capacity_reserved_by_units(
+        &self,
+        ctx: &PlanContext<'a>,
+        units: &[PlacementUnitIdx],
+    ) -> BTreeMap<NodeIdx, CapacityAmounts<'a>> {
         let mut by_node = BTreeMap::new();
         for reservation in units.iter().filter_map(|unit| self.by_unit.get(unit)).flatten() {
-            add_amounts(by_node.entry(reservation.node).or_default(), ctx.utilization(reservation.resource));
+            add_capacity_amounts(by_node.entry(reservation.node).or_default(), ctx.utilization(reservation.resource));
         }
         by_node
     }
 
     /// Ends the reservations of a placement unit, because it is being placed.
-    pub fn release(&mut self, ctx: &PlanContext<'a>, unit: UnitIdx) {
+    pub fn release(&mut self, ctx: &PlanContext<'a>, unit: PlacementUnitIdx) {
         for Reservation { resource, node } in self.by_unit.remove(&unit).unwrap_or_default() {
             let negated_amounts = ctx.utilization(resource).map(|(kind, amount)| (kind, amount.saturating_neg()));
-            add_amounts(self.by_node.entry(node).or_default(), negated_amounts);
+            add_capacity_amounts(self.by_node.entry(node).or_default(), negated_amounts);
         }
     }
 }
 
-pub fn add_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator<Item = (&'a str, i64)>) {
+pub fn add_capacity_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator<Item = (&'a str, i64)>) {
     for (kind, amount) in amounts {
         let sum = sum.entry(kind).or_default();
         *sum = sum.saturating_add(amount);
@@ -63,7 +67,7 @@ pub fn add_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator
 
 /// A running resource that a `Forbidden` colocation would evict from `node` if the colocation's `with` resource were
 /// placed there.
-struct EvictedDependant {
+struct AntiColocatedResource {
     node: NodeIdx,
     resource: ResourceIdx,
     edge: ColocationIdx,
@@ -75,8 +79,11 @@ impl Placer<'_, '_> {
         for &reservation in reservations {
             let Reservation { resource, node } = reservation;
             if self.has_capacity_for(resource, node) {
-                self.reservations.by_unit.entry(self.ctx.unit_of_resource[resource]).or_default().push(reservation);
-                add_amounts(self.reservations.by_node.entry(node).or_default(), self.ctx.utilization(resource));
+                self.reservations.by_unit.entry(self.ctx.placement_unit_of[resource]).or_default().push(reservation);
+                add_capacity_amounts(
+                    self.reservations.by_node.entry(node).or_default(),
+                    self.ctx.utilization(resource),
+                );
             }
         }
     }
@@ -115,13 +122,13 @@ impl Placer<'_, '_> {
     ///
     /// A node stays allowed only if three conditions hold: the service's priority is not higher than the placement
     /// unit's, no other node is as good for the unit, and the unit does not still wait for fencing.
-    pub fn ban_nodes_that_need_eviction(&mut self, unit: UnitIdx, mut scores: NodeScores) -> NodeScores {
+    pub fn ban_nodes_that_need_eviction(&mut self, unit: PlacementUnitIdx, mut scores: NodeScores) -> NodeScores {
         let ctx = self.ctx;
         let PlacementUnit::Primitive(resource) = ctx.units[unit] else { return scores };
-        if self.ctx.quirks.has(Quirk::NoReservations) {
+        if self.ctx.quirks.has(Quirk::NoCapacityReservations) {
             return scores;
         }
-        let mut evicted_dependants = self.dependants_evicted_by(unit, resource);
+        let mut evicted_dependants = self.anti_colocated_resources_evicted_by(unit, resource);
         // An infinite score means that an operator has moved the placement unit to that node.
         evicted_dependants.retain(|dependant| !scores[dependant.node].is_infinite());
         if evicted_dependants.is_empty() || !self.has_allowed_node(&scores) {
@@ -143,10 +150,10 @@ impl Placer<'_, '_> {
                 ctx.priority(dependant.resource) > ctx.priority(resource) || scores[dependant.node] <= best_other_score
             });
         }
-        for EvictedDependant { node, edge, .. } in evicted_dependants {
+        for AntiColocatedResource { node, edge, .. } in evicted_dependants {
             let mut deltas = NodeScores::filled(Score::ZERO, scores.len());
             deltas[node] = Score::NEVER;
-            self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
+            self.record_score_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
             scores = add_scores(&scores, &deltas);
         }
         if !self.has_allowed_node(&scores) {
@@ -157,10 +164,14 @@ impl Placer<'_, '_> {
 
     /// The running resources that a `Forbidden` colocation keeps apart from `resource`, and that already run on their
     /// best node.
-    fn dependants_evicted_by(&self, unit: UnitIdx, resource: ResourceIdx) -> Vec<EvictedDependant> {
+    fn anti_colocated_resources_evicted_by(
+        &self,
+        unit: PlacementUnitIdx,
+        resource: ResourceIdx,
+    ) -> Vec<AntiColocatedResource> {
         let ctx = self.ctx;
         let mut evicted_dependants = Vec::new();
-        for &edge in &self.dependant_edges[unit] {
+        for &edge in &self.colocations_of_dependants[unit] {
             let colocation = &self.colocations[edge];
             let PlacementUnit::Primitive(dependant) = ctx.units[colocation.dependant] else { continue };
             let is_unplaced =
@@ -173,7 +184,7 @@ impl Placer<'_, '_> {
                 let is_on_best_node =
                     !own_scores[node].is_never() && own_scores.iter().all(|score| *score <= own_scores[node]);
                 if is_on_best_node && ctx.runs_on(dependant, node) && !ctx.runs_on(resource, node) {
-                    evicted_dependants.push(EvictedDependant { node, resource: dependant, edge });
+                    evicted_dependants.push(AntiColocatedResource { node, resource: dependant, edge });
                 }
             }
         }
@@ -192,7 +203,7 @@ impl Placer<'_, '_> {
         });
         unreserved_resources.retain(|resource| {
             ctx.total_utilization(*resource) > 0
-                && !self.reservations.by_unit.contains_key(&ctx.unit_of_resource[*resource])
+                && !self.reservations.by_unit.contains_key(&ctx.placement_unit_of[*resource])
         });
         unreserved_resources
             .sort_by_key(|resource| Reverse((ctx.priority(*resource), ctx.total_utilization(*resource))));
@@ -213,12 +224,12 @@ impl Placer<'_, '_> {
     fn unreserved_capacity(&self, node: NodeIdx) -> i64 {
         let capacity = self.ctx.nodes[node].document.into_iter().flat_map(|document| &document.capacity);
         capacity.fold(0, |sum, (kind, amount)| {
-            sum.saturating_add(amount.saturating_sub(self.reservations.amount_on(node, kind)))
+            sum.saturating_add(amount.saturating_sub(self.reservations.reserved_amount_on(node, kind)))
         })
     }
 
     /// Reservations for all instances as this placer has placed them, sorted.
-    pub fn placed_reservations(&self) -> Vec<Reservation> {
+    pub fn reservations_of_placed(&self) -> Vec<Reservation> {
         let mut reservations = Vec::new();
         for (unit, instances) in self.placements.iter_enumerated() {
             let members = self.ctx.members_of_unit(unit);

@@ -13,7 +13,7 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Strength};
-use hafen_state::{BehindReason, BusyDisk, DiskUnusableReason, Override, OverrideKind};
+use hafen_state::{DiskBusyReason, DiskUnusableReason, Override, OverrideKind, ReplicaBehindReason};
 use std::fmt;
 
 /// The cause of one contribution to a node score or a promotion score.
@@ -21,7 +21,7 @@ use std::fmt;
 pub enum ScoreSource<'a> {
     Unavailable(UnavailableReason<'a>),
     /// The cluster is opt-in (`symmetric: false`), and no location names the node.
-    OptIn,
+    NotOptedIn,
     Location(&'a str),
     Stickiness,
     Override(&'a Override),
@@ -35,10 +35,10 @@ pub enum ScoreSource<'a> {
     /// The resource's files are invalid on the node. Holds the error that the node reported.
     FilesInvalid(&'a str),
     /// The replica must run `rejoin` first, but there is no primary to get the data from.
-    AwaitsPrimary,
+    RejoinAwaitsPrimary,
     /// The replica may have writes that the primary lacks, and waits for an operator.
     Diverged,
-    DiskBusy(BusyDisk<'a>),
+    DiskBusy(DiskBusyReason<'a>),
     /// The node's disk replica of this guest disk cannot be used, for the given reason.
     DiskReplicaUnusable(&'a DiskId, DiskUnusableReason),
     /// The promotion score that hafen computes itself for a replica with current data, where no agent sets one.
@@ -46,7 +46,7 @@ pub enum ScoreSource<'a> {
     Capacity,
     /// A colocation with a resource that this one follows. Holds the colocation's name, or None if the resource follows
     /// the previous member of its group.
-    Primary(Option<&'a str>),
+    ColocatedWith(Option<&'a str>),
     /// The preference of a resource that follows this one. Holds the colocation's name, or None if the preference comes
     /// from later members of the same group.
     Dependant(Option<&'a str>),
@@ -64,10 +64,10 @@ pub enum PromotionBan {
     NoQuorum,
     NoTicket,
     /// An operator has moved the promoted role to another node, where the replica is still starting.
-    MovePending,
-    MembersMissing,
+    PromotedRoleMovePending,
+    GroupMembersMissing,
     /// The replica may lack data.
-    Behind(BehindReason),
+    Behind(ReplicaBehindReason),
 }
 
 impl fmt::Display for PromotionBan {
@@ -77,8 +77,8 @@ impl fmt::Display for PromotionBan {
             Self::DemotedAfterFailure => "it failed there (onFail: Demote)",
             Self::NoQuorum => "the quorum is lost (quorumLoss: Demote)",
             Self::NoTicket => "its ticket is not held",
-            Self::MovePending => "an operator has moved it to a node where it is starting",
-            Self::MembersMissing => "not all of its members run there",
+            Self::PromotedRoleMovePending => "an operator has moved it to a node where it is starting",
+            Self::GroupMembersMissing => "not all of its members run there",
             Self::Behind(reason) => reason.as_str(),
         })
     }
@@ -89,7 +89,7 @@ impl fmt::Display for PromotionBan {
 pub struct BaseScores {
     pub scores: NodeScores,
     /// Like `scores`, but without the bans for failed starts that may be retried now. None: there is no such ban.
-    pub retry_scores: Option<NodeScores>,
+    pub scores_allowing_start_retry: Option<NodeScores>,
     /// The next retry of a failed start: node and time in milliseconds.
     pub backoff: Option<(NodeIdx, u64)>,
 }
@@ -98,7 +98,7 @@ pub struct BaseScores {
 pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     let node_count = ctx.nodes.len();
     let mut scores = NodeScores::filled(Score::ZERO, node_count);
-    let mut retry_scores = NodeScores::filled(Score::ZERO, node_count);
+    let mut scores_allowing_start_retry = NodeScores::filled(Score::ZERO, node_count);
     let mut is_retry_due = false;
     let mut backoff: Option<(NodeIdx, u64)> = None;
     visit_score_parts(ctx, resource, &mut |node, delta, source| {
@@ -112,9 +112,9 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
                 backoff = Some((node, retry_ms));
             }
         }
-        retry_scores[node] += delta;
+        scores_allowing_start_retry[node] += delta;
     });
-    BaseScores { scores, retry_scores: is_retry_due.then_some(retry_scores), backoff }
+    BaseScores { scores, scores_allowing_start_retry: is_retry_due.then_some(scores_allowing_start_retry), backoff }
 }
 
 /// Passes every part of a resource's scores to the sink.
@@ -126,15 +126,15 @@ pub fn visit_score_parts<'a>(
     for (node, node_info) in ctx.nodes.iter_enumerated() {
         if let Some(unavailability) = &node_info.unavailability {
             sink(node, Score::NEVER, ScoreSource::Unavailable(unavailability.clone()));
-        } else if node_info.remote_access.is_some() && ctx.resources[resource].needs_cluster_node {
+        } else if node_info.remote_node_access.is_some() && ctx.resources[resource].needs_cluster_node {
             sink(node, Score::NEVER, ScoreSource::Unavailable(UnavailableReason::Remote));
         }
     }
-    visit_location_parts(ctx, resource, sink);
-    visit_override_parts(ctx, resource, sink);
-    visit_failure_parts(ctx, resource, sink);
+    visit_location_scores(ctx, resource, sink);
+    visit_override_scores(ctx, resource, sink);
+    visit_failure_bans(ctx, resource, sink);
     ctx.visit_invalid_file_penalties(resource, sink);
-    ctx.visit_data_bans(resource, sink);
+    ctx.visit_data_safety_bans(resource, sink);
     if let Some(node) = sticky_node(ctx, resource) {
         let stickiness = ctx.resources[resource].stickiness();
         if stickiness != Score::ZERO {
@@ -165,13 +165,13 @@ pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: ResourceIdx, nod
 /// The nodes that location constraints and node roles allow, whatever their present state.
 fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
     let mut scores = ctx.zero_scores();
-    visit_location_parts(ctx, resource, &mut |node, delta, _| scores[node] += delta);
+    visit_location_scores(ctx, resource, &mut |node, delta, _| scores[node] += delta);
     // A running cluster starts nothing on remote nodes.
     let allows_remote = !ctx.resources[resource].needs_cluster_node && !ctx.state.is_from_live_cluster();
     let mut nodes = Vec::new();
     for (node, node_info) in ctx.nodes.iter_enumerated() {
         let runs_resources = ctx.spec.nodes.get(node_info.id).is_some_and(|document| document.role.runs_resources());
-        if runs_resources && (allows_remote || node_info.remote_access.is_none()) && !scores[node].is_never() {
+        if runs_resources && (allows_remote || node_info.remote_node_access.is_none()) && !scores[node].is_never() {
             nodes.push(node);
         }
     }
@@ -186,7 +186,7 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeI
     if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.quirks.has(Quirk::StickyOnlyWhileActive)) {
         return None;
     }
-    if let Some(target) = ctx.migration_target(resource) {
+    if let Some(target) = ctx.migration_destination(resource) {
         return if ctx.quirks.has(Quirk::NotStickyWhileMigrating) { None } else { Some(target) };
     }
     if let [live_claim] = resource_info.claims.as_slice() {
@@ -196,10 +196,10 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeI
     // assigned node only if it was stopped there, as in a restart. An assignment alone is not enough: after a power
     // failure, the first node to boot would keep all resources.
     let node = ctx.assigned_node(resource)?;
-    (!resource_info.claims.is_empty() || ctx.stopped_at(resource, node).is_some()).then_some(node)
+    (!resource_info.claims.is_empty() || ctx.log_index_of_stop(resource, node).is_some()).then_some(node)
 }
 
-fn visit_location_parts<'a>(
+fn visit_location_scores<'a>(
     ctx: &PlanContext<'a>,
     resource: ResourceIdx,
     sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
@@ -232,15 +232,15 @@ fn visit_location_parts<'a>(
         // Locations name only the first member of a group, and the other members follow it. The connections of
         // Pacemaker guest nodes follow their container in the same way.
         let resource_info = &ctx.resources[resource];
-        let follows_another_resource =
-            resource_info.position_in_group > 0 || (resource_info.is_connection && resource_info.container.is_some());
+        let follows_another_resource = resource_info.position_in_group > 0
+            || (resource_info.is_remote_connection_resource && resource_info.container.is_some());
         if !is_opted_in && !follows_another_resource {
-            sink(node, Score::NEVER, ScoreSource::OptIn);
+            sink(node, Score::NEVER, ScoreSource::NotOptedIn);
         }
     }
 }
 
-fn visit_override_parts<'a>(
+fn visit_override_scores<'a>(
     ctx: &PlanContext<'a>,
     resource: ResourceIdx,
     sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
@@ -264,7 +264,7 @@ fn visit_override_parts<'a>(
     }
 }
 
-fn visit_failure_parts<'a>(
+fn visit_failure_bans<'a>(
     ctx: &PlanContext<'a>,
     resource: ResourceIdx,
     sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),

@@ -10,7 +10,7 @@
 use crate::testing::TestCluster;
 use crate::{NodeRoles, transition};
 use expect_test::expect_file;
-use hafen_manifest::{Purpose, SourceFile, load_for};
+use hafen_manifest::{Purpose, SourceFile, load_for_purpose};
 use hafen_model::{AgentCatalogue, NodeId, Role, Spec};
 use hafen_state::{FailureKind, Membership, OverrideKind, OverrideScope, Phase};
 use std::fmt::Write;
@@ -67,7 +67,8 @@ fn load_spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
     };
     let versioned: Vec<String> = documents.iter().map(with_version).collect();
     let bytes = versioned.join("---\n").into_bytes();
-    let loaded = load_for(Purpose::Plan, &[SourceFile { path: "case.yaml".into(), bytes }], &AgentCatalogue::default());
+    let loaded =
+        load_for_purpose(Purpose::Plan, &[SourceFile { path: "case.yaml".into(), bytes }], &AgentCatalogue::default());
     loaded.spec.unwrap_or_else(|| panic!("{}: {:#?}", file.display(), loaded.diagnostics))
 }
 
@@ -75,7 +76,7 @@ fn load_spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
 fn use_spec(world: &mut TestCluster, spec: Spec) {
     world.spec = spec;
     let nodes: Vec<NodeId> = world.state.nodes.keys().cloned().collect();
-    nodes.iter().for_each(|node| world.sync_document(node.as_str()));
+    nodes.iter().for_each(|node| world.sync_node_manifest(node.as_str()));
 }
 
 fn apply_state_line(world: &mut TestCluster, line: &str) {

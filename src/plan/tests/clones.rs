@@ -1,7 +1,7 @@
 //! Clones and promotion.
 
 use super::*;
-use hafen_state::{Notice, NoticeProgress, NoticeStage};
+use hafen_state::{CloneNotification, CloneNotificationStage, NotifiedOperationProgress};
 
 #[test]
 fn a_clone_runs_on_every_node() {
@@ -217,25 +217,25 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     w.state.feature_level = 2;
     commit_definition(&mut w);
     assert_eq!(w.steps_text(), "Promote db:0@n1");
-    assert_eq!(w.graph().pending_announcements(&"n2".into()), []);
-    let pending_announcements = w.graph().pending_announcements(&"n1".into());
+    assert_eq!(w.graph().pending_clone_notifications(&"n2".into()), []);
+    let pending_clone_notifications = w.graph().pending_clone_notifications(&"n1".into());
     let planned = vec![(ActionKind::Promote, claim_key("db:0@n1"))];
     assert_eq!(
-        (pending_announcements[0].operation, &pending_announcements[0].planned),
+        (pending_clone_notifications[0].operation, &pending_clone_notifications[0].planned),
         (ActionKind::Promote, &planned)
     );
-    let mut notice = Notice {
+    let mut notice = CloneNotification {
         resource: "db".into(),
         operation: ActionKind::Promote,
-        stage: NoticeStage::Before,
-        members: [(claim_key("db:0@n1"), NoticeProgress::Pending(Some(Epoch(1))))].into(),
+        stage: CloneNotificationStage::Before,
+        members: [(claim_key("db:0@n1"), NotifiedOperationProgress::Pending(Some(Epoch(1))))].into(),
         awaited_answers: [(claim_key("db:1@n2"), Epoch(1))].into(),
-        copies: NotifyInstances::default(),
+        copies: NotifyReplicaLists::default(),
     };
     w.state.notices.insert(Epoch(9), notice.clone());
     assert_eq!(w.steps_text(), "Promote db:0@n1, !Notify db:1@n2");
-    assert_eq!(w.graph().pending_announcements(&"n1".into()), []);
-    (notice.stage, notice.awaited_answers) = (NoticeStage::Doing, Default::default());
+    assert_eq!(w.graph().pending_clone_notifications(&"n1".into()), []);
+    (notice.stage, notice.awaited_answers) = (CloneNotificationStage::Doing, Default::default());
     w.state.notices.insert(Epoch(9), notice);
     assert_eq!(w.steps_text(), "!Promote db:0@n1");
     // Predictions contain no notices.
@@ -259,17 +259,17 @@ fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
         w.state.current_definitions.insert("db".into(), Digest::default());
         w.state.definitions.insert(Digest::default(), definition.into());
         let nobody_announces = |w: &TestCluster| {
-            ["n1", "n2"].iter().all(|node| w.graph().pending_announcements(&(*node).into()).is_empty())
+            ["n1", "n2"].iter().all(|node| w.graph().pending_clone_notifications(&(*node).into()).is_empty())
         };
         assert!(!nobody_announces(&w));
 
-        let notice = Notice {
+        let notice = CloneNotification {
             resource: "db".into(),
             operation,
-            stage: NoticeStage::Doing,
-            members: [(key.clone(), NoticeProgress::Pending(epoch))].into(),
+            stage: CloneNotificationStage::Doing,
+            members: [(key.clone(), NotifiedOperationProgress::Pending(epoch))].into(),
             awaited_answers: Default::default(),
-            copies: NotifyInstances::default(),
+            copies: NotifyReplicaLists::default(),
         };
         w.state.notices.insert(Epoch(9), notice);
         assert!(w.graph().has(ActionKind::Start, &start) && w.graph().has(ActionKind::Promote, &promotion));

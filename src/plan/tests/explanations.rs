@@ -34,7 +34,7 @@ fn why_names_every_score_part_and_its_manifest_line() {
     let mut w = two_nodes();
     w.add_resources(&["a"]).add_running(&["a@n1"]).add_location("a", "n2", Strength::Preferred, 7);
     let origin = Origin { file: "x.yaml".into(), line: 3, column: 1 };
-    w.spec.origins.insert(ObjectRef { kind: Kind::Location, name: "a-n2-0".into() }, origin.clone());
+    w.spec.origins.insert(DocumentRef { kind: Kind::Location, name: "a-n2-0".into() }, origin.clone());
     w.drain("n1");
     let explanation = crate::explain(&w.spec, &w.state, &"a".into()).unwrap();
     assert!(explanation.nodes[&NodeId::from("n2")].chosen);

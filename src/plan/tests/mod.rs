@@ -14,7 +14,7 @@ mod properties;
 mod recovery;
 mod target_checks;
 
-use super::testing::{Planning, TestCluster, claim_key, format_step, instance_id};
+use super::testing::{TestCluster, TestClusterPlanning, claim_key, format_step, instance_id};
 use super::{InstanceVerdict, StepKind};
 use hafen_model::*;
 use hafen_state::{FailureKind, FenceOutcome, Membership, OverrideKind, OverrideScope, Phase};

@@ -131,7 +131,7 @@ fn a_live_cluster_places_nothing_on_a_remote_node() {
     let mut w = two_nodes();
     w.add_node("far", NodeRole::Remote).add_resources(&["link", "a"]).add_location("a", "far", Strength::Required, 0);
     w.spec.nodes.get_mut("far").unwrap().connection = Some("link".into());
-    w.sync_document("far");
+    w.sync_node_manifest("far");
     assert_eq!(w.placement_text(), "a@far link@n1");
     // With a leader this is a running cluster, which cannot start anything on a remote node.
     w.state.leader = Some(hafen_state::Leader {
@@ -169,7 +169,7 @@ fn a_remote_node_is_not_eligible_in_a_live_cluster() {
     let mut w = two_nodes();
     w.add_node("far", NodeRole::Remote).add_resources(&["link", "a"]);
     w.spec.nodes.get_mut("far").unwrap().connection = Some("link".into());
-    w.sync_document("far");
+    w.sync_node_manifest("far");
     w.add_location("a", "n2", Strength::Forbidden, 0);
     assert!(crate::can_fail_over(&w.spec, &w.state, &"a".into()));
     w.state.leader = Some(hafen_state::Leader {

@@ -11,7 +11,7 @@
 //! - The contributions that `why` lists add up to the score that decides.
 
 use crate::explain::dry_run::DryRun;
-use crate::testing::{Planning, TestCluster, claim_key, format_step, instance_id};
+use crate::testing::{TestCluster, TestClusterPlanning, claim_key, format_step, instance_id};
 use crate::{StepKind, assign, order};
 use hafen_model::*;
 use hafen_state::{FailureKind, Membership, OverrideKind, OverrideScope, Phase, State};
@@ -349,7 +349,7 @@ proptest! {
     fn explained_contributions_add_up_to_the_deciding_score(w in cluster()) {
         for name in w.spec.resources.keys().filter(|name| w.spec.clone_of(name).is_none()) {
             let world = crate::place::context::PlanContext::new(&w.spec, &w.state);
-            let unit = world.unit_of_resource[world.resource_indexes[name]];
+            let unit = world.placement_unit_of[world.resource_indexes[name]];
             let placer = crate::place::evictions::solve_placement(&world, &crate::place::order_edges::order_edges(&world), Some(unit));
             let trace = placer.trace.unwrap();
             let explanation = crate::explain(&w.spec, &w.state, name).unwrap();

@@ -390,7 +390,7 @@ fn a_requested_fencing_also_applies_to_an_online_node() {
 fn a_watchdog_needs_no_attempt() {
     let mut w = two_nodes();
     w.spec.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
-    w.sync_document("n1");
+    w.sync_node_manifest("n1");
     w.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n1");
     assert_eq!(w.placement_text(), "a@n2");
     assert!(w.assign().fence.is_empty());
@@ -454,7 +454,7 @@ fn reloadable_parameters_cause_no_restart() {
 fn a_test_of_one_level_uses_that_level_alone() {
     let mut w = two_nodes();
     w.spec.nodes.get_mut("n1").unwrap().fencing = vec![vec!["pdu-n1".into()], vec!["pdu-n2".into()]];
-    w.sync_document("n1");
+    w.sync_node_manifest("n1");
     w.add_resources(&["a"])
         .add_running(&["a@n2"])
         .add_override(OverrideScope::Node("n1".into()), OverrideKind::TestFence { level: 1 });

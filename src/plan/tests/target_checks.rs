@@ -35,7 +35,10 @@ fn any_change_that_stops_too_much_is_refused() {
     for change in changes {
         let mut w = running_cluster();
         change(&mut w);
-        assert_eq!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTooMany(NAMES.map(Into::into).into())));
+        assert_eq!(
+            check(&w, WaivedChecks::default()),
+            Err(TargetRefusal::StopsTooManyResources(NAMES.map(Into::into).into()))
+        );
         assert_eq!(check(&w, WaivedChecks::ALL), Ok(()));
     }
 }
@@ -45,7 +48,7 @@ fn a_maintenance_only_delays_the_stops() {
     let mut w = running_cluster();
     w.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
     w.spec.cluster.symmetric = false;
-    assert!(matches!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTooMany(_))));
+    assert!(matches!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTooManyResources(_))));
 }
 
 #[test]
@@ -64,5 +67,5 @@ fn a_rollback_does_not_stop_a_service_that_was_taken_over() {
     let mut w = running_cluster();
     w.state.rollout.taken_over.insert("a".into());
     w.spec.resources.remove("a");
-    assert_eq!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsTakenOver(vec!["a".into()])));
+    assert_eq!(check(&w, WaivedChecks::default()), Err(TargetRefusal::StopsPreexistingServices(vec!["a".into()])));
 }

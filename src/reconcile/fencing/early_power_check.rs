@@ -15,18 +15,18 @@ use crate::context::Context;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, DeviceId, NodeId};
-use hafen_state::{Membership, NodeState, SECTIONS_LEVEL};
+use hafen_state::{Membership, NodeState, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The leader asks a node's fencing devices for its power state after this many missing heartbeats. One or two get lost
 /// in any network.
-const MISSED_BEATS_BEFORE_CHECK: u32 = 3;
+const MISSED_HEARTBEATS_BEFORE_POWER_CHECK: u32 = 3;
 
 /// The nodes whose heartbeats the leader misses, with the results of their early power checks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SilentNodes {
-    silences: BTreeMap<NodeId, SilencePeriod>,
+    silence_periods: BTreeMap<NodeId, SilencePeriod>,
 }
 
 #[derive(Debug, Clone)]
@@ -40,28 +40,31 @@ struct SilencePeriod {
 }
 
 /// How long a node may send no heartbeats before the leader asks its fencing devices for its power state.
-pub(crate) fn early_check_delay(cx: &Context) -> Duration {
-    cx.failure_detection().heartbeat * MISSED_BEATS_BEFORE_CHECK
+pub(crate) fn silence_before_power_check(cx: &Context) -> Duration {
+    cx.failure_detection().heartbeat * MISSED_HEARTBEATS_BEFORE_POWER_CHECK
 }
 
 impl SilentNodes {
     /// Records the power state that a fencing device has reported for a silent node.
     pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, reading: &PowerReading) {
-        let Some(silence) = self.silences.get_mut(node) else { return };
-        let reads_off = *reading == PowerReading::Off || planted(Planted::EarlyLookAlwaysOff);
-        if reads_off && silence.checked_devices.contains(device) {
+        let Some(silence) = self.silence_periods.get_mut(node) else { return };
+        let is_reported_powered_off = *reading == PowerReading::Off || planted(Planted::EarlyLookAlwaysOff);
+        if is_reported_powered_off && silence.checked_devices.contains(device) {
             silence.devices_reading_off.insert(device.clone());
         }
     }
 
     /// Tracks which nodes are silent, and asks their fencing devices for the power state.
-    pub fn run_early_checks(&mut self, cx: &Context, device_checks: &mut DeviceChecks, out: &mut Output) {
-        let mut previous_silences = std::mem::take(&mut self.silences);
+    pub fn check_power_of_silent_nodes(&mut self, cx: &Context, device_checks: &mut DeviceChecks, out: &mut Output) {
+        let mut previous_silences = std::mem::take(&mut self.silence_periods);
         // Below this feature level the cluster does not remember which devices once reported "off" for a running node.
-        if !cx.leadership.is_self || cx.is_in_stall_grace() || cx.state.feature_level < SECTIONS_LEVEL {
+        if !cx.leadership.is_self
+            || cx.has_recently_stalled()
+            || cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+        {
             return;
         }
-        let check_delay = early_check_delay(cx);
+        let check_delay = silence_before_power_check(cx);
         for (name, node) in &cx.state.nodes {
             let boot = &node.incarnation.boot;
             let Some(duration) = cx.contacts.age(name, boot) else { continue };
@@ -77,14 +80,14 @@ impl SilentNodes {
             if node.membership == Membership::Online && duration < cx.suspect_after() {
                 silence.check_devices(cx, name, node, device_checks, out);
             }
-            self.silences.insert(name.clone(), silence);
+            self.silence_periods.insert(name.clone(), silence);
         }
     }
 
     /// Whether a node is silent, and all devices of one of its fencing levels have read "off" since. One device of
     /// several is not enough, because a machine may have two power supplies.
-    pub fn reads_off(&self, name: &NodeId, node: &NodeState) -> bool {
-        let Some(silence) = self.silences.get(name) else { return false };
+    pub fn is_reported_powered_off(&self, name: &NodeId, node: &NodeState) -> bool {
+        let Some(silence) = self.silence_periods.get(name) else { return false };
         let Some(document) = &node.document else { return false };
         silence.boot == node.incarnation.boot
             && document.node.fencing.iter().any(|fencing_level| silence.is_fencing_level_off(fencing_level))
@@ -107,14 +110,14 @@ impl SilencePeriod {
         out: &mut Output,
     ) {
         let Some(document) = &node.document else { return };
-        let untrusted_devices = cx.state.untrusted_devices();
+        let unreliable_fence_devices = cx.state.unreliable_fence_devices();
         let time_left = cx.suspect_after() - self.duration;
         for device in document.devices.keys() {
             let is_trusted =
-                !untrusted_devices.contains_key(device) && !cx.state.previously_distrusted.contains(device);
+                !unreliable_fence_devices.contains_key(device) && !cx.state.previously_distrusted.contains(device);
             if is_trusted
                 && !self.checked_devices.contains(device)
-                && device_checks.start_early_check(cx, device, name, time_left, out)
+                && device_checks.start_silent_node_check(cx, device, name, time_left, out)
             {
                 self.checked_devices.insert(device.clone());
             }

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::{AttemptId, DeviceId, FencingDevice};
-use hafen_state::{Command, FenceAttempt, FenceOutcome, Membership, SwitchOnState};
+use hafen_state::{Command, FenceAttempt, FenceOutcome, Membership, PowerOnAfterFenceState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use std::time::Duration;
 const SWITCH_ON_TIMEOUT: Duration = Duration::from_secs(60);
 /// The fence agents must finish this long before the deadline of the fencing attempt, so that there is time to commit
 /// the result.
-const RESULT_MARGIN: Duration = Duration::from_secs(1);
+const TIME_TO_COMMIT_RESULT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FenceExecutor {
@@ -86,7 +86,7 @@ impl FenceExecutor {
             return;
         }
         let time_to_deadline = Duration::from_millis(attempt.deadline_ms.saturating_sub(cx.state.now_ms));
-        let timeout = time_to_deadline.saturating_sub(RESULT_MARGIN).max(RESULT_MARGIN);
+        let timeout = time_to_deadline.saturating_sub(TIME_TO_COMMIT_RESULT).max(TIME_TO_COMMIT_RESULT);
         self.executions.insert(id, ExecutionStage::Fencing);
         out.emit(Effect::Fence { attempt: id, target, devices: existing_devices(cx, attempt), timeout });
     }
@@ -113,11 +113,12 @@ impl FenceExecutor {
         let executor = cx.incarnation().clone();
         match self.executions.get_mut(&attempt) {
             Some(ExecutionStage::Fenced { outcome, is_proposed }) if !*is_proposed => {
-                *is_proposed =
-                    out.propose_once(tag, Command::FenceResult { attempt, executor, outcome: outcome.clone() });
+                *is_proposed = out
+                    .propose_unless_pending(tag, Command::FenceResult { attempt, executor, outcome: outcome.clone() });
             }
             Some(ExecutionStage::SwitchedOn { error, is_proposed }) if !*is_proposed => {
-                *is_proposed = out.propose_once(tag, Command::SwitchedOn { attempt, executor, error: error.clone() });
+                *is_proposed =
+                    out.propose_unless_pending(tag, Command::SwitchedOn { attempt, executor, error: error.clone() });
             }
             Some(_) | None => {}
         }
@@ -127,7 +128,7 @@ impl FenceExecutor {
 /// Whether this node must switch the fenced node on again. The node that switched it off does that, or the leader if
 /// that node is not online. It does no harm if both do it.
 fn must_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
-    if attempt.switch_on != SwitchOnState::Wanted {
+    if attempt.switch_on != PowerOnAfterFenceState::Wanted {
         return false;
     }
     if cx.state.nodes.get(&attempt.executor_node).is_some_and(|node| node.membership == Membership::Online) {

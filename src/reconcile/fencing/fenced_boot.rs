@@ -11,8 +11,8 @@
 use crate::OpId;
 use crate::agent_call::AgentCall;
 use crate::context::Context;
-use crate::local_stops::{leads_to_stop, plan_stops};
-use crate::ops::ClaimOps;
+use crate::local_stops::{is_stop_or_demote, plan_stops};
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use hafen_model::{ActionKind, AgentOutcome, InstanceId, MonitorResult, ResourceId};
@@ -36,7 +36,7 @@ pub(crate) struct FencedBoot {
     running_probes: BTreeMap<OpId, ResourceId>,
     probe_readings: BTreeMap<ResourceId, MonitorResult>,
     /// The resources found running on this fenced boot for which a warning was already logged.
-    logged_leftovers: BTreeSet<ResourceId>,
+    resources_warned_about: BTreeSet<ResourceId>,
 }
 
 impl FencedBoot {
@@ -65,7 +65,7 @@ impl FencedBoot {
     }
 
     /// Stops all services that this boot ran. If this daemon does not know which those are, it only probes.
-    pub fn stop_services(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+    pub fn stop_services(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         if !self.has_logged_fencing {
             self.has_logged_fencing = true;
             out.log("this boot was proven off: nothing may run here; reboot this machine to let it in again");
@@ -81,7 +81,7 @@ impl FencedBoot {
         for step in graph.ready(cx.node()) {
             let key = &step.key;
             let is_busy = self.running_stops.values().any(|running| running == key) || !ops.is_instance_idle(key);
-            if !leads_to_stop(&step.kind) || is_busy {
+            if !is_stop_or_demote(&step.kind) || is_busy {
                 continue;
             }
             let Some(claim) = local_state.claims.get(key) else { continue };
@@ -104,8 +104,8 @@ impl FencedBoot {
             let op = AgentCall::probe(&cx.probe_key(name), definition).run(cx, out);
             self.running_probes.insert(op, name.clone());
         }
-        for name in self.leftover_resources() {
-            if self.logged_leftovers.insert(name.clone()) {
+        for name in self.resources_that_may_run() {
+            if self.resources_warned_about.insert(name.clone()) {
                 let key = ClaimKey { instance: InstanceId::plain(name), node: cx.node().clone() };
                 out.log_instance(
                     &key,
@@ -116,7 +116,7 @@ impl FencedBoot {
     }
 
     /// The resources that a probe found running here, or whose probe was inconclusive.
-    fn leftover_resources(&self) -> Vec<ResourceId> {
+    fn resources_that_may_run(&self) -> Vec<ResourceId> {
         self.probe_readings
             .iter()
             .filter(|(_, reading)| may_be_running(**reading))
@@ -128,7 +128,10 @@ impl FencedBoot {
         if !cx.is_boot_fenced() {
             return None;
         }
-        Some(LocalProblem::BootFenced { node: cx.node().clone(), leftovers: self.leftover_resources() })
+        Some(LocalProblem::BootFenced {
+            node: cx.node().clone(),
+            possibly_running_resources: self.resources_that_may_run(),
+        })
     }
 }
 

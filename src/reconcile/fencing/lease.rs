@@ -20,8 +20,8 @@
 //! Deliberately absent: what counts as evidence (`state::watchdog`), the device (`agent::watchdog`), sockets.
 
 use crate::context::Context;
-use crate::isolation::Isolation;
-use crate::ops::ClaimOps;
+use crate::isolation::QuorumLossHandler;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::probes::ProbeTracker;
 use crate::problems::LocalProblem;
@@ -56,16 +56,16 @@ pub(crate) struct Lease {
     /// Why the watchdog is still running although it should be closed.
     disarm_error: Option<String>,
     /// The last watchdog report that this node proposed. It is cleared when that report is committed.
-    proposed_report: Option<ProposedReport>,
+    proposed_report: Option<ProposedWatchdogReport>,
     /// Until this time, an older watchdog report may still be committed. It is set when a report is proposed while the
     /// outcome of the previous one is unknown.
-    late_commit_deadline: Duration,
+    old_report_may_commit_until: Duration,
     /// Whether this node has decided to let its watchdog reset the machine. The decision is final.
     must_reset: bool,
 }
 
 #[derive(Debug, Clone)]
-struct ProposedReport {
+struct ProposedWatchdogReport {
     report: WatchdogReport,
     proposed_at: Duration,
 }
@@ -116,8 +116,8 @@ impl fmt::Display for ResetCause {
 
 /// The components of this node that know about local services that the log does not list correctly yet.
 pub(crate) struct LocalServices<'a> {
-    pub ops: &'a ClaimOps,
-    pub isolation: &'a Isolation,
+    pub ops: &'a InstanceOperations,
+    pub isolation: &'a QuorumLossHandler,
     pub probes: &'a ProbeTracker,
 }
 
@@ -129,7 +129,7 @@ impl Lease {
 
     /// The age of the newest acknowledged heartbeat, if it is older than `selfStopAfter`. Returns `None` if the lease
     /// is fresh or the watchdog is not armed.
-    pub fn age_if_low(&self, cx: &Context) -> Option<Duration> {
+    pub fn age_if_expiring(&self, cx: &Context) -> Option<Duration> {
         if !self.is_armed() || self.is_fresh(cx, self.timing?) {
             return None;
         }
@@ -241,7 +241,7 @@ impl Lease {
         let can_arm = match &self.watchdog {
             WatchdogState::Off => true,
             WatchdogState::Arming { .. } => false,
-            WatchdogState::Armed { .. } => self.needs_rearming(cx) && self.is_report_withdrawn(cx),
+            WatchdogState::Armed { .. } => self.needs_rearming(cx) && self.is_watchdog_report_withdrawn(cx),
             WatchdogState::Failed { failed_at, .. } => cx.elapsed(*failed_at) >= ARM_RETRY_DELAY,
             WatchdogState::TimeoutMismatch { path: armed_path, timeout: requested_timeout, device_info, .. } => {
                 *armed_path != path || *requested_timeout != timeout || timing.inequality(device_info.timeout).holds()
@@ -266,7 +266,7 @@ impl Lease {
             WatchdogState::Off | WatchdogState::Armed { .. } => wanted_device.is_none(),
             WatchdogState::Failed { .. } | WatchdogState::TimeoutMismatch { .. } => true,
         };
-        if !is_unused || !cx.has_joined() || !self.is_report_withdrawn(cx) {
+        if !is_unused || !cx.has_joined() || !self.is_watchdog_report_withdrawn(cx) {
             return;
         }
         if !self.is_watchdog_closed {
@@ -280,10 +280,10 @@ impl Lease {
     }
 
     /// Whether the state has no report about this node's watchdog, and no pending proposal can still add one.
-    fn is_report_withdrawn(&self, cx: &Context) -> bool {
+    fn is_watchdog_report_withdrawn(&self, cx: &Context) -> bool {
         let may_commit_late =
             self.proposed_report.as_ref().is_some_and(|proposed| cx.elapsed(proposed.proposed_at) < MAX_COMMIT_DELAY);
-        committed_watchdog_report(cx).is_none() && !may_commit_late && cx.now >= self.late_commit_deadline
+        committed_watchdog_report(cx).is_none() && !may_commit_late && cx.now >= self.old_report_may_commit_until
     }
 
     /// Pets a watchdog that a previous daemon process armed, or that is no longer wanted. This continues while the
@@ -295,7 +295,7 @@ impl Lease {
         let Some(node) = cx.own_node_state() else { return };
         let Some(report) = &node.watchdog else { return };
         let Some(renewed_at) = self.renewed_at else { return };
-        let until = renewed_at + report.timing.max_pet_duration();
+        let until = renewed_at + report.timing.max_watchdog_pet_duration();
         if node.incarnation.boot == cx.incarnation().boot && self.petted_until < Some(until) {
             self.pet(until, out);
         }
@@ -312,11 +312,12 @@ impl Lease {
         if self.must_reset {
             return Duration::ZERO;
         }
-        let lease_end = self.renewed_at.map_or(Duration::ZERO, |renewed_at| renewed_at + timing.max_pet_duration());
-        if self.age_if_low(cx).is_some() && services.runs_nothing(cx) {
+        let lease_end =
+            self.renewed_at.map_or(Duration::ZERO, |renewed_at| renewed_at + timing.max_watchdog_pet_duration());
+        if self.age_if_expiring(cx).is_some() && services.runs_nothing(cx) {
             // A node without services keeps petting although its lease is expiring. It extends the deadline only from
             // now, so petting still ends if the daemon stalls.
-            return lease_end.max(cx.now + timing.max_pet_duration());
+            return lease_end.max(cx.now + timing.max_watchdog_pet_duration());
         }
         lease_end
     }
@@ -339,16 +340,16 @@ impl Lease {
     /// committed. So a node never pets for longer than the leader waits, whatever git says in between.
     fn update_timing(&mut self, cx: &Context) {
         let Some(current_timing) = self.timing else { return };
-        let Some(next_timing) = self.next_timing(cx) else { return };
-        let is_committed = committed_watchdog_report(cx).is_some_and(|report| report.timing == next_timing);
-        if next_timing.max_pet_duration() <= current_timing.max_pet_duration() || is_committed {
-            self.timing = Some(next_timing);
+        let Some(next_lease_timing) = self.next_lease_timing(cx) else { return };
+        let is_committed = committed_watchdog_report(cx).is_some_and(|report| report.timing == next_lease_timing);
+        if next_lease_timing.max_watchdog_pet_duration() <= current_timing.max_watchdog_pet_duration() || is_committed {
+            self.timing = Some(next_lease_timing);
         }
     }
 
     /// The lease times that this node should switch to. These are the times of the target commit if they fit the armed
     /// watchdog, and otherwise the current times.
-    fn next_timing(&self, cx: &Context) -> Option<LeaseTiming> {
+    fn next_lease_timing(&self, cx: &Context) -> Option<LeaseTiming> {
         let target_timing = cx.state.lease_timing();
         if let WatchdogState::Armed { device_info, .. } = &self.watchdog
             && target_timing.inequality(device_info.timeout).holds()
@@ -369,7 +370,7 @@ impl Lease {
             // watchdog that is not armed.
             WatchdogState::Armed { .. } if wanted_device.is_none() || self.needs_rearming(cx) => None,
             WatchdogState::Armed { device_info, .. } => {
-                self.next_timing(cx).map(|timing| WatchdogReport { facts: device_info.clone(), timing })
+                self.next_lease_timing(cx).map(|timing| WatchdogReport { facts: device_info.clone(), timing })
             }
             // This daemon has not armed the watchdog yet. But a previous daemon process may have, and then it can still
             // fire. So leave the committed report as it is.
@@ -387,13 +388,13 @@ impl Lease {
             incarnation: cx.incarnation().clone(),
             report: report.clone(),
         };
-        if out.propose_once(ProposalTag::Watchdog, command)
+        if out.propose_unless_pending(ProposalTag::Watchdog, command)
             && let Some(report) = report
         {
             if self.proposed_report.is_some() {
-                self.late_commit_deadline = cx.now + MAX_COMMIT_DELAY;
+                self.old_report_may_commit_until = cx.now + MAX_COMMIT_DELAY;
             }
-            self.proposed_report = Some(ProposedReport { report, proposed_at: cx.now });
+            self.proposed_report = Some(ProposedWatchdogReport { report, proposed_at: cx.now });
         }
     }
 }
@@ -424,7 +425,7 @@ impl LocalServices<'_> {
         cx.state.current_definitions.keys().any(|resource| {
             !cx.state.is_probed(resource, cx.node())
                 && !cx.is_claimed_here(resource)
-                && !self.probes.saw_stopped(resource)
+                && !self.probes.has_unreported_stopped_result(resource)
         })
     }
 }
@@ -463,7 +464,7 @@ fn committed_watchdog_report(cx: &Context) -> Option<&WatchdogReport> {
 /// The watchdog that this node should have armed.
 fn wanted_watchdog(cx: &Context) -> Option<DeviceId> {
     let device = cx.state.watchdog_of(cx.node())?;
-    if cx.state.is_disarmed(cx.node()) || cx.state.is_node_in_maintenance(cx.node()) {
+    if cx.state.is_watchdog_disarmed(cx.node()) || cx.state.is_node_in_maintenance(cx.node()) {
         return None;
     }
     Some(device)

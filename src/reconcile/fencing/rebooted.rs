@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - a boot is not over if it was heard within `suspectAfter`, by this node or by a voter that reports it;
-//! - a daemon decides nothing before it has listened for [`MIN_LISTEN_TIME`];
+//! - a daemon decides nothing before it has listened for [`MIN_HEARTBEAT_LISTEN_TIME`];
 //! - a new boot counts only after it has answered a heartbeat that was sent after the old boot had joined;
 //! - a boot of a machine that was replaced never counts.
 //!
@@ -22,13 +22,13 @@ use std::time::Duration;
 /// How long a daemon listens before it decides that a boot is not heard. This is five heartbeat intervals by default,
 /// so a live machine with a working network is heard within this time. A longer time would delay the start of a cluster
 /// whose nodes have all rebooted.
-const MIN_LISTEN_TIME: Duration = Duration::from_millis(500);
+const MIN_HEARTBEAT_LISTEN_TIME: Duration = Duration::from_millis(500);
 
 /// For each node that has rebooted: its previous boot, if that boot sends no heartbeats any more.
-pub(crate) fn superseded_boots(cx: &Context) -> BTreeMap<NodeId, BootId> {
-    let mut superseded_boots = BTreeMap::new();
-    if cx.is_in_stall_grace() || cx.elapsed(cx.started_at) < MIN_LISTEN_TIME {
-        return superseded_boots;
+pub(crate) fn boots_ended_by_reboot(cx: &Context) -> BTreeMap<NodeId, BootId> {
+    let mut boots_ended_by_reboot = BTreeMap::new();
+    if cx.has_recently_stalled() || cx.elapsed(cx.started_at) < MIN_HEARTBEAT_LISTEN_TIME {
+        return boots_ended_by_reboot;
     }
     for (name, node) in &cx.state.nodes {
         let needs_reboot_evidence = match node.membership {
@@ -37,15 +37,15 @@ pub(crate) fn superseded_boots(cx: &Context) -> BTreeMap<NodeId, BootId> {
             Membership::Fenced => false,
         };
         if needs_reboot_evidence && has_newer_boot(cx, name, node) && !is_boot_heard(cx, name, &node.incarnation.boot) {
-            superseded_boots.insert(name.clone(), node.incarnation.boot.clone());
+            boots_ended_by_reboot.insert(name.clone(), node.incarnation.boot.clone());
         }
     }
-    superseded_boots
+    boots_ended_by_reboot
 }
 
 /// One problem for each peer from which two different boots send heartbeats at the same time.
 pub(crate) fn duplicate_identities(cx: &Context) -> Vec<LocalProblem> {
-    let max_silence = (cx.suspect_after() / 2).max(MIN_LISTEN_TIME);
+    let max_silence = (cx.suspect_after() / 2).max(MIN_HEARTBEAT_LISTEN_TIME);
     let mut problems = Vec::new();
     for (name, contact) in &cx.contacts.peers {
         if contact.age <= max_silence
@@ -69,10 +69,10 @@ fn has_newer_boot(cx: &Context, name: &NodeId, node: &NodeState) -> bool {
         return is_new_boot(node, &cx.incarnation().boot);
     }
     let Some(contact) = cx.contacts.peers.get(name) else { return false };
-    let Some(nonce) = cx.joins.nonce(name) else { return false };
+    let Some(heartbeat_nonce) = cx.joins.heartbeat_nonce(name) else { return false };
     is_new_boot(node, &contact.boot)
         && contact.age < cx.suspect_after()
-        && cx.contacts.has_echoed(name, &contact.boot, nonce)
+        && cx.contacts.has_echoed_heartbeat(name, &contact.boot, heartbeat_nonce)
 }
 
 /// Whether a boot is neither the current boot of a node nor one that has ended.
@@ -88,5 +88,5 @@ fn is_boot_heard(cx: &Context, name: &NodeId, boot: &BootId) -> bool {
             .leadership
             .voters
             .iter()
-            .any(|voter| cx.contacts.reports_hearing(voter, name, boot, max_silence) == Some(true))
+            .any(|voter| cx.contacts.voter_reports_hearing_boot(voter, name, boot, max_silence) == Some(true))
 }

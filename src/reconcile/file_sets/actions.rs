@@ -1,11 +1,11 @@
 //! Decides what an agent's action does with the configuration files of its resource.
 
 use crate::context::Context;
-use hafen_model::{ActionFiles, ActionKind, AgentRef, InstanceDefinition, Role};
+use hafen_model::{ActionFileHandling, ActionKind, AgentRef, InstanceDefinition, Role};
 use hafen_state::{ClaimKey, Phase, State};
 
 /// A start this soon after a failure counts as the recovery from that failure.
-const RECOVERY_WINDOW_MS: u64 = 60_000;
+const RECENT_FAILURE_WINDOW_MS: u64 = 60_000;
 
 /// What an action that begins now must do with the file set of its resource. Returns `None` if the action does not
 /// touch files.
@@ -14,7 +14,7 @@ pub(crate) fn files_for_action(
     key: &ClaimKey,
     kind: ActionKind,
     definition: &InstanceDefinition,
-) -> Option<ActionFiles> {
+) -> Option<ActionFileHandling> {
     let state = &cx.state;
     let resource = &key.instance.resource;
     let spec = state.spec()?;
@@ -25,7 +25,9 @@ pub(crate) fn files_for_action(
         ActionKind::Promote => Role::Promoted,
         ActionKind::Demote => Role::Unpromoted,
         // This reload does not change the instance's parameters, so its purpose is to load changed files.
-        ActionKind::Reload if file_set.on_change.is_in_place() && state.reloads.get(key) == Some(&claim.definition) => {
+        ActionKind::Reload
+            if file_set.on_change.applies_without_restart() && state.reloads.get(key) == Some(&claim.definition) =>
+        {
             claim.role
         }
         ActionKind::Reload
@@ -36,7 +38,12 @@ pub(crate) fn files_for_action(
         | ActionKind::MigrateTo
         | ActionKind::MigrateFrom => return None,
     };
-    let mut files = ActionFiles { just_failed: has_just_failed(state, key), role, on_change: None, rejoin: None };
+    let mut files = ActionFileHandling {
+        has_service_just_failed: has_just_failed(state, key),
+        role,
+        on_change: None,
+        rejoin: None,
+    };
     // A systemd unit has no promote or demote of its own. It changes its role by reading the files for that role.
     let is_systemd_unit = matches!(definition.resource.agent, AgentRef::Systemd { .. });
     let changes_role = matches!(kind, ActionKind::Promote | ActionKind::Demote);
@@ -45,7 +52,7 @@ pub(crate) fn files_for_action(
     }
     if claim.phase == Phase::Starting
         && state.needs_rejoin(file_set, resource, &key.node)
-        && !state.has_diverged(spec, resource, &key.node)
+        && !state.has_replica_diverged(spec, resource, &key.node)
     {
         files.rejoin = file_set.rejoin.clone();
     }
@@ -54,5 +61,5 @@ pub(crate) fn files_for_action(
 
 fn has_just_failed(state: &State, key: &ClaimKey) -> bool {
     let Some(history) = state.history.get(key) else { return false };
-    history.fail_count > 0 && history.last_failure_ms + RECOVERY_WINDOW_MS >= state.now_ms
+    history.fail_count > 0 && history.last_failure_ms + RECENT_FAILURE_WINDOW_MS >= state.now_ms
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The inputs of a job on a file set. If one of them changes, the job's result is outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct JobInputs {
+pub(super) struct FileJobInputs {
     /// The digest of everything in the target commit that the file set depends on. The default digest means that the
     /// file set must be removed from this node.
     pub stamp: Digest,
@@ -22,7 +22,7 @@ pub(super) struct JobInputs {
     claim: Option<ClaimVersion>,
     /// Whether the service has rejected this version of the files on some node. Only set while the service does not run
     /// here.
-    pub is_refused_somewhere: bool,
+    pub are_files_rejected_anywhere: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +32,8 @@ struct ClaimVersion {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct StartedJob {
-    pub inputs: JobInputs,
+pub(super) struct StartedFileJob {
+    pub inputs: FileJobInputs,
     pub state_index: LogIndex,
     pub started_at: Duration,
     /// Where the services ran when the job began. After the job has ended, this is updated at each check for moved
@@ -44,15 +44,15 @@ pub(super) struct StartedJob {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct FinishedJob {
-    pub started: StartedJob,
+pub(super) struct FinishedFileJob {
+    pub started: StartedFileJob,
     pub result: FileJobResult,
     pub next_check_at: Duration,
     /// When a service that the templates refer to first moved after this job. None: no such service has moved.
-    pub moved_at: Option<Duration>,
+    pub dependency_moved_at: Option<Duration>,
 }
 
-impl JobInputs {
+impl FileJobInputs {
     /// The inputs of a job that would begin now. Returns `None` if the file set must not be touched now.
     pub fn current(cx: &Context, id: &FileSetId) -> Option<Self> {
         let spec = cx.state.spec()?;
@@ -69,11 +69,11 @@ impl JobInputs {
             // not remove them yet.
             return None;
         }
-        let activity = if file_set.is_some_and(|file_set| is_about_to_stop(cx, id, file_set)) {
+        let activity = if file_set.is_some_and(|file_set| is_service_about_to_stop(cx, id, file_set)) {
             ServiceActivity::Busy
         } else if let Some(claim) = claim {
-            claim_activity(claim)
-        } else if wanted_digest.is_some() && awaits_probe(cx, id) {
+            service_activity_from_claim(claim)
+        } else if wanted_digest.is_some() && is_resource_unprobed(cx, id) {
             ServiceActivity::Unknown
         } else {
             ServiceActivity::Idle
@@ -82,17 +82,17 @@ impl JobInputs {
             stamp: wanted_digest.unwrap_or_default(),
             activity,
             claim: claim.map(|claim| ClaimVersion { epoch: claim.epoch, changed_at: claim.changed_at }),
-            is_refused_somewhere: activity == ServiceActivity::Idle
-                && wanted_digest.is_some_and(|wanted_digest| is_refused_somewhere(cx, id, wanted_digest)),
+            are_files_rejected_anywhere: activity == ServiceActivity::Idle
+                && wanted_digest.is_some_and(|wanted_digest| are_files_rejected_anywhere(cx, id, wanted_digest)),
         })
     }
 }
 
-impl FinishedJob {
+impl FinishedFileJob {
     /// Whether the result of this job is still valid. The caller has checked that the job was for the wanted version of
     /// the files. `record` is this node's committed report about the file set.
-    pub fn is_valid(&self, cx: &Context, current: &JobInputs, record: Option<&FileReportRecord>) -> bool {
-        if self.has_blocking_claim_ended(cx) {
+    pub fn is_valid(&self, cx: &Context, current: &FileJobInputs, record: Option<&FileReportRecord>) -> bool {
+        if self.has_awaited_service_stopped(cx) {
             return false;
         }
         // While the service is starting, stopping or failed, a new job would have to leave its files alone. So keep the
@@ -104,7 +104,7 @@ impl FinishedJob {
     }
 
     /// The report about this job's result. Returns `None` if an equal report is already committed.
-    pub fn changed_report(
+    pub fn file_report_if_changed(
         &self,
         cx: &Context,
         id: &FileSetId,
@@ -129,14 +129,14 @@ impl FinishedJob {
     }
 
     /// Whether this job had to keep old files for a running service, and that service's claim has ended since.
-    pub fn has_blocking_claim_ended(&self, cx: &Context) -> bool {
-        let Some(service) = &self.result.awaits_stop_of else { return false };
+    pub fn has_awaited_service_stopped(&self, cx: &Context) -> bool {
+        let Some(service) = &self.result.resource_to_stop_first else { return false };
         let epoch = cx.state.claim_on(service, cx.node()).map(|claim| claim.epoch);
         epoch != self.started.claim_epochs.get(service).copied()
     }
 
     /// Whether a service that the templates refer to has moved since `started.placements` was recorded.
-    pub fn has_dependency_moved(&self, placements: &ServicePlacements) -> bool {
+    pub fn has_referenced_service_moved(&self, placements: &ServicePlacements) -> bool {
         let previous_placements = &self.started.placements;
         self.result
             .placement_dependencies
@@ -146,12 +146,13 @@ impl FinishedJob {
 
     /// Whether it is known that the installed files still need an update.
     pub fn is_outdated(&self) -> bool {
-        let awaits_first_files = !self.result.has_files && matches!(self.result.status, FileStatus::Waiting(_));
-        self.moved_at.is_some() || self.result.awaits_stop_of.is_some() || awaits_first_files
+        let awaits_first_files =
+            !self.result.has_installable_files && matches!(self.result.status, FileStatus::Waiting(_));
+        self.dependency_moved_at.is_some() || self.result.resource_to_stop_first.is_some() || awaits_first_files
     }
 }
 
-fn claim_activity(claim: &Claim) -> ServiceActivity {
+fn service_activity_from_claim(claim: &Claim) -> ServiceActivity {
     if claim.phase == Phase::Running && claim.failure.is_none() {
         ServiceActivity::Runs(claim.role)
     } else {
@@ -160,7 +161,7 @@ fn claim_activity(claim: &Claim) -> ServiceActivity {
 }
 
 /// Whether a file set belongs to a resource that this boot has not probed yet.
-fn awaits_probe(cx: &Context, id: &FileSetId) -> bool {
+fn is_resource_unprobed(cx: &Context, id: &FileSetId) -> bool {
     let Some(resource) = id.resource() else { return false };
     let key = ProbeKey { resource: resource.clone(), node: cx.node().clone() };
     cx.state.probes.get(&key).is_none_or(|probe| probe.incarnation.boot != cx.incarnation().boot)
@@ -168,7 +169,7 @@ fn awaits_probe(cx: &Context, id: &FileSetId) -> bool {
 
 /// Whether the service that reads a file set is about to be stopped on this node, and a job would change its files
 /// before that stop.
-fn is_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) -> bool {
+fn is_service_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) -> bool {
     let service = match id.resource() {
         Some(resource) if file_set.on_change == OnChange::Ignore => Some(resource),
         Some(_) => None,
@@ -183,7 +184,7 @@ fn is_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) -> bool {
     })
 }
 
-fn is_refused_somewhere(cx: &Context, id: &FileSetId, files_digest: Digest) -> bool {
+fn are_files_rejected_anywhere(cx: &Context, id: &FileSetId, files_digest: Digest) -> bool {
     let Some(records) = cx.state.file_reports.get(id) else { return false };
     records
         .values()

@@ -17,36 +17,36 @@ pub(crate) use actions::files_for_action;
 
 use crate::Effect;
 use crate::context::Context;
-use crate::ops::ClaimOps;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::{ProposalTag, Proposals};
 use hafen_files::{FileJobResult, Job, JobKind, ServiceActivity};
 use hafen_model::{Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements, Spec};
 use hafen_plan::StepKind;
 use hafen_state::{Command, FileReportInvalidation, FileReportRecord, NodeFileReport};
-use jobs::{FinishedJob, JobInputs, StartedJob};
+use jobs::{FileJobInputs, FinishedFileJob, StartedFileJob};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The minimum interval between two periodic checks of a file set.
-const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const MIN_FILE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval of periodic checks grows by this much for each file set, so that an idle node checks at most five file
 /// sets in a second.
 const CHECK_INTERVAL_PER_FILE_SET: Duration = Duration::from_millis(200);
 /// The interval of a file set's periodic checks is at least this many times the duration of its last check.
-const IDLE_TO_WORK_RATIO: u32 = 10;
+const MIN_INTERVAL_TO_JOB_DURATION_RATIO: u32 = 10;
 /// Files whose templates refer to a moved service are rendered again once the service has stayed in place for this
 /// long.
-const MOVE_DEBOUNCE: Duration = Duration::from_secs(1);
+const RERENDER_DELAY_AFTER_MOVE: Duration = Duration::from_secs(1);
 /// If a service keeps moving, the files that refer to it are rendered anyway this long after its first move.
-const MAX_MOVE_DEBOUNCE: Duration = Duration::from_secs(5);
+const MAX_RERENDER_DELAY_AFTER_MOVE: Duration = Duration::from_secs(5);
 /// After a service has moved, the nodes run their `onChange` commands spread over this time. So they do not all contact
 /// a new primary at the same moment.
-const RERENDER_SPREAD: Duration = Duration::from_secs(5);
+const RERENDER_STAGGER_WINDOW: Duration = Duration::from_secs(5);
 /// How long a service must stay up after it has loaded new files before they count as good. Many services start
 /// successfully and exit only when they have read their configuration.
-const TRIAL_DURATION: Duration = Duration::from_secs(3);
+const NEW_FILES_OBSERVATION_TIME: Duration = Duration::from_secs(3);
 /// While many file sets wait for their first check, their reports are batched for this long. Batching saves log
 /// entries, each of which makes every node run the planner again.
 const REPORT_BATCH_WINDOW: Duration = Duration::from_millis(500);
@@ -59,8 +59,8 @@ const MAX_REPORT_CHARS: usize = 600;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FileSetScheduler {
     /// The file sets that are installed on this node or should be, each with its last finished job.
-    last_jobs: BTreeMap<FileSetId, Option<FinishedJob>>,
-    running_job: Option<(FileSetId, StartedJob)>,
+    last_jobs: BTreeMap<FileSetId, Option<FinishedFileJob>>,
+    running_job: Option<(FileSetId, StartedFileJob)>,
     /// The log index of the state from which `placements` and the keys of `last_jobs` were last updated.
     state_index: LogIndex,
     placements: Arc<ServicePlacements>,
@@ -70,23 +70,23 @@ pub(crate) struct FileSetScheduler {
 
 /// The reports and jobs that the file sets of this node need now.
 #[derive(Default)]
-struct PendingWork {
+struct PendingFileSetWork {
     reports: Vec<NodeFileReport>,
     /// The file sets that were removed from this node and have no report in the state any more.
     removed_file_sets: Vec<FileSetId>,
-    due_jobs: Vec<DueJob>,
+    due_jobs: Vec<DueFileJob>,
 }
 
-struct DueJob {
+struct DueFileJob {
     set: FileSetId,
-    inputs: JobInputs,
+    inputs: FileJobInputs,
     kind: JobKind,
-    rank: JobRank,
+    rank: FileJobRank,
 }
 
 /// The due job with the lowest rank runs first. The fields are compared in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct JobRank {
+struct FileJobRank {
     /// Whether the file set was already checked in the version that the target commit wants. Probes and starts wait for
     /// unchecked file sets, so those go first.
     was_checked: bool,
@@ -113,18 +113,20 @@ impl FileSetScheduler {
             truncate_for_report(reason);
         }
         let next_check_delay = if result.status == FileStatus::OnTrial {
-            TRIAL_DURATION
+            NEW_FILES_OBSERVATION_TIME
         } else {
             self.check_interval(now - started.started_at)
         };
-        self.last_jobs
-            .insert(id, Some(FinishedJob { started, result, next_check_at: now + next_check_delay, moved_at: None }));
+        self.last_jobs.insert(
+            id,
+            Some(FinishedFileJob { started, result, next_check_at: now + next_check_delay, dependency_moved_at: None }),
+        );
     }
 
     /// The interval until the next periodic check of a file set whose last job took `job_duration`.
     fn check_interval(&self, job_duration: Duration) -> Duration {
         let interval_for_all_sets = CHECK_INTERVAL_PER_FILE_SET * self.last_jobs.len() as u32;
-        MIN_CHECK_INTERVAL.max(interval_for_all_sets).max(job_duration * IDLE_TO_WORK_RATIO)
+        MIN_FILE_CHECK_INTERVAL.max(interval_for_all_sets).max(job_duration * MIN_INTERVAL_TO_JOB_DURATION_RATIO)
     }
 
     /// When the next check of a file set is due. Overdue checks are left out: they wait for an event, such as the end
@@ -147,10 +149,10 @@ impl FileSetScheduler {
         }
         for (id, last_job) in &mut self.last_jobs {
             let Some(job) = last_job else { continue };
-            let has_moved = job.has_dependency_moved(&self.placements);
+            let has_moved = job.has_referenced_service_moved(&self.placements);
             job.started.placements = Arc::clone(&self.placements);
             if has_moved && let Some(file_set) = spec.files.sets.get(id) {
-                let first_move_at = *job.moved_at.get_or_insert(cx.now);
+                let first_move_at = *job.dependency_moved_at.get_or_insert(cx.now);
                 job.next_check_at = rerender_time(cx, id, file_set, first_move_at);
             }
         }
@@ -172,7 +174,7 @@ impl FileSetScheduler {
     }
 
     /// Proposes the reports of file sets whose status has changed, and starts the most urgent job.
-    pub fn run(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+    pub fn run(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
         let work = self.pending_work(cx, ops, &out.proposals);
         for id in &work.removed_file_sets {
             self.last_jobs.remove(id);
@@ -181,7 +183,7 @@ impl FileSetScheduler {
         if unchecked_count < MIN_FILE_SETS_TO_BATCH || cx.now >= self.reported_at + REPORT_BATCH_WINDOW {
             self.reported_at = cx.now;
             for report in work.reports {
-                out.propose_once(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
+                out.propose_unless_pending(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
             }
         }
         if self.running_job.is_none()
@@ -191,10 +193,10 @@ impl FileSetScheduler {
         }
     }
 
-    fn pending_work(&self, cx: &Context, ops: &ClaimOps, proposals: &Proposals) -> PendingWork {
-        let mut work = PendingWork::default();
+    fn pending_work(&self, cx: &Context, ops: &InstanceOperations, proposals: &Proposals) -> PendingFileSetWork {
+        let mut work = PendingFileSetWork::default();
         for (id, last_job) in &self.last_jobs {
-            let Some(inputs) = JobInputs::current(cx, id) else { continue };
+            let Some(inputs) = FileJobInputs::current(cx, id) else { continue };
             let report_record = cx.state.file_report_record(id, cx.node());
             let job_for_current_version = last_job.as_ref().filter(|job| job.started.inputs.stamp == inputs.stamp);
             let valid_job = job_for_current_version.filter(|job| job.is_valid(cx, &inputs, report_record));
@@ -205,17 +207,17 @@ impl FileSetScheduler {
                     work.removed_file_sets.push(id.clone());
                     continue;
                 }
-                work.reports.extend(job.changed_report(cx, id, report_record));
+                work.reports.extend(job.file_report_if_changed(cx, id, report_record));
             }
             let due_at = valid_job.map(|job| job.next_check_at);
-            if due_at.is_some_and(|due_at| due_at > cx.now) || has_operation_under_way(cx, id, ops, proposals) {
+            if due_at.is_some_and(|due_at| due_at > cx.now) || is_service_busy(cx, id, ops, proposals) {
                 continue;
             }
-            work.due_jobs.push(DueJob {
+            work.due_jobs.push(DueFileJob {
                 set: id.clone(),
                 inputs,
                 kind: job_kind(report_record, valid_job, &inputs),
-                rank: JobRank {
+                rank: FileJobRank {
                     was_checked: job_for_current_version.is_some(),
                     due_at,
                     is_placed_elsewhere: self.is_placed_elsewhere(cx, id),
@@ -231,7 +233,7 @@ impl FileSetScheduler {
         self.placements.get(resource).is_none_or(|placement| !placement.nodes.contains(cx.node()))
     }
 
-    fn start_job(&mut self, cx: &Context, job: DueJob, out: &mut Output) {
+    fn start_job(&mut self, cx: &Context, job: DueFileJob, out: &mut Output) {
         let Some(spec) = cx.state.spec() else { return };
         let claim_epochs: BTreeMap<ResourceId, Epoch> =
             cx.local_claims().map(|(key, claim)| (key.instance.resource.clone(), claim.epoch)).collect();
@@ -242,10 +244,10 @@ impl FileSetScheduler {
             placements: Arc::clone(&self.placements),
             activity: job.inputs.activity,
             kind: job.kind,
-            refused_elsewhere: job.inputs.is_refused_somewhere,
+            refused_elsewhere: job.inputs.are_files_rejected_anywhere,
             claimed: claim_epochs.keys().cloned().collect(),
         }));
-        let started = StartedJob {
+        let started = StartedFileJob {
             inputs: job.inputs,
             state_index: cx.state.index,
             started_at: cx.now,
@@ -258,7 +260,7 @@ impl FileSetScheduler {
     /// Whether the last job found that the files of a resource cannot be installed.
     pub fn has_unusable_files(&self, resource: &ResourceId) -> bool {
         let Some(job) = self.last_job(&resource.into()) else { return false };
-        matches!(job.result.status, FileStatus::Unfit(_)) || !job.result.has_files
+        matches!(job.result.status, FileStatus::Unfit(_)) || !job.result.has_installable_files
     }
 
     /// Whether a planned step on a resource must wait until its configuration files are checked or written.
@@ -273,7 +275,7 @@ impl FileSetScheduler {
                 self.is_job_running(&resource_file_set)
                     || self.has_unchecked_files(cx, &resource_file_set)
                     || self.has_outdated_files(cx, &resource_file_set)
-                    || self.lacks_files_of_document(cx, resource)
+                    || self.is_files_document_uninstallable(cx, resource)
             }
             StepKind::Promote | StepKind::Demote | StepKind::Reload => self.is_job_running(&resource_file_set),
             StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,
@@ -285,22 +287,22 @@ impl FileSetScheduler {
         // File sets of Files documents sort before those of resources.
         let document_file_sets = self.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
         let mut sets = document_file_sets.chain(self.last_jobs.get_key_value(resource_file_set));
-        sets.any(|(id, last_job)| needs_check(cx, id, last_job.as_ref()))
+        sets.any(|(id, last_job)| needs_check_before_start(cx, id, last_job.as_ref()))
     }
 
     /// Whether the installed files of a file set are outdated, and a later job will update them.
     fn has_outdated_files(&self, cx: &Context, id: &FileSetId) -> bool {
-        self.last_job(id).is_some_and(FinishedJob::is_outdated) && JobInputs::current(cx, id).is_some()
+        self.last_job(id).is_some_and(FinishedFileJob::is_outdated) && FileJobInputs::current(cx, id).is_some()
     }
 
     /// Whether the files of a Files document that names this resource could never be installed on this node. The
     /// resource must not start then, because it would read the wrong files.
-    fn lacks_files_of_document(&self, cx: &Context, resource: &ResourceId) -> bool {
+    fn is_files_document_uninstallable(&self, cx: &Context, resource: &ResourceId) -> bool {
         let Some(spec) = cx.state.spec() else { return false };
         for id in spec.files.read_by(resource) {
             if id.resource().is_none()
                 && let Some(job) = self.last_job(id)
-                && !job.result.has_files
+                && !job.result.has_installable_files
                 && matches!(job.result.status, FileStatus::Unfit(_))
             {
                 return true;
@@ -309,7 +311,7 @@ impl FileSetScheduler {
         false
     }
 
-    fn last_job(&self, id: &FileSetId) -> Option<&FinishedJob> {
+    fn last_job(&self, id: &FileSetId) -> Option<&FinishedFileJob> {
         self.last_jobs.get(id)?.as_ref()
     }
 
@@ -320,7 +322,7 @@ impl FileSetScheduler {
 
 /// When to render a file set again, after a service that its templates refer to has moved.
 fn rerender_time(cx: &Context, id: &FileSetId, file_set: &FileSet, first_move_at: Duration) -> Duration {
-    let debounced_until = (cx.now + MOVE_DEBOUNCE).min(first_move_at + MAX_MOVE_DEBOUNCE);
+    let debounced_until = (cx.now + RERENDER_DELAY_AFTER_MOVE).min(first_move_at + MAX_RERENDER_DELAY_AFTER_MOVE);
     if id.resource().is_some() {
         let is_running = cx.state.claim_using_files(id, cx.node()).is_some_and(|(_, claim)| claim.is_running());
         // If the service does not run here, render its files at once: no running process is disturbed, and a start of
@@ -331,14 +333,14 @@ fn rerender_time(cx: &Context, id: &FileSetId, file_set: &FileSet, first_move_at
         return debounced_until;
     }
     let node_position = file_set.eligible_nodes.keys().position(|node| node == cx.node()).unwrap_or(0);
-    debounced_until + RERENDER_SPREAD * node_position as u32 / file_set.eligible_nodes.len().max(1) as u32
+    debounced_until + RERENDER_STAGGER_WINDOW * node_position as u32 / file_set.eligible_nodes.len().max(1) as u32
 }
 
 /// Whether a file set must be checked before a service may be probed or started with it.
-fn needs_check(cx: &Context, id: &FileSetId, last_job: Option<&FinishedJob>) -> bool {
-    let Some(inputs) = JobInputs::current(cx, id) else { return false };
+fn needs_check_before_start(cx: &Context, id: &FileSetId, last_job: Option<&FinishedFileJob>) -> bool {
+    let Some(inputs) = FileJobInputs::current(cx, id) else { return false };
     let Some(job) = last_job else { return true };
-    if job.started.inputs.stamp != inputs.stamp || job.has_blocking_claim_ended(cx) {
+    if job.started.inputs.stamp != inputs.stamp || job.has_awaited_service_stopped(cx) {
         return true;
     }
     // The last job skipped the files of a Files document because their service was busy, and it no longer is.
@@ -348,20 +350,26 @@ fn needs_check(cx: &Context, id: &FileSetId, last_job: Option<&FinishedJob>) -> 
 }
 
 /// Whether the service that reads a file set has a running operation or a pending log command on this node.
-fn has_operation_under_way(cx: &Context, id: &FileSetId, ops: &ClaimOps, proposals: &Proposals) -> bool {
+fn is_service_busy(cx: &Context, id: &FileSetId, ops: &InstanceOperations, proposals: &Proposals) -> bool {
     let Some((key, _)) = cx.state.claim_using_files(id, cx.node()) else { return false };
-    !ops.is_instance_idle(key) || proposals.is_claim_pending(key)
+    !ops.is_instance_idle(key) || proposals.has_pending_claim_command(key)
 }
 
 /// What the next job of a file set must do. `valid_job` is the last job, if its result still counts.
-fn job_kind(report_record: Option<&FileReportRecord>, valid_job: Option<&FinishedJob>, inputs: &JobInputs) -> JobKind {
+fn job_kind(
+    report_record: Option<&FileReportRecord>,
+    valid_job: Option<&FinishedFileJob>,
+    inputs: &FileJobInputs,
+) -> JobKind {
     let invalidated_by = report_record.and_then(|report_record| report_record.invalidated_by);
     if matches!(invalidated_by, Some(FileReportInvalidation::Abandoned)) {
         return JobKind::Abandon;
     }
     match valid_job {
         None if matches!(invalidated_by, Some(FileReportInvalidation::Cleanup)) => JobKind::Cleanup,
-        Some(job) if job.result.status == FileStatus::OnTrial && job.started.inputs == *inputs => JobKind::EndTrial,
+        Some(job) if job.result.status == FileStatus::OnTrial && job.started.inputs == *inputs => {
+            JobKind::DropPreviousFiles
+        }
         Some(_) | None => JobKind::Reconcile,
     }
 }

@@ -14,10 +14,10 @@ const MAX_TICK_INTERVAL: Duration = Duration::from_secs(30);
 const MIN_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct AgreedClock {
+pub(super) struct ClusterClock {
     last_tick: Option<LastTick>,
     /// Since when this leader has been waiting to learn the wall clocks of a majority of the voters.
-    awaiting_clocks_since: Option<Duration>,
+    awaiting_voter_clocks_since: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -26,7 +26,7 @@ struct LastTick {
     proposed_at: Duration,
 }
 
-impl AgreedClock {
+impl ClusterClock {
     /// Returns a `Tick` command if a deadline in the state has passed, or if the agreed time has not advanced for a
     /// while.
     pub fn tick_if_due(&mut self, cx: &Context, log_progress: &LogProgressTracker) -> Option<Command> {
@@ -34,7 +34,7 @@ impl AgreedClock {
             // A new leader may set the agreed time only once, and its own clock may be wrong. So it waits a while for
             // the clocks of the others.
             if log_progress.majority_wall_ms(cx).is_none() {
-                let awaiting_since = *self.awaiting_clocks_since.get_or_insert(cx.now);
+                let awaiting_since = *self.awaiting_voter_clocks_since.get_or_insert(cx.now);
                 if cx.elapsed(awaiting_since) < MAX_TICK_INTERVAL {
                     return None;
                 }

@@ -19,16 +19,16 @@ use crate::context::Context;
 use crate::output::Output;
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Command, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL};
+use hafen_state::{COMMIT_STATUS_FEATURE_LEVEL, Command, MAX_COMMIT_STATUS_CHARS, StatusDeliveryState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the cluster may take to become healthy with a commit that has no trial. After that, the commit's status
 /// becomes a failure. It can still become a success later.
-const HEALTHY_WITHIN_MS: u64 = 10 * 60 * 1000;
+const COMMIT_HEALTH_DEADLINE_MS: u64 = 10 * 60 * 1000;
 /// How long a new leader waits before it sends commit statuses. The previous leader notices within seconds that it has
 /// lost the quorum, and its last request to the forge ends within 25 s.
-const HANDOVER_DELAY: Duration = Duration::from_secs(30);
+const NEW_LEADER_SEND_DELAY: Duration = Duration::from_secs(30);
 /// The delay after the first failed request to the forge. It doubles with each further failure in a row.
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
 /// The longest delay between failed requests to the forge. A repaired forge gets its statuses within ten minutes, and
@@ -41,7 +41,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends commit statuses to the forge, one at a time, and retries failed requests.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct StatusSender {
+pub(crate) struct CommitStatusSender {
     /// The Raft term in which this node is the leader. All other fields are reset when it changes.
     term: u64,
     in_flight: Option<StatusInFlight>,
@@ -69,7 +69,7 @@ struct SendResult {
     delivery: StatusDelivery,
 }
 
-impl StatusSender {
+impl CommitStatusSender {
     /// Handles the result of [`Effect::SendCommitStatus`]. `retry_after` is the pause that the forge asked for.
     pub fn on_send_finished(
         &mut self,
@@ -99,7 +99,7 @@ impl StatusSender {
         }
         // Cut the reason to the length that the state stores, so that the two can be compared.
         if let StatusDelivery::GivenUp(reason) | StatusDelivery::Failing(reason) = &mut delivery {
-            *reason = reason.chars().take(MAX_STATUS_CHARS).collect();
+            *reason = reason.chars().take(MAX_COMMIT_STATUS_CHARS).collect();
         }
         self.unreported_result = Some(SendResult { revision: status.revision, number, delivery });
     }
@@ -109,7 +109,7 @@ impl StatusSender {
         if self.term == 0 || self.in_flight.is_some() || self.next_send_at <= cx.now {
             return None;
         }
-        let has_unsent = cx.state.outbox.statuses.values().any(|entry| entry.delivery == DeliveryState::NotYet);
+        let has_unsent = cx.state.outbox.statuses.values().any(|entry| entry.delivery == StatusDeliveryState::NotYet);
         if has_unsent { Some(self.next_send_at) } else { None }
     }
 
@@ -120,16 +120,16 @@ impl StatusSender {
         if self.term != term {
             // The first leader of a cluster has no predecessor.
             let handover_delay =
-                if term > 1 && !cx.state.outbox.statuses.is_empty() { HANDOVER_DELAY } else { Duration::ZERO };
+                if term > 1 && !cx.state.outbox.statuses.is_empty() { NEW_LEADER_SEND_DELAY } else { Duration::ZERO };
             *self = Self { term, next_send_at: cx.now + handover_delay, ..Self::default() };
         }
         let mut commands = Vec::new();
-        if cx.state.forge_config().is_none() || cx.state.feature_level < OUTBOX_LEVEL {
+        if cx.state.git_hosting_config().is_none() || cx.state.feature_level < COMMIT_STATUS_FEATURE_LEVEL {
             self.in_flight = None;
             return commands;
         }
         commands.extend(target_status_command(cx, health));
-        self.unreported_result.take_if(|result| result.is_recorded(cx));
+        self.unreported_result.take_if(|result| result.is_committed_or_obsolete(cx));
         if let Some(SendResult { revision, number, delivery }) = self.unreported_result.clone() {
             commands.push(Command::StatusSent { leader: cx.incarnation().clone(), revision, number, delivery });
         }
@@ -149,7 +149,7 @@ impl StatusSender {
         self.send_counts.retain(|number, _| unsent_statuses.iter().any(|(_, entry)| entry.number == *number));
         let next_status = unsent_statuses.iter().min_by_key(|(_, entry)| (self.send_count(entry.number), entry.number));
         let Some((revision, entry)) = next_status else { return };
-        let Some(destination) = cx.state.forge_config().cloned() else { return };
+        let Some(destination) = cx.state.git_hosting_config().cloned() else { return };
         let number = entry.number;
         let status =
             CommitStatus { revision: (*revision).clone(), state: entry.state, description: entry.text.clone() };
@@ -165,7 +165,7 @@ impl StatusSender {
 
 impl SendResult {
     /// Whether this result need not be proposed any more, because it is committed or obsolete.
-    fn is_recorded(&self, cx: &Context) -> bool {
+    fn is_committed_or_obsolete(&self, cx: &Context) -> bool {
         let outbox = &cx.state.outbox;
         if let StatusDelivery::Failing(reason) = &self.delivery {
             return outbox.failing.as_ref().is_some_and(|failing| failing.reason == *reason);
@@ -173,7 +173,7 @@ impl SendResult {
         // The result is obsolete if the status was removed or replaced. Sending the newer status will show whether the
         // forge can be reached.
         let Some(entry) = outbox.statuses.get(&self.revision) else { return true };
-        entry.number != self.number || entry.delivery != DeliveryState::NotYet
+        entry.number != self.number || entry.delivery != StatusDeliveryState::NotYet
     }
 }
 
@@ -203,9 +203,10 @@ fn changed_status(cx: &Context, revision: &Revision, health: &ClusterHealth<'_>)
             None if cx.state.rollout.untried.is_none() => {
                 Some((CommitState::Success, "the cluster is healthy with it".into()))
             }
-            Some(problem) if is_pending && cx.state.now_ms >= entry.since_ms + HEALTHY_WITHIN_MS => {
-                Some((CommitState::Failure, format!("not healthy after {} min: {problem}", HEALTHY_WITHIN_MS / 60_000)))
-            }
+            Some(problem) if is_pending && cx.state.now_ms >= entry.since_ms + COMMIT_HEALTH_DEADLINE_MS => Some((
+                CommitState::Failure,
+                format!("not healthy after {} min: {problem}", COMMIT_HEALTH_DEADLINE_MS / 60_000),
+            )),
             Some(_) | None => None,
         },
     }

@@ -8,7 +8,7 @@ use hafen_plan as plan;
 use hafen_state::{Claim, ClaimKey, Command, OverrideKind, OverrideScope, State};
 
 /// Clears each `Move` and `Ban` without an expiry time once the resource runs where the operator wants it.
-pub(super) fn clear_override_commands(state: &State) -> Vec<Command> {
+pub(super) fn commands_to_clear_overrides(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     let Some(spec) = state.spec() else { return commands };
     for (id, override_entry) in &state.overrides {
@@ -25,7 +25,7 @@ pub(super) fn clear_override_commands(state: &State) -> Vec<Command> {
 fn is_move_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &OverrideKind) -> bool {
     let mut primitives = spec.primitives_of(resource).into_iter();
     match kind {
-        OverrideKind::Move { to } => primitives.all(|primitive| has_arrived(spec, state, primitive, to)),
+        OverrideKind::Move { to } => primitives.all(|primitive| runs_on_destination(spec, state, primitive, to)),
         OverrideKind::Ban { node } => primitives.all(|primitive| runs_elsewhere(state, primitive, node)),
         OverrideKind::Drain
         | OverrideKind::Maintenance
@@ -39,7 +39,7 @@ fn is_move_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &O
 }
 
 /// Whether a resource runs on this node, in the role that it should have.
-fn has_arrived(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> bool {
+fn runs_on_destination(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> bool {
     let mut claims = state.claims_of(resource);
     claims.any(|(key, claim)| &key.node == node && claim.is_running() && !awaits_promotion(spec, state, key, claim))
 }
@@ -50,9 +50,9 @@ fn runs_elsewhere(state: &State, resource: &ResourceId, node: &NodeId) -> bool {
 }
 
 /// Whether the plan wants an instance promoted that is not promoted yet. This applies only to resources whose role
-/// hafen chooses itself (`FileSets::decides_roles`).
+/// hafen chooses itself (`FileSets::hafen_chooses_primary`).
 fn awaits_promotion(spec: &Spec, state: &State, key: &ClaimKey, claim: &Claim) -> bool {
-    if !spec.files.decides_roles(&key.instance.resource) || claim.role == Role::Promoted {
+    if !spec.files.hafen_chooses_primary(&key.instance.resource) || claim.role == Role::Promoted {
         return false;
     }
     let plan = plan::assign(spec, state);

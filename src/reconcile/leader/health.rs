@@ -25,7 +25,7 @@ impl ClusterHealth<'_> {
             return Some(format!("{instance}: {problem}"));
         }
         if let Some(unsettled_file_set) =
-            cx.state.unsettled_files().iter().find(|unsettled_file_set| unsettled_file_set.is_behind())
+            cx.state.out_of_date_file_sets().iter().find(|unsettled_file_set| unsettled_file_set.is_behind())
         {
             return Some(unsettled_file_set.to_string());
         }
@@ -41,7 +41,7 @@ impl ClusterHealth<'_> {
         for (instance, problem) in self.instance_problems(cx) {
             problems.insert(instance.resource, problem);
         }
-        for unsettled_file_set in cx.state.unsettled_files() {
+        for unsettled_file_set in cx.state.out_of_date_file_sets() {
             if unsettled_file_set.is_behind() {
                 problems.insert(ResourceId::from(unsettled_file_set.file_set.name()), unsettled_file_set.to_string());
             }
@@ -56,8 +56,8 @@ impl ClusterHealth<'_> {
             state.spec().map(|spec| plan::operator_stops(spec, state, self.plan_verdicts)).unwrap_or_default();
         let mut problems = Vec::new();
         for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
-            if operator_stops.stop_of(instance, verdict).is_none()
-                && let Some(problem) = verdict_problem(verdict)
+            if operator_stops.stop_affecting(instance, verdict).is_none()
+                && let Some(problem) = problem_in_verdict(verdict)
             {
                 problems.push((instance.clone(), problem));
             }
@@ -68,7 +68,7 @@ impl ClusterHealth<'_> {
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if a commit
 /// cannot have caused it.
-fn verdict_problem(verdict: &InstanceVerdict) -> Option<String> {
+fn problem_in_verdict(verdict: &InstanceVerdict) -> Option<String> {
     match verdict {
         InstanceVerdict::Keep => None,
         InstanceVerdict::Act => Some("something is still to be done".into()),

@@ -4,35 +4,35 @@
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, NodeId};
-use hafen_state::{Command, FEATURE_LEVEL, Membership, SECTIONS_LEVEL, State};
+use hafen_state::{Command, FEATURE_LEVEL, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 
 /// The boots of other nodes that have reported that their disk was restored to an older state.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RevertedBoots {
-    boots: BTreeMap<NodeId, RevertedBoot>,
+pub(super) struct BootsWithRestoredDisk {
+    boots: BTreeMap<NodeId, BootWithRestoredDisk>,
 }
 
 #[derive(Debug, Clone)]
-struct RevertedBoot {
+struct BootWithRestoredDisk {
     boot: BootId,
     /// How the node noticed that its disk was restored, in its own words.
     reason: String,
 }
 
-impl RevertedBoots {
+impl BootsWithRestoredDisk {
     pub fn record(&mut self, node: NodeId, boot: BootId, reason: String) {
-        self.boots.insert(node, RevertedBoot { boot, reason });
+        self.boots.insert(node, BootWithRestoredDisk { boot, reason });
     }
 
     /// Returns a `Condemn` command for each boot whose disk was restored. The cluster then ignores the reports of that
     /// boot, and fences it.
-    pub fn condemn_commands(&self, cx: &Context) -> Vec<Command> {
+    pub fn commands_to_fence_boots(&self, cx: &Context) -> Vec<Command> {
         let mut commands = Vec::new();
-        if cx.state.feature_level < SECTIONS_LEVEL || planted(Planted::OldReadingsCount) {
+        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::OldReadingsCount) {
             return commands;
         }
-        for (name, RevertedBoot { boot, reason }) in &self.boots {
+        for (name, BootWithRestoredDisk { boot, reason }) in &self.boots {
             let Some(node) = cx.state.nodes.get(name) else { continue };
             let is_condemned = cx.state.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot);
             if node.incarnation.boot == *boot && !node.fenced_boots.contains(boot) && !is_condemned {
@@ -49,14 +49,14 @@ impl RevertedBoots {
 }
 
 /// Returns a `Drop` command for each node that was removed from git, has left or is fenced, and holds no claims.
-pub(super) fn drop_node_commands(state: &State) -> Vec<Command> {
+pub(super) fn commands_to_remove_nodes(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     for (name, node) in &state.nodes {
         let was_removed = !node.listed && node.document.is_some();
         if was_removed
             && matches!(node.membership, Membership::Left | Membership::Fenced)
             && state.claims_on(name).next().is_none()
-            && state.open_attempt(name).is_none()
+            && state.open_fence_attempt(name).is_none()
         {
             commands.push(Command::Drop { node: name.clone() });
         }
@@ -65,7 +65,7 @@ pub(super) fn drop_node_commands(state: &State) -> Vec<Command> {
 }
 
 /// Raises the feature level as soon as the versions of all nodes support a higher one.
-pub(super) fn raise_feature_level_command(state: &State) -> Option<Command> {
+pub(super) fn command_to_raise_feature_level(state: &State) -> Option<Command> {
     let supported_level = state.nodes.values().map(|node| node.feature_level).min()?;
     let level = supported_level.min(FEATURE_LEVEL);
     if level > state.feature_level { Some(Command::RaiseLevel { level }) } else { None }

@@ -15,14 +15,14 @@ use crate::fencing::early_power_check::SilentNodes;
 use crate::fencing::rebooted;
 use crate::log_progress::LogProgressTracker;
 use crate::output::Output;
-use clock::AgreedClock;
-use commit_status::StatusSender;
+use clock::ClusterClock;
+use commit_status::CommitStatusSender;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, InstanceId, LogIndex, NodeId, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
-use hafen_state::{Command, Membership, SEEN_INDEX_LEVEL, State};
+use hafen_state::{Command, Membership, STALE_COMMAND_CHECK_FEATURE_LEVEL, State};
 use health::ClusterHealth;
-use membership::RevertedBoots;
+use membership::BootsWithRestoredDisk;
 use peer_leases::PeerLeases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,12 +47,12 @@ pub(crate) struct LeaderDuties {
     last_plan_inputs: Option<PlanInputs>,
     /// The last plan's verdicts about instances that do not run as they should.
     verdicts: BTreeMap<InstanceId, InstanceVerdict>,
-    clock: AgreedClock,
+    clock: ClusterClock,
     failure_detector: FailureDetector,
     peer_leases: PeerLeases,
-    reverted_boots: RevertedBoots,
+    boots_with_restored_disk: BootsWithRestoredDisk,
     trial_tracker: TrialTracker,
-    status_sender: StatusSender,
+    commit_status_sender: CommitStatusSender,
 }
 
 /// The inputs of the planner. The leader plans again only if one of them has changed.
@@ -88,8 +88,8 @@ impl LeaderDuties {
         } else {
             commands.extend(self.clock.tick_if_due(cx, log_progress));
         }
-        let superseded_boots = rebooted::superseded_boots(cx);
-        for (node, boot) in &superseded_boots {
+        let boots_ended_by_reboot = rebooted::boots_ended_by_reboot(cx);
+        for (node, boot) in &boots_ended_by_reboot {
             commands.push(Command::Rebooted {
                 leader: cx.incarnation().clone(),
                 node: node.clone(),
@@ -100,18 +100,18 @@ impl LeaderDuties {
             log_progress,
             silent_nodes,
             peer_leases: &self.peer_leases,
-            superseded_boots: &superseded_boots,
+            boots_ended_by_reboot: &boots_ended_by_reboot,
         };
         commands.extend(self.failure_detector.commands(cx, &observations));
         let health = ClusterHealth { plan_verdicts: &self.verdicts, is_plan_idle: plan_commands.is_empty() };
         commands.extend(plan_commands);
         commands.extend(self.peer_leases.watchdog_elapsed_commands(cx));
-        commands.extend(completed_moves::clear_override_commands(&cx.state));
-        commands.extend(membership::drop_node_commands(&cx.state));
-        commands.extend(self.reverted_boots.condemn_commands(cx));
-        commands.extend(membership::raise_feature_level_command(&cx.state));
-        commands.extend(self.trial_tracker.judge_target(cx, &health));
-        commands.extend(self.status_sender.run(cx, &health, out));
+        commands.extend(completed_moves::commands_to_clear_overrides(&cx.state));
+        commands.extend(membership::commands_to_remove_nodes(&cx.state));
+        commands.extend(self.boots_with_restored_disk.commands_to_fence_boots(cx));
+        commands.extend(membership::command_to_raise_feature_level(&cx.state));
+        commands.extend(self.trial_tracker.decide_trial_outcome(cx, &health));
+        commands.extend(self.commit_status_sender.run(cx, &health, out));
         for command in commands {
             out.proposals.propose_as_leader(command);
         }
@@ -120,8 +120,8 @@ impl LeaderDuties {
     /// Resets the data from an earlier term as the leader, and proposes `LeaderStart` for the new term.
     fn start_term(&mut self, cx: &Context, out: &mut Output) {
         self.last_plan_inputs = None;
-        self.clock = AgreedClock::default();
-        self.failure_detector.forget_quorum_reports();
+        self.clock = ClusterClock::default();
+        self.failure_detector.forget_quorum_loss_reports();
         out.proposals.propose_as_leader(Command::LeaderStart {
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
@@ -144,7 +144,7 @@ impl LeaderDuties {
         self.last_plan_inputs = Some(inputs);
         let mut plan = plan::assign(spec, &cx.state);
         let changes = if inputs.is_waiting_for_joins { Vec::new() } else { plan.changes(&cx.state) };
-        self.peer_leases.set_awaited_nodes(plan.awaited);
+        self.peer_leases.set_nodes_awaiting_off_proof(plan.awaited);
         self.verdicts = plan.verdicts;
         if planted(Planted::FencesNoSilentNode) {
             plan.fence.clear();
@@ -168,7 +168,7 @@ impl LeaderDuties {
         if changes.is_empty() {
             return commands;
         }
-        if cx.state.feature_level >= SEEN_INDEX_LEVEL {
+        if cx.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
             commands.push(Command::AssignSeen { leader, seen_index: cx.state.index, changes });
         } else {
             commands.push(Command::Assign { leader, changes });
@@ -186,16 +186,16 @@ impl LeaderDuties {
         self.peer_leases.update(cx);
     }
 
-    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before `round_started_at`,
-    /// and a majority has confirmed this leader since then.
+    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before
+    /// `confirmation_round_started_at`, and a majority has confirmed this leader since then.
     pub fn acknowledge_heartbeats(
         &mut self,
         cx: &Context,
-        round_started_at: Duration,
+        confirmation_round_started_at: Duration,
         heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
         out: &mut Output,
     ) {
-        self.peer_leases.acknowledge_heartbeats(cx, round_started_at, heartbeats, out);
+        self.peer_leases.acknowledge_heartbeats(cx, confirmation_round_started_at, heartbeats, out);
     }
 
     pub fn next_lease_expiry(&self, cx: &Context) -> Option<Duration> {
@@ -204,22 +204,22 @@ impl LeaderDuties {
 
     /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
     /// node's next heartbeat.
-    pub fn assign_nonces(&mut self, state: &State, next_seq: u64) {
-        self.failure_detector.assign_nonces(state, next_seq);
+    pub fn assign_heartbeat_nonces(&mut self, state: &State, next_seq: u64) {
+        self.failure_detector.assign_heartbeat_nonces(state, next_seq);
     }
 
     /// Records another node's report that its disk was restored to an older state.
-    pub fn on_disk_reverted(&mut self, node: NodeId, boot: BootId, reason: String) {
-        self.reverted_boots.record(node, boot, reason);
+    pub fn on_peer_disk_restored(&mut self, node: NodeId, boot: BootId, reason: String) {
+        self.boots_with_restored_disk.record(node, boot, reason);
     }
 
-    pub fn status_sender(&mut self) -> &mut StatusSender {
-        &mut self.status_sender
+    pub fn commit_status_sender(&mut self) -> &mut CommitStatusSender {
+        &mut self.commit_status_sender
     }
 
     /// When the next status of a commit is sent to the forge.
-    pub fn next_status_due(&self, cx: &Context) -> Option<Duration> {
-        self.status_sender.next_due(cx)
+    pub fn next_commit_status_due(&self, cx: &Context) -> Option<Duration> {
+        self.commit_status_sender.next_due(cx)
     }
 }
 

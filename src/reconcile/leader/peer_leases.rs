@@ -24,11 +24,11 @@ pub(super) struct PeerLeases {
     /// When this node's term as the leader began. None: it is not the leader, or its `LeaderStart` is not applied yet.
     term_start: Option<TermStart>,
     /// The newest acknowledged heartbeat of each node, with the time from which its lease counts.
-    last_acks: BTreeMap<NodeId, AcknowledgedHeartbeat>,
+    last_acknowledged_heartbeats: BTreeMap<NodeId, AcknowledgedHeartbeat>,
     /// For each node that still sends heartbeats although its lease has expired: since when that is so.
     heard_after_expiry_since: BTreeMap<NodeId, Duration>,
     /// The silent nodes that must be proven off before the last plan can continue.
-    awaited_nodes: BTreeSet<NodeId>,
+    nodes_awaiting_off_proof: BTreeSet<NodeId>,
 }
 
 /// When this node applied its `LeaderStart`. No lease of another node is counted from an earlier time.
@@ -44,7 +44,7 @@ struct AcknowledgedHeartbeat {
     seq: u64,
     /// When the leader began the round of leadership confirmation that first acknowledged this heartbeat. The heartbeat
     /// had arrived earlier.
-    round_started_at: Duration,
+    confirmation_round_started_at: Duration,
 }
 
 /// The period that the leader waits until the watchdog lease of a silent node has expired.
@@ -54,31 +54,35 @@ struct LeaseCountdown {
 }
 
 impl PeerLeases {
-    pub fn set_awaited_nodes(&mut self, nodes: BTreeSet<NodeId>) {
-        self.awaited_nodes = nodes;
+    pub fn set_nodes_awaiting_off_proof(&mut self, nodes: BTreeSet<NodeId>) {
+        self.nodes_awaiting_off_proof = nodes;
     }
 
     /// When the next lease expires, among the silent nodes that the plan waits for.
     pub fn next_expiry(&self, cx: &Context) -> Option<Duration> {
-        let countdowns = self.awaited_nodes.iter().filter_map(|name| self.countdown(cx, name));
-        countdowns.map(|countdown| countdown.expires_at).filter(|at| *at > cx.now).min()
+        let countdowns = self.nodes_awaiting_off_proof.iter().filter_map(|name| self.lease_countdown(cx, name));
+        countdowns.map(|lease_countdown| lease_countdown.expires_at).filter(|at| *at > cx.now).min()
     }
 
-    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before `round_started_at`,
-    /// and a majority has confirmed this leader since then.
+    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before
+    /// `confirmation_round_started_at`, and a majority has confirmed this leader since then.
     pub fn acknowledge_heartbeats(
         &mut self,
         cx: &Context,
-        round_started_at: Duration,
+        confirmation_round_started_at: Duration,
         mut heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
         out: &mut Output,
     ) {
         heartbeats.retain(|name, (incarnation, _)| may_acknowledge(cx, name, incarnation));
         for (name, (incarnation, seq)) in &heartbeats {
-            let last_ack = self.last_acks.get(name);
+            let last_ack = self.last_acknowledged_heartbeats.get(name);
             if last_ack.is_none_or(|last_ack| last_ack.incarnation != *incarnation || last_ack.seq < *seq) {
-                let ack = AcknowledgedHeartbeat { incarnation: incarnation.clone(), seq: *seq, round_started_at };
-                self.last_acks.insert(name.clone(), ack);
+                let ack = AcknowledgedHeartbeat {
+                    incarnation: incarnation.clone(),
+                    seq: *seq,
+                    confirmation_round_started_at,
+                };
+                self.last_acknowledged_heartbeats.insert(name.clone(), ack);
             }
         }
         out.emit(Effect::AcknowledgeHeartbeats { acks: heartbeats });
@@ -92,8 +96,8 @@ impl PeerLeases {
             self.term_start = Some(TermStart { term, applied_at: cx.now });
         }
         if self.term_start.is_none() {
-            self.last_acks.clear();
-            self.awaited_nodes.clear();
+            self.last_acknowledged_heartbeats.clear();
+            self.nodes_awaiting_off_proof.clear();
         }
         let previous_entries = std::mem::take(&mut self.heard_after_expiry_since);
         for (name, node) in &cx.state.nodes {
@@ -107,9 +111,9 @@ impl PeerLeases {
     /// Whether it is still normal that a node sends heartbeats although its lease has expired. A node that stopped all
     /// services in time stays up until it learns that it was proven off, and then resets itself. If that takes longer
     /// than a grace time, its watchdog does not work.
-    pub fn is_in_reset_grace(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
+    pub fn is_watchdog_reset_still_expected(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
         let timing = cx.state.lease_timing();
-        let grace = timing.max_pet_duration() + timing.timeout_in_whole_seconds() * 2 + timing.reset_latency;
+        let grace = timing.max_watchdog_pet_duration() + timing.timeout_in_whole_seconds() * 2 + timing.reset_latency;
         let since = self.heard_after_expiry_since.get(name).copied().unwrap_or(cx.now);
         has_lease_expired(node) && cx.elapsed(since) <= grace
     }
@@ -117,10 +121,10 @@ impl PeerLeases {
     /// The commands for the suspect nodes whose lease and watchdog time have run out.
     pub fn watchdog_elapsed_commands(&self, cx: &Context) -> Vec<Command> {
         let mut commands = Vec::new();
-        for name in &self.awaited_nodes {
+        for name in &self.nodes_awaiting_off_proof {
             if name != cx.node()
-                && let Some(countdown) = self.countdown(cx, name)
-                && countdown.expires_at <= cx.now
+                && let Some(lease_countdown) = self.lease_countdown(cx, name)
+                && lease_countdown.expires_at <= cx.now
                 && let Some(node) = cx.state.nodes.get(name)
                 && let Some(suspicion) = &node.suspicion
             {
@@ -129,7 +133,7 @@ impl PeerLeases {
                     node: name.clone(),
                     boot: node.incarnation.boot.clone(),
                     suspicion: suspicion.number,
-                    waited_ms: cx.elapsed(countdown.started_at).as_millis() as u64,
+                    waited_ms: cx.elapsed(lease_countdown.started_at).as_millis() as u64,
                 });
             }
         }
@@ -138,18 +142,18 @@ impl PeerLeases {
 
     /// The period after which a suspect node's watchdog must have reset it. Returns `None` if the node is not suspect,
     /// or if no watchdog can prove it off.
-    fn countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
+    fn lease_countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
         let mut started_at = self.term_start?.applied_at;
         let node = cx.state.nodes.get(name)?;
         if node.membership != Membership::Suspect || node.fenced_boots.contains(&node.incarnation.boot) {
             return None;
         }
-        if let Some(last_ack) = self.last_acks.get(name)
+        if let Some(last_ack) = self.last_acknowledged_heartbeats.get(name)
             && last_ack.incarnation.boot == node.incarnation.boot
         {
-            started_at = started_at.max(last_ack.round_started_at);
+            started_at = started_at.max(last_ack.confirmation_round_started_at);
         }
-        Some(LeaseCountdown { started_at, expires_at: started_at + cx.state.lease_expiry_wait(name).ok()? })
+        Some(LeaseCountdown { started_at, expires_at: started_at + cx.state.watchdog_lease_expiry_wait(name).ok()? })
     }
 }
 

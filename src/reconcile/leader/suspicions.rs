@@ -3,7 +3,7 @@
 
 use super::peer_leases::PeerLeases;
 use crate::context::Context;
-use crate::fencing::early_power_check::{SilentNodes, early_check_delay};
+use crate::fencing::early_power_check::{SilentNodes, silence_before_power_check};
 use crate::log_progress::LogProgressTracker;
 use hafen_model::compat::SuspicionCause;
 use hafen_model::planted::{Planted, planted};
@@ -28,7 +28,7 @@ struct ProvenOffBoot {
     boot: BootId,
     /// The sequence number of a heartbeat that this node sent after the boot was proven off. If the boot echoes this
     /// number, it is still alive.
-    nonce: u64,
+    heartbeat_nonce: u64,
 }
 
 /// What the other components of this node know about the peers.
@@ -36,51 +36,51 @@ pub(super) struct PeerObservations<'a> {
     pub log_progress: &'a LogProgressTracker,
     pub silent_nodes: &'a SilentNodes,
     pub peer_leases: &'a PeerLeases,
-    pub superseded_boots: &'a BTreeMap<NodeId, BootId>,
+    pub boots_ended_by_reboot: &'a BTreeMap<NodeId, BootId>,
 }
 
 impl FailureDetector {
     /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
     /// node's next heartbeat.
-    pub fn assign_nonces(&mut self, state: &State, next_seq: u64) {
+    pub fn assign_heartbeat_nonces(&mut self, state: &State, next_seq: u64) {
         let previous_entries = std::mem::take(&mut self.proven_off_boots);
         for (name, node) in &state.nodes {
             if node.membership != Membership::Fenced {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            let nonce = match previous_entries.get(name) {
-                Some(known_boot) if known_boot.boot == boot => known_boot.nonce,
+            let heartbeat_nonce = match previous_entries.get(name) {
+                Some(known_boot) if known_boot.boot == boot => known_boot.heartbeat_nonce,
                 Some(_) | None => next_seq,
             };
-            self.proven_off_boots.insert(name.clone(), ProvenOffBoot { boot, nonce });
+            self.proven_off_boots.insert(name.clone(), ProvenOffBoot { boot, heartbeat_nonce });
         }
     }
 
     /// Forgets which nodes say that they hear too few voters.
-    pub fn forget_quorum_reports(&mut self) {
+    pub fn forget_quorum_loss_reports(&mut self) {
         self.without_quorum_since.clear();
     }
 
     /// Returns the commands that mark nodes as suspect, clear suspicions, or report that a fenced boot is alive.
     pub fn commands(&mut self, cx: &Context, observations: &PeerObservations<'_>) -> Vec<Command> {
         let mut commands = Vec::new();
-        if cx.is_in_stall_grace() {
-            self.forget_quorum_reports();
+        if cx.has_recently_stalled() {
+            self.forget_quorum_loss_reports();
             return commands;
         }
-        self.track_quorum_reports(cx);
+        self.track_quorum_loss_reports(cx);
         for (name, node) in &cx.state.nodes {
             // Do not suspect a boot that a reboot has already ended.
             let is_own_earlier_boot = name == cx.node() && node.incarnation.boot != cx.incarnation().boot;
-            if is_own_earlier_boot || observations.superseded_boots.contains_key(name) {
+            if is_own_earlier_boot || observations.boots_ended_by_reboot.contains_key(name) {
                 continue;
             }
             let observed_node = ObservedNode { cx, observations, name, node };
             commands.extend(match node.membership {
                 Membership::Online | Membership::Joining => self.suspect_command(&observed_node),
-                Membership::Suspect => self.clear_command(&observed_node),
-                Membership::Fenced => self.contradiction_command(&observed_node),
+                Membership::Suspect => self.clear_suspicion_command(&observed_node),
+                Membership::Fenced => self.fenced_boot_alive_command(&observed_node),
                 Membership::Left => None,
             });
         }
@@ -91,7 +91,7 @@ impl FailureDetector {
         let ObservedNode { cx, observations, name, .. } = *observed_node;
         // A node that sends heartbeats is still suspect if it does not keep up with the log, which comes over TCP. But
         // the leader may judge that only while it follows the log itself.
-        let reason = match observations.log_progress.fatal_lag(cx, name) {
+        let reason = match observations.log_progress.lag_beyond_limit(cx, name) {
             Some(lag) if observations.log_progress.follows_leader(cx, cx.node()) => lag.suspicion_reason(cx.now),
             Some(_) | None => self.suspicion_cause(observed_node)?.to_string(),
         };
@@ -108,9 +108,9 @@ impl FailureDetector {
     fn suspicion_cause(&self, observed_node: &ObservedNode<'_>) -> Option<SuspicionCause> {
         let allowed_silence = observed_node.allowed_silence();
         let lacks_quorum = self.lacks_quorum(observed_node);
-        let is_off =
-            observed_node.reads_off() && observed_node.is_missed_by_majority(early_check_delay(observed_node.cx));
-        let is_lost = observed_node.is_silent() && observed_node.is_missed_by_majority(allowed_silence);
+        let is_off = observed_node.is_reported_powered_off()
+            && observed_node.is_silent_to_majority(silence_before_power_check(observed_node.cx));
+        let is_lost = observed_node.is_silent() && observed_node.is_silent_to_majority(allowed_silence);
         if !lacks_quorum && !is_off && !is_lost {
             return None;
         }
@@ -132,20 +132,20 @@ impl FailureDetector {
     }
 
     /// Clears the suspicion of a node that is heard again, unless fencing of that node is requested or has begun.
-    fn clear_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
+    fn clear_suspicion_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
         let ObservedNode { cx, observations, name, node } = *observed_node;
         let suspicion = node.suspicion.as_ref()?;
         let has_recovered = observed_node.silence().is_some_and(|silence| silence <= observed_node.allowed_silence())
-            && !observed_node.reads_off()
+            && !observed_node.is_reported_powered_off()
             && !self.without_quorum_since.contains_key(name)
-            && observations.log_progress.fatal_lag(cx, name).is_none();
+            && observations.log_progress.lag_beyond_limit(cx, name).is_none();
         if !has_recovered || node.fenced_boots.contains(observed_node.boot()) {
             return None;
         }
-        if cx.state.fence_request_reason(name).is_some() && cx.state.may_be_proven_off(name) {
+        if cx.state.fence_request_reason(name).is_some() && cx.state.can_fencing_succeed(name) {
             return None;
         }
-        if cx.state.open_attempt(name).is_some() && !planted(Planted::ClearedInFence) {
+        if cx.state.open_fence_attempt(name).is_some() && !planted(Planted::ClearedInFence) {
             return None;
         }
         Some(Command::Clear {
@@ -157,18 +157,18 @@ impl FailureDetector {
     }
 
     /// Reports a boot that is alive although it was proven off.
-    fn contradiction_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
+    fn fenced_boot_alive_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
         let ObservedNode { cx, observations, name, node } = *observed_node;
-        let ProvenOffBoot { boot, nonce } = self.proven_off_boots.get(name)?;
-        let is_alive = boot == observed_node.boot() && cx.contacts.has_echoed(name, boot, *nonce);
-        if !is_alive || observations.peer_leases.is_in_reset_grace(cx, name, node) {
+        let ProvenOffBoot { boot, heartbeat_nonce } = self.proven_off_boots.get(name)?;
+        let is_alive = boot == observed_node.boot() && cx.contacts.has_echoed_heartbeat(name, boot, *heartbeat_nonce);
+        if !is_alive || observations.peer_leases.is_watchdog_reset_still_expected(cx, name, node) {
             return None;
         }
         Some(Command::Contradiction { leader: cx.incarnation().clone(), node: name.clone(), boot: boot.clone() })
     }
 
     /// Records which nodes are heard but say that they hear too few voters.
-    fn track_quorum_reports(&mut self, cx: &Context) {
+    fn track_quorum_loss_reports(&mut self, cx: &Context) {
         let max_silence = cx.suspect_after();
         let voters = &cx.leadership.voters;
         // Ignore voters whose daemon has just started. The other nodes may not have received a heartbeat from the new
@@ -177,7 +177,7 @@ impl FailureDetector {
         let previous_entries = std::mem::take(&mut self.without_quorum_since);
         for (name, node) in &cx.state.nodes {
             let missed_count =
-                cx.contacts.count_missed_voters(name, &node.incarnation.boot, &established_voters, max_silence);
+                cx.contacts.count_voters_unheard_by(name, &node.incarnation.boot, &established_voters, max_silence);
             if !cx.contacts.hears(name, max_silence) || missed_count * 2 < voters.len().max(1) {
                 continue;
             }
@@ -228,8 +228,8 @@ impl ObservedNode<'_> {
         self.cx.joins.time_since_join(self.name, self.cx.now)
     }
 
-    fn reads_off(&self) -> bool {
-        self.observations.silent_nodes.reads_off(self.name, self.node)
+    fn is_reported_powered_off(&self) -> bool {
+        self.observations.silent_nodes.is_reported_powered_off(self.name, self.node)
     }
 
     /// Whether the leader has had no sign of life from this boot for too long. A heartbeat or a `Join` command counts
@@ -243,14 +243,15 @@ impl ObservedNode<'_> {
             Some(silence) => silence > allowed_silence,
             // This daemon has never heard the boot, but it may not have listened for long enough yet.
             None => {
-                self.cx.elapsed(self.cx.started_at) > self.cx.join_grace() || self.was_lost_by_others(allowed_silence)
+                self.cx.elapsed(self.cx.started_at) > self.cx.join_grace()
+                    || self.have_peers_lost_contact(allowed_silence)
             }
         }
     }
 
     /// Whether a peer reports that it once heard this boot, but not within the last `max_silence`. Then the boot has
     /// fallen silent, and is not just slow to start.
-    fn was_lost_by_others(&self, max_silence: Duration) -> bool {
+    fn have_peers_lost_contact(&self, max_silence: Duration) -> bool {
         for contact in self.cx.contacts.peers.values() {
             if contact.age <= max_silence
                 && let Some((heard_boot, age)) = contact.reports.get(self.name)
@@ -265,11 +266,13 @@ impl ObservedNode<'_> {
 
     /// Whether more than half of the voters have not heard this boot within the given time. The leader counts as one
     /// of them.
-    fn is_missed_by_majority(&self, max_silence: Duration) -> bool {
+    fn is_silent_to_majority(&self, max_silence: Duration) -> bool {
         let Self { cx, name, .. } = *self;
         let mut miss_count = 0;
         for voter in cx.leadership.voters.iter().filter(|voter| *voter != name) {
-            if voter == cx.node() || cx.contacts.reports_hearing(voter, name, self.boot(), max_silence) == Some(false) {
+            if voter == cx.node()
+                || cx.contacts.voter_reports_hearing_boot(voter, name, self.boot(), max_silence) == Some(false)
+            {
                 miss_count += 1;
             }
         }

@@ -13,7 +13,7 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
 use hafen_plan::{self as plan, TargetProposal, WaivedChecks};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Command, STRICT_LEVEL, State};
+use hafen_state::{Command, STRICT_CHECKS_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const MAX_PROBLEMS_SHOWN: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrialTracker {
     healthy_period: Option<HealthyPeriod>,
-    cached_deferral: Option<CachedDeferral>,
+    cached_target_deferral: Option<CachedTargetDeferral>,
     /// The log index of the state in which the rollback last failed the checks of a push. It is checked again only in a
     /// newer state.
     rollback_refused_at: Option<LogIndex>,
@@ -40,7 +40,7 @@ struct HealthyPeriod {
 /// Caches whether a maintenance or a stop keeps the target from taking effect, in the state with this log index.
 /// Finding that out needs a run of the planner.
 #[derive(Debug, Clone, Copy)]
-struct CachedDeferral {
+struct CachedTargetDeferral {
     state_index: LogIndex,
     is_deferred: bool,
 }
@@ -48,7 +48,7 @@ struct CachedDeferral {
 impl TrialTracker {
     /// Returns the command that confirms the target commit or ends its trial as failed. Returns `None` if there is
     /// nothing to decide yet.
-    pub fn judge_target(&mut self, cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
+    pub fn decide_trial_outcome(&mut self, cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
         let state = &cx.state;
         let target = state.target.as_ref()?;
         let Some(excused_resources) = state.rollout.excused() else {
@@ -69,7 +69,7 @@ impl TrialTracker {
         let revision = target.revision.clone();
         // `Passed` is checked too, because an operator may confirm a target although some resource is unhealthy.
         if state.rollout.untried.is_some() && (is_healthy || matches!(trial, Trial::Passed { .. })) {
-            if self.is_target_deferred(state) && !planted(Planted::UntriedIsGood) {
+            if self.is_target_delayed_by_override(state) && !planted(Planted::UntriedIsGood) {
                 return None;
             }
             return Some(Command::TargetRan { leader, revision });
@@ -90,7 +90,7 @@ impl TrialTracker {
         if *until_ms > state.now_ms || state.rollout.deadline_pending {
             return None;
         }
-        let reason = overdue_reason(*by, &problems, health)?;
+        let reason = trial_failure_reason(*by, &problems, health)?;
         match state.last_good_spec() {
             Some(spec) if !is_rollback && !planted(Planted::RollbackUnchecked) => {
                 self.roll_back(cx, spec, revision, reason)
@@ -100,14 +100,14 @@ impl TrialTracker {
     }
 
     /// Whether a maintenance or a stop keeps the target from taking effect.
-    fn is_target_deferred(&mut self, state: &State) -> bool {
-        if let Some(cached) = self.cached_deferral
+    fn is_target_delayed_by_override(&mut self, state: &State) -> bool {
+        if let Some(cached) = self.cached_target_deferral
             && cached.state_index == state.index
         {
             return cached.is_deferred;
         }
-        let is_deferred = state.spec().is_some_and(|spec| plan::is_target_deferred(spec, state));
-        self.cached_deferral = Some(CachedDeferral { state_index: state.index, is_deferred });
+        let is_deferred = state.spec().is_some_and(|spec| plan::is_target_delayed_by_override(spec, state));
+        self.cached_target_deferral = Some(CachedTargetDeferral { state_index: state.index, is_deferred });
         is_deferred
     }
 
@@ -123,7 +123,7 @@ impl TrialTracker {
             TargetProposal { spec, waived: WaivedChecks::default(), proposer: Some(cx.node()), now_ms: state.now_ms };
         match plan::check_target(proposal, state) {
             Ok(()) => Some(Command::Overdue { leader, revision, reason }),
-            Err(refusal) if state.feature_level >= STRICT_LEVEL => {
+            Err(refusal) if state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL => {
                 Some(Command::RollbackRefused { leader, revision, reason, refusal: refusal.to_string() })
             }
             // Below that feature level, the log has no command for a refused rollback. So the trial continues.
@@ -137,7 +137,7 @@ impl TrialTracker {
 
 /// The reason for which a trial fails after its deadline. Returns `None` if the cluster is healthy now, but not yet for
 /// long enough. The trial then continues.
-fn overdue_reason(
+fn trial_failure_reason(
     by: ConfirmedBy,
     problems: &BTreeMap<ResourceId, String>,
     health: &ClusterHealth<'_>,

@@ -2,11 +2,11 @@
 //!
 //! The cluster's agreed time is the latest time that the clocks of a majority of the voters have reached.
 
-use super::{LogProgressTracker, format_rough_duration, reached_by_majority};
+use super::{LogProgressTracker, format_rough_duration, highest_value_reached_by_majority};
 use crate::context::Context;
 use hafen_model::NodeId;
 use hafen_model::planted::{Planted, planted};
-use hafen_state::SECTIONS_LEVEL;
+use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it i
 #[derive(Debug, Clone)]
 pub(crate) enum ClockSkew {
     /// Only two clocks are known, so nothing says which of them is wrong.
-    Apart { nodes: [NodeId; 2], distance_ms: u64 },
+    BetweenTwoNodes { nodes: [NodeId; 2], distance_ms: u64 },
     /// The clock of `node` is ahead of the median of all clocks by `skew_ms`. A negative value means that it is behind.
     FromMedian { node: NodeId, skew_ms: i64 },
 }
@@ -28,7 +28,7 @@ pub(crate) enum ClockSkew {
 impl fmt::Display for ClockSkew {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Apart { nodes: [first, second], distance_ms } => {
+            Self::BetweenTwoNodes { nodes: [first, second], distance_ms } => {
                 write!(f, "the clocks of {first} and {second} are {} apart", format_rough_duration(*distance_ms))?;
             }
             Self::FromMedian { node, skew_ms } => {
@@ -46,11 +46,11 @@ impl LogProgressTracker {
     /// `None` if too few clocks are known.
     pub fn majority_wall_ms(&self, cx: &Context) -> Option<u64> {
         // Below this feature level, heartbeats do not carry the wall clock, so only this node's clock is known.
-        if cx.state.feature_level < SECTIONS_LEVEL || planted(Planted::OneClockCounts) {
+        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::OneClockCounts) {
             return Some(cx.wall_ms);
         }
         let clocks = self.wall_clocks(cx);
-        reached_by_majority(cx.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
+        highest_value_reached_by_majority(cx.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
     }
 
     /// The clocks that are far from the median of all clocks.
@@ -69,7 +69,7 @@ impl LogProgressTracker {
                 continue;
             }
             if let [first, second] = nodes[..] {
-                skews.push(ClockSkew::Apart { nodes: [first.clone(), second.clone()], distance_ms });
+                skews.push(ClockSkew::BetweenTwoNodes { nodes: [first.clone(), second.clone()], distance_ms });
             } else {
                 skews.push(ClockSkew::FromMedian { node: node.clone(), skew_ms: offset_ms - median_ms });
             }

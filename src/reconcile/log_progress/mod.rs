@@ -1,8 +1,8 @@
 //! Which nodes keep up with the log. Heartbeats alone do not show that, because the log comes over TCP.
 //!
 //! This module compares the progress that each node reports in its heartbeats ([`ProgressSnapshot`]) with the progress
-//! of the others. It finds out which nodes have fallen behind, since when and why ([`Lag`]). A node that lags for too
-//! long counts as lost, and the leader suspects it.
+//! of the others. It finds out which nodes have fallen behind, since when and why ([`LogLag`]). A node that lags for
+//! too long counts as lost, and the leader suspects it.
 //!
 //! A node is compared with what more than half of the voters had applied some time ago. So a follower does not lag if
 //! the log is idle, or if it is only a moment behind. Nothing is counted while no majority follows one leader: then the
@@ -24,7 +24,7 @@ use hafen_heartbeat::datagram::ReportedLogProgress;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, LogIndex, NodeId};
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{Membership, SECTIONS_LEVEL};
+use hafen_state::{Membership, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,10 +33,10 @@ use std::time::Duration;
 const SHOW_LAG_AFTER: Duration = Duration::from_secs(5);
 /// A node is lost if it has had no leader, or could not reach the leader, for this long. That is ten times as long as
 /// an election, and longer than the time-out of a proposal.
-const LOST_AFTER: Duration = Duration::from_secs(15);
+const MAX_TIME_WITHOUT_LEADER: Duration = Duration::from_secs(15);
 /// How long a node that is connected to the leader may lag behind the log before it counts as lost. A busy disk can
 /// take many seconds for an fsync, and so can a large snapshot on a slow link.
-const MAX_TIME_BEHIND: Duration = Duration::from_secs(60);
+const MAX_TIME_BEHIND_LOG: Duration = Duration::from_secs(60);
 /// The longest time that an election normally takes. A voter that has had no leader for less than this still counts as
 /// following one.
 const MAX_ELECTION_TIME: Duration = Duration::from_secs(3);
@@ -88,7 +88,7 @@ impl ProgressSnapshot {
 
 /// Why a node does not keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LagCause {
+pub enum LogLagCause {
     /// The node knows no leader, because no request of the leader reaches it.
     NoLeader,
     /// The node's proposals do not reach the leader.
@@ -99,9 +99,9 @@ pub enum LagCause {
 
 /// A node whose heartbeats arrive but that does not keep up with the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lag {
+pub struct LogLag {
     pub node: NodeId,
-    pub cause: LagCause,
+    pub cause: LogLagCause,
     /// When the lag began, on the monotonic clock of the node that reports it.
     pub since: Duration,
     /// The TCP port that must be open from `from_node` to `to_node`, so that the node can keep up.
@@ -110,11 +110,11 @@ pub struct Lag {
     pub to_node: String,
 }
 
-impl Lag {
-    fn new(cx: &Context, name: &NodeId, cause: LagCause, since: Duration) -> Self {
+impl LogLag {
+    fn new(cx: &Context, name: &NodeId, cause: LogLagCause, since: Duration) -> Self {
         let node = name.clone();
         let leader = cx.leadership.leader.as_ref().filter(|leader| *leader != name);
-        if cause == LagCause::LeaderUnreachable
+        if cause == LogLagCause::LeaderUnreachable
             && let Some(leader) = leader
         {
             let port = port_of(cx, leader);
@@ -129,7 +129,7 @@ impl Lag {
         *self == Self { since: self.since, ..other.clone() }
     }
 
-    /// The message for `hafen status`. `now` is on the same monotonic clock as [`Lag::since`].
+    /// The message for `hafen status`. `now` is on the same monotonic clock as [`LogLag::since`].
     pub fn status_message(&self, now: Duration) -> String {
         let Self { node, port, from_node: from, to_node: to, .. } = self;
         format!("{node} is heard, but {}: is TCP port {port} open from {from} to {to}?", self.describe(now))
@@ -143,8 +143,8 @@ impl Lag {
 
     fn describe(&self, now: Duration) -> String {
         let cause_text = match self.cause {
-            LagCause::NoLeader | LagCause::Behind => "has not followed the log for",
-            LagCause::LeaderUnreachable => "has not reached the leader for",
+            LogLagCause::NoLeader | LogLagCause::Behind => "has not followed the log for",
+            LogLagCause::LeaderUnreachable => "has not reached the leader for",
         };
         format!("{cause_text} {}", format_rough_duration(now.saturating_sub(self.since).as_millis() as u64))
     }
@@ -162,11 +162,11 @@ pub(crate) struct LogProgressTracker {
     term: u64,
     undelivered_proposals: Option<UndeliveredProposals>,
     /// Since when a majority of the voters says that it follows one leader.
-    majority_follows_since: Option<Duration>,
-    catch_up_goals: BTreeMap<NodeId, CatchUpGoal>,
+    majority_has_leader_since: Option<Duration>,
+    catch_up_goals: BTreeMap<NodeId, LogCatchUpGoal>,
     /// For each node: since when its heartbeats have arrived without interruption.
     heard_since: BTreeMap<NodeId, Duration>,
-    is_lost: bool,
+    is_too_far_behind: bool,
 }
 
 /// An unbroken series of proposals that reached no leader: when the first and the latest of them failed.
@@ -179,7 +179,7 @@ struct UndeliveredProposals {
 /// The log index that a lagging node must apply to count as caught up. A majority had applied this index when the lag
 /// began.
 #[derive(Debug, Clone, Copy)]
-struct CatchUpGoal {
+struct LogCatchUpGoal {
     index: u64,
     behind_since: Duration,
 }
@@ -215,7 +215,7 @@ impl LogProgressTracker {
     /// Updates which nodes keep up with the log, and whether this node has lagged for so long that it counts as lost.
     pub fn update(&mut self, cx: &Context, out: &mut Output) {
         // A daemon that was stalled does not know what happened in the meantime, so all timers start again.
-        let has_stalled = cx.is_in_stall_grace();
+        let has_stalled = cx.has_recently_stalled();
         if has_stalled {
             self.leaderless_since = None;
             self.undelivered_proposals = None;
@@ -227,9 +227,9 @@ impl LogProgressTracker {
         }
         let follower_count = cx.leadership.voters.iter().filter(|voter| self.follows_leader(cx, voter)).count();
         if !has_stalled && cx.is_majority(follower_count) {
-            self.majority_follows_since.get_or_insert(cx.now);
+            self.majority_has_leader_since.get_or_insert(cx.now);
         } else {
-            self.majority_follows_since = None;
+            self.majority_has_leader_since = None;
         }
         let previous_heard_since = std::mem::take(&mut self.heard_since);
         for name in cx.state.nodes.keys() {
@@ -238,22 +238,22 @@ impl LogProgressTracker {
             }
         }
         self.catch_up_goals = self.nodes_behind(cx);
-        let is_lost = self.fatal_lag(cx, cx.node()).is_some();
-        if is_lost && !self.is_lost {
+        let is_too_far_behind = self.lag_beyond_limit(cx, cx.node()).is_some();
+        if is_too_far_behind && !self.is_too_far_behind {
             out.log("this node does not follow the log any more, and others do: it goes on as without a quorum");
         }
-        self.is_lost = is_lost;
+        self.is_too_far_behind = is_too_far_behind;
     }
 
     /// Whether this node has lagged behind the log for so long that the other nodes decide without it.
-    pub fn is_lost(&self) -> bool {
-        self.is_lost
+    pub fn is_too_far_behind(&self) -> bool {
+        self.is_too_far_behind
     }
 
     /// This node's progress in the log, for its heartbeats. None until the feature level says that all nodes can decode
     /// it.
     pub fn own_progress(&self, cx: &Context) -> Option<LocalLogProgress> {
-        if cx.state.feature_level < SECTIONS_LEVEL {
+        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return None;
         }
         let proposals_stalled_since = match self.recent_undelivered_proposals(cx.now) {
@@ -279,7 +279,7 @@ impl LogProgressTracker {
     /// Whether this node has a leader and has applied all entries that a majority of the voters has. After a stall of
     /// this daemon, a majority must also have echoed a heartbeat that was sent after the stall.
     pub fn is_up_to_date(&self, cx: &Context) -> bool {
-        cx.seq_after_stall.is_none_or(|seq| has_majority_echoed(cx, seq))
+        cx.heartbeat_seq_after_stall.is_none_or(|seq| has_majority_echoed(cx, seq))
             && self.leaderless_since.is_none()
             && !self.catch_up_goals.contains_key(cx.node())
             && !cx.is_recovering()
@@ -293,7 +293,7 @@ impl LogProgressTracker {
 
     /// The lag of a node that has lagged for so long that it counts as lost, although its heartbeats arrive. Always
     /// `None` if the other voters would have no quorum without that node.
-    pub fn fatal_lag(&self, cx: &Context, name: &NodeId) -> Option<Lag> {
+    pub fn lag_beyond_limit(&self, cx: &Context, name: &NodeId) -> Option<LogLag> {
         let mut lags = self.lags(cx, name).into_iter();
         let (cause, since) = lags.find(|(cause, since)| self.has_lagged_too_long(cx, name, *cause, *since))?;
         let other_voters = cx.leadership.voters.iter().filter(|voter| *voter != name);
@@ -301,7 +301,7 @@ impl LogProgressTracker {
         if !cx.is_majority(other_followers) || !self.hears_leader(cx, name) || planted(Planted::HeardIsOnline) {
             return None;
         }
-        Some(Lag::new(cx, name, cause, since))
+        Some(LogLag::new(cx, name, cause, since))
     }
 
     /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
@@ -314,20 +314,20 @@ impl LogProgressTracker {
         if !cx.is_isolated() && !self.is_leaderless(cx) {
             return None;
         }
-        [cx.isolated_since, self.leaderless_since].into_iter().flatten().min()
+        [cx.quorum_lost_at, self.leaderless_since].into_iter().flatten().min()
     }
 
     /// Returns a problem if heartbeats arrive from a majority of the voters but there is no leader.
     pub fn no_leader_problem(&self, cx: &Context) -> Option<LocalProblem> {
         let hears_majority = cx.leadership.voters.len() > 1 && cx.is_majority(cx.heard_voter_count());
-        if self.is_leaderless(cx) && hears_majority && self.majority_follows_since.is_none() {
+        if self.is_leaderless(cx) && hears_majority && self.majority_has_leader_since.is_none() {
             return Some(LocalProblem::NoLeader { port: port_of(cx, cx.node()) });
         }
         None
     }
 
     /// The nodes whose heartbeats arrive but that do not keep up with the log, for `hafen status`.
-    pub fn lagging_nodes(&self, cx: &Context) -> Vec<Lag> {
+    pub fn lagging_nodes(&self, cx: &Context) -> Vec<LogLag> {
         let mut lagging_nodes = Vec::new();
         for (name, node) in &cx.state.nodes {
             // For a suspect node, the log already has the reason.
@@ -336,7 +336,7 @@ impl LogProgressTracker {
             }
             let mut lags = self.lags(cx, name).into_iter();
             if let Some((cause, since)) = lags.find(|(_, since)| cx.elapsed(*since) >= SHOW_LAG_AFTER) {
-                lagging_nodes.push(Lag::new(cx, name, cause, since));
+                lagging_nodes.push(LogLag::new(cx, name, cause, since));
             }
         }
         lagging_nodes
@@ -356,13 +356,13 @@ impl LogProgressTracker {
 
     /// The nodes whose heartbeats arrive but that have applied less than a majority has. Each node keeps its catch-up
     /// goal until it has reached that goal.
-    fn nodes_behind(&self, cx: &Context) -> BTreeMap<NodeId, CatchUpGoal> {
+    fn nodes_behind(&self, cx: &Context) -> BTreeMap<NodeId, LogCatchUpGoal> {
         let mut catch_up_goals = BTreeMap::new();
-        if self.majority_follows_since.is_none() {
+        if self.majority_has_leader_since.is_none() {
             return catch_up_goals;
         }
         let applied_indexes = cx.leadership.voters.iter().map(|voter| self.applied_index(cx, voter));
-        let Some(majority_index) = reached_by_majority(applied_indexes) else { return catch_up_goals };
+        let Some(majority_index) = highest_value_reached_by_majority(applied_indexes) else { return catch_up_goals };
         for name in cx.state.nodes.keys().filter(|name| self.is_heard_or_self(cx, name)) {
             // If a node's heartbeats carry no log progress, assume that it has applied no entries.
             let applied = self.applied_index(cx, name).unwrap_or(0);
@@ -371,7 +371,7 @@ impl LogProgressTracker {
             {
                 catch_up_goals.insert(name.clone(), *goal);
             } else if applied < majority_index {
-                catch_up_goals.insert(name.clone(), CatchUpGoal { index: majority_index, behind_since: cx.now });
+                catch_up_goals.insert(name.clone(), LogCatchUpGoal { index: majority_index, behind_since: cx.now });
             }
         }
         catch_up_goals
@@ -404,34 +404,35 @@ impl LogProgressTracker {
     }
 
     /// Each cause for which a node lags, with the time when that lag began. Empty while no majority follows a leader.
-    fn lags(&self, cx: &Context, name: &NodeId) -> Vec<(LagCause, Duration)> {
+    fn lags(&self, cx: &Context, name: &NodeId) -> Vec<(LogLagCause, Duration)> {
         let mut lags = Vec::new();
-        let Some(majority_follows_since) = self.majority_follows_since else { return lags };
+        let Some(majority_has_leader_since) = self.majority_has_leader_since else { return lags };
         // When a node is heard again after a gap, the lag that it reports includes that gap. So count the lag only from
         // when the node is heard again.
         let Some(&heard_since) = self.heard_since.get(name) else { return lags };
-        let earliest_lag_start = majority_follows_since.max(heard_since);
+        let earliest_lag_start = majority_has_leader_since.max(heard_since);
         let progress = self.progress_of(cx, name).unwrap_or_default();
-        for (cause, duration_ms) in
-            [(LagCause::NoLeader, progress.leaderless_ms), (LagCause::LeaderUnreachable, progress.proposals_stalled_ms)]
-        {
+        for (cause, duration_ms) in [
+            (LogLagCause::NoLeader, progress.leaderless_ms),
+            (LogLagCause::LeaderUnreachable, progress.proposals_stalled_ms),
+        ] {
             if duration_ms > 0 {
                 let since = cx.now.saturating_sub(Duration::from_millis(duration_ms.into()));
                 lags.push((cause, since.max(earliest_lag_start)));
             }
         }
         if let Some(goal) = self.catch_up_goals.get(name) {
-            lags.push((LagCause::Behind, goal.behind_since.max(earliest_lag_start)));
+            lags.push((LogLagCause::Behind, goal.behind_since.max(earliest_lag_start)));
         }
         lags
     }
 
     /// Whether a lag has lasted so long that the node counts as lost. The time before the node last joined the cluster
     /// does not count.
-    fn has_lagged_too_long(&self, cx: &Context, name: &NodeId, cause: LagCause, since: Duration) -> bool {
+    fn has_lagged_too_long(&self, cx: &Context, name: &NodeId, cause: LogLagCause, since: Duration) -> bool {
         let allowed_lag = match cause {
-            LagCause::NoLeader | LagCause::LeaderUnreachable => LOST_AFTER,
-            LagCause::Behind => self.allowed_time_behind(cx, name),
+            LogLagCause::NoLeader | LogLagCause::LeaderUnreachable => MAX_TIME_WITHOUT_LEADER,
+            LogLagCause::Behind => self.allowed_time_behind(cx, name),
         };
         cx.elapsed(since).min(cx.joins.time_since_join(name, cx.now)) >= allowed_lag.max(cx.suspect_after())
     }
@@ -441,7 +442,7 @@ impl LogProgressTracker {
     fn allowed_time_behind(&self, cx: &Context, name: &NodeId) -> Duration {
         let joined_at = cx.state.nodes.get(name).map_or(0, |node| node.joined_at.0);
         let has_caught_up = self.applied_index(cx, name).is_some_and(|applied| applied >= joined_at);
-        if has_caught_up { MAX_TIME_BEHIND } else { MAX_TIME_BEHIND.max(cx.join_grace()) }
+        if has_caught_up { MAX_TIME_BEHIND_LOG } else { MAX_TIME_BEHIND_LOG.max(cx.join_grace()) }
     }
 
     /// Whether a node receives the leader's heartbeats. If not, perhaps only the link between these two has failed, and
@@ -451,7 +452,8 @@ impl LogProgressTracker {
             return cx.leadership.is_self || self.hears_a_leading_peer(cx);
         }
         !cx.leadership.is_self
-            || cx.contacts.reports_hearing(name, cx.node(), &cx.incarnation().boot, cx.suspect_after()) == Some(true)
+            || cx.contacts.voter_reports_hearing_boot(name, cx.node(), &cx.incarnation().boot, cx.suspect_after())
+                == Some(true)
     }
 
     fn hears_a_leading_peer(&self, cx: &Context) -> bool {
@@ -467,7 +469,9 @@ fn has_majority_echoed(cx: &Context, seq: u64) -> bool {
     let mut echo_count = 0;
     for voter in &cx.leadership.voters {
         let node = cx.state.nodes.get(voter);
-        if voter == cx.node() || node.is_some_and(|node| cx.contacts.has_echoed(voter, &node.incarnation.boot, seq)) {
+        if voter == cx.node()
+            || node.is_some_and(|node| cx.contacts.has_echoed_heartbeat(voter, &node.incarnation.boot, seq))
+        {
             echo_count += 1;
         }
     }
@@ -476,7 +480,7 @@ fn has_majority_echoed(cx: &Context, seq: u64) -> bool {
 
 /// Takes one value per voter, and returns the highest value that a majority of them has reached. `None` is lower than
 /// any value.
-fn reached_by_majority(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
+fn highest_value_reached_by_majority(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     let mut values: Vec<Option<u64>> = values.collect();
     values.sort_unstable_by(|a, b| b.cmp(a));
     values.get(values.len() / 2).copied().flatten()

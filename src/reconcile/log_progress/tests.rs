@@ -5,7 +5,7 @@ use super::*;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ProposalId, ReconcilerConfig};
 use hafen_model::{Incarnation, LogIndex};
 use hafen_state::port::{Applied, Leadership};
-use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, JoinInfo, Membership, State};
+use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, Membership, NodeJoinInfo, State};
 use std::sync::Arc;
 
 const STEP_MS: u64 = 250;
@@ -50,7 +50,7 @@ impl ThreeNodeCluster {
         for name in NODE_NAMES {
             state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
         }
-        let facts = JoinInfo {
+        let facts = NodeJoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "0".into(),
@@ -191,7 +191,7 @@ impl ThreeNodeCluster {
     }
 
     fn lag_messages(&self, observer: usize) -> Vec<String> {
-        self.nodes[observer].laggards().iter().map(|lag| lag.status_message(self.now())).collect()
+        self.nodes[observer].nodes_lagging_behind_log().iter().map(|lag| lag.status_message(self.now())).collect()
     }
 }
 
@@ -340,7 +340,7 @@ fn every_node_reports_the_skewed_clock() {
 
 #[test]
 fn majority_value_is_reached_by_more_than_half() {
-    let majority_value = |values: &[Option<u64>]| reached_by_majority(values.iter().copied());
+    let majority_value = |values: &[Option<u64>]| highest_value_reached_by_majority(values.iter().copied());
     assert_eq!(majority_value(&[Some(9), Some(5), Some(7)]), Some(7));
     assert_eq!(majority_value(&[Some(9), Some(5), None]), Some(5));
     assert_eq!(majority_value(&[Some(9), None, None]), None);

@@ -1,8 +1,8 @@
 //! Handles the end of an operation under a claim: it leads to a command for the log, to a further operation, or to
 //! nothing.
 
-use super::monitors::reading_matches_claim;
-use super::{ClaimOp, ClaimOps, OpStage, release_command};
+use super::monitors::is_running_in_claimed_role;
+use super::{InstanceOperation, InstanceOperations, OpStage, release_command};
 use crate::OpId;
 use crate::agent_call::{AgentCall, last_line};
 use crate::context::Context;
@@ -10,21 +10,24 @@ use crate::file_sets::FileSetScheduler;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus};
-use hafen_state::{Claim, ClaimKey, Command, FailureKind, NoticeAnswer, OpReport, Phase, SECTIONS_LEVEL};
+use hafen_state::{
+    Claim, ClaimKey, CloneNotificationResult, Command, FailureKind, OperationReport, Phase,
+    STORAGE_FORMAT_3_FEATURE_LEVEL,
+};
 
 /// The result of an operation that `Node` must pass on to `Reprobes` or `Isolation`.
-pub(crate) enum FollowUp {
+pub(crate) enum OpResultToForward {
     /// A probe has ended for an instance whose claim is blocked by a failure.
-    BlockedClaimProbed {
+    BlockedInstanceProbed {
         key: ClaimKey,
         outcome: AgentOutcome,
     },
-    UncommittedStop(UncommittedOp),
-    UncommittedStart(UncommittedOp),
+    StopWithoutQuorum(OpWithoutQuorum),
+    StartWithoutQuorum(OpWithoutQuorum),
 }
 
 /// A finished start or stop that the log does not know about, because it began without a quorum.
-pub(crate) struct UncommittedOp {
+pub(crate) struct OpWithoutQuorum {
     pub key: ClaimKey,
     pub claim: Claim,
     /// Whether the operation succeeded. A stop counts as successful only if a probe has then found the instance
@@ -35,12 +38,12 @@ pub(crate) struct UncommittedOp {
 /// An operation that has ended, and the claim that it ran under.
 struct FinishedOp<'a> {
     key: ClaimKey,
-    op: ClaimOp,
+    op: InstanceOperation,
     claim: &'a Claim,
     outcome: AgentOutcome,
 }
 
-impl ClaimOps {
+impl InstanceOperations {
     /// Handles the result of an agent that ran under a claim.
     pub fn on_op_finished(
         &mut self,
@@ -49,12 +52,12 @@ impl ClaimOps {
         id: OpId,
         outcome: AgentOutcome,
         out: &mut Output,
-    ) -> Option<FollowUp> {
+    ) -> Option<OpResultToForward> {
         let finished_op = self.take_finished_op(cx, id, outcome)?;
         let FinishedOp { key, op, claim, outcome } = &finished_op;
         if outcome.status != ExecStatus::NotRun || planted(Planted::NotRunFails) {
             self.exec_retries.record_executed(key, op.kind, op.epoch);
-        } else if self.retry_later(cx, file_sets, &finished_op, out) {
+        } else if self.schedule_exec_retry(cx, file_sets, &finished_op, out) {
             return None;
         } else if op.kind == ActionKind::Start && self.exec_retries.was_start_executed(key, op.epoch) {
             // The agent could not be executed this time, but an earlier start under this claim did run. The instance
@@ -66,17 +69,19 @@ impl ClaimOps {
             ActionKind::Stop => return self.finish_stop(cx, &finished_op, out),
             ActionKind::Probe => return self.finish_probe(cx, &finished_op, out),
             ActionKind::Start if claim.phase == Phase::Running => {
-                return Some(FollowUp::UncommittedStart(
-                    finished_op.as_uncommitted(outcome.succeeded(ActionKind::Start)),
+                return Some(OpResultToForward::StartWithoutQuorum(
+                    finished_op.to_op_without_quorum(outcome.succeeded(ActionKind::Start)),
                 ));
             }
             ActionKind::Monitor => {
                 self.monitors.on_finished(cx, key, claim);
-                if !reading_matches_claim(claim, outcome.monitor_result()) || finished_op.is_awaited_monitor(cx) {
+                if !is_running_in_claimed_role(claim, outcome.monitor_result())
+                    || finished_op.is_monitor_result_awaited(cx)
+                {
                     self.queue_report(&finished_op, finished_op.report_command(cx));
                 }
             }
-            ActionKind::Notify => self.queue_report(&finished_op, finished_op.notified_command(cx)?),
+            ActionKind::Notify => self.queue_report(&finished_op, finished_op.notify_result_command(cx)?),
             ActionKind::Start
             | ActionKind::Promote
             | ActionKind::Demote
@@ -90,7 +95,7 @@ impl ClaimOps {
     /// Removes the finished operation and returns it with its claim. Returns `None` if the operation is unknown or this
     /// node no longer holds the claim.
     fn take_finished_op<'a>(&mut self, cx: &'a Context, id: OpId, mut outcome: AgentOutcome) -> Option<FinishedOp<'a>> {
-        let (key, _) = self.current_ops.iter().find(|(_, op)| op.agent_op() == Some(id))?;
+        let (key, _) = self.current_ops.iter().find(|(_, op)| op.running_agent_op_id() == Some(id))?;
         let key = key.clone();
         let op = self.current_ops.remove(&key)?;
         if planted(Planted::LeftoversReleased) && outcome.status == ExecStatus::Lingering {
@@ -101,7 +106,7 @@ impl ClaimOps {
     }
 
     /// Records that an agent could not be run. Returns whether it is tried again. If not, the failure must be reported.
-    fn retry_later(
+    fn schedule_exec_retry(
         &mut self,
         cx: &Context,
         file_sets: &FileSetScheduler,
@@ -119,7 +124,7 @@ impl ClaimOps {
             // The cluster needs the result of this monitor before it can decide about the clone's replicas. So report
             // at once that the monitor could not be run, instead of retrying silently: the primary may still be taking
             // writes.
-            if finished_op.is_awaited_monitor(cx) {
+            if finished_op.is_monitor_result_awaited(cx) {
                 self.queue_report(finished_op, finished_op.report_command(cx));
             }
             return true;
@@ -142,7 +147,12 @@ impl ClaimOps {
 
     /// Handles the end of a stop, or of the probe after it. A claim is released only after a probe has seen the
     /// instance stopped.
-    fn finish_stop(&mut self, cx: &Context, finished_op: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
+    fn finish_stop(
+        &mut self,
+        cx: &Context,
+        finished_op: &FinishedOp<'_>,
+        out: &mut Output,
+    ) -> Option<OpResultToForward> {
         let FinishedOp { key, op, claim, outcome } = finished_op;
         let stop_succeeded = !op.is_verifying_stop() && outcome.succeeded(ActionKind::Stop);
         let is_proven_stopped = op.is_verifying_stop() && outcome.monitor_result().proves_stopped();
@@ -150,28 +160,34 @@ impl ClaimOps {
         // meantime.
         let is_uncommitted = op.began_without_quorum || cx.is_isolated() || claim.phase != Phase::Stopping;
         if is_uncommitted && !stop_succeeded {
-            return Some(FollowUp::UncommittedStop(finished_op.as_uncommitted(is_proven_stopped)));
+            return Some(OpResultToForward::StopWithoutQuorum(finished_op.to_op_without_quorum(is_proven_stopped)));
         }
         if is_proven_stopped || (stop_succeeded && planted(Planted::ReleasedUnseen)) {
             self.queue_report(finished_op, release_command(cx, key, claim));
         } else if stop_succeeded {
             let definition = cx.state.definitions.get(&claim.definition)?;
             let probe = AgentCall::under_claim(key, claim, ActionKind::Probe, definition).run(cx, out);
-            self.current_ops.insert(key.clone(), ClaimOp { stage: OpStage::VerifyingStop(probe), ..op.clone() });
+            self.current_ops
+                .insert(key.clone(), InstanceOperation { stage: OpStage::VerifyingStop(probe), ..op.clone() });
         } else {
             self.queue_report(finished_op, finished_op.report_command(cx));
         }
         None
     }
 
-    fn finish_probe(&mut self, cx: &Context, finished_op: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
+    fn finish_probe(
+        &mut self,
+        cx: &Context,
+        finished_op: &FinishedOp<'_>,
+        out: &mut Output,
+    ) -> Option<OpResultToForward> {
         let FinishedOp { key, claim, outcome, .. } = finished_op;
         if claim.failure.as_ref().is_some_and(|failure| failure.blocked) {
-            return Some(FollowUp::BlockedClaimProbed { key: key.clone(), outcome: outcome.clone() });
+            return Some(OpResultToForward::BlockedInstanceProbed { key: key.clone(), outcome: outcome.clone() });
         }
         let is_probe_before_stop = claim.phase == Phase::Stopping;
         if is_probe_before_stop && !outcome.monitor_result().proves_stopped() {
-            self.start_without_commit(cx, key, claim, ActionKind::Stop, out);
+            self.run_action_without_commit(cx, key, claim, ActionKind::Stop, out);
         } else if is_probe_before_stop && claim.migration_never_arrived() {
             self.queue_report(finished_op, release_command(cx, key, claim));
         } else {
@@ -182,14 +198,16 @@ impl ClaimOps {
 
     /// Queues the command as the operation's report. The instance stays busy until the log accepts or refuses it.
     fn queue_report(&mut self, finished_op: &FinishedOp<'_>, command: Command) {
-        self.current_ops
-            .insert(finished_op.key.clone(), ClaimOp { stage: OpStage::reporting(command), ..finished_op.op.clone() });
+        self.current_ops.insert(
+            finished_op.key.clone(),
+            InstanceOperation { stage: OpStage::reporting(command), ..finished_op.op.clone() },
+        );
     }
 }
 
-impl ClaimOp {
+impl InstanceOperation {
     /// The id of the agent run that this operation waits for. None: the agent has already ended.
-    fn agent_op(&self) -> Option<OpId> {
+    fn running_agent_op_id(&self) -> Option<OpId> {
         match self.stage {
             OpStage::Running(id) | OpStage::VerifyingStop(id) => Some(id),
             OpStage::Reporting { .. } => None,
@@ -202,40 +220,41 @@ impl ClaimOp {
 }
 
 impl FinishedOp<'_> {
-    fn as_uncommitted(&self, succeeded: bool) -> UncommittedOp {
-        UncommittedOp { key: self.key.clone(), claim: self.claim.clone(), succeeded }
+    fn to_op_without_quorum(&self, succeeded: bool) -> OpWithoutQuorum {
+        OpWithoutQuorum { key: self.key.clone(), claim: self.claim.clone(), succeeded }
     }
 
     /// Whether the cluster needs the result of this monitor, even if it is a success. That is so after a maintenance,
     /// and on a primary while it is unclear whether a replica is in sync.
-    fn is_awaited_monitor(&self, cx: &Context) -> bool {
-        let awaited_since = [cx.state.oldest_sync_doubt(&self.key), cx.state.awaited_monitor(&self.key)];
-        awaited_since.into_iter().flatten().any(|since| since <= self.op.began_index)
+    fn is_monitor_result_awaited(&self, cx: &Context) -> bool {
+        let awaited_since =
+            [cx.state.oldest_unconfirmed_sync_failure(&self.key), cx.state.pending_post_maintenance_monitor(&self.key)];
+        awaited_since.into_iter().flatten().any(|since| since <= self.op.log_index_at_start)
     }
 
-    fn notified_command(&self, cx: &Context) -> Option<Command> {
-        let round = self.op.notice_round?;
-        Some(Command::Notified(NoticeAnswer {
+    fn notify_result_command(&self, cx: &Context) -> Option<Command> {
+        let round = self.op.notify_round?;
+        Some(Command::Notified(CloneNotificationResult {
             notice: round.notice,
             stage: round.stage,
             key: self.key.clone(),
             epoch: self.op.epoch,
             incarnation: cx.incarnation().clone(),
-            status: compatible_status(cx, self.outcome.status),
+            status: backward_compatible_status(cx, self.outcome.status),
             text: last_line(&self.outcome.output),
         }))
     }
 
     fn report_command(&self, cx: &Context) -> Command {
         let Self { key, op, outcome, .. } = self;
-        let mut report = OpReport {
+        let mut report = OperationReport {
             key: key.clone(),
             epoch: op.epoch,
             incarnation: cx.incarnation().clone(),
             action: op.kind,
-            status: compatible_status(cx, outcome.status),
+            status: backward_compatible_status(cx, outcome.status),
             reading: None,
-            began: op.began_index,
+            began: op.log_index_at_start,
             duration_ms: outcome.duration.as_millis() as u64,
             text: last_line(&outcome.output),
         };
@@ -256,8 +275,8 @@ impl FinishedOp<'_> {
 
 /// The status to put into a report. While nodes with older versions are in the cluster, a status that they cannot
 /// decode is replaced by `Failed`.
-fn compatible_status(cx: &Context, status: ExecStatus) -> ExecStatus {
-    if status.min_storage_format() > 2 && cx.state.feature_level < SECTIONS_LEVEL {
+fn backward_compatible_status(cx: &Context, status: ExecStatus) -> ExecStatus {
+    if status.min_storage_format() > 2 && cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
         return ExecStatus::Failed;
     }
     status

@@ -17,14 +17,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SHOW_PROBLEM_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct ExecRetries {
-    retries: BTreeMap<ClaimKey, ExecRetry>,
+pub(super) struct AgentExecRetries {
+    retries: BTreeMap<ClaimKey, AgentExecRetry>,
     /// The claims whose start action was executed at least once, with any result.
     executed_starts: BTreeMap<ClaimKey, Epoch>,
 }
 
 #[derive(Debug, Clone)]
-struct ExecRetry {
+struct AgentExecRetry {
     kind: ActionKind,
     epoch: Epoch,
     failing_since: Duration,
@@ -33,7 +33,7 @@ struct ExecRetry {
     error: String,
 }
 
-impl ExecRetries {
+impl AgentExecRetries {
     /// Removes the retry delays that have expired.
     pub fn expire_delays(&mut self, now: Duration) {
         for retry in self.retries.values_mut() {
@@ -43,7 +43,7 @@ impl ExecRetries {
 
     /// Whether an operation on this instance waits for its next try. A monitor that could not be run does not delay
     /// other operations.
-    pub fn is_waiting(&self, key: &ClaimKey) -> bool {
+    pub fn is_waiting_for_retry(&self, key: &ClaimKey) -> bool {
         self.retries.get(key).is_some_and(|retry| retry.retry_at.is_some() && retry.kind != ActionKind::Monitor)
     }
 
@@ -88,7 +88,7 @@ impl ExecRetries {
             Some(_) | None => now,
         };
         let retry =
-            ExecRetry { kind, epoch, failing_since, retry_at: Some(now + RETRY_DELAY), error: error.to_owned() };
+            AgentExecRetry { kind, epoch, failing_since, retry_at: Some(now + RETRY_DELAY), error: error.to_owned() };
         self.retries.insert(key.clone(), retry);
         failing_since
     }

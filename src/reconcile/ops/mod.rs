@@ -11,17 +11,17 @@ mod monitors;
 mod notices;
 mod steps;
 
-pub(crate) use completion::{FollowUp, UncommittedOp};
-pub(crate) use steps::StepGuards;
+pub(crate) use completion::{OpResultToForward, OpWithoutQuorum};
+pub(crate) use steps::StepBlockers;
 
 use crate::OpId;
-use crate::agent_call::{AgentCall, NoticeRound};
+use crate::agent_call::{AgentCall, CloneNotifyRound};
 use crate::context::Context;
-use crate::isolation::Isolation;
+use crate::isolation::QuorumLossHandler;
 use crate::output::Output;
 use crate::problems::LocalProblem;
 use crate::proposals::Proposals;
-use exec_retries::ExecRetries;
+use exec_retries::AgentExecRetries;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, InstanceId, LogIndex, MonitorResult, OperationSettings};
 use hafen_state::{Claim, ClaimKey, Command, Phase};
@@ -32,22 +32,22 @@ use std::time::Duration;
 
 /// The operations of this node on the instances that it has claimed.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ClaimOps {
-    current_ops: BTreeMap<ClaimKey, ClaimOp>,
+pub(crate) struct InstanceOperations {
+    current_ops: BTreeMap<ClaimKey, InstanceOperation>,
     monitors: Monitors,
-    exec_retries: ExecRetries,
+    exec_retries: AgentExecRetries,
     migrations: Migrations,
 }
 
 #[derive(Debug, Clone)]
-struct ClaimOp {
+struct InstanceOperation {
     epoch: Epoch,
     kind: ActionKind,
     /// The index of the last log entry that this node had applied when the operation began.
-    began_index: LogIndex,
+    log_index_at_start: LogIndex,
     /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
     /// operation.
-    notice_round: Option<NoticeRound>,
+    notify_round: Option<CloneNotifyRound>,
     /// Whether the operation began while this node had no quorum. The log then has no record of it.
     began_without_quorum: bool,
     /// The operation's time-out. If the agent cannot be run at all, the operation is retried for this long.
@@ -73,7 +73,7 @@ impl OpStage {
     }
 }
 
-impl ClaimOp {
+impl InstanceOperation {
     /// The report of an operation that has ended.
     fn report(&self) -> Option<&Command> {
         match &self.stage {
@@ -87,7 +87,7 @@ impl ClaimOp {
     }
 }
 
-impl ClaimOps {
+impl InstanceOperations {
     pub fn is_idle(&self) -> bool {
         self.current_ops.is_empty()
     }
@@ -99,14 +99,14 @@ impl ClaimOps {
 
     /// Whether this instance may be stopped now without a quorum. No agent may be running for it or waiting for a
     /// retry, and no release of its claim may be pending.
-    pub fn may_stop_in_isolation(&self, key: &ClaimKey) -> bool {
+    pub fn may_stop_without_quorum(&self, key: &ClaimKey) -> bool {
         let is_agent_running = self.current_ops.get(key).is_some_and(|op| op.report().is_none());
-        !is_agent_running && !self.is_releasing(key) && !self.exec_retries.is_waiting(key)
+        !is_agent_running && !self.is_claim_release_pending(key) && !self.exec_retries.is_waiting_for_retry(key)
     }
 
     /// Whether a probe has seen this instance stopped, and only the commit of its release is missing.
-    pub fn is_releasing(&self, key: &ClaimKey) -> bool {
-        matches!(self.current_ops.get(key).and_then(ClaimOp::report), Some(Command::Release { .. }))
+    pub fn is_claim_release_pending(&self, key: &ClaimKey) -> bool {
+        matches!(self.current_ops.get(key).and_then(InstanceOperation::report), Some(Command::Release { .. }))
     }
 
     /// Whether a monitor has found a failure of this instance that could not be reported yet.
@@ -134,9 +134,11 @@ impl ClaimOps {
     }
 
     /// When this node must next run a monitor or retry an operation.
-    pub fn next_due(&self, isolation: &Isolation, proposals: &Proposals) -> Option<Duration> {
+    pub fn next_due(&self, isolation: &QuorumLossHandler, proposals: &Proposals) -> Option<Duration> {
         let next_monitor = self.monitors.next_due(|key| {
-            self.is_instance_idle(key) && !isolation.has_stopped(key) && !proposals.is_claim_pending(key)
+            self.is_instance_idle(key)
+                && !isolation.has_uncommitted_stop(key)
+                && !proposals.has_pending_claim_command(key)
         });
         [next_monitor, self.exec_retries.next_due()].into_iter().flatten().min()
     }
@@ -152,20 +154,22 @@ impl ClaimOps {
 
     /// Makes the monitor of this instance due now.
     pub fn monitor_now(&mut self, instance: &InstanceId, now: Duration) {
-        self.monitors.make_due(instance, now);
+        self.monitors.make_monitor_due(instance, now);
     }
 
     /// Ends the operation on this instance, because the log has accepted or refused its report. A refusal means that
     /// the state has changed in the meantime, so the report is not repeated.
     pub fn on_report_answered(&mut self, key: &ClaimKey) {
-        if self.current_ops.get(key).is_some_and(ClaimOp::is_report_proposed) {
+        if self.current_ops.get(key).is_some_and(InstanceOperation::is_report_proposed) {
             self.current_ops.remove(key);
         }
     }
 
     /// Marks the report of an operation to be proposed again, because its proposal has failed.
     pub fn on_report_failed(&mut self, key: &ClaimKey) {
-        if let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) = self.current_ops.get_mut(key) {
+        if let Some(InstanceOperation { stage: OpStage::Reporting { is_proposed, .. }, .. }) =
+            self.current_ops.get_mut(key)
+        {
             *is_proposed = false;
         }
     }
@@ -199,30 +203,33 @@ impl ClaimOps {
 
     /// Runs a monitor on each replica whose maintenance has just ended. The cluster waits for the results of these
     /// monitors.
-    pub fn run_awaited_monitors(&mut self, cx: &Context, out: &mut Output) {
+    pub fn run_post_maintenance_monitors(&mut self, cx: &Context, out: &mut Output) {
         if cx.state.awaited_monitors.is_empty() || cx.is_isolated() {
             return;
         }
         for (key, claim) in cx.local_claims() {
-            if cx.state.awaited_monitor(key).is_some() && cx.own_claim(key).is_some() {
-                self.start_extra_monitor(cx, key, claim, out);
+            if cx.state.pending_post_maintenance_monitor(key).is_some() && cx.own_claim(key).is_some() {
+                self.start_unscheduled_monitor(cx, key, claim, out);
             }
         }
     }
 
     /// Runs an unscheduled monitor, unless the instance is busy or commands about its claim are in backoff.
-    pub fn start_extra_monitor(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
-        if self.is_instance_idle(key) && !out.proposals.is_claim_backing_off(key) {
+    pub fn start_unscheduled_monitor(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
+        if self.is_instance_idle(key) && !out.proposals.is_claim_command_in_backoff(key) {
             self.start(cx, key, claim, ActionKind::Monitor, out);
         }
     }
 
     /// Runs the recurring monitors of all running instances, and asks the daemon to watch their processes.
-    pub fn run_monitors(&mut self, cx: &Context, isolation: &Isolation, out: &mut Output) {
-        self.monitors.pause_or_drop_inactive(cx);
+    pub fn run_monitors(&mut self, cx: &Context, isolation: &QuorumLossHandler, out: &mut Output) {
+        self.monitors.pause_failed_and_drop_stopped(cx);
         for (key, claim) in cx.local_claims() {
             self.monitors.update_schedule(cx, key, claim, out);
-            if self.is_instance_idle(key) && !isolation.has_stopped(key) && self.monitors.select_due(cx, key, claim) {
+            if self.is_instance_idle(key)
+                && !isolation.has_uncommitted_stop(key)
+                && self.monitors.select_due_monitor(cx, key, claim)
+            {
                 self.start(cx, key, claim, ActionKind::Monitor, out);
             }
         }
@@ -243,11 +250,11 @@ impl ClaimOps {
         let Some(definition) = definition else { return };
         // This node has proposed a command that changes this claim. Run no agent until the log has accepted or refused
         // that command.
-        if out.proposals.is_claim_pending(key) && !planted(Planted::ActsAfterRelease) {
+        if out.proposals.has_pending_claim_command(key) && !planted(Planted::ActsAfterRelease) {
             return;
         }
         let call = AgentCall {
-            is_deep_monitor: self.monitors.is_deep(key),
+            is_deep_monitor: self.monitors.is_deep_monitor_selected(key),
             ..AgentCall::under_claim(key, claim, kind, definition)
         };
         self.run_agent(cx, claim, &call, out);
@@ -255,7 +262,7 @@ impl ClaimOps {
 
     /// Starts or stops an instance without recording that in the log first. The caller must ensure that no release of
     /// this claim is pending.
-    pub fn start_without_commit(
+    pub fn run_action_without_commit(
         &mut self,
         cx: &Context,
         key: &ClaimKey,
@@ -277,11 +284,11 @@ impl ClaimOps {
     }
 
     fn run_agent(&mut self, cx: &Context, claim: &Claim, call: &AgentCall<'_>, out: &mut Output) {
-        let op = ClaimOp {
+        let op = InstanceOperation {
             epoch: claim.epoch,
             kind: call.kind,
-            began_index: cx.state.index,
-            notice_round: call.notice_round,
+            log_index_at_start: cx.state.index,
+            notify_round: call.notify_round,
             began_without_quorum: cx.is_isolated(),
             timeout: call.timeout(&cx.state),
             stage: OpStage::Running(call.run(cx, out)),
@@ -299,11 +306,11 @@ impl ClaimOps {
         kind: ActionKind,
         command: Command,
     ) {
-        let op = ClaimOp {
+        let op = InstanceOperation {
             epoch: claim.epoch,
             kind,
-            began_index: cx.state.index,
-            notice_round: None,
+            log_index_at_start: cx.state.index,
+            notify_round: None,
             began_without_quorum: false,
             timeout: OperationSettings::DEFAULT_TIMEOUT,
             stage: OpStage::reporting(command),

@@ -30,7 +30,7 @@ struct MonitorSchedule {
     epoch: Epoch,
     due_at: Duration,
     /// When the deep monitor is due. None: the resource has no deep monitor, or the instance has failed.
-    deep_due_at: Option<Duration>,
+    deep_monitor_due_at: Option<Duration>,
     /// Whether the current or latest run is the deep monitor rather than the regular one.
     is_deep_monitor: bool,
     last_finished_at: Duration,
@@ -42,12 +42,18 @@ impl MonitorSchedule {
     fn new(key: &ClaimKey, claim: &Claim, interval: Duration, now: Duration) -> Self {
         let is_due_at_once = claim.granted_at == claim.changed_at || claim.incarnation.counter > 1;
         let due_at = if is_due_at_once { now } else { now + interval.mul_f64(jitter_fraction(key, claim.epoch)) };
-        Self { epoch: claim.epoch, due_at, deep_due_at: None, is_deep_monitor: false, last_finished_at: Duration::ZERO }
+        Self {
+            epoch: claim.epoch,
+            due_at,
+            deep_monitor_due_at: None,
+            is_deep_monitor: false,
+            last_finished_at: Duration::ZERO,
+        }
     }
 
     /// When the regular or the deep monitor is due, whichever comes first.
     fn next_due(&self) -> Duration {
-        self.deep_due_at.map_or(self.due_at, |due| due.min(self.due_at))
+        self.deep_monitor_due_at.map_or(self.due_at, |due| due.min(self.due_at))
     }
 }
 
@@ -59,12 +65,12 @@ impl Monitors {
     }
 
     /// Whether the monitor that runs or begins now is the deep one.
-    pub fn is_deep(&self, key: &ClaimKey) -> bool {
+    pub fn is_deep_monitor_selected(&self, key: &ClaimKey) -> bool {
         self.schedules.get(key).is_some_and(|schedule| schedule.is_deep_monitor)
     }
 
     /// Makes the monitor of this instance due as soon as [`MIN_MONITOR_GAP`] allows.
-    pub fn make_due(&mut self, instance: &InstanceId, now: Duration) {
+    pub fn make_monitor_due(&mut self, instance: &InstanceId, now: Duration) {
         for (key, schedule) in &mut self.schedules {
             if &key.instance == instance {
                 schedule.due_at = schedule.due_at.min(now.max(schedule.last_finished_at + MIN_MONITOR_GAP));
@@ -86,22 +92,22 @@ impl Monitors {
 
     /// Pauses the monitors of failed instances, and drops the monitors of instances that are not running. Otherwise
     /// these monitors would stay overdue, and their timers would wake the daemon's loop again and again.
-    pub fn pause_or_drop_inactive(&mut self, cx: &Context) {
+    pub fn pause_failed_and_drop_stopped(&mut self, cx: &Context) {
         self.schedules.retain(|key, schedule| {
             let Some(claim) = cx.state.claims.get(key) else { return false };
             if claim.failure.is_some() {
                 schedule.due_at = NEVER_DUE;
-                schedule.deep_due_at = None;
+                schedule.deep_monitor_due_at = None;
                 return true;
             }
-            is_active(cx, claim)
+            is_running_without_failure(cx, claim)
         });
     }
 
     /// Asks the daemon to watch the processes of a running instance, and updates its monitor schedule from its
     /// definition.
     pub fn update_schedule(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
-        let Some(definition) = active_definition(cx, claim) else { return };
+        let Some(definition) = definition_if_monitorable(cx, claim) else { return };
         if self.watched_instances.get(key) != Some(&claim.epoch) {
             self.watched_instances.insert(key.clone(), claim.epoch);
             out.emit(Effect::WatchProcesses {
@@ -127,22 +133,23 @@ impl Monitors {
             schedule.due_at = cx.now;
         }
         let Some(deep) = deep else {
-            schedule.deep_due_at = None;
+            schedule.deep_monitor_due_at = None;
             return;
         };
-        let deep_due_at = schedule.deep_due_at.unwrap_or_else(|| first_deep_due_at(cx, key, claim, &deep));
+        let deep_monitor_due_at =
+            schedule.deep_monitor_due_at.unwrap_or_else(|| first_deep_monitor_due_at(cx, key, claim, &deep));
         // If a commit has shortened the interval, do not wait for the rest of the old one.
-        schedule.deep_due_at = Some(deep_due_at.min(cx.now + deep.interval));
+        schedule.deep_monitor_due_at = Some(deep_monitor_due_at.min(cx.now + deep.interval));
     }
 
     /// Returns whether a monitor of this instance is due. If so, also records whether the deep or the regular monitor
     /// runs.
-    pub fn select_due(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
+    pub fn select_due_monitor(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
         let Some(schedule) = self.schedules.get_mut(key) else { return false };
-        if schedule.next_due() > cx.now || active_definition(cx, claim).is_none() {
+        if schedule.next_due() > cx.now || definition_if_monitorable(cx, claim).is_none() {
             return false;
         }
-        schedule.is_deep_monitor = schedule.deep_due_at.is_some_and(|due| due <= cx.now);
+        schedule.is_deep_monitor = schedule.deep_monitor_due_at.is_some_and(|due| due <= cx.now);
         true
     }
 
@@ -154,7 +161,7 @@ impl Monitors {
         schedule.last_finished_at = cx.now;
         schedule.due_at = cx.now + monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.interval);
         if schedule.is_deep_monitor {
-            schedule.deep_due_at = monitor_depths(&cx.state, key).deep.map(|deep| cx.now + deep.interval);
+            schedule.deep_monitor_due_at = monitor_depths(&cx.state, key).deep.map(|deep| cx.now + deep.interval);
         }
     }
 
@@ -164,25 +171,25 @@ impl Monitors {
         schedule.last_finished_at = now;
         schedule.due_at = retry_at;
         if schedule.is_deep_monitor {
-            schedule.deep_due_at = Some(retry_at);
+            schedule.deep_monitor_due_at = Some(retry_at);
         }
     }
 }
 
 /// Whether the claim belongs to this run of the daemon, and its instance runs without a failure.
-fn is_active(cx: &Context, claim: &Claim) -> bool {
+fn is_running_without_failure(cx: &Context, claim: &Claim) -> bool {
     claim.incarnation == *cx.incarnation() && claim.phase == Phase::Running && claim.failure.is_none()
 }
 
 /// The definition of the claim's instance. Returns `None` if the instance must not be monitored now.
-fn active_definition<'a>(cx: &'a Context, claim: &Claim) -> Option<&'a InstanceDefinition> {
-    if !is_active(cx, claim) {
+fn definition_if_monitorable<'a>(cx: &'a Context, claim: &Claim) -> Option<&'a InstanceDefinition> {
+    if !is_running_without_failure(cx, claim) {
         return None;
     }
     cx.state.definitions.get(&claim.definition).map(AsRef::as_ref)
 }
 
-fn first_deep_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep: &DeepMonitor) -> Duration {
+fn first_deep_monitor_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep: &DeepMonitor) -> Duration {
     // The instance has failed here before, and perhaps only the deep monitor detects that fault. So run it at once.
     if cx.state.history.get(key).is_some_and(|record| record.fail_count > 0) {
         return cx.now;
@@ -191,7 +198,7 @@ fn first_deep_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep: &DeepMon
 }
 
 /// Whether a monitor found the instance running in the role that its claim records.
-pub(super) fn reading_matches_claim(claim: &Claim, reading: MonitorResult) -> bool {
+pub(super) fn is_running_in_claimed_role(claim: &Claim, reading: MonitorResult) -> bool {
     match claim.role {
         Role::Promoted => reading == MonitorResult::RunningPromoted,
         Role::Started => matches!(reading, MonitorResult::Running | MonitorResult::RunningPromoted),

@@ -9,17 +9,17 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::ActionKind;
-use hafen_state::{Announcement, Command, NoticeProgress};
+use hafen_state::{CloneNotificationRequest, Command, NotifiedOperationProgress};
 
 /// Proposes a notice for each clone operation of this node that is ready but not yet announced.
-pub(super) fn announce_operations(cx: &Context, out: &mut Output) {
-    for unannounced in cx.graph.pending_announcements(cx.node()) {
+pub(super) fn propose_clone_notifications(cx: &Context, out: &mut Output) {
+    for unannounced in cx.graph.pending_clone_notifications(cx.node()) {
         // A node that is leaving starts nothing.
         if unannounced.operation == ActionKind::Start && cx.is_leaving() {
             continue;
         }
         let tag = ProposalTag::Announce(unannounced.resource.clone(), unannounced.operation);
-        let announcement = Announcement {
+        let announcement = CloneNotificationRequest {
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
             resource: unannounced.resource,
@@ -27,15 +27,15 @@ pub(super) fn announce_operations(cx: &Context, out: &mut Output) {
             keys: unannounced.keys,
             planned: unannounced.planned,
         };
-        out.propose_once(tag, Command::Announce(announcement));
+        out.propose_unless_pending(tag, Command::Announce(announcement));
     }
 }
 
 /// Withdraws the notices of clone operations that this node has announced but will no longer carry out.
-pub(super) fn withdraw_obsolete_notices(cx: &Context, out: &mut Output) {
+pub(super) fn withdraw_obsolete_notifications(cx: &Context, out: &mut Output) {
     for (notice_id, notice) in &cx.state.notices {
         for (key, progress) in &notice.members {
-            if key.node != *cx.node() || !matches!(progress, NoticeProgress::Pending(_)) {
+            if key.node != *cx.node() || !matches!(progress, NotifiedOperationProgress::Pending(_)) {
                 continue;
             }
             let is_cancelled_start =
@@ -43,7 +43,7 @@ pub(super) fn withdraw_obsolete_notices(cx: &Context, out: &mut Output) {
             if is_cancelled_start || !cx.graph.has(notice.operation, key) {
                 let command =
                     Command::Withdraw { notice: *notice_id, key: key.clone(), incarnation: cx.incarnation().clone() };
-                out.propose_once(ProposalTag::Withdraw(*notice_id, key.clone()), command);
+                out.propose_unless_pending(ProposalTag::Withdraw(*notice_id, key.clone()), command);
             }
         }
     }

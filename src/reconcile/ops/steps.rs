@@ -4,37 +4,37 @@
 //! twice: first to propose the phase, then to run the agent.
 
 use super::migrations::MigrationAction;
-use super::{ClaimOps, notices};
-use crate::agent_call::{AgentCall, NoticeRound};
+use super::{InstanceOperations, notices};
+use crate::agent_call::{AgentCall, CloneNotifyRound};
 use crate::context::Context;
 use crate::file_sets::FileSetScheduler;
-use crate::isolation::Isolation;
+use crate::isolation::QuorumLossHandler;
 use crate::log_progress::LogProgressTracker;
 use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, ExecStatus, NodeId};
 use hafen_plan::{Step, StepKind};
-use hafen_state::{Claim, ClaimKey, Command, OpReport, Phase, State};
+use hafen_state::{Claim, ClaimKey, Command, OperationReport, Phase, State};
 
 /// The components of the node that can delay a planned step.
-pub(crate) struct StepGuards<'a> {
-    pub isolation: &'a Isolation,
+pub(crate) struct StepBlockers<'a> {
+    pub isolation: &'a QuorumLossHandler,
     pub file_sets: &'a FileSetScheduler,
     pub log_progress: &'a LogProgressTracker,
 }
 
-impl ClaimOps {
+impl InstanceOperations {
     /// Advances each planned step of this node that does not wait for another step.
-    pub fn run_ready_steps(&mut self, cx: &Context, guards: &StepGuards<'_>, out: &mut Output) {
+    pub fn run_ready_steps(&mut self, cx: &Context, guards: &StepBlockers<'_>, out: &mut Output) {
         let steps = ready_steps(cx);
-        self.migrations.retain_ready(&steps);
+        self.migrations.retain_pending_migrations(&steps);
         if cx.is_isolated() {
             return;
         }
         let has_uncommitted_stops = guards.isolation.has_uncommitted_stops() || self.is_uncommitted_stop_running(cx);
         for step in steps {
             let key = &step.key;
-            if self.is_busy(key) || guards.isolation.has_stopped(key) {
+            if self.is_busy(key) || guards.isolation.has_uncommitted_stop(key) {
                 continue;
             }
             // A service that was stopped without a quorum still looks running in the log. A start or promotion could
@@ -56,14 +56,14 @@ impl ClaimOps {
                 None => {}
             }
         }
-        notices::announce_operations(cx, out);
-        notices::withdraw_obsolete_notices(cx, out);
+        notices::propose_clone_notifications(cx, out);
+        notices::withdraw_obsolete_notifications(cx, out);
         self.propose_reports(out);
     }
 
     /// Whether an operation on this instance is under way or waits for its next try.
     fn is_busy(&self, key: &ClaimKey) -> bool {
-        if self.exec_retries.is_waiting(key) {
+        if self.exec_retries.is_waiting_for_retry(key) {
             return true;
         }
         let Some(op) = self.current_ops.get(key) else { return false };
@@ -94,10 +94,10 @@ impl ClaimOps {
                     self.start(cx, key, claim, ActionKind::Start, out);
                 }
             }
-            StepKind::Stop => self.advance_then_start(cx, key, claim, Phase::Stopping, ActionKind::Stop, out),
-            StepKind::Promote => self.advance_then_start(cx, key, claim, Phase::Promoting, ActionKind::Promote, out),
-            StepKind::Demote => self.advance_then_start(cx, key, claim, Phase::Demoting, ActionKind::Demote, out),
-            StepKind::Reload => self.advance_then_start(cx, key, claim, Phase::Reloading, ActionKind::Reload, out),
+            StepKind::Stop => self.commit_phase_then_run(cx, key, claim, Phase::Stopping, ActionKind::Stop, out),
+            StepKind::Promote => self.commit_phase_then_run(cx, key, claim, Phase::Promoting, ActionKind::Promote, out),
+            StepKind::Demote => self.commit_phase_then_run(cx, key, claim, Phase::Demoting, ActionKind::Demote, out),
+            StepKind::Reload => self.commit_phase_then_run(cx, key, claim, Phase::Reloading, ActionKind::Reload, out),
             StepKind::Notify { notice } => self.notify(cx, key, claim, notice, out),
             StepKind::MigrateTo => match self.migrations.next_action(cx, key, claim, log_progress, &out.proposals) {
                 MigrationAction::Wait => {}
@@ -108,7 +108,7 @@ impl ClaimOps {
                 MigrationAction::GiveUp { target } => self.fail_migration(cx, key, claim, &target, out),
             },
             StepKind::MigrateFrom => {
-                if claim.phase == Phase::MigratingFrom && cx.state.has_source_sent(&key.instance) {
+                if claim.phase == Phase::MigratingFrom && cx.state.has_migrate_to_succeeded(&key.instance) {
                     self.start(cx, key, claim, ActionKind::MigrateFrom, out);
                 }
             }
@@ -118,7 +118,7 @@ impl ClaimOps {
     }
 
     /// Proposes to move the claim to `phase`. Once that is committed, a later call starts the action `kind`.
-    fn advance_then_start(
+    fn commit_phase_then_run(
         &mut self,
         cx: &Context,
         key: &ClaimKey,
@@ -140,7 +140,7 @@ impl ClaimOps {
         let Some(notice) = cx.state.notices.get(&notice_id) else { return };
         let Some(definition) = cx.state.definitions.get(&claim.definition) else { return };
         let call = AgentCall {
-            notice_round: Some(NoticeRound { notice: notice_id, stage: notice.stage }),
+            notify_round: Some(CloneNotifyRound { notice: notice_id, stage: notice.stage }),
             ..AgentCall::under_claim(key, claim, ActionKind::Notify, definition)
         };
         self.run_agent(cx, claim, &call, out);
@@ -148,10 +148,10 @@ impl ClaimOps {
 
     /// Reports a migration as failed without running the agent, because the destination node is not ready.
     fn fail_migration(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, target: &NodeId, out: &Output) {
-        if out.proposals.is_claim_pending(key) {
+        if out.proposals.has_pending_claim_command(key) {
             return;
         }
-        let report = OpReport {
+        let report = OperationReport {
             key: key.clone(),
             epoch: claim.epoch,
             incarnation: cx.incarnation().clone(),

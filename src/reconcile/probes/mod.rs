@@ -10,7 +10,7 @@ use crate::OpId;
 use crate::agent_call::{AgentCall, last_line};
 use crate::context::Context;
 use crate::file_sets::FileSetScheduler;
-use crate::ops::ClaimOps;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
@@ -38,7 +38,7 @@ pub(crate) struct ProbeTracker {
 
 #[derive(Debug, Clone)]
 struct PendingProbe {
-    subject: ProbeSubject,
+    start_info: ProbeStartInfo,
     tries: u32,
     stage: ProbeStage,
 }
@@ -52,11 +52,11 @@ enum ProbeStage {
 
 /// Which definition was probed, and when. The state machine uses this to reject outdated results.
 #[derive(Debug, Clone, Copy)]
-struct ProbeSubject {
+struct ProbeStartInfo {
     /// The digest of the probed resource's agent and parameters.
     identity: Digest,
     /// The index of the last log entry that this node had applied when the probe began.
-    began_index: LogIndex,
+    log_index_at_start: LogIndex,
 }
 
 #[derive(Debug, Clone)]
@@ -71,23 +71,23 @@ impl ProbeResult {
     }
 
     /// Proposes the report of this result. Returns whether it was proposed.
-    fn propose(&self, cx: &Context, resource: &ResourceId, subject: ProbeSubject, out: &mut Output) -> bool {
+    fn propose(&self, cx: &Context, resource: &ResourceId, start_info: ProbeStartInfo, out: &mut Output) -> bool {
         let report = ProbeReport {
             resource: resource.clone(),
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
-            identity: subject.identity,
+            identity: start_info.identity,
             reading: self.reading,
-            began: subject.began_index,
+            began: start_info.log_index_at_start,
             text: self.text.clone(),
         };
-        out.propose_once(ProposalTag::Probe(resource.clone()), Command::Probe(report))
+        out.propose_unless_pending(ProposalTag::Probe(resource.clone()), Command::Probe(report))
     }
 }
 
 impl ProbeTracker {
     /// Whether a probe has seen that the resource does not run here, and only its report is missing.
-    pub fn saw_stopped(&self, resource: &ResourceId) -> bool {
+    pub fn has_unreported_stopped_result(&self, resource: &ResourceId) -> bool {
         self.pending_probes.get(resource).is_some_and(|probe| match &probe.stage {
             ProbeStage::Reporting { result, .. } => result.reading.proves_stopped(),
             ProbeStage::Running(_) | ProbeStage::Waiting { .. } => false,
@@ -143,11 +143,11 @@ impl ProbeTracker {
     }
 
     /// Starts the probes that the plan asks for, and proposes the reports of finished probes.
-    pub fn run(&mut self, cx: &Context, ops: &ClaimOps, file_sets: &FileSetScheduler, out: &mut Output) {
+    pub fn run(&mut self, cx: &Context, ops: &InstanceOperations, file_sets: &FileSetScheduler, out: &mut Output) {
         let wanted_probes: Vec<&ClaimKey> =
             cx.graph.ready(cx.node()).filter(|step| step.kind == StepKind::Probe).map(|step| &step.key).collect();
-        self.drop_unwanted(&wanted_probes);
-        let mut free_slots = self.free_slots(cx.config.cores);
+        self.drop_unplanned_probes(&wanted_probes);
+        let mut free_probe_slots = self.free_probe_slots(cx.config.cores);
         let may_report = !out.proposals.has_probe_reports_in_flight();
         for key in wanted_probes {
             let resource = &key.instance.resource;
@@ -158,7 +158,7 @@ impl ProbeTracker {
                     ProbeStage::Waiting { .. } | ProbeStage::Running(_) => continue,
                     ProbeStage::Reporting { result, is_proposed } => {
                         if may_report && !*is_proposed {
-                            *is_proposed = result.propose(cx, resource, probe.subject, out);
+                            *is_proposed = result.propose(cx, resource, probe.start_info, out);
                         }
                         continue;
                     }
@@ -166,24 +166,25 @@ impl ProbeTracker {
             }
             // Do not probe during another operation on this resource: that operation may change what the probe has
             // seen.
-            if free_slots == 0
+            if free_probe_slots == 0
                 || !ops.is_instance_idle(key)
                 || file_sets.must_wait_for_files(cx, &StepKind::Probe, resource)
             {
                 continue;
             }
             let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
-            let subject = ProbeSubject { identity: definition.resource.identity_digest(), began_index: cx.state.index };
+            let start_info =
+                ProbeStartInfo { identity: definition.resource.identity_digest(), log_index_at_start: cx.state.index };
             let op = AgentCall::probe(key, definition).run(cx, out);
             self.pending_probes
-                .insert(resource.clone(), PendingProbe { subject, tries, stage: ProbeStage::Running(op) });
-            free_slots -= 1;
+                .insert(resource.clone(), PendingProbe { start_info, tries, stage: ProbeStage::Running(op) });
+            free_probe_slots -= 1;
         }
     }
 
     /// Drops the results and retries of probes that the plan no longer asks for. The results would be outdated later,
     /// and the retries would keep waking this node up.
-    fn drop_unwanted(&mut self, wanted_probes: &[&ClaimKey]) {
+    fn drop_unplanned_probes(&mut self, wanted_probes: &[&ClaimKey]) {
         self.pending_probes.retain(|resource, probe| match probe.stage {
             ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => true,
             ProbeStage::Waiting { .. } | ProbeStage::Reporting { is_proposed: false, .. } => {
@@ -193,7 +194,7 @@ impl ProbeTracker {
     }
 
     /// How many more probes may run now.
-    fn free_slots(&self, cores: usize) -> usize {
+    fn free_probe_slots(&self, cores: usize) -> usize {
         let running_count =
             self.pending_probes.values().filter(|probe| matches!(probe.stage, ProbeStage::Running(_))).count();
         let limit = (cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);

@@ -10,11 +10,11 @@
 //! - this module never starts or stops anything, and no start waits for it;
 //! - a claim that is blocked by `onFail: Block` stays blocked, unless a stop or a probe was the action that failed.
 
-use super::{ProbeResult, ProbeSubject};
+use super::{ProbeResult, ProbeStartInfo};
 use crate::OpId;
 use crate::agent_call::AgentCall;
 use crate::context::Context;
-use crate::ops::ClaimOps;
+use crate::ops::InstanceOperations;
 use crate::output::Output;
 use hafen_model::{ActionKind, AgentOutcome, InstanceId, LogIndex, MonitorResult, ResourceId};
 use hafen_plan as plan;
@@ -34,7 +34,7 @@ const STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reprobes {
     /// When this node next probes the services that run elsewhere and that it may have to take over.
-    next_standby_round_at: Option<Duration>,
+    next_standby_probes_at: Option<Duration>,
     schedules: BTreeMap<ReprobeCause, ReprobeSchedule>,
     running_probes: BTreeMap<OpId, ReprobeCause>,
 }
@@ -48,7 +48,7 @@ enum ReprobeCause {
     StopFailed(ClaimKey, LogIndex),
     /// The resource runs elsewhere, and this node may have to take it over. The log index is that of the last probe
     /// report.
-    Standby(ResourceId, LogIndex),
+    FailoverCandidate(ResourceId, LogIndex),
 }
 
 #[derive(Debug, Clone)]
@@ -56,14 +56,14 @@ struct ReprobeSchedule {
     next_at: Duration,
     backoff: Duration,
     /// The definition and the log index with which the last probe began. Only set for a resource without a claim.
-    subject: Option<ProbeSubject>,
+    start_info: Option<ProbeStartInfo>,
     /// A probe result that differs from what the log says. It is proposed until it is committed.
     unreported_result: Option<ProbeResult>,
 }
 
 impl ReprobeSchedule {
     fn new(next_at: Duration) -> Self {
-        Self { next_at, backoff: MIN_BACKOFF, subject: None, unreported_result: None }
+        Self { next_at, backoff: MIN_BACKOFF, start_info: None, unreported_result: None }
     }
 }
 
@@ -73,7 +73,7 @@ impl Reprobes {
         if self.running_probes.len() >= MAX_CONCURRENT_PROBES {
             return None;
         }
-        let mut due_times = Vec::from_iter(self.next_standby_round_at);
+        let mut due_times = Vec::from_iter(self.next_standby_probes_at);
         for (cause, schedule) in &self.schedules {
             let is_running = self.running_probes.values().any(|running| running == cause);
             if !is_running && schedule.unreported_result.is_none() {
@@ -91,7 +91,7 @@ impl Reprobes {
     }
 
     /// Handles the result of a probe under a claim, which `ops` has run.
-    pub fn on_claimed_probe_finished(&mut self, key: &ClaimKey, outcome: &AgentOutcome, now: Duration) {
+    pub fn on_blocked_instance_probed(&mut self, key: &ClaimKey, outcome: &AgentOutcome, now: Duration) {
         let causes: Vec<ReprobeCause> = self.schedules.keys().cloned().collect();
         for cause in causes {
             if matches!(&cause, ReprobeCause::StopFailed(blocked, _) if blocked == key) {
@@ -109,23 +109,23 @@ impl Reprobes {
         let has_changed = match cause {
             ReprobeCause::NotInstalled(..) => is_installed,
             ReprobeCause::StopFailed(..) => result.reading == MonitorResult::Stopped,
-            ReprobeCause::Standby(..) if is_installed => {
+            ReprobeCause::FailoverCandidate(..) if is_installed => {
                 // The agent is installed, so there is nothing to report. The next standby round probes this resource
                 // again.
                 self.schedules.remove(cause);
                 return;
             }
-            ReprobeCause::Standby(..) => result.reading == MonitorResult::NotInstalled,
+            ReprobeCause::FailoverCandidate(..) => result.reading == MonitorResult::NotInstalled,
         };
         schedule.unreported_result = if has_changed { Some(result) } else { None };
     }
 
     /// Starts the probes that are due, and reports those that have shown a change.
-    pub fn run(&mut self, cx: &Context, ops: &mut ClaimOps, out: &mut Output) {
+    pub fn run(&mut self, cx: &Context, ops: &mut InstanceOperations, out: &mut Output) {
         self.update_schedules(cx);
         for (cause, schedule) in &mut self.schedules {
             if let Some(result) = &schedule.unreported_result {
-                report_change(cx, cause, schedule.subject, result, ops, out);
+                report_changed_probe_result(cx, cause, schedule.start_info, result, ops, out);
                 continue;
             }
             if schedule.next_at > cx.now || self.running_probes.len() >= MAX_CONCURRENT_PROBES {
@@ -135,9 +135,9 @@ impl Reprobes {
             // again.
             schedule.next_at = cx.now + schedule.backoff;
             match cause {
-                ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
-                    if let Some((op, subject)) = start_unclaimed_probe(cx, resource, ops, out) {
-                        schedule.subject = Some(subject);
+                ReprobeCause::NotInstalled(resource, _) | ReprobeCause::FailoverCandidate(resource, _) => {
+                    if let Some((op, start_info)) = start_unclaimed_probe(cx, resource, ops, out) {
+                        schedule.start_info = Some(start_info);
                         self.running_probes.insert(op, cause.clone());
                     }
                 }
@@ -154,9 +154,9 @@ impl Reprobes {
 
     /// Drops the schedules whose cause is gone, and adds schedules for new causes.
     fn update_schedules(&mut self, cx: &Context) {
-        let causes = blocking_causes(cx);
+        let causes = reprobe_causes_blocking_services(cx);
         self.schedules.retain(|cause, _| match cause {
-            ReprobeCause::Standby(resource, index) => standby_probe_index(cx, resource) == Some(*index),
+            ReprobeCause::FailoverCandidate(resource, index) => stopped_probe_log_index(cx, resource) == Some(*index),
             ReprobeCause::NotInstalled(..) | ReprobeCause::StopFailed(..) => causes.contains(cause),
         });
         self.schedule_standby_probes(cx);
@@ -167,25 +167,27 @@ impl Reprobes {
 
     /// Schedules probes of the resources that this node may have to take over, once per [`STANDBY_PROBE_INTERVAL`].
     fn schedule_standby_probes(&mut self, cx: &Context) {
-        let next_round_at = *self.next_standby_round_at.get_or_insert(cx.now + STANDBY_PROBE_INTERVAL);
+        let next_round_at = *self.next_standby_probes_at.get_or_insert(cx.now + STANDBY_PROBE_INTERVAL);
         if next_round_at > cx.now {
             return;
         }
-        self.next_standby_round_at = Some(cx.now + STANDBY_PROBE_INTERVAL);
+        self.next_standby_probes_at = Some(cx.now + STANDBY_PROBE_INTERVAL);
         if cx.is_isolated() || cx.is_leaving() {
             return;
         }
         let Some(spec) = cx.state.spec() else { return };
-        for resource in plan::standby_resources(spec, &cx.state, cx.node()) {
-            if let Some(index) = standby_probe_index(cx, &resource) {
-                self.schedules.entry(ReprobeCause::Standby(resource, index)).or_insert(ReprobeSchedule::new(cx.now));
+        for resource in plan::resources_node_could_take_over(spec, &cx.state, cx.node()) {
+            if let Some(index) = stopped_probe_log_index(cx, &resource) {
+                self.schedules
+                    .entry(ReprobeCause::FailoverCandidate(resource, index))
+                    .or_insert(ReprobeSchedule::new(cx.now));
             }
         }
     }
 }
 
 /// What keeps services from running on this node: missing agents, and claims that a failed stop or probe blocks.
-fn blocking_causes(cx: &Context) -> Vec<ReprobeCause> {
+fn reprobe_causes_blocking_services(cx: &Context) -> Vec<ReprobeCause> {
     let mut causes = Vec::new();
     for (key, probe) in &cx.state.probes {
         if &key.node == cx.node() && probe.reading == MonitorResult::NotInstalled && !cx.is_claimed_here(&key.resource)
@@ -209,32 +211,33 @@ fn blocking_causes(cx: &Context) -> Vec<ReprobeCause> {
 fn start_unclaimed_probe(
     cx: &Context,
     resource: &ResourceId,
-    ops: &ClaimOps,
+    ops: &InstanceOperations,
     out: &mut Output,
-) -> Option<(OpId, ProbeSubject)> {
+) -> Option<(OpId, ProbeStartInfo)> {
     let (_, definition) = cx.state.current_definition(resource)?;
     let number = if definition.clone.is_some() { Some(0) } else { None };
     let key = ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: cx.node().clone() };
     if !ops.is_instance_idle(&key) {
         return None;
     }
-    let subject = ProbeSubject { identity: definition.resource.identity_digest(), began_index: cx.state.index };
-    Some((AgentCall::probe(&key, definition).run(cx, out), subject))
+    let start_info =
+        ProbeStartInfo { identity: definition.resource.identity_digest(), log_index_at_start: cx.state.index };
+    Some((AgentCall::probe(&key, definition).run(cx, out), start_info))
 }
 
 /// Proposes the probe's report, or the release of a blocked claim. Once that is committed, the repeated probes end.
-fn report_change(
+fn report_changed_probe_result(
     cx: &Context,
     cause: &ReprobeCause,
-    subject: Option<ProbeSubject>,
+    start_info: Option<ProbeStartInfo>,
     result: &ProbeResult,
-    ops: &mut ClaimOps,
+    ops: &mut InstanceOperations,
     out: &mut Output,
 ) {
     match cause {
-        ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
-            if let Some(subject) = subject {
-                result.propose(cx, resource, subject, out);
+        ReprobeCause::NotInstalled(resource, _) | ReprobeCause::FailoverCandidate(resource, _) => {
+            if let Some(start_info) = start_info {
+                result.propose(cx, resource, start_info, out);
             }
         }
         ReprobeCause::StopFailed(key, _) => {
@@ -244,7 +247,7 @@ fn report_change(
             }
             if claim.phase != Phase::Stopping {
                 out.propose_for_claim(key, cx.advance_phase_command(key, claim.epoch, Phase::Stopping));
-            } else if !out.proposals.is_claim_pending(key) {
+            } else if !out.proposals.has_pending_claim_command(key) {
                 ops.release(cx, key, claim, out);
             }
         }
@@ -253,7 +256,7 @@ fn report_change(
 
 /// The log index of this node's last probe report for a resource. Returns `None` unless that report is still valid and
 /// says "stopped", and the resource has no claim here.
-fn standby_probe_index(cx: &Context, resource: &ResourceId) -> Option<LogIndex> {
+fn stopped_probe_log_index(cx: &Context, resource: &ResourceId) -> Option<LogIndex> {
     let probe = cx.state.probes.get(&ProbeKey { resource: resource.clone(), node: cx.node().clone() })?;
     if probe.reading != MonitorResult::Stopped
         || !cx.state.is_probed(resource, cx.node())

@@ -6,7 +6,7 @@ use crate::*;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, LogIndex, MonitorResult, OnFail, OpName, Role};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
 use hafen_state::{
-    AdmittedNode, AssignChange, AssignedPlacement, Entry, FEATURE_LEVEL, FailureKind, Phase, ProbeReport, Refusal,
+    AdmittedNode, AssignedPlacement, AssignmentChange, Entry, FEATURE_LEVEL, FailureKind, Phase, ProbeReport, Refusal,
 };
 
 /// One node that runs `db`, with time-outs of 20 s, and the state to which its commands are applied.
@@ -25,7 +25,7 @@ impl NodeFixture {
         world.add_resources(&["db"]);
         change(&mut world);
         let mut state = State { feature_level: FEATURE_LEVEL, ..State::default() };
-        let facts = JoinInfo {
+        let facts = NodeJoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "0".into(),
@@ -73,7 +73,7 @@ impl NodeFixture {
                 resource: "db".into(),
                 node: node.into(),
                 incarnation: incarnation(node),
-                identity: self.state.current_identity(&"db".into()).unwrap(),
+                identity: self.state.current_identity_digest(&"db".into()).unwrap(),
                 reading: MonitorResult::Stopped,
                 began: self.state.index,
                 text: String::new(),
@@ -88,7 +88,7 @@ impl NodeFixture {
             after: Vec::new(),
             after_promote: Vec::new(),
         };
-        let changes = vec![AssignChange { instance: key.instance, to: Some(to) }];
+        let changes = vec![AssignmentChange { instance: key.instance, to: Some(to) }];
         self.commit(Command::Assign { leader: incarnation("n1"), changes });
     }
 
@@ -194,7 +194,7 @@ fn start_that_cannot_be_run_is_retried_until_its_timeout_and_needs_no_stop() {
 #[test]
 fn stop_that_cannot_be_run_does_not_fence_a_healthy_node() {
     let mut fixture = fixture_with_running_db();
-    let changes = vec![AssignChange { instance: claim_key("db@n1").instance, to: None }];
+    let changes = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
     fixture.commit(Command::Assign { leader: incarnation("n1"), changes });
     fixture.sync_state();
     fixture.advance(Duration::from_secs(60), agent_cannot_run);

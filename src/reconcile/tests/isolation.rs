@@ -170,13 +170,13 @@ fn node_reports_uncommitted_stops() {
     fixture.commit_quorum_loss_stop();
     assert_eq!(uncommitted_status(&fixture), None);
     fixture.lose_quorum();
-    assert!(fixture.node.log_silent_since().is_some());
+    assert!(fixture.node.state_stale_since().is_some());
     fixture.finish_op(ActionKind::Monitor, 0);
-    assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopping));
+    assert_eq!(uncommitted_status(&fixture), Some(UncommittedInstancePhase::Stopping));
     fixture.finish_op(ActionKind::Stop, 0);
-    assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopping), "nothing has looked yet");
+    assert_eq!(uncommitted_status(&fixture), Some(UncommittedInstancePhase::Stopping), "nothing has looked yet");
     fixture.finish_op(ActionKind::Probe, 7);
-    assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopped));
+    assert_eq!(uncommitted_status(&fixture), Some(UncommittedInstancePhase::Stopped));
 }
 
 #[test]

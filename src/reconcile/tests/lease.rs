@@ -6,7 +6,7 @@ use hafen_model::*;
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::testing::{TestCluster, claim_key};
 use hafen_state::{
-    AdmittedNode, AssignChange, AssignedPlacement, Entry, FEATURE_LEVEL, Membership, ProbeReport, Refusal,
+    AdmittedNode, AssignedPlacement, AssignmentChange, Entry, FEATURE_LEVEL, Membership, ProbeReport, Refusal,
     WatchdogReport,
 };
 
@@ -24,8 +24,14 @@ fn watchdog_facts() -> WatchdogInfo {
     WatchdogInfo { identity: "i6300ESB".into(), timeout: Duration::from_secs(3), kind: WatchdogKind::Hardware }
 }
 
-fn join_facts() -> JoinInfo {
-    JoinInfo { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
+fn join_facts() -> NodeJoinInfo {
+    NodeJoinInfo {
+        addresses: Vec::new(),
+        port: 7470,
+        version: "0".into(),
+        feature_level: FEATURE_LEVEL,
+        recipient: None,
+    }
 }
 
 /// The state of three voters that are fenced by their watchdogs. n1 leads, n2 runs `a`, and each node has reported its
@@ -60,7 +66,7 @@ impl LeaseLog {
                 resource: "a".into(),
                 node: node.into(),
                 incarnation: incarnation(node),
-                identity: log.0.current_identity(&"a".into()).unwrap(),
+                identity: log.0.current_identity_digest(&"a".into()).unwrap(),
                 reading: MonitorResult::Stopped,
                 began: log.0.index,
                 text: String::new(),
@@ -75,12 +81,12 @@ impl LeaseLog {
             after: Vec::new(),
             after_promote: Vec::new(),
         };
-        let changes = vec![AssignChange { instance: InstanceId::plain("a"), to: Some(to) }];
+        let changes = vec![AssignmentChange { instance: InstanceId::plain("a"), to: Some(to) }];
         log.apply(Command::Assign { leader: incarnation("n1"), changes });
         let assignment = log.0.index;
         log.apply(Command::Claim { key: claim_key("a@n2"), incarnation: incarnation("n2"), assignment });
         let epoch = log.0.claims[&claim_key("a@n2")].epoch;
-        log.apply(Command::Report(hafen_state::OpReport {
+        log.apply(Command::Report(hafen_state::OperationReport {
             key: claim_key("a@n2"),
             epoch,
             incarnation: incarnation("n2"),
@@ -446,7 +452,7 @@ fn watchdog_removed_from_git_is_disarmed() {
     let mut log = LeaseLog::new();
     let mut driver = log.start_node("n2").with_armed_watchdog();
     let node = log.0.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    let mut document = hafen_state::NodeDocument::clone(node.document.as_ref().unwrap());
+    let mut document = hafen_state::StoredNodeManifest::clone(node.document.as_ref().unwrap());
     document.node.fencing.clear();
     node.document = Some(document.into());
     log.0.index.0 += 1;
@@ -537,7 +543,7 @@ fn watchdog_is_rearmed_with_a_new_timeout_after_its_report_is_withdrawn() {
     driver.take_effects();
     driver.step(10, NodeEvent::Committed(Arc::new(log.0.clone())));
     let effects = driver.take_effects();
-    assert!(!arms_watchdog(&effects) && driver.node.is_leased());
+    assert!(!arms_watchdog(&effects) && driver.node.is_watchdog_armed());
     assert_eq!(proposed_reports(&effects), [None]);
     log.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
     driver.answer_proposals();
@@ -601,13 +607,13 @@ fn isolated_node_keeps_its_services_during_and_after_maintenance() {
     let mut driver = log.start_node("n2").with_armed_watchdog();
     log.set_maintenance(true);
     driver.step(100, NodeEvent::Committed(Arc::new(log.0.clone())));
-    assert!(has_disarm_effect(&driver.take_effects()) && !driver.node.is_leased());
+    assert!(has_disarm_effect(&driver.take_effects()) && !driver.node.is_watchdog_armed());
     (1..40).for_each(|half_seconds| driver.hear_peers(half_seconds * 500, &[]));
     assert!(driver.node.is_isolated() && driver.last_op(ActionKind::Stop).is_none());
     // The maintenance ends for the other nodes. They cannot know whether n2 has learned that.
     log.suspect("n2");
     log.set_maintenance(false);
-    assert!(log.0.lease_expiry_wait(&"n2".into()).is_err());
+    assert!(log.0.watchdog_lease_expiry_wait(&"n2".into()).is_err());
     (40..120).for_each(|half_seconds| driver.hear_peers(half_seconds * 500, &[]));
     assert!(driver.last_op(ActionKind::Stop).is_none());
     // The log reaches n2 before the first heartbeat does.
@@ -638,7 +644,7 @@ fn a_report_that_may_still_be_on_its_way_keeps_a_watchdog_armed() {
 fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     let mut log = LeaseLog::new();
     let node = log.0.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    let mut document = hafen_state::NodeDocument::clone(node.document.as_ref().unwrap());
+    let mut document = hafen_state::StoredNodeManifest::clone(node.document.as_ref().unwrap());
     document.node.fencing.clear();
     node.document = Some(document.into());
     let mut driver = log.start_node("n2");

@@ -1,7 +1,7 @@
 //! How a node works through the probes after a large push.
 
 use crate::*;
-use hafen_model::compat::RELEASED_PROBE_TEXT;
+use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Revision};
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::port::Leadership;
@@ -29,7 +29,7 @@ fn state_after_push(resources: &[String]) -> State {
         spec: digest,
         by: "ann".into(),
     });
-    let facts = || JoinInfo {
+    let facts = || NodeJoinInfo {
         addresses: Vec::new(),
         port: 7470,
         version: "0".into(),
@@ -51,7 +51,7 @@ fn state_after_push(resources: &[String]) -> State {
 
 /// A follower on a machine with two processors, and its first effects after the push.
 fn follower(state: &State) -> (Node, Vec<Effect>) {
-    let facts = JoinInfo {
+    let facts = NodeJoinInfo {
         addresses: Vec::new(),
         port: 7470,
         version: "0".into(),
@@ -111,12 +111,12 @@ fn a_large_push_is_probed_a_few_at_a_time_and_in_the_same_order_everywhere() {
 fn agent_output_is_not_reported_as_a_release() {
     let (mut node, effects) = follower(&state_after_push(&["db".into()]));
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
-    let output = format!("{RELEASED_PROBE_TEXT}\n");
+    let output = format!("{CLAIM_RELEASED_PROBE_TEXT}\n");
     let outcome = AgentOutcome { status: ExecStatus::Exited(7), output, duration: Duration::from_millis(10) };
     let entries = proposed_entries(&node.step(NOW, 0, NodeEvent::OpFinished { op, outcome }));
     let [(_, commands)] = entries.as_slice() else { panic!("{entries:?}") };
     let [Command::Probe(report)] = commands.as_slice() else { panic!("{commands:?}") };
-    assert_ne!(report.text, RELEASED_PROBE_TEXT);
+    assert_ne!(report.text, CLAIM_RELEASED_PROBE_TEXT);
 }
 
 #[test]

@@ -4,7 +4,8 @@
 use crate::*;
 use hafen_model::{BootId, FencingAction, LogIndex};
 use hafen_state::{
-    Entry, FEATURE_LEVEL, FenceAttempt, FenceOutcome, Membership, OverrideKind, OverrideScope, Refusal, SwitchOnState,
+    Entry, FEATURE_LEVEL, FenceAttempt, FenceOutcome, Membership, OverrideKind, OverrideScope, PowerOnAfterFenceState,
+    Refusal,
 };
 
 use std::collections::BTreeMap;
@@ -15,8 +16,14 @@ fn incarnation(boot: &str) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter: 1 }
 }
 
-pub(crate) fn join_facts() -> JoinInfo {
-    JoinInfo { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
+pub(crate) fn join_facts() -> NodeJoinInfo {
+    NodeJoinInfo {
+        addresses: Vec::new(),
+        port: 7470,
+        version: "0".into(),
+        feature_level: FEATURE_LEVEL,
+        recipient: None,
+    }
 }
 
 fn apply(state: &mut State, command: Command) {
@@ -239,7 +246,7 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
         switch_on: on,
     };
     let mut state = three_nodes();
-    state.attempts.insert(id, attempt(None, SwitchOnState::NotWanted));
+    state.attempts.insert(id, attempt(None, PowerOnAfterFenceState::NotWanted));
     let mut node = start_node("n3", "c", state.clone());
     let effects = node.step(START, 0, NodeEvent::FenceFinished { attempt: id, outcome: FenceOutcome::Off });
     let reports = effects.iter().find_map(|effect| match effect {
@@ -251,7 +258,7 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     let proposal = reports.expect("the result is proposed");
     // The result was committed, but the node that would have answered is off.
     state.index = LogIndex(state.index.0 + 1);
-    state.attempts.insert(id, attempt(Some(FenceOutcome::Off), SwitchOnState::Wanted));
+    state.attempts.insert(id, attempt(Some(FenceOutcome::Off), PowerOnAfterFenceState::Wanted));
     let mut effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let lost_answer = Err(ProposeError::Unknown("no answer".into()));
     effects.extend(node.step(START, 0, NodeEvent::ProposalAnswered { id: proposal, result: lost_answer }));
@@ -265,7 +272,7 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
         let mut leader = start_node("n1", "a", three_nodes());
         let mut now = START;
         let mut silent_for = Duration::from_secs(3);
-        for pause in std::iter::once(gap).chain(std::iter::repeat_n(MAX_POLL_INTERVAL, 12)) {
+        for pause in std::iter::once(gap).chain(std::iter::repeat_n(MAX_HEARTBEAT_POLL_INTERVAL, 12)) {
             now += pause;
             silent_for += pause;
             // The leader's earlier proposals are answered, so it can make further ones.
@@ -283,9 +290,9 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
         }
         None
     };
-    assert_eq!(suspected_after(MAX_POLL_INTERVAL), Some(Duration::ZERO), "that is a rest");
+    assert_eq!(suspected_after(MAX_HEARTBEAT_POLL_INTERVAL), Some(Duration::ZERO), "that is a rest");
     assert_eq!(
-        suspected_after(MAX_POLL_INTERVAL + Duration::from_millis(300)),
+        suspected_after(MAX_HEARTBEAT_POLL_INTERVAL + Duration::from_millis(300)),
         Some(Duration::ZERO),
         "and a busy machine"
     );

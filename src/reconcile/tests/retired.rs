@@ -107,7 +107,8 @@ fn node_with_an_old_disk_stops_restored_services_and_exits() {
     let mut node = start_node("n2", &three_node_world().state);
     // `ip` was started after the copy of the disk was made, so the state does not know that it runs.
     let mut running_services = BTreeSet::from(["db".to_owned(), "ip".to_owned()]);
-    let (stops, other_effects) = run_retired_node(&mut node, RetirementReason::OldDisk, &mut running_services, &mut 2);
+    let (stops, other_effects) =
+        run_retired_node(&mut node, RetirementReason::DiskRestored, &mut running_services, &mut 2);
     assert_eq!(stops, ["ip", "db"], "in order, and again after a stop that failed");
     assert_eq!(exits(&other_effects), [false], "what the old state does not know may still run");
     let is_action = |effect: &&Effect| {
@@ -125,7 +126,7 @@ fn node_with_an_old_disk_does_not_exit_while_a_service_runs() {
     let mut running_services = BTreeSet::from(["db".to_owned()]);
     let mut node = start_node("n2", &three_node_world().state);
     let (_, other_effects) =
-        run_retired_node(&mut node, RetirementReason::OldDisk, &mut running_services, &mut u32::MAX.clone());
+        run_retired_node(&mut node, RetirementReason::DiskRestored, &mut running_services, &mut u32::MAX.clone());
     assert_eq!((running_services.len(), exits(&other_effects)), (1, Vec::new()));
 }
 

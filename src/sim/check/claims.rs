@@ -7,7 +7,7 @@ use hafen_model::ActionKind;
 use hafen_state::{Phase, State};
 
 impl Sim {
-    pub(super) fn check_claim(&mut self, action: &CheckedAction<'_>) {
+    pub(super) fn check_action_has_claim(&mut self, action: &CheckedAction<'_>) {
         let request = action.request;
         match action.committed_state.claims.get(&action.key) {
             Some(claim) if Some(claim.epoch) == request.epoch && claim.incarnation == action.incarnation => {}
@@ -21,7 +21,7 @@ impl Sim {
             None if action.is_isolated && request.kind == ActionKind::Stop => return,
             // A fencing device wrongly reported the host as off, or the cluster has excluded it. The host stops its
             // services once it learns this.
-            _ if self.hosts[action.host].is_exempt() => return,
+            _ if self.hosts[action.host].is_ignored_by_checkers() => return,
             other => {
                 return self.report_violation(
                     Invariant::Claims,
@@ -47,7 +47,7 @@ impl Sim {
             ActionKind::Reload => phase == Some(Phase::Reloading),
             ActionKind::MigrateTo => phase == Some(Phase::MigratingTo),
             ActionKind::MigrateFrom => {
-                phase == Some(Phase::MigratingFrom) && action.local_state.has_source_sent(&request.instance)
+                phase == Some(Phase::MigratingFrom) && action.local_state.has_migrate_to_succeeded(&request.instance)
             }
         };
         if !is_allowed {
@@ -67,13 +67,13 @@ impl Sim {
         node.is_some_and(|node| node.lease_expired_boot.as_ref() == Some(&action.incarnation.boot))
     }
 
-    pub(super) fn check_grants(&mut self, before: &State, state: &State) {
+    pub(super) fn check_new_claims(&mut self, before: &State, state: &State) {
         for (key, claim) in &state.claims {
             let is_new = before.claims.get(key).is_none_or(|old| old.epoch != claim.epoch);
             if !is_new {
                 continue;
             }
-            if !self.checker.granted_epochs.insert(claim.epoch) {
+            if !self.checker.granted_claim_epochs.insert(claim.epoch) {
                 self.report_violation(Invariant::Claims, format!("epoch {} of {key} was granted before", claim.epoch));
             }
             if !claim.found_by_probe
@@ -84,7 +84,7 @@ impl Sim {
             if state.nodes.get(&key.node).is_none_or(|node| node.fenced_boots.contains(&claim.incarnation.boot)) {
                 self.report_violation(Invariant::Burnt, format!("{key} is claimed by a burnt boot"));
             }
-            if !claim.found_by_probe && state.open_attempt(&key.node).is_some() {
+            if !claim.found_by_probe && state.open_fence_attempt(&key.node).is_some() {
                 self.report_violation(
                     Invariant::Claims,
                     format!("{key} was granted although {} is being fenced", key.node),

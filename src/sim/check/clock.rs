@@ -4,18 +4,18 @@
 use super::Invariant;
 use crate::schedule::MAX_LINK_DELAY_MS;
 use crate::world::{START_WALL_MS, Sim};
-use hafen_state::{SECTIONS_LEVEL, State};
+use hafen_state::{STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 
 /// How far the cluster-wide clock may run ahead of the true time after a leader has set it, in ms. This allows for
 /// clock drift, and for a long network delay of the entry that set the clock.
-const MAX_CLOCK_GAIN_MS: i64 = MAX_LINK_DELAY_MS as i64 + 3_000;
+const MAX_CLUSTER_CLOCK_LEAD_MS: i64 = MAX_LINK_DELAY_MS as i64 + 3_000;
 
-fn term_of(state: &State) -> Option<u64> {
+fn leader_term_of(state: &State) -> Option<u64> {
     state.leader.as_ref().map(|leader| leader.term)
 }
 
 impl Sim {
-    pub(super) fn check_clock(&mut self, before: &State, state: &State) {
+    pub(super) fn check_cluster_clock(&mut self, before: &State, state: &State) {
         let old_ms = before.now_ms;
         let new_ms = state.now_ms;
         if new_ms < old_ms {
@@ -27,9 +27,9 @@ impl Sim {
         }
         let may_set_clock = before.leader.as_ref().is_none_or(|leader| leader.may_set_clock);
         let offset_ms = new_ms as i64 - self.now as i64;
-        match self.checker.agreed_time_offset_ms {
-            Some(initial_offset_ms) if !may_set_clock && term_of(before) == term_of(state) => {
-                if offset_ms > initial_offset_ms + MAX_CLOCK_GAIN_MS {
+        match self.checker.cluster_clock_offset_ms {
+            Some(initial_offset_ms) if !may_set_clock && leader_term_of(before) == leader_term_of(state) => {
+                if offset_ms > initial_offset_ms + MAX_CLUSTER_CLOCK_LEAD_MS {
                     let gain_ms = offset_ms - initial_offset_ms;
                     self.report_violation(
                         Invariant::Clock,
@@ -38,25 +38,25 @@ impl Sim {
                 }
             }
             Some(_) | None => {
-                self.checker.agreed_time_offset_ms = Some(offset_ms);
-                self.check_clock_agreement(before, new_ms);
+                self.checker.cluster_clock_offset_ms = Some(offset_ms);
+                self.check_voters_confirm_clock_jump(before, new_ms);
             }
         }
     }
 
     /// Checks that a new leader moves the cluster-wide clock forward only to a time that the clocks of at least two
     /// voters have reached.
-    fn check_clock_agreement(&mut self, before: &State, new_ms: u64) {
+    fn check_voters_confirm_clock_jump(&mut self, before: &State, new_ms: u64) {
         let mut agreeing_clock_count = 0;
         for voter in self.voters() {
             let max_clock_ms = (START_WALL_MS + self.now).saturating_add_signed(self.hosts[voter].max_clock_offset_ms);
-            if max_clock_ms + MAX_CLOCK_GAIN_MS as u64 >= new_ms {
+            if max_clock_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64 >= new_ms {
                 agreeing_clock_count += 1;
             }
         }
-        let has_jumped_forward = new_ms > before.now_ms + MAX_CLOCK_GAIN_MS as u64;
+        let has_jumped_forward = new_ms > before.now_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64;
         if has_jumped_forward
-            && before.feature_level >= SECTIONS_LEVEL
+            && before.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
             && self.voters().count() > 2
             && agreeing_clock_count < 2
         {

@@ -5,13 +5,13 @@ use super::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{ServiceId, resource_service_id};
 use hafen_model::Spec;
-use hafen_state::{Command, OverrideKind, OverrideScope, STRICT_LEVEL, State};
+use hafen_state::{Command, OverrideKind, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
 impl Sim {
     /// Checks that a maintenance or stop override still applies to the same services after the target has changed.
     pub(super) fn check_overrides_survive_commit(&mut self, before: &State, state: &State) {
-        if before.feature_level < STRICT_LEVEL || before.target == state.target {
+        if before.feature_level < STRICT_CHECKS_FEATURE_LEVEL || before.target == state.target {
             return;
         }
         let Some(target_services) = state.spec().map(|spec| service_ids_of(spec)) else { return };
@@ -30,10 +30,10 @@ impl Sim {
 
     /// Checks a committed decision of the leader about a commit on trial: either to roll it back, or that it has taken
     /// effect.
-    pub(super) fn check_trial_decision(&mut self, before: &State, command: &Command) {
+    pub(super) fn check_commit_trial_decision(&mut self, before: &State, command: &Command) {
         match command {
             Command::Overdue { .. } => self.check_automatic_rollback(before),
-            Command::TargetRan { .. } => self.check_target_ran(before),
+            Command::TargetRan { .. } => self.check_target_in_effect(before),
             _ => {}
         }
     }
@@ -45,7 +45,7 @@ impl Sim {
         // Count only services that ran before the leader decided on the rollback, because the leader could not take
         // later starts into account.
         let since_ms =
-            crate::world::START_WALL_MS + self.checker.entry_written_at.saturating_sub(MAX_DECISION_DELAY_MS);
+            crate::world::START_WALL_MS + self.checker.entry_written_at.saturating_sub(MAX_DECISION_TO_LOG_MS);
         let mut stopped_resources = BTreeSet::new();
         for (name, resource) in &spec.resources {
             let is_running = before
@@ -62,7 +62,7 @@ impl Sim {
 
     /// Checks that the leader does not declare the target in effect while an unmanaged service still runs with its old
     /// parameters.
-    fn check_target_ran(&mut self, before: &State) {
+    fn check_target_in_effect(&mut self, before: &State) {
         let exempt_resources = before.rollout.untried.clone().unwrap_or_default();
         for (key, claim) in before.claims.iter().filter(|(key, _)| !exempt_resources.contains(&key.instance.resource)) {
             let claim_definition = before.definitions.get(&claim.definition);
@@ -81,7 +81,7 @@ impl Sim {
 }
 
 /// The maximum delay between a leader's decision and the writing of its log entry, in ms.
-const MAX_DECISION_DELAY_MS: u64 = 500;
+const MAX_DECISION_TO_LOG_MS: u64 = 500;
 
 fn service_ids_of(spec: &Spec) -> BTreeSet<ServiceId> {
     spec.resources.iter().map(|(name, resource)| resource_service_id(name, resource)).collect()

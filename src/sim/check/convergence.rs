@@ -6,14 +6,16 @@ use crate::world::agents::{instance_service_id, resource_service_id};
 use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Membership, SECTIONS_LEVEL, State};
+use hafen_state::{Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Sim {
     /// Checks that a commit which changes the parameters of a resource clears its failures.
-    pub(super) fn check_failures_cleared(&mut self, before: &State, state: &State) {
-        if before.feature_level < SECTIONS_LEVEL || before.current_definitions == state.current_definitions {
+    pub(super) fn check_new_params_clear_failures(&mut self, before: &State, state: &State) {
+        if before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || before.current_definitions == state.current_definitions
+        {
             return;
         }
         for (key, record) in &state.history {
@@ -26,14 +28,16 @@ impl Sim {
 
     /// Describes how the cluster still differs from its planned state. `None` if it has converged.
     pub fn convergence_problem(&mut self) -> Option<String> {
-        let host_problem =
-            self.membership_problem().or_else(|| self.excluded_host_problem()).or_else(|| self.daemon_problem());
+        let host_problem = self
+            .describe_wrong_membership()
+            .or_else(|| self.describe_active_excluded_host())
+            .or_else(|| self.describe_unready_daemon());
         if host_problem.is_some() {
             return host_problem;
         }
         let state = Arc::clone(self.newest_state());
         let Some(spec) = state.spec() else { return Some("no spec".into()) };
-        if let Some(problem) = self.unapplied_push() {
+        if let Some(problem) = self.describe_unapplied_push() {
             return Some(problem);
         }
         let graph = self.graph(self.states.len() - 1);
@@ -41,7 +45,7 @@ impl Sim {
             let steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();
             return Some(format!("steps are left: {steps:?} {:?}", graph.verdicts()));
         }
-        if let Some(problem) = self.leftover_claim(spec, &state) {
+        if let Some(problem) = self.describe_leftover_claim(spec, &state) {
             return Some(problem);
         }
         if !state.notices.is_empty() {
@@ -52,7 +56,7 @@ impl Sim {
         }
         for node in state.nodes.values() {
             if node.membership == Membership::Online
-                && node.bad_devices.keys().any(|device| self.works_for_all_hosts(spec, device))
+                && node.bad_devices.keys().any(|device| self.device_works_for_all_hosts(spec, device))
             {
                 return Some("a device that works again counts as broken".into());
             }
@@ -62,15 +66,15 @@ impl Sim {
         if !changes.is_empty() || !plan.fence.is_empty() {
             return Some(format!("to be committed: {changes:?} {:?}", plan.fence));
         }
-        self.misplaced_unique_instance(&state)
+        self.describe_misplaced_unique_replica(&state)
             .or_else(|| self.file_convergence_problem())
             .or_else(|| self.guest_convergence_problem())
-            .or_else(|| self.misplaced_service(spec, &state, &plan.verdicts))
+            .or_else(|| self.describe_misplaced_service(spec, &state, &plan.verdicts))
     }
 
     /// Describes a host with the wrong membership: a running host that is not online, or a permanently lost host that
     /// still is.
-    fn membership_problem(&self) -> Option<String> {
+    fn describe_wrong_membership(&self) -> Option<String> {
         let not_online = self.hosts_with_other_membership(Membership::Online);
         if !not_online.is_empty() {
             return Some(format!("not everybody is online: {not_online:?}"));
@@ -85,7 +89,7 @@ impl Sim {
     }
 
     /// Describes a host whose daemon is missing, has not joined, or lacks the newest state.
-    fn daemon_problem(&self) -> Option<String> {
+    fn describe_unready_daemon(&self) -> Option<String> {
         for (index, host) in self.hosts.iter().enumerate() {
             if host.stays_off || host.exclusion.is_some() {
                 continue;
@@ -103,7 +107,7 @@ impl Sim {
 
     /// Describes a claim that remains although its resource was removed from git and its service is gone. A node must
     /// release such a claim even if a failure has blocked the instance.
-    fn leftover_claim(&self, spec: &Spec, state: &State) -> Option<String> {
+    fn describe_leftover_claim(&self, spec: &Spec, state: &State) -> Option<String> {
         for (key, claim) in &state.claims {
             let resource = &key.instance.resource;
             if spec.resources.contains_key(resource)
@@ -124,7 +128,7 @@ impl Sim {
     }
 
     /// Whether a fencing device works for every host that it can switch.
-    fn works_for_all_hosts(&self, spec: &Spec, device: &DeviceId) -> bool {
+    fn device_works_for_all_hosts(&self, spec: &Spec, device: &DeviceId) -> bool {
         for host in &self.hosts {
             let Some(node) = spec.nodes.get(&host.name) else { continue };
             if node.fencing.iter().any(|level| level.contains(device)) && !host.device_works(device) {
@@ -136,7 +140,7 @@ impl Sim {
 
     /// Describes a service that does not run exactly on its assigned nodes, or is not promoted exactly where it should
     /// be.
-    fn misplaced_service(
+    fn describe_misplaced_service(
         &self,
         spec: &Spec,
         state: &State,
@@ -157,12 +161,12 @@ impl Sim {
             let mut running_nodes = BTreeMap::new();
             for host in &self.hosts {
                 if let Some(service) = host.services.get(&service_id)
-                    && (!service.is_outside_control() || assigned_nodes.contains_key(&host.name))
+                    && (!service.is_outside_cluster_control() || assigned_nodes.contains_key(&host.name))
                 {
                     running_nodes.insert(&host.name, service.promoted);
                 }
             }
-            if assigned_nodes.is_empty() && is_data_available(state, resource) {
+            if assigned_nodes.is_empty() && has_online_node_with_data(state, resource) {
                 return Some(format!("{resource} is assigned nowhere: {verdicts:?}"));
             }
             if assigned_nodes != running_nodes {
@@ -174,7 +178,7 @@ impl Sim {
 
     /// Describes a replica of a globally unique clone that does not run exactly on its assigned node. Several such
     /// replicas may share a node.
-    fn misplaced_unique_instance(&self, state: &State) -> Option<String> {
+    fn describe_misplaced_unique_replica(&self, state: &State) -> Option<String> {
         for (instance, assigned) in &state.assignment {
             let Some((_, definition)) = state.current_definition(&instance.resource) else { continue };
             if !definition.clone.as_ref().is_some_and(|clone| clone.globally_unique) {
@@ -196,17 +200,17 @@ impl Sim {
 
     /// Describes the mismatch if the last pushed commit is not the target. A commit that the cluster has rolled back is
     /// no mismatch.
-    fn unapplied_push(&self) -> Option<String> {
+    fn describe_unapplied_push(&self) -> Option<String> {
         let state = self.newest_state();
         let target_digest = state.target.as_ref().map(|target| target.spec);
-        if target_digest == self.pushed_digest || state.rollout.matching_held_revision(&self.spec).is_some() {
+        if target_digest == self.pushed_digest || state.rollout.matching_rolled_back_revision(&self.spec).is_some() {
             return None;
         }
         Some(format!("git is not followed: {target_digest:?} instead of {:?}", self.pushed_digest))
     }
 
     /// Checks that the cluster wrote at most `max_entries` log entries while it was idle.
-    pub fn check_idle_entries(&mut self, entries: usize, max_entries: usize) {
+    pub fn check_idle_log_growth(&mut self, entries: usize, max_entries: usize) {
         if entries > max_entries {
             self.report_violation(Invariant::Rest, format!("{entries} entries although nothing is to do"));
         }
@@ -221,7 +225,7 @@ fn have_params_changed(before: &State, after: &State, resource: &ResourceId) -> 
 
 /// Whether an online node has the data of a replicated resource. If no node has it, the resource is expected to stay
 /// stopped.
-fn is_data_available(state: &State, resource: &ResourceId) -> bool {
+fn has_online_node_with_data(state: &State, resource: &ResourceId) -> bool {
     let Some(primary) = state.primaries.get(resource) else { return true };
     primary.joined.iter().any(|node| state.nodes[node].membership == Membership::Online)
 }

@@ -8,14 +8,14 @@ use hafen_model::ResourceId;
 use hafen_state::State;
 
 /// Whether a commit has removed an unmanaged resource. Its services go on running without the cluster.
-fn is_abandoned(before: &State, after: &State, resource: &ResourceId) -> bool {
+fn was_removed_while_unmanaged(before: &State, after: &State, resource: &ResourceId) -> bool {
     let was_unmanaged =
         before.spec().and_then(|spec| spec.resources.get(resource)).is_some_and(|document| !document.managed);
     was_unmanaged && after.spec().is_none_or(|spec| !spec.resources.contains_key(resource))
 }
 
 impl Sim {
-    pub(super) fn check_ended_claims(&mut self, before: &State, state: &State) {
+    pub(super) fn check_ended_claims_not_running(&mut self, before: &State, state: &State) {
         for (key, claim) in &before.claims {
             if state.claims.get(key).is_some_and(|new| new.epoch == claim.epoch) {
                 continue;
@@ -24,15 +24,15 @@ impl Sim {
             let is_same_boot = self.hosts[host].is_up && self.boot_id(host) == claim.incarnation.boot;
             let Some(definition) = before.definitions.get(&claim.definition) else { continue };
             let service_id = instance_service_id(&key.instance, definition);
-            if is_abandoned(before, state, &key.instance.resource) {
+            if was_removed_while_unmanaged(before, state, &key.instance.resource) {
                 // Treat the abandoned service as if an admin had started it at time 0, before any daemon ran. The
                 // cluster must then find it with a probe before it starts the service anywhere else.
                 self.hosts[host].services.entry(service_id).and_modify(|service| service.started_by_hand_at = Some(0));
                 continue;
             }
             let is_running =
-                self.hosts[host].services.get(&service_id).is_some_and(|service| !service.is_outside_control());
-            if is_same_boot && is_running && !self.hosts[host].is_exempt() {
+                self.hosts[host].services.get(&service_id).is_some_and(|service| !service.is_outside_cluster_control());
+            if is_same_boot && is_running && !self.hosts[host].is_ignored_by_checkers() {
                 self.report_violation(Invariant::Evidence, format!("the claim on {key} ended although it runs there"));
             }
         }
@@ -40,9 +40,10 @@ impl Sim {
 
     /// Checks the exit of a daemon. If `clean` is set, the daemon has reported that all its services are stopped, and
     /// that must be true.
-    pub fn check_exit(&mut self, host: usize, clean: bool) {
-        self.hosts[host].exempt_recently_moved(self.now);
-        let running_services = self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_control());
+    pub fn check_daemon_exit(&mut self, host: usize, clean: bool) {
+        self.hosts[host].ignore_recent_manual_moves(self.now);
+        let running_services =
+            self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_cluster_control());
         let running_services: Vec<_> = running_services.map(|(service_id, _)| service_id.to_string()).collect();
         if clean && !running_services.is_empty() {
             self.report_violation(
@@ -52,18 +53,18 @@ impl Sim {
         }
     }
 
-    pub(super) fn check_proven_off(&mut self, state: &State) {
+    pub(super) fn check_fenced_boots_are_off(&mut self, state: &State) {
         for host in 0..self.hosts.len() {
             let boot = self.boot_id(host);
             let is_fenced =
                 state.nodes.get(&self.hosts[host].name).is_some_and(|node| node.fenced_boots.contains(&boot));
-            if !is_fenced || !self.hosts[host].is_up || self.hosts[host].is_exempt() {
+            if !is_fenced || !self.hosts[host].is_up || self.hosts[host].is_ignored_by_checkers() {
                 continue;
             }
             // A node whose watchdog lease has expired may still be up, provided that it has stopped all services. It
             // resets itself once it learns of the expiry.
             let has_lease_expired = state.nodes[&self.hosts[host].name].lease_expired_boot.as_ref() == Some(&boot);
-            let has_services = self.hosts[host].services.values().any(|service| !service.is_outside_control());
+            let has_services = self.hosts[host].services.values().any(|service| !service.is_outside_cluster_control());
             if !has_lease_expired || has_services {
                 self.report_violation(Invariant::Evidence, format!("{boot} was proven off, but it is not"));
             }

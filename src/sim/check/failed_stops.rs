@@ -4,15 +4,17 @@
 use super::Invariant;
 use crate::world::Sim;
 use hafen_model::{ActionKind, NodeId, ResourceId};
-use hafen_state::{Command, OverrideScope, STRICT_LEVEL, State};
+use hafen_state::{Command, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
 
 impl Sim {
     /// Tracks which resources have caused fencing by a failed stop, and checks each new fencing attempt. Call it for
     /// every accepted command.
-    pub(super) fn check_failed_stops(&mut self, before: &State, command: &Command) {
+    pub(super) fn check_fencing_for_failed_stops(&mut self, before: &State, command: &Command) {
         match command {
-            Command::FenceStart { node, .. } if before.feature_level >= STRICT_LEVEL && before.is_online(node) => {
-                self.check_fence_for_stop(before, node);
+            Command::FenceStart { node, .. }
+                if before.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && before.is_online(node) =>
+            {
+                self.check_fence_after_failed_stop(before, node);
             }
             Command::Release { key, .. } => {
                 _ = self.checker.boots_fenced_for_failed_stop.remove(&key.instance.resource)
@@ -25,7 +27,7 @@ impl Sim {
         }
     }
 
-    fn check_fence_for_stop(&mut self, before: &State, node: &NodeId) {
+    fn check_fence_after_failed_stop(&mut self, before: &State, node: &NodeId) {
         let scope = OverrideScope::Node(node.clone());
         if before.overrides_of(&scope).any(|(_, entry)| entry.kind.is_fence()) || before.condemned.contains_key(node) {
             return;

@@ -6,17 +6,17 @@ use crate::faults::Fault;
 use crate::world::Sim;
 use hafen_model::compat::SuspicionCause;
 use hafen_model::{BootId, Incarnation};
-use hafen_state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
+use hafen_state::{Command, Entry, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 
 /// How long heartbeats must have arrived without a gap before the checker considers a node reachable, in ms. It is
 /// longer than the time that the cluster takes to suspect a node.
 const MIN_UNINTERRUPTED_CONTACT_MS: u64 = 7_000;
 
 /// The time after which a node that receives no log entries must have become suspect, in ms.
-const MAX_UNSUSPECTED_LAG_MS: u64 = 30_000;
+const SUSPECT_LAGGING_NODE_WITHIN_MS: u64 = 30_000;
 
 /// The leader that issued a command. `None` for commands that any node may propose.
-fn leader_of(command: &Command) -> Option<&Incarnation> {
+fn issuing_leader_of(command: &Command) -> Option<&Incarnation> {
     match command {
         Command::Assign { leader, .. }
         | Command::AssignSeen { leader, .. }
@@ -33,31 +33,36 @@ fn leader_of(command: &Command) -> Option<&Incarnation> {
 }
 
 /// The age in ms after which a log entry or a report may be based on outdated information.
-const STALE_AFTER_MS: u64 = 2_000;
+const REPORT_STALE_AFTER_MS: u64 = 2_000;
 
 impl Sim {
-    pub(super) fn check_leader(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
+    pub(super) fn check_leader_only_commands(
+        &mut self,
+        before: &State,
+        entry: &Entry,
+        answers: &[Result<(), Refusal>],
+    ) {
         // A log entry can start with `LeaderStart`, followed by commands from that same new leader.
         let mut current_leader = before.leader.as_ref().map(|leader| leader.incarnation.clone());
         for command in accepted_commands(entry, answers) {
             if let Command::LeaderStart { incarnation, .. } = command {
                 current_leader = Some(incarnation.clone());
             }
-            if leader_of(command).is_some_and(|named_leader| current_leader.as_ref() != Some(named_leader)) {
+            if issuing_leader_of(command).is_some_and(|named_leader| current_leader.as_ref() != Some(named_leader)) {
                 let message = format!("taken although {current_leader:?} leads: {command:?}");
                 return self.report_violation(Invariant::Leader, message);
             }
         }
     }
 
-    pub(super) fn check_suspicions(&mut self, before: &State, state: &State) {
+    pub(super) fn check_suspicions_are_justified(&mut self, before: &State, state: &State) {
         // Skip the check in three cases. First, if messages get lost, the leader may have an outdated report from a
         // voter. Second, right after the voters change, a suspicion may count the previous voters. Third, an old
         // suspicion may be committed only under the next leader, which then clears it.
-        let voters_just_changed = self.now - self.voters_changed_at < STALE_AFTER_MS;
-        if self.may_reports_be_stale()
+        let voters_just_changed = self.now - self.voters_changed_at < REPORT_STALE_AFTER_MS;
+        if self.may_heartbeat_reports_be_stale()
             || voters_just_changed
-            || self.now - self.checker.entry_written_at > STALE_AFTER_MS
+            || self.now - self.checker.entry_written_at > REPORT_STALE_AFTER_MS
         {
             return;
         }
@@ -80,8 +85,9 @@ impl Sim {
         let other_voters = self.voters().filter(|voter| *voter != host);
         match cause {
             SuspicionCause::NotHeard { .. } | SuspicionCause::NeverHeard => {
-                let voters_hearing_host = other_voters
-                    .filter(|voter| self.hears_without_gap(*voter, host, boot, MIN_UNINTERRUPTED_CONTACT_MS));
+                let voters_hearing_host = other_voters.filter(|voter| {
+                    self.has_uninterrupted_heartbeats_from(*voter, host, boot, MIN_UNINTERRUPTED_CONTACT_MS)
+                });
                 if self.is_majority(voters_hearing_host.count()) {
                     return Some("most voters hear it");
                 }
@@ -96,7 +102,12 @@ impl Sim {
             }
             SuspicionCause::HearsTooFewVoters { .. } => {
                 let voters_heard_by_host = other_voters.filter(|voter| {
-                    self.hears_without_gap(host, *voter, &self.boot_id(*voter), MIN_UNINTERRUPTED_CONTACT_MS)
+                    self.has_uninterrupted_heartbeats_from(
+                        host,
+                        *voter,
+                        &self.boot_id(*voter),
+                        MIN_UNINTERRUPTED_CONTACT_MS,
+                    )
                 });
                 if self.is_majority(voters_heard_by_host.count() + usize::from(self.hosts[host].is_voter)) {
                     return Some("it hears most voters");
@@ -113,19 +124,20 @@ impl Sim {
         let Fault::TcpBlocked { host, duration_ms: blocked_ms } = planned.fault else { return };
         let starts_at = planned.at_ms;
         let ends_at = planned.at_ms + blocked_ms;
-        let other_awake_voters = self.voters().filter(|voter| *voter != host && self.is_awake(*voter)).count();
+        let other_awake_voters =
+            self.voters().filter(|voter| *voter != host && self.is_daemon_responsive(*voter)).count();
         let is_only_fault = self.faults.len() == 1 && self.is_majority(other_awake_voters);
         if !is_only_fault
-            || self.now < starts_at + MAX_UNSUSPECTED_LAG_MS
+            || self.now < starts_at + SUSPECT_LAGGING_NODE_WITHIN_MS
             || self.now >= ends_at
-            || self.newest_state().feature_level < SECTIONS_LEVEL
+            || self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
         {
             return;
         }
         // A node includes its log progress in heartbeats only once it knows that the feature level supports this.
         // Without that information the cluster waits longer, so skip the check.
         let Some(daemon) = &self.hosts[host].daemon else { return };
-        if self.states[daemon.state_index].feature_level < SECTIONS_LEVEL {
+        if self.states[daemon.state_index].feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         let name = self.hosts[host].name.clone();
@@ -137,13 +149,13 @@ impl Sim {
 
     /// Whether the reports of nodes about each other may be outdated, because messages get lost or are very slow, or
     /// did so until a moment ago.
-    fn may_reports_be_stale(&self) -> bool {
+    fn may_heartbeat_reports_be_stale(&self) -> bool {
         for planned in &self.faults {
             let stale_for_ms = match planned.fault {
-                Fault::SlowLinks { extra_delay_ms, duration_ms, .. } if extra_delay_ms > STALE_AFTER_MS => {
+                Fault::SlowLinks { extra_delay_ms, duration_ms, .. } if extra_delay_ms > REPORT_STALE_AFTER_MS => {
                     duration_ms + extra_delay_ms
                 }
-                Fault::PacketLoss { duration_ms, .. } => duration_ms + STALE_AFTER_MS,
+                Fault::PacketLoss { duration_ms, .. } => duration_ms + REPORT_STALE_AFTER_MS,
                 _ => continue,
             };
             if (planned.at_ms..=planned.at_ms + stale_for_ms).contains(&self.now) {

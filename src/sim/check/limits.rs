@@ -18,7 +18,7 @@ impl CheckedAction<'_> {
         // it a clone.
         let Some(claim_limits) = claim_limits else { return Vec::new() };
         let mut limits = vec![claim_limits];
-        for state in [&self.committed_state, &self.state_at_grant] {
+        for state in [&self.committed_state, &self.state_at_claim_change] {
             if let Some((_, definition)) = state.current_definition(&self.key.instance.resource) {
                 limits.extend(definition.clone.as_ref());
             }
@@ -35,20 +35,22 @@ fn max_hosts_per_service(clone: &CloneMeta) -> usize {
 impl Sim {
     /// The numbers (starting at 1) of the other hosts on which the action's service runs, or is promoted if the action
     /// is a promotion. Services for which the cluster is not responsible are left out.
-    fn competing_hosts(&self, action: &CheckedAction<'_>) -> Vec<usize> {
+    fn other_hosts_running_service(&self, action: &CheckedAction<'_>) -> Vec<usize> {
         let mut hosts = Vec::new();
         // If a fencing device wrongly reported the acting host as off, the host keeps running actions until it learns
         // that it was fenced. The cluster cannot prevent that, so report no conflict.
-        if self.hosts[action.host].is_exempt() {
+        if self.hosts[action.host].is_ignored_by_checkers() {
             return hosts;
         }
         let service_id = action.service_id();
         for (host, machine) in self.hosts.iter().enumerate() {
-            if host == action.host || machine.is_exempt() {
+            if host == action.host || machine.is_ignored_by_checkers() {
                 continue;
             }
-            let service =
-                machine.services.get(&service_id).filter(|service| !self.is_service_exempt(action, host, service));
+            let service = machine
+                .services
+                .get(&service_id)
+                .filter(|service| !self.is_service_unknown_to_cluster(action, host, service));
             let competes = if action.request.kind == ActionKind::Promote {
                 service.is_some_and(|service| service.promoted)
             } else {
@@ -69,7 +71,7 @@ impl Sim {
     /// Whether the checker must ignore a service on a host, because the cluster cannot know about it. Either its agent
     /// reported a false state, or an admin started it by hand after the host's daemon had probed. A daemon probes when
     /// it joins the cluster. So its probe counts only if it joined before the claim for `action` was granted.
-    fn is_service_exempt(&self, action: &CheckedAction<'_>, host: usize, service: &RunningService) -> bool {
+    fn is_service_unknown_to_cluster(&self, action: &CheckedAction<'_>, host: usize, service: &RunningService) -> bool {
         let mut probed_at = 0;
         if let Some(daemon) = &self.hosts[host].daemon
             && let Some(node) = self.newest_state().nodes.get(&self.hosts[host].name)
@@ -80,11 +82,11 @@ impl Sim {
         {
             probed_at = daemon.started_at;
         }
-        service.is_exempt || service.started_by_hand_at.is_some_and(|at| at >= probed_at)
+        service.is_ignored_by_checkers || service.started_by_hand_at.is_some_and(|at| at >= probed_at)
     }
 
     pub(super) fn check_start_limit(&mut self, action: &CheckedAction<'_>) {
-        let other_hosts = self.competing_hosts(action);
+        let other_hosts = self.other_hosts_running_service(action);
         let limit = action.clone_limits().into_iter().map(max_hosts_per_service).max().unwrap_or(1);
         if other_hosts.len() + 1 > limit {
             self.report_violation(
@@ -95,7 +97,7 @@ impl Sim {
     }
 
     pub(super) fn check_promote_limit(&mut self, action: &CheckedAction<'_>) {
-        let other_hosts = self.competing_hosts(action);
+        let other_hosts = self.other_hosts_running_service(action);
         let limit = action.clone_limits().iter().filter_map(|clone| clone.promoted_max).max().unwrap_or(1) as usize;
         if other_hosts.len() + 1 > limit {
             self.report_violation(

@@ -117,10 +117,10 @@ impl std::error::Error for Violation {}
 #[derive(Debug, Clone, Default)]
 pub struct InvariantChecker {
     /// The epochs (unique numbers) of all claims that were ever granted.
-    pub(super) granted_epochs: BTreeSet<Epoch>,
+    pub(super) granted_claim_epochs: BTreeSet<Epoch>,
     /// The claim releases that nodes have proposed and may still be waiting for, by host and claim.
-    pending_releases: BTreeMap<(usize, ClaimKey), PendingRelease>,
-    release_proposals: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
+    pending_claim_releases: BTreeMap<(usize, ClaimKey), PendingClaimRelease>,
+    released_claims_by_proposal: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
     /// The services, by host, that died unexpectedly. The check of the start order treats them as running, because the
     /// cluster may not have noticed their death yet.
     pub(super) died_services: BTreeSet<(usize, ServiceId)>,
@@ -130,20 +130,20 @@ pub struct InvariantChecker {
     pub(super) without_majority_since: BTreeMap<usize, u64>,
     /// The simulated time at which a leader appended the log entry that is now being applied.
     pub entry_written_at: u64,
-    refused_entries: RateCounter,
+    refused_entry_rate: RateCounter,
     /// How far the cluster-wide clock was ahead of the true time when a leader last set it, in ms.
-    pub(super) agreed_time_offset_ms: Option<i64>,
+    pub(super) cluster_clock_offset_ms: Option<i64>,
     /// Services with a reload of unknown outcome. They may run with the old or the new parameters.
-    pub(super) uncertain_reloads: BTreeSet<(usize, ServiceId)>,
+    pub(super) reloads_with_unknown_outcome: BTreeSet<(usize, ServiceId)>,
     /// The services, by host, whose stop, demotion or probe failed because of an injected fault. The checkers do not
     /// expect them to stop in time.
-    pub unreliable_stops: BTreeSet<(usize, ServiceId)>,
+    pub services_with_stop_faults: BTreeSet<(usize, ServiceId)>,
     /// The boot that was last fenced for a failed stop of each resource.
     boots_fenced_for_failed_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct PendingRelease {
+struct PendingClaimRelease {
     epoch: Epoch,
     /// The log index at which the release was committed. `None` while the proposing node does not know the outcome.
     committed_at: Option<LogIndex>,
@@ -177,17 +177,18 @@ impl InvariantChecker {
     pub fn record_proposal(&mut self, host: usize, id: ProposalId, commands: &[Command]) {
         for command in commands {
             if let Command::Release { key, epoch, .. } = command {
-                self.pending_releases.insert((host, key.clone()), PendingRelease { epoch: *epoch, committed_at: None });
-                self.release_proposals.entry((host, id)).or_default().push(key.clone());
+                self.pending_claim_releases
+                    .insert((host, key.clone()), PendingClaimRelease { epoch: *epoch, committed_at: None });
+                self.released_claims_by_proposal.entry((host, id)).or_default().push(key.clone());
             }
         }
     }
 
-    pub fn record_answer(&mut self, host: usize, id: ProposalId, result: &Result<Applied, ProposeError>) {
-        let keys = self.release_proposals.remove(&(host, id)).unwrap_or_default();
+    pub fn record_proposal_result(&mut self, host: usize, id: ProposalId, result: &Result<Applied, ProposeError>) {
+        let keys = self.released_claims_by_proposal.remove(&(host, id)).unwrap_or_default();
         for key in keys {
             if let Ok(applied) = result
-                && let Some(release) = self.pending_releases.get_mut(&(host, key))
+                && let Some(release) = self.pending_claim_releases.get_mut(&(host, key))
             {
                 release.committed_at = Some(applied.index);
             }
@@ -197,41 +198,41 @@ impl InvariantChecker {
     /// Forgets what was recorded about a daemon that has exited, because the next daemon knows nothing of its pending
     /// releases.
     pub fn forget_daemon(&mut self, host: usize) {
-        self.pending_releases.retain(|(other, _), _| *other != host);
-        self.release_proposals.retain(|(other, _), _| *other != host);
+        self.pending_claim_releases.retain(|(other, _), _| *other != host);
+        self.released_claims_by_proposal.retain(|(other, _), _| *other != host);
         self.without_majority_since.remove(&host);
     }
 
     /// Records a reload that failed, or whose outcome is unknown.
-    pub fn record_uncertain_reload(&mut self, host: usize, service_id: &ServiceId) {
-        self.uncertain_reloads.insert((host, Arc::clone(service_id)));
+    pub fn record_reload_with_unknown_outcome(&mut self, host: usize, service_id: &ServiceId) {
+        self.reloads_with_unknown_outcome.insert((host, Arc::clone(service_id)));
     }
 
     /// Records that a service moved to another host while it ran.
     pub fn record_migration(&mut self, from: usize, to: usize, service_id: &ServiceId) {
-        self.uncertain_reloads.remove(&(to, Arc::clone(service_id)));
-        if self.uncertain_reloads.remove(&(from, Arc::clone(service_id))) {
-            self.record_uncertain_reload(to, service_id);
+        self.reloads_with_unknown_outcome.remove(&(to, Arc::clone(service_id)));
+        if self.reloads_with_unknown_outcome.remove(&(from, Arc::clone(service_id))) {
+            self.record_reload_with_unknown_outcome(to, service_id);
         }
     }
 
     /// Records that a machine lost its power, and with it everything that ran there.
-    pub fn record_crash(&mut self, host: usize) {
-        self.uncertain_reloads.retain(|(other, _)| *other != host);
-        self.unreliable_stops.retain(|(other, _)| *other != host);
+    pub fn record_host_crash(&mut self, host: usize) {
+        self.reloads_with_unknown_outcome.retain(|(other, _)| *other != host);
+        self.services_with_stop_faults.retain(|(other, _)| *other != host);
     }
 
-    pub fn record_stop(&mut self, host: usize, service_id: &ServiceId) {
+    pub fn record_service_stop(&mut self, host: usize, service_id: &ServiceId) {
         self.died_services.remove(&(host, Arc::clone(service_id)));
     }
 
     /// Records that a service is started or promoted again. The cluster evidently knows that it had died, so it is
     /// removed from `died_services`.
-    pub fn record_restart(&mut self, service_id: &ServiceId) {
+    pub fn record_service_restart(&mut self, service_id: &ServiceId) {
         self.died_services.retain(|(_, died)| died != service_id);
     }
 
-    pub fn record_death(&mut self, host: usize, service_id: &ServiceId) {
+    pub fn record_service_death(&mut self, host: usize, service_id: &ServiceId) {
         self.died_services.insert((host, Arc::clone(service_id)));
     }
 }
@@ -246,7 +247,7 @@ pub(super) struct CheckedAction<'a> {
     /// The newest state that this node has received.
     pub local_state: Arc<State>,
     /// The state at the log entry that last changed the action's claim, or `committed_state` if there is no claim.
-    pub state_at_grant: Arc<State>,
+    pub state_at_claim_change: Arc<State>,
     pub incarnation: Incarnation,
     pub is_isolated: bool,
     pub description: String,
@@ -260,12 +261,12 @@ impl CheckedAction<'_> {
 
 impl Sim {
     /// Runs all checks for an agent action before the agent runs. Actions without a claim are not checked.
-    pub fn check_action(&mut self, host: usize, request: &AgentRequest) {
+    pub fn check_agent_action(&mut self, host: usize, request: &AgentRequest) {
         let Some(epoch) = request.epoch else { return };
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let key = ClaimKey { instance: request.instance.clone(), node: self.hosts[host].name.clone() };
         let committed_state = self.newest_state();
-        let state_at_grant =
+        let state_at_claim_change =
             committed_state.claims.get(&key).and_then(|claim| self.states.get(claim.changed_at.0 as usize));
         let action = CheckedAction {
             host,
@@ -273,20 +274,20 @@ impl Sim {
             description: format!("{} of {key} with epoch {epoch}", request.kind),
             key,
             committed_state: Arc::clone(committed_state),
-            state_at_grant: Arc::clone(state_at_grant.unwrap_or(committed_state)),
+            state_at_claim_change: Arc::clone(state_at_claim_change.unwrap_or(committed_state)),
             local_state: Arc::clone(&self.states[daemon.state_index]),
             incarnation: daemon.incarnation.clone(),
             is_isolated: daemon.node.is_isolated(),
         };
         self.check_fenced_boot_action(&action);
-        self.check_claim(&action);
-        self.check_release(&action);
-        self.check_pinned_parameters(&action);
+        self.check_action_has_claim(&action);
+        self.check_no_action_during_release(&action);
+        self.check_action_uses_start_params(&action);
         self.check_action_has_quorum(&action);
         self.check_replica_data(host, request);
-        self.check_stop_files(host, request);
+        self.check_config_unchanged_at_stop(host, request);
         if !action.is_isolated {
-            self.check_notified(&action);
+            self.check_replicas_were_notified(&action);
         }
         match request.kind {
             ActionKind::Start => {
@@ -295,18 +296,18 @@ impl Sim {
                 // For a clone, tell the checker about the restart only at the promotion. Dependent services need the
                 // promoted replica, so until then the service must still count as having died.
                 if request.definition.clone.is_none() {
-                    self.checker.record_restart(&action.service_id());
+                    self.checker.record_service_restart(&action.service_id());
                 }
-                self.checker.uncertain_reloads.remove(&(host, action.service_id()));
+                self.checker.reloads_with_unknown_outcome.remove(&(host, action.service_id()));
             }
             ActionKind::Promote => {
                 self.check_promote_limit(&action);
-                self.checker.record_restart(&action.service_id());
+                self.checker.record_service_restart(&action.service_id());
             }
             ActionKind::Stop | ActionKind::Demote => {
                 self.check_stop_order(&action);
                 if action.is_isolated {
-                    self.checker.record_death(host, &action.service_id());
+                    self.checker.record_service_death(host, &action.service_id());
                 }
             }
             ActionKind::Probe
@@ -322,23 +323,23 @@ impl Sim {
     pub fn check_applied_entry(&mut self, state: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
         let before = Arc::clone(self.newest_state());
         self.check_refusal_changes_nothing(&before, state, entry, answers);
-        self.check_grants(&before, state);
-        self.check_ended_claims(&before, state);
-        self.check_proven_off(state);
+        self.check_new_claims(&before, state);
+        self.check_ended_claims_not_running(&before, state);
+        self.check_fenced_boots_are_off(state);
         self.check_no_fenced_members(state);
-        self.check_clock(&before, state);
-        self.check_leader(&before, entry, answers);
+        self.check_cluster_clock(&before, state);
+        self.check_leader_only_commands(&before, entry, answers);
         self.check_target_change(&before, state, entry, answers);
-        self.check_suspicions(&before, state);
+        self.check_suspicions_are_justified(&before, state);
         self.check_running_after_start(&before, state);
-        self.check_failures_cleared(&before, state);
-        self.check_exec_failure_fencing(&before, state);
-        self.check_fence_targets_boot(&before, entry, answers);
+        self.check_new_params_clear_failures(&before, state);
+        self.check_no_fencing_for_exec_failure(&before, state);
+        self.check_fence_request_boot_is_current(&before, entry, answers);
         self.check_failed_migrations(&before, state, entry, answers);
         self.check_overrides_survive_commit(&before, state);
         for command in accepted_commands(entry, answers) {
-            self.check_trial_decision(&before, command);
-            self.check_failed_stops(&before, command);
+            self.check_commit_trial_decision(&before, command);
+            self.check_fencing_for_failed_stops(&before, command);
             self.apply_data_loss_decision(command);
         }
     }

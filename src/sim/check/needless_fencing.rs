@@ -3,7 +3,7 @@
 use super::{Invariant, accepted_commands};
 use crate::world::Sim;
 use hafen_model::{ActionKind, MonitorResult};
-use hafen_state::{Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, State};
+use hafen_state::{Command, Entry, FailureKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 
 impl Sim {
     /// Checks a failed migration: a service that still runs keeps running, and no node is fenced because of a service
@@ -15,7 +15,7 @@ impl Sim {
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
-        if before.feature_level < SECTIONS_LEVEL {
+        if before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         for command in accepted_commands(entry, answers) {
@@ -40,7 +40,12 @@ impl Sim {
     }
 
     /// Checks that a request to fence one specific boot of a node is not accepted after the node has rebooted.
-    pub(super) fn check_fence_targets_boot(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
+    pub(super) fn check_fence_request_boot_is_current(
+        &mut self,
+        before: &State,
+        entry: &Entry,
+        answers: &[Result<(), Refusal>],
+    ) {
         for command in accepted_commands(entry, answers) {
             let Command::FenceBoot { node, boot, .. } = command else { continue };
             let current_boot = before.nodes.get(node).map(|node| &node.incarnation.boot);
@@ -55,7 +60,7 @@ impl Sim {
 
     /// Checks that a node is not fenced merely because the agent for a stop could not be executed. Fencing is allowed
     /// only if the same claim already had another failure.
-    pub(super) fn check_exec_failure_fencing(&mut self, before: &State, state: &State) {
+    pub(super) fn check_no_fencing_for_exec_failure(&mut self, before: &State, state: &State) {
         for (key, claim) in &state.claims {
             let requests_fencing =
                 claim.failure.as_ref().is_some_and(|failure| failure.fence && failure.kind == FailureKind::NotRun);

@@ -3,10 +3,10 @@
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::{ActionKind, Epoch, NotifyPhase};
-use hafen_state::{ClaimKey, Membership, NoticeStage};
+use hafen_state::{ClaimKey, CloneNotificationStage, Membership};
 
 impl Sim {
-    pub(super) fn check_notified(&mut self, action: &CheckedAction<'_>) {
+    pub(super) fn check_replicas_were_notified(&mut self, action: &CheckedAction<'_>) {
         let kind = action.request.kind;
         let request = action.request;
         let resource = &request.instance.resource;
@@ -21,14 +21,14 @@ impl Sim {
             return;
         }
         // Operations that began without a quorum, or before the feature level was raised, need no notification.
-        let Some((notice_id, notice)) = action.local_state.notice_of(kind, &action.key) else { return };
+        let Some((notice_id, notice)) = action.local_state.clone_notification_for(kind, &action.key) else { return };
         let is_stop_or_demote = matches!(kind, ActionKind::Stop | ActionKind::Demote);
-        if notice.stage == NoticeStage::Before && is_stop_or_demote {
+        if notice.stage == CloneNotificationStage::Before && is_stop_or_demote {
             // The stop was proposed before the notification began, and was committed late. It may run without waiting
             // for the notification, because the log never refuses a stop or a demotion.
             return;
         }
-        if notice.stage == NoticeStage::Before {
+        if notice.stage == CloneNotificationStage::Before {
             let message = format!("{} before {:?} were told", action.description, notice.awaited_answers);
             return self.report_violation(Invariant::Notices, message);
         }
@@ -41,7 +41,7 @@ impl Sim {
             let message = format!("{}, but {id} on {node} was never told", action.description);
             self.report_violation(Invariant::Notices, message);
         }
-        self.stats.notified_ops += 1;
+        self.stats.notified_clone_op_count += 1;
     }
 
     /// Whether an instance could have received a notification: it was running on an online node for as long as the

@@ -135,8 +135,8 @@ impl Sim {
         }
         // The order is not guaranteed for a service that an admin has started by hand after its stop.
         let machine = &self.hosts[action.host];
-        let is_alive =
-            machine.is_up && machine.services.get(service_id).is_some_and(|service| !service.is_outside_control());
+        let is_alive = machine.is_up
+            && machine.services.get(service_id).is_some_and(|service| !service.is_outside_cluster_control());
         is_alive && (action.is_isolated || state.nodes[&key.node].membership == Membership::Online)
     }
 }

@@ -11,7 +11,7 @@ fn is_reloading(state: &State, key: &ClaimKey) -> bool {
 }
 
 impl Sim {
-    pub(super) fn check_pinned_parameters(&mut self, action: &CheckedAction<'_>) {
+    pub(super) fn check_action_uses_start_params(&mut self, action: &CheckedAction<'_>) {
         let request = action.request;
         if request.kind == ActionKind::Reload {
             self.stats.reloads += 1;
@@ -29,7 +29,7 @@ impl Sim {
         let Some(service) = self.hosts[action.host].services.get(&service_id) else { return };
         // After a failed reload, the service may have the old or the new parameters. The same holds until the end of a
         // reload is reported.
-        let is_reload_uncertain = self.checker.uncertain_reloads.contains(&(action.host, service_id));
+        let is_reload_uncertain = self.checker.reloads_with_unknown_outcome.contains(&(action.host, service_id));
         let may_have_reloaded = is_reload_uncertain
             || is_reloading(&action.committed_state, &action.key)
             || is_reloading(&action.local_state, &action.key);
@@ -38,7 +38,7 @@ impl Sim {
         let was_found_running = action.local_state.claims.get(&action.key).is_some_and(|claim| claim.found_by_probe);
         let has_same_params = service.definition.resource.params == request.definition.resource.params;
         // The cluster does not know the parameters of a service that an admin moved by hand.
-        let are_params_unknown = service.is_outside_control() || service.moved_by_hand_at.is_some();
+        let are_params_unknown = service.is_outside_cluster_control() || service.moved_by_hand_at.is_some();
         if !has_same_params
             && !was_found_running
             && !are_params_unknown

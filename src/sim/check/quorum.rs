@@ -8,7 +8,7 @@ use hafen_state::OverrideKind;
 
 /// The time within which a node without a majority must stop the services that need a quorum, in ms. It allows for
 /// detecting the loss, and for three dependent services that take three seconds each to stop.
-const STOP_DEADLINE_MS: u64 = 14_000;
+const QUORUM_LOSS_STOP_DEADLINE_MS: u64 = 14_000;
 
 impl Sim {
     pub(super) fn check_action_has_quorum(&mut self, action: &CheckedAction<'_>) {
@@ -23,7 +23,7 @@ impl Sim {
     /// Checks all hosts without a majority. Called once per heartbeat interval.
     pub fn check_isolated_hosts(&mut self) {
         for host in 0..self.hosts.len() {
-            if !self.is_awake(host) || !self.hosts[host].is_voter || self.hears_majority(host) {
+            if !self.is_daemon_responsive(host) || !self.hosts[host].is_voter || self.hears_majority(host) {
                 self.checker.without_majority_since.remove(&host);
                 continue;
             }
@@ -37,7 +37,7 @@ impl Sim {
                 continue;
             }
             let majority_lost_at = *self.checker.without_majority_since.entry(host).or_insert(self.now);
-            self.hosts[host].exempt_recently_moved(majority_lost_at);
+            self.hosts[host].ignore_recent_manual_moves(majority_lost_at);
             let in_maintenance = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
                 let overrides = &self.states[daemon.state_index].overrides;
                 overrides.values().any(|entry| matches!(entry.kind, OverrideKind::Maintenance))
@@ -47,7 +47,8 @@ impl Sim {
                 self.checker.without_majority_since.insert(host, self.now);
                 continue;
             }
-            if self.now - majority_lost_at <= STOP_DEADLINE_MS || self.hosts[host].is_exempt() {
+            if self.now - majority_lost_at <= QUORUM_LOSS_STOP_DEADLINE_MS || self.hosts[host].is_ignored_by_checkers()
+            {
                 continue;
             }
             let machine = &self.hosts[host];
@@ -58,11 +59,13 @@ impl Sim {
             {
                 continue;
             }
-            let still_running = machine.services.iter().find(|(_, service)| !service.is_outside_control());
+            let still_running = machine.services.iter().find(|(_, service)| !service.is_outside_cluster_control());
             // A daemon that started a short time ago has not had enough time to stop everything.
-            let is_daemon_new =
-                machine.daemon.as_ref().is_some_and(|daemon| self.now - daemon.started_at < STOP_DEADLINE_MS);
-            let has_unreliable_stop = self.checker.unreliable_stops.iter().any(|(other, _)| *other == host);
+            let is_daemon_new = machine
+                .daemon
+                .as_ref()
+                .is_some_and(|daemon| self.now - daemon.started_at < QUORUM_LOSS_STOP_DEADLINE_MS);
+            let has_unreliable_stop = self.checker.services_with_stop_faults.iter().any(|(other, _)| *other == host);
             if let Some((service_id, _)) = still_running
                 && !is_daemon_new
                 && !has_unreliable_stop
@@ -78,9 +81,9 @@ impl Sim {
     }
 
     fn hears_majority(&self, host: usize) -> bool {
-        let reachable_voters = self
-            .voters()
-            .filter(|voter| *voter == host || (self.heartbeats_reach(*voter, host) && self.is_awake(*voter)));
+        let reachable_voters = self.voters().filter(|voter| {
+            *voter == host || (self.heartbeats_reach(*voter, host) && self.is_daemon_responsive(*voter))
+        });
         self.is_majority(reachable_voters.count())
     }
 

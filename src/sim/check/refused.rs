@@ -29,7 +29,7 @@ impl Sim {
     /// Checks how often commands are refused. A node must retry a refused command at growing intervals, because each
     /// attempt costs a log entry.
     fn check_refusal_rate(&mut self) {
-        if self.checker.refused_entries.record(self.now) > MAX_REFUSALS_PER_SECOND {
+        if self.checker.refused_entry_rate.record(self.now) > MAX_REFUSALS_PER_SECOND {
             self.report_violation(
                 Invariant::Rest,
                 format!("{MAX_REFUSALS_PER_SECOND} entries were refused within a second"),

@@ -5,9 +5,9 @@ use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 
 impl Sim {
-    pub(super) fn check_release(&mut self, action: &CheckedAction<'_>) {
+    pub(super) fn check_no_action_during_release(&mut self, action: &CheckedAction<'_>) {
         let release_key = (action.host, action.key.clone());
-        let Some(&release) = self.checker.pending_releases.get(&release_key) else { return };
+        let Some(&release) = self.checker.pending_claim_releases.get(&release_key) else { return };
         let knows_outcome = release.committed_at.is_some_and(|index| action.local_state.index >= index);
         let has_claim_ended =
             action.local_state.claims.get(&action.key).is_none_or(|claim| claim.epoch != release.epoch);
@@ -17,6 +17,6 @@ impl Sim {
                 format!("{} while its release is under way", action.description),
             );
         }
-        self.checker.pending_releases.remove(&release_key);
+        self.checker.pending_claim_releases.remove(&release_key);
     }
 }

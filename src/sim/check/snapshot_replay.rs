@@ -7,11 +7,11 @@ use hafen_model::LogIndex;
 use hafen_state::storage::snapshot;
 
 /// The snapshot replay is checked in only one of this many runs, because it takes half as long as the run itself.
-const REPLAY_ONE_IN: u64 = 8;
+const SNAPSHOT_REPLAY_ONE_IN: u64 = 8;
 
 impl Sim {
     pub fn check_snapshot_replay(&mut self) {
-        if !self.rng.one_in(REPLAY_ONE_IN) {
+        if !self.rng.one_in(SNAPSHOT_REPLAY_ONE_IN) {
             return;
         }
         let snapshot_index = self.rng.index_below(self.states.len());

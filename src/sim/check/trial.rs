@@ -25,7 +25,9 @@ impl Sim {
             is_automatic_rollback || accepted.iter().any(|command| matches!(command, Command::Rollback { .. }));
         let is_push = accepted.iter().any(|command| matches!(command, Command::SetTarget { .. }));
         if is_push {
-            if !is_rollback && state.spec().is_some_and(|spec| state.rollout.matching_held_revision(spec).is_some()) {
+            if !is_rollback
+                && state.spec().is_some_and(|spec| state.rollout.matching_rolled_back_revision(spec).is_some())
+            {
                 self.report_violation(Invariant::Trial, format!("{new_revision:?} is followed although it is held"));
             }
             return;

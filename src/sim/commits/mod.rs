@@ -9,10 +9,10 @@ use super::build::SimSpecBuilder;
 use super::check::Invariant;
 use super::faults::Fault;
 use super::rng::Rng;
-use super::schedule::{CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule, random_fault, shorten_timeouts};
+use super::schedule::{DISTINCT_CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule, random_fault, shorten_timeouts};
 use super::world::Sim;
 use crate::world::agents::resource_service_id;
-use hafen_files::{analyze_file_sets, template_facts};
+use hafen_files::{analyze_file_sets, template_nodes_and_services};
 use hafen_model::*;
 use hafen_plan::{TargetProposal, WaivedChecks, check_target};
 use hafen_state::{Command, OverrideKind, OverrideScope};
@@ -21,15 +21,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of different clusters that the schedules with changing manifests use.
-const CLUSTER_VARIANTS: u64 = 12;
+const CLUSTER_VARIANT_COUNT: u64 = 12;
 /// The simulated time in ms by which the database has a primary and a replica that is in sync.
-const IN_SYNC_BY_MS: u64 = FIRST_FAULT_MS + 2_500;
+const DATABASE_IN_SYNC_BY_MS: u64 = FIRST_FAULT_MS + 2_500;
 /// The service id of the database. Like the ids below, it is the resource's `state` parameter, which stays the same
 /// when a commit renames the resource.
-const DATABASE_ID: &str = "/run/pg";
-const GROUP_MEMBER_IDS: [&str; 2] = ["/run/app", "/run/vip"];
-const STANDALONE_ID: &str = "/run/cron";
-const STANDALONE_CONF: &str = "/etc/cron.conf";
+const DATABASE_SERVICE_ID: &str = "/run/pg";
+const GROUP_MEMBER_SERVICE_IDS: [&str; 2] = ["/run/app", "/run/vip"];
+const STANDALONE_SERVICE_ID: &str = "/run/cron";
+const STANDALONE_SERVICE_CONFIG_PATH: &str = "/etc/cron.conf";
 
 /// One change that a simulated commit makes to the manifests. Applying the same change again undoes it, so changes can
 /// be combined in any order.
@@ -95,21 +95,25 @@ impl SimManifests {
         self.changes.iter().filter(|applied| **applied == change).count() % 2 == 1
     }
 
-    fn current_name(&self, change: ManifestChange, names: [&'static str; 2]) -> &'static str {
+    fn choose_by_change(&self, change: ManifestChange, names: [&'static str; 2]) -> &'static str {
         names[usize::from(self.is_in_effect(change))]
     }
 
     fn spec(&self) -> Spec {
         let mut builder = SimSpecBuilder { spec: self.base.clone() };
-        let app = self.current_name(ManifestChange::RenameMember, ["app", "store"]);
-        add_resource(&mut builder, app, GROUP_MEMBER_IDS[0])
+        let app = self.choose_by_change(ManifestChange::RenameMember, ["app", "store"]);
+        add_resource(&mut builder, app, GROUP_MEMBER_SERVICE_IDS[0])
             .params
-            .insert("size".into(), self.current_name(ManifestChange::Parameters, ["1", "2"]).into());
-        add_resource(&mut builder, "vip", GROUP_MEMBER_IDS[1]);
+            .insert("size".into(), self.choose_by_change(ManifestChange::Parameters, ["1", "2"]).into());
+        add_resource(&mut builder, "vip", GROUP_MEMBER_SERVICE_IDS[1]);
         let members = if self.is_in_effect(ManifestChange::Regroup) { vec![app] } else { vec![app, "vip"] };
-        builder.group(self.current_name(ManifestChange::RenameGroup, ["shop", "market"]), &members);
+        builder.group(self.choose_by_change(ManifestChange::RenameGroup, ["shop", "market"]), &members);
         if !self.is_in_effect(ManifestChange::RemoveLoner) {
-            add_resource(&mut builder, self.current_name(ManifestChange::RenameLoner, ["cron", "jobs"]), STANDALONE_ID);
+            add_resource(
+                &mut builder,
+                self.choose_by_change(ManifestChange::RenameLoner, ["cron", "jobs"]),
+                STANDALONE_SERVICE_ID,
+            );
         }
         if self.is_in_effect(ManifestChange::AddServices) {
             for name in ["extra1", "extra2", "extra3"] {
@@ -126,22 +130,25 @@ impl SimManifests {
     /// Builds the file sets: one with the database's `promoteIf` and `rejoin` commands, and one with the configuration
     /// file of the standalone service.
     fn file_sets(&self, spec: &Spec) -> FileSets {
-        let mut sets = template_facts(spec, &BTreeMap::new());
+        let mut sets = template_nodes_and_services(spec, &BTreeMap::new());
         for (name, resource) in &spec.resources {
             let eligible_nodes =
                 sets.services[name].eligible_nodes.iter().map(|node| (node.clone(), Vec::new())).collect();
             let service_id = resource_service_id(name, resource);
-            if *service_id == *DATABASE_ID && !self.is_in_effect(ManifestChange::DropPromoteIf) {
+            if *service_id == *DATABASE_SERVICE_ID && !self.is_in_effect(ManifestChange::DropPromoteIf) {
                 let promote_if = Some(vec!["in-sync".into()]);
                 let rejoin = Some(vec!["rejoin".into()]);
                 sets.sets.insert(
                     name.into(),
                     FileSet { promotable: true, promote_if, rejoin, eligible_nodes, ..FileSet::default() },
                 );
-            } else if *service_id == *STANDALONE_ID {
+            } else if *service_id == *STANDALONE_SERVICE_ID {
                 sets.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
-                let files =
-                    [(STANDALONE_CONF.into(), FileSource { template: "conf".into(), ..FileSource::default() })].into();
+                let files = [(
+                    STANDALONE_SERVICE_CONFIG_PATH.into(),
+                    FileSource { template: "conf".into(), ..FileSource::default() },
+                )]
+                .into();
                 let parts = vec![FileSetPart { files, ..FileSetPart::default() }];
                 let service = Some(name.clone());
                 let set = FileSet { parts, service, eligible_nodes, on_change: OnChange::Ignore, ..FileSet::default() };
@@ -153,9 +160,10 @@ impl SimManifests {
     }
 
     fn add_database(&self, builder: &mut SimSpecBuilder) {
-        let name = self.current_name(ManifestChange::RenameDatabase, ["pg", "orders"]);
-        let clone_name = self.current_name(ManifestChange::RenameClone, ["pgs", "pair"]);
-        add_resource(builder, name, DATABASE_ID).agent = AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
+        let name = self.choose_by_change(ManifestChange::RenameDatabase, ["pg", "orders"]);
+        let clone_name = self.choose_by_change(ManifestChange::RenameClone, ["pgs", "pair"]);
+        add_resource(builder, name, DATABASE_SERVICE_ID).agent =
+            AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
         let clone = builder.add_clone(clone_name, name);
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
@@ -204,11 +212,11 @@ fn cluster_spec(variant: u64) -> Spec {
     SimManifests::new(&base).spec()
 }
 
-pub fn commit_schedule(seed: u64) -> Schedule {
+pub fn schedule_with_manifest_changes(seed: u64) -> Schedule {
     let mut rng = Rng::new(seed);
-    let variant = rng.range(0, CLUSTER_VARIANTS);
+    let variant = rng.range(0, CLUSTER_VARIANT_COUNT);
     let spec = cluster_spec(variant);
-    let mut fault_at_ms = IN_SYNC_BY_MS;
+    let mut fault_at_ms = DATABASE_IN_SYNC_BY_MS;
     let mut faults = Vec::new();
     for _ in 0..rng.range(1, 6) {
         fault_at_ms += rng.range(50, 3_000);
@@ -218,8 +226,8 @@ pub fn commit_schedule(seed: u64) -> Schedule {
     }
     Schedule {
         seed,
-        cluster_id: 3 * CLUSTER_COUNT + variant,
-        has_early_faults: false,
+        cluster_id: 3 * DISTINCT_CLUSTER_COUNT + variant,
+        has_faults_during_startup: false,
         spec,
         feature_levels: BTreeMap::new(),
         faults,
@@ -293,7 +301,7 @@ fn primary_loss_faults(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
                 0,
                 Fault::DeviceMisbehaves {
                     host: 1,
-                    behavior: crate::world::agents::Behavior::Fails,
+                    behavior: crate::world::agents::SimulatedBehavior::Fails,
                     duration_ms: lag_ms,
                 },
             ),
@@ -339,14 +347,14 @@ impl Sim {
     /// Pushes these manifests, unless the cluster would refuse them.
     fn push_manifests(&mut self, next_manifests: SimManifests) {
         let spec = next_manifests.spec();
-        if self.passes_target_check(&spec) {
+        if self.would_accept_as_target(&spec) {
             self.spec = spec;
             self.manifests = Some(next_manifests);
             self.push();
         }
     }
 
-    fn passes_target_check(&mut self, spec: &Spec) -> bool {
+    fn would_accept_as_target(&mut self, spec: &Spec) -> bool {
         let proposal = TargetProposal {
             spec,
             waived: WaivedChecks { held_revision: false, ..WaivedChecks::ALL },
@@ -365,7 +373,7 @@ impl Sim {
         let state = Arc::clone(self.newest_state());
         let Some(target) = &state.target else { return };
         let Some(last_good) = state.last_good_spec() else { return };
-        if self.passes_target_check(last_good) {
+        if self.would_accept_as_target(last_good) {
             let from = target.revision.clone();
             let by = "ann".into();
             let reason = "a test".into();
@@ -375,7 +383,7 @@ impl Sim {
 
     /// Resets the spec to the current target if the log would refuse its renames. A rename can be valid after the
     /// previous commit but invalid against the current target, if that previous commit never reached the cluster.
-    pub fn drop_refused_commits(&mut self) {
+    pub fn reset_spec_if_renames_refused(&mut self) {
         let state = Arc::clone(self.newest_state());
         if let Some(spec) = state.spec()
             && self.manifests.is_some()
@@ -386,21 +394,24 @@ impl Sim {
     }
 
     /// Checks that the standalone service is stopped with the configuration that it was started with.
-    pub fn check_stop_files(&mut self, host: usize, request: &AgentRequest) {
+    pub fn check_config_unchanged_at_stop(&mut self, host: usize, request: &AgentRequest) {
         let resource = &request.instance.resource;
-        if *resource_service_id(resource, &request.definition.resource) != *STANDALONE_ID {
+        if *resource_service_id(resource, &request.definition.resource) != *STANDALONE_SERVICE_ID {
             return;
         }
         let machine = &mut self.hosts[host];
-        let on_disk = machine.disk.memory.read_by_prefix(STANDALONE_CONF);
-        let is_running = machine.services.get(STANDALONE_ID).is_some_and(|service| !service.is_outside_control());
+        let on_disk = machine.disk.memory.read_files_with_prefix(STANDALONE_SERVICE_CONFIG_PATH);
+        let is_running =
+            machine.services.get(STANDALONE_SERVICE_ID).is_some_and(|service| !service.is_outside_cluster_control());
         match request.kind {
-            ActionKind::Start if !is_running => _ = machine.disk.last_read_config.insert(resource.clone(), on_disk),
+            ActionKind::Start if !is_running => {
+                _ = machine.disk.config_last_read_by_service.insert(resource.clone(), on_disk)
+            }
             ActionKind::Stop
                 if is_running
                     && machine
                         .disk
-                        .last_read_config
+                        .config_last_read_by_service
                         .get(resource)
                         .is_some_and(|read_at_start| *read_at_start != on_disk) =>
             {
@@ -414,7 +425,7 @@ impl Sim {
     }
 
     /// The service id of a resource, looked up by the name that the resource had in the first commit.
-    pub fn original_service_id(&self, name: &ResourceId) -> Option<crate::world::agents::ServiceId> {
+    pub fn service_id_by_original_name(&self, name: &ResourceId) -> Option<crate::world::agents::ServiceId> {
         let first_spec = SimManifests::new(&self.spec).spec();
         first_spec.resources.get(name).map(|resource| resource_service_id(name, resource))
     }

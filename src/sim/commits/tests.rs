@@ -1,7 +1,7 @@
 //! Stories about replicas, renames and rollbacks, and that a commit does what its plan says.
 
 use super::*;
-use crate::world::agents::Behavior;
+use crate::world::agents::SimulatedBehavior;
 use hafen_plan::{PredictedKind, predict};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, State};
@@ -15,7 +15,7 @@ fn converged_sim(variant: u64) -> Sim {
     let mut sim = Sim::new(&Schedule {
         seed: 1,
         cluster_id: variant,
-        has_early_faults: false,
+        has_faults_during_startup: false,
         spec,
         feature_levels: levels,
         faults: Vec::new(),
@@ -45,7 +45,7 @@ fn is_in_sync(sim: &Sim, node: &str) -> bool {
 }
 
 fn primary_host(sim: &Sim) -> Option<usize> {
-    sim.hosts.iter().position(|host| host.services.get(DATABASE_ID).is_some_and(|service| service.promoted))
+    sim.hosts.iter().position(|host| host.services.get(DATABASE_SERVICE_ID).is_some_and(|service| service.promoted))
 }
 
 fn power_off_for_good(sim: &mut Sim, host: usize) {
@@ -80,8 +80,8 @@ fn a_replica_that_lags_or_hangs_is_promoted_only_when_an_operator_accepts_the_lo
         sim.hosts[0].stays_off = false;
         sim.power_on(0);
         run_for(&mut sim, 20_000);
-        assert!(!sim.hosts[0].services.contains_key(DATABASE_ID), "the previous primary keeps its data");
-        sim.allow_rejoins();
+        assert!(!sim.hosts[0].services.contains_key(DATABASE_SERVICE_ID), "the previous primary keeps its data");
+        sim.operator_allows_replica_rejoins();
         run_until_condition(&mut sim, |sim| is_in_sync(sim, "n1"));
     }
 }
@@ -92,8 +92,10 @@ fn failed_sync_check_caused_by_the_primary_dying_does_not_block_failover() {
         let mut sim = converged_sim(WITHOUT_ROLLBACK);
         run_for(&mut sim, delay);
         // Only the service dies, nobody watches its process, and it cannot start again.
-        sim.hosts[0].permanent_action_faults.insert((DATABASE_ID.into(), ActionKind::Start), Behavior::Fails);
-        sim.hosts[0].services.remove(DATABASE_ID);
+        sim.hosts[0]
+            .permanent_action_faults
+            .insert((DATABASE_SERVICE_ID.into(), ActionKind::Start), SimulatedBehavior::Fails);
+        sim.hosts[0].services.remove(DATABASE_SERVICE_ID);
         run_until_condition(&mut sim, |sim| primary_host(sim) == Some(1));
     }
 }
@@ -106,7 +108,7 @@ fn after_recover_only_a_primary_that_never_left_is_promoted() {
         run_for(&mut sim, 30_000);
         assert_eq!(sim.newest_state().generation, 1);
         assert_eq!(
-            sim.newest_state().serving_primary(&"pg".into()).map(|(key, _)| sim.host_index(&key.node)),
+            sim.newest_state().healthy_primary(&"pg".into()).map(|(key, _)| sim.host_index(&key.node)),
             promoted
         );
     }
@@ -116,9 +118,9 @@ fn after_recover_only_a_primary_that_never_left_is_promoted() {
 fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
     set_override(&mut sim, "shop", OverrideKind::Maintenance);
-    let from = sim.hosts.iter().position(|host| host.services.contains_key(GROUP_MEMBER_IDS[0])).unwrap();
+    let from = sim.hosts.iter().position(|host| host.services.contains_key(GROUP_MEMBER_SERVICE_IDS[0])).unwrap();
     let (to, starts) = ((from + 1) % 3, sim.stats.starts);
-    for service_id in GROUP_MEMBER_IDS {
+    for service_id in GROUP_MEMBER_SERVICE_IDS {
         let service = sim.hosts[from].services.remove(service_id).unwrap();
         sim.hosts[to].services.insert(service_id.into(), service);
     }
@@ -130,7 +132,7 @@ fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() 
     assert!(sim.clear_overrides(|_, _| true));
     run_for(&mut sim, 10_000);
     run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none());
-    for service_id in GROUP_MEMBER_IDS {
+    for service_id in GROUP_MEMBER_SERVICE_IDS {
         assert_eq!(sim.hosts.iter().filter(|host| host.services.contains_key(service_id)).count(), 1);
     }
 }

@@ -8,7 +8,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::PowerCut { host, duration_ms } => {
-                write!(f, "{} loses its power{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "{} loses its power{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::PrimaryPowerCut { duration_ms } => write!(f, "the primary loses its power for {duration_ms} ms"),
             Self::AllPowerCut { duration_ms } => {
@@ -19,13 +19,13 @@ impl fmt::Display for Fault {
             }
             Self::DaemonRestart { host } => write!(f, "the daemon of {} is restarted", HostName(*host)),
             Self::MachinePaused { host, duration_ms } => {
-                write!(f, "{} stands still{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "{} stands still{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::DaemonStalled { host, duration_ms } => {
-                write!(f, "the daemon of {} stands still{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "the daemon of {} stands still{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::Isolated { host, duration_ms } => {
-                write!(f, "{} loses its network{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "{} loses its network{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::LinkCut { host, other, both_directions: true, duration_ms } => {
                 write!(
@@ -33,7 +33,7 @@ impl fmt::Display for Fault {
                     "the link between {} and {} is cut{}",
                     HostName(*host),
                     HostName(*other),
-                    DurationSuffix(*duration_ms)
+                    FaultDurationSuffix(*duration_ms)
                 )
             }
             Self::LinkCut { host, other, both_directions: false, duration_ms } => {
@@ -42,30 +42,35 @@ impl fmt::Display for Fault {
                     "nothing comes through from {} to {}{}",
                     HostName(*host),
                     HostName(*other),
-                    DurationSuffix(*duration_ms)
+                    FaultDurationSuffix(*duration_ms)
                 )
             }
-            Self::Partition { side_mask, duration_ms } => {
-                write!(f, "the network splits{} (sides {:b})", DurationSuffix(*duration_ms), side_mask & 0x1FF)
+            Self::Partition { first_side_host_mask, duration_ms } => {
+                write!(
+                    f,
+                    "the network splits{} (sides {:b})",
+                    FaultDurationSuffix(*duration_ms),
+                    first_side_host_mask & 0x1FF
+                )
             }
             Self::InboundBlocked { host, duration_ms } => {
-                write!(f, "{} receives nothing{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "{} receives nothing{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::PacketLoss { percent, duration_ms } => {
-                write!(f, "{percent} % of all messages are lost{}", DurationSuffix(*duration_ms))
+                write!(f, "{percent} % of all messages are lost{}", FaultDurationSuffix(*duration_ms))
             }
             Self::SlowLinks { host, extra_delay_ms, duration_ms } => {
                 write!(
                     f,
                     "the links of {} are {extra_delay_ms} ms slower{}",
                     HostName(*host),
-                    DurationSuffix(*duration_ms)
+                    FaultDurationSuffix(*duration_ms)
                 )
             }
             Self::LeaderStepsDown => write!(f, "the leader steps down"),
             Self::LostReplies { count } => write!(f, "the next {count} answers of the log are lost"),
             Self::DiskStalls { host, duration_ms } => {
-                write!(f, "the disk of {} stalls{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "the disk of {} stalls{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::OldDisk { host, entries, duration_ms } => {
                 write!(
@@ -82,15 +87,15 @@ impl fmt::Display for Fault {
                 write!(f, "the next {kind} of {resource} on {} will {behavior}", HostName(*host))
             }
             Self::TcpBlocked { host, duration_ms } => {
-                write!(f, "the TCP port of {} is closed{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "the TCP port of {} is closed{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::AgentsUnavailable { host_mask, duration_ms } => {
                 let host_names: Vec<_> =
                     (0..9).filter(|host| (host_mask >> host) & 1 == 1).map(|host| HostName(host).to_string()).collect();
-                write!(f, "no agent can be run on {}{}", host_names.join(", "), DurationSuffix(*duration_ms))
+                write!(f, "no agent can be run on {}{}", host_names.join(", "), FaultDurationSuffix(*duration_ms))
             }
             Self::DeviceMisbehaves { host, behavior, duration_ms } => {
-                write!(f, "the devices of {} {behavior}{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "the devices of {} {behavior}{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::StartedByHand { host, resource } => {
                 write!(f, "somebody starts {resource} on {} by hand", HostName(*host))
@@ -106,11 +111,11 @@ impl fmt::Display for Fault {
                     f,
                     "{} is made to go on alone; the others are gone{}",
                     HostName(*host),
-                    DurationSuffix(*duration_ms)
+                    FaultDurationSuffix(*duration_ms)
                 )
             }
             Self::BecomesLearner { host, duration_ms } => {
-                write!(f, "{} does not vote{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "{} does not vote{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::ParameterChangePushed { resource } => write!(f, "git changes a parameter of {resource}"),
             Self::ResourceRemovalPushed { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
@@ -118,17 +123,17 @@ impl fmt::Display for Fault {
             Self::HigherCloneMaxPushed => write!(f, "git allows one more copy of each clone"),
             Self::CloneConversionPushed { duration_ms } => write!(f, "git makes a clone of web, for {duration_ms} ms"),
             Self::Override { scope, kind, duration_ms } => {
-                write!(f, "{}{}", DisplayOverride(scope, kind), DurationSuffix(*duration_ms))
+                write!(f, "{}{}", DisplayOverride(scope, kind), FaultDurationSuffix(*duration_ms))
             }
             Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
             Self::Commit(changes) => write!(f, "a commit has the changes {changes:?}"),
             Self::Revert => write!(f, "a commit undoes the last one"),
             Self::Rollback => write!(f, "an operator rolls back"),
             Self::ReplicasLag { duration_ms, hangs: false } => {
-                write!(f, "the replicas lag{}", DurationSuffix(*duration_ms))
+                write!(f, "the replicas lag{}", FaultDurationSuffix(*duration_ms))
             }
             Self::ReplicasLag { duration_ms, hangs: true } => {
-                write!(f, "the replicas hang{}", DurationSuffix(*duration_ms))
+                write!(f, "the replicas hang{}", FaultDurationSuffix(*duration_ms))
             }
             Self::AcceptLoss => write!(f, "an operator accepts the loss of writes"),
             Self::BrokenAgent { resource, all_actions, duration_ms } => {
@@ -136,11 +141,11 @@ impl fmt::Display for Fault {
                     f,
                     "every {} of {resource} fails{}",
                     if *all_actions { "action" } else { "start" },
-                    DurationSuffix(*duration_ms)
+                    FaultDurationSuffix(*duration_ms)
                 )
             }
             Self::PowerCutWithDevices { host, duration_ms } => {
-                write!(f, "{} and its devices lose their power{}", HostName(*host), DurationSuffix(*duration_ms))
+                write!(f, "{} and its devices lose their power{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
             Self::TemplateChange(text) => write!(f, "the templates say `{text}`"),
             Self::DiskFull { host, duration_ms } => {
@@ -192,9 +197,9 @@ impl fmt::Display for HostName {
 }
 
 /// Formats the duration of a fault as " for N ms", or as an empty string if the fault never ends.
-struct DurationSuffix(u64);
+struct FaultDurationSuffix(u64);
 
-impl fmt::Display for DurationSuffix {
+impl fmt::Display for FaultDurationSuffix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 >= FOREVER_MS {
             return Ok(());

@@ -7,13 +7,13 @@ use super::commits::ManifestChange;
 use super::guests::GuestFault;
 use super::schedule::shorten_timeouts;
 use super::world::{Sim, SimEvent};
-use crate::world::agents::{Behavior, RunningService, ServiceId, resource_service_id};
+use crate::world::agents::{RunningService, ServiceId, SimulatedBehavior, resource_service_id};
 use hafen_model::*;
 use hafen_reconcile::NodeEvent;
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::query::definition_of;
-use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, OverrideScope, SECTIONS_LEVEL};
-use recovery::RecoveryStep;
+use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use recovery::FaultRecoveryStep;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -102,9 +102,9 @@ pub enum Fault {
         both_directions: bool,
         duration_ms: u64,
     },
-    /// The hosts whose bit is set in `side_mask` and the other hosts cannot reach each other.
+    /// The hosts whose bit is set in `first_side_host_mask` and the other hosts cannot reach each other.
     Partition {
-        side_mask: u64,
+        first_side_host_mask: u64,
         duration_ms: u64,
     },
     /// The host sends messages but receives none.
@@ -147,7 +147,7 @@ pub enum Fault {
         host: usize,
         resource: ResourceId,
         kind: ActionKind,
-        behavior: Behavior,
+        behavior: SimulatedBehavior,
     },
     /// The host's TCP port is blocked in both directions. Raft requests fail, but heartbeats still pass.
     TcpBlocked {
@@ -162,7 +162,7 @@ pub enum Fault {
     },
     DeviceMisbehaves {
         host: usize,
-        behavior: Behavior,
+        behavior: SimulatedBehavior,
         duration_ms: u64,
     },
     StartedByHand {
@@ -238,7 +238,9 @@ pub const FOREVER_MS: u64 = 100_000_000;
 impl Fault {
     /// If this fault makes the fencing devices of a host report a false power state, returns that host.
     pub fn host_with_lying_devices(&self) -> Option<usize> {
-        let Self::DeviceMisbehaves { host, behavior: Behavior::ReportsFalsely, .. } = self else { return None };
+        let Self::DeviceMisbehaves { host, behavior: SimulatedBehavior::ReportsFalsely, .. } = self else {
+            return None;
+        };
         Some(*host)
     }
 
@@ -298,7 +300,7 @@ impl Fault {
 }
 
 /// The group of a resource, or the resource itself if it has none. Only whole groups can be moved.
-fn group_or_self(spec: &Spec, resource: &ResourceId) -> ResourceId {
+fn enclosing_group_or_resource(spec: &Spec, resource: &ResourceId) -> ResourceId {
     let group = spec.groups.iter().find(|(_, group)| group.members.contains(resource));
     group.map_or_else(|| resource.clone(), |(name, _)| name.clone())
 }
@@ -311,7 +313,7 @@ impl Sim {
         match fault {
             Fault::PowerCut { host, duration_ms } => self.cut_power(host, duration_ms),
             Fault::PrimaryPowerCut { duration_ms } => {
-                for host in self.last_writers() {
+                for host in self.last_primary_hosts() {
                     self.cut_power(host, duration_ms);
                 }
             }
@@ -319,13 +321,13 @@ impl Sim {
             Fault::Revert => self.revert_last_commit(),
             Fault::Rollback => self.roll_back(),
             Fault::ReplicasLag { duration_ms, hangs } => self.lag_replicas(duration_ms, hangs),
-            Fault::AcceptLoss => self.accept_losses(),
+            Fault::AcceptLoss => self.operator_accepts_write_loss(),
             Fault::BrokenAgent { resource, all_actions, duration_ms } => {
                 self.break_agent_everywhere(&resource, all_actions, duration_ms)
             }
             Fault::PowerCutWithDevices { host, duration_ms } => {
-                self.hosts[host].device_behavior = Behavior::Fails;
-                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixDevices(host)));
+                self.hosts[host].device_behavior = SimulatedBehavior::Fails;
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::FixDevices(host)));
                 self.cut_power(host, duration_ms);
             }
             Fault::AllPowerCut { duration_ms } => {
@@ -342,26 +344,30 @@ impl Sim {
                 }
             }
             Fault::DaemonRestart { host } => self.send_to_daemon(host, NodeEvent::Restart),
-            Fault::MachinePaused { host, duration_ms } => self.hosts[host].paused_until = self.now + duration_ms,
-            Fault::DaemonStalled { host, duration_ms } => self.hosts[host].stalled_until = self.now + duration_ms,
+            Fault::MachinePaused { host, duration_ms } => {
+                self.hosts[host].machine_paused_until = self.now + duration_ms
+            }
+            Fault::DaemonStalled { host, duration_ms } => {
+                self.hosts[host].daemon_stalled_until = self.now + duration_ms
+            }
             Fault::Isolated { host, duration_ms } => self.cut_links_where(duration_ms, |a, b| a == host || b == host),
             Fault::LinkCut { host, other, both_directions, duration_ms } => {
                 self.cut_links_where(duration_ms, |a, b| {
                     (a, b) == (host, other) || (both_directions && (b, a) == (host, other))
                 });
             }
-            Fault::Partition { side_mask, duration_ms } => {
-                self.cut_links_where(duration_ms, |a, b| (side_mask >> a) & 1 != (side_mask >> b) & 1)
-            }
+            Fault::Partition { first_side_host_mask, duration_ms } => self.cut_links_where(duration_ms, |a, b| {
+                (first_side_host_mask >> a) & 1 != (first_side_host_mask >> b) & 1
+            }),
             Fault::InboundBlocked { host, duration_ms } => self.cut_links_where(duration_ms, |_, b| b == host),
             Fault::PacketLoss { percent, duration_ms } => {
                 let pairs = self.host_pairs();
                 self.lossy_links = pairs.map(|pair| (pair, percent)).collect();
-                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::EndPacketLoss));
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::EndPacketLoss));
             }
             Fault::SlowLinks { host, extra_delay_ms, duration_ms } => {
                 self.hosts[host].extra_delay_ms = extra_delay_ms;
-                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::EndSlowLinks(host)));
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::EndSlowLinks(host)));
             }
             Fault::LeaderStepsDown => self.drop_leader(),
             Fault::LostReplies { count } => self.proposal_replies_to_lose = count,
@@ -386,22 +392,22 @@ impl Sim {
             }
             Fault::AgentMisbehaves { host, resource, kind, behavior } => {
                 if let Some(service_id) = self.spec_service_id(&resource) {
-                    self.break_agent(host, service_id, kind, behavior);
+                    self.inject_next_action_fault(host, service_id, kind, behavior);
                 }
             }
             Fault::TcpBlocked { host, duration_ms } => {
                 let pairs: Vec<_> = self.host_pairs().filter(|(a, b)| *a == host || *b == host).collect();
                 self.tcp_cut_links.extend(pairs.iter().copied());
-                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreTcp(pairs)));
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreTcp(pairs)));
             }
             Fault::AgentsUnavailable { host_mask, duration_ms } => {
                 for (_, host) in self.hosts.iter_mut().enumerate().filter(|(index, _)| (host_mask >> index) & 1 == 1) {
-                    host.exec_fails_until = host.exec_fails_until.max(self.now + duration_ms);
+                    host.agent_exec_fails_until = host.agent_exec_fails_until.max(self.now + duration_ms);
                 }
             }
             Fault::DeviceMisbehaves { host, behavior, duration_ms } => {
                 self.hosts[host].device_behavior = behavior;
-                self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixDevices(host)));
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::FixDevices(host)));
             }
             Fault::StartedByHand { host, resource } => self.start_by_hand(host, &resource),
             Fault::MovedByHand { host, resource } => self.move_by_hand(&resource, host),
@@ -409,7 +415,7 @@ impl Sim {
             Fault::Recover { host, duration_ms } => self.recover_on_one_node(host, duration_ms),
             Fault::BecomesLearner { host, duration_ms } => {
                 if self.hosts[host].is_voter && self.set_voter_status(host, false) {
-                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreVote(host)));
+                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreVote(host)));
                 }
             }
             Fault::ParameterChangePushed { resource } => {
@@ -420,52 +426,57 @@ impl Sim {
                 self.push();
             }
             Fault::ResourceRemovalPushed { duration_ms } => {
-                if let Some(removed_resource) = self.remove_web() {
+                if let Some(removed_resource) = self.remove_web_resource() {
                     self.enqueue(
                         duration_ms,
-                        SimEvent::ApplyRecovery(RecoveryStep::AddResource("web".into(), Box::new(removed_resource))),
+                        SimEvent::ApplyRecovery(FaultRecoveryStep::AddResource(
+                            "web".into(),
+                            Box::new(removed_resource),
+                        )),
                     );
                     self.push();
                 }
             }
             Fault::ResourceRenamePushed => {
-                if let Some(removed_resource) = self.remove_web() {
+                if let Some(removed_resource) = self.remove_web_resource() {
                     self.spec.resources.insert("site".into(), removed_resource);
                     self.push();
                 }
             }
-            // Skip this fault while the cluster's feature level is below `SECTIONS_LEVEL`. Such older versions keep the
-            // replica limit from the time of each claim, so the additional replica would never start.
-            Fault::HigherCloneMaxPushed if self.newest_state().feature_level < SECTIONS_LEVEL => {}
+            // Skip this fault while the cluster's feature level is below `STORAGE_FORMAT_3_FEATURE_LEVEL`. Such older
+            // versions keep the replica limit from the time of each claim, so the additional replica would never start.
+            Fault::HigherCloneMaxPushed if self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL => {}
             Fault::HigherCloneMaxPushed => {
                 for max in self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()) {
                     *max += 1;
                 }
                 self.push();
             }
-            Fault::CloneConversionPushed { duration_ms } => self.push_clone_of_web(duration_ms),
+            Fault::CloneConversionPushed { duration_ms } => self.push_web_resource_as_clone(duration_ms),
             Fault::Override { scope, kind, duration_ms } => {
                 let scope = match scope {
-                    OverrideScope::Resource(name) => OverrideScope::Resource(group_or_self(&self.spec, &name)),
+                    OverrideScope::Resource(name) => {
+                        OverrideScope::Resource(enclosing_group_or_resource(&self.spec, &name))
+                    }
                     OverrideScope::Cluster | OverrideScope::Node(_) => scope,
                 };
                 if self.set_override(scope.clone(), kind.clone()) {
-                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::ClearOverride(scope, kind)));
+                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::ClearOverride(scope, kind)));
                 }
             }
             Fault::Guest(fault) => self.apply_guest_fault(fault),
             Fault::TemplateChange(text) => {
-                super::files::set_template_text(&mut self.spec, &text);
+                super::files::set_shared_template_text(&mut self.spec, &text);
                 self.push();
             }
             Fault::DiskFull { host, duration_ms } => self.hosts[host].disk.full_until = self.now + duration_ms,
             Fault::CrashWhileWriting { host, steps, cuts_power } => {
                 let disk = &mut self.hosts[host].disk;
-                disk.memory.steps_left = Some(steps);
+                disk.memory.steps_until_crash = Some(steps);
                 disk.cuts_power = cuts_power;
             }
             Fault::Move { resource, host } => {
-                let name = group_or_self(&self.spec, &resource);
+                let name = enclosing_group_or_resource(&self.spec, &resource);
                 let to = self.hosts[host].name.clone();
                 _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to });
             }
@@ -480,7 +491,7 @@ impl Sim {
     }
 
     /// Pushes a commit that turns `web` into a clone, and reverts it after a while.
-    fn push_clone_of_web(&mut self, duration_ms: u64) {
+    fn push_web_resource_as_clone(&mut self, duration_ms: u64) {
         if !self.spec.resources.contains_key("web") || self.spec.clones.contains_key("webs") {
             return;
         }
@@ -488,13 +499,13 @@ impl Sim {
         let clone = CloneSpec { resource: "web".into(), promotable: None, notify: false, ..template };
         self.spec.clones.insert("webs".into(), clone);
         self.push();
-        self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RemoveClone));
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RemoveClone));
     }
 
     /// An operator runs `hafen fence`.
     fn request_fencing(&mut self, host: usize) {
         let node = self.hosts[host].name.clone();
-        if self.newest_state().feature_level < SECTIONS_LEVEL {
+        if self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             _ = self.set_override(OverrideScope::Node(node), OverrideKind::Fence);
             return;
         }
@@ -509,18 +520,18 @@ impl Sim {
     }
 
     fn break_agent_everywhere(&mut self, resource: &ResourceId, all_actions: bool, duration_ms: u64) {
-        let Some(service_id) = self.original_service_id(resource) else { return };
+        let Some(service_id) = self.service_id_by_original_name(resource) else { return };
         let all_kinds = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
         for host in &mut self.hosts {
             for kind in if all_actions { &all_kinds[..] } else { &all_kinds[..1] } {
-                host.permanent_action_faults.insert((service_id.clone(), *kind), Behavior::Fails);
+                host.permanent_action_faults.insert((service_id.clone(), *kind), SimulatedBehavior::Fails);
             }
         }
-        self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixAgent(service_id)));
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::FixAgent(service_id)));
     }
 
     fn send_to_daemon(&mut self, host: usize, event: NodeEvent) {
-        if self.is_awake(host) {
+        if self.is_daemon_responsive(host) {
             self.step_daemon(host, [event]);
         }
     }
@@ -535,7 +546,7 @@ impl Sim {
         for pair in &pairs {
             *self.cut_links.entry(*pair).or_default() += 1;
         }
-        self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreLinks(pairs)));
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreLinks(pairs)));
     }
 
     pub(super) fn cut_power(&mut self, host: usize, duration_ms: u64) {
@@ -560,7 +571,7 @@ impl Sim {
             let service = RunningService {
                 promoted: false,
                 definition,
-                is_exempt: false,
+                is_ignored_by_checkers: false,
                 started_by_hand_at: Some(self.now),
                 moved_by_hand_at: None,
             };
@@ -581,16 +592,20 @@ impl Sim {
         let is_claimed_at_source = state.claims_of(resource).all(|(key, claim)| {
             key.node == self.hosts[from].name && claim.is_running() && key.instance.number.is_none()
         });
-        if !can_move || !is_claimed_at_source || state.feature_level < SECTIONS_LEVEL || !self.can_reach(from, to) {
+        if !can_move
+            || !is_claimed_at_source
+            || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || !self.can_reach(from, to)
+        {
             return;
         }
         if let Some(service) = self.hosts[from].services.remove(&service_id) {
-            let moved_at = Some(self.now.max(self.hosts[from].exec_fails_until));
+            let moved_at = Some(self.now.max(self.hosts[from].agent_exec_fails_until));
             self.hosts[to]
                 .services
                 .insert(service_id.clone(), RunningService { moved_by_hand_at: moved_at, ..service });
             self.checker.record_migration(from, to, &service_id);
-            self.checker.record_death(from, &service_id);
+            self.checker.record_service_death(from, &service_id);
         }
     }
 
@@ -607,7 +622,7 @@ impl Sim {
             && !machine.running_actions.values().any(|action| action.service_id() == *service_id)
     }
 
-    fn remove_web(&mut self) -> Option<Resource> {
+    fn remove_web_resource(&mut self) -> Option<Resource> {
         let removed_resource = self.spec.resources.remove("web")?;
         self.spec.orders.remove("db-web");
         self.spec.colocations.remove("web-with-db");
@@ -646,7 +661,7 @@ impl Sim {
             shorten_timeouts(resource);
         }
         super::files::refresh_file_sets(&mut self.spec);
-        self.drop_refused_commits();
+        self.reset_spec_if_renames_refused();
         let (digest, chunks) = spec_to_chunks(&self.spec);
         self.pushed_digest = Some(digest);
         let total = chunks.len() as u32;
@@ -655,15 +670,17 @@ impl Sim {
         for (number, bytes) in (0..).zip(chunks) {
             commands.push(Command::SpecChunk { digest, number, total, bytes });
         }
-        let revision = Revision::new(format!("{:010x}{:030x}", self.last_serial, 0));
+        let revision = Revision::new(format!("{:010x}{:030x}", self.last_unique_id, 0));
         commands.extend(self.promotion_score_commands());
         let is_already_target = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
         // Do not push if this spec is already the target, or if the cluster has rolled it back.
-        if is_already_target || self.newest_state().rollout.matching_held_revision(&self.spec).is_some() {
+        if is_already_target || self.newest_state().rollout.matching_rolled_back_revision(&self.spec).is_some() {
             return;
         }
         commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
-        if self.spec.files.is_empty() || self.newest_state().feature_level >= hafen_state::SECTIONS_LEVEL {
+        if self.spec.files.is_empty()
+            || self.newest_state().feature_level >= hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL
+        {
             _ = self.submit_as_operator(commands);
         }
         // The push is lost if the leader fails, or another push may replace it. So check again later, and push again if

@@ -1,6 +1,6 @@
 //! Undoes faults after a while, and ends all faults before the final checks.
 
-use crate::world::agents::{Behavior, ServiceId};
+use crate::world::agents::{ServiceId, SimulatedBehavior};
 use crate::world::excluded_hosts::MachineSnapshot;
 use crate::world::{Sim, SimEvent};
 use hafen_model::*;
@@ -8,11 +8,11 @@ use hafen_state::{Command, OverrideKind, OverrideScope};
 
 /// In one of this many runs, a machine is lost permanently when the faults end. The other nodes must continue without
 /// it.
-const PERMANENT_LOSS_ONE_IN: u64 = 4;
+const PERMANENT_HOST_LOSS_ONE_IN: u64 = 4;
 
 /// A delayed step that undoes or completes an earlier fault.
 #[derive(Debug, Clone)]
-pub enum RecoveryStep {
+pub enum FaultRecoveryStep {
     RestoreLinks(Vec<(usize, usize)>),
     RestoreTcp(Vec<(usize, usize)>),
     EndPacketLoss,
@@ -37,9 +37,9 @@ pub enum RecoveryStep {
 }
 
 impl Sim {
-    pub fn apply_recovery(&mut self, step: RecoveryStep) {
+    pub fn apply_recovery(&mut self, step: FaultRecoveryStep) {
         match step {
-            RecoveryStep::RestoreLinks(pairs) => {
+            FaultRecoveryStep::RestoreLinks(pairs) => {
                 for pair in &pairs {
                     if let Some(fault_count) = self.cut_links.get_mut(pair) {
                         *fault_count -= 1;
@@ -47,27 +47,27 @@ impl Sim {
                 }
                 self.cut_links.retain(|_, fault_count| *fault_count > 0);
             }
-            RecoveryStep::RestoreTcp(pairs) => self.tcp_cut_links.retain(|pair| !pairs.contains(pair)),
-            RecoveryStep::EndPacketLoss => self.lossy_links.clear(),
-            RecoveryStep::EndSlowLinks(host) => self.hosts[host].extra_delay_ms = 0,
-            RecoveryStep::FixDevices(host) => self.hosts[host].device_behavior = Behavior::Works,
-            RecoveryStep::FixAgent(service_id) => {
+            FaultRecoveryStep::RestoreTcp(pairs) => self.tcp_cut_links.retain(|pair| !pairs.contains(pair)),
+            FaultRecoveryStep::EndPacketLoss => self.lossy_links.clear(),
+            FaultRecoveryStep::EndSlowLinks(host) => self.hosts[host].extra_delay_ms = 0,
+            FaultRecoveryStep::FixDevices(host) => self.hosts[host].device_behavior = SimulatedBehavior::Works,
+            FaultRecoveryStep::FixAgent(service_id) => {
                 for host in &mut self.hosts {
                     host.permanent_action_faults.retain(|(broken_id, _), _| *broken_id != service_id);
                 }
             }
-            RecoveryStep::ClearOverride(scope, kind) => {
+            FaultRecoveryStep::ClearOverride(scope, kind) => {
                 if !self.clear_overrides(|other_scope, other_kind| *other_scope == scope && *other_kind == kind) {
-                    self.enqueue(1_000, SimEvent::ApplyRecovery(RecoveryStep::ClearOverride(scope, kind)));
+                    self.enqueue(1_000, SimEvent::ApplyRecovery(FaultRecoveryStep::ClearOverride(scope, kind)));
                 }
             }
-            RecoveryStep::ClearAllOverrides => {
+            FaultRecoveryStep::ClearAllOverrides => {
                 // Moves are not undone.
                 _ = self.clear_overrides(|_, kind| {
                     !matches!(kind, OverrideKind::Move { .. } | OverrideKind::Fence | OverrideKind::Shutdown)
                 });
             }
-            RecoveryStep::AddResource(name, resource) => {
+            FaultRecoveryStep::AddResource(name, resource) => {
                 self.trace_fault(|| format!("git has {name} again"));
                 self.spec.resources.insert(name, *resource);
                 let mut builder = crate::build::SimSpecBuilder { spec: self.spec.clone() };
@@ -75,33 +75,33 @@ impl Sim {
                 self.spec = builder.spec;
                 self.push();
             }
-            RecoveryStep::RemoveClone => {
+            FaultRecoveryStep::RemoveClone => {
                 if self.spec.clones.remove("webs").is_some() {
                     self.trace_fault(|| "git has one web again".to_owned());
                     self.push();
                 }
             }
-            RecoveryStep::RestoreSnapshot(host, snapshot) => self.restore_machine(host, snapshot),
-            RecoveryStep::ConfirmOthersOff(host, generation) => self.confirm_others_off(host, generation),
-            RecoveryStep::RestoreVote(host) => {
+            FaultRecoveryStep::RestoreSnapshot(host, snapshot) => self.restore_machine(host, snapshot),
+            FaultRecoveryStep::ConfirmOthersOff(host, generation) => self.confirm_others_off(host, generation),
+            FaultRecoveryStep::RestoreVote(host) => {
                 if self.hosts[host].exclusion.is_none() && !self.set_voter_status(host, true) {
-                    self.enqueue(500, SimEvent::ApplyRecovery(RecoveryStep::RestoreVote(host)));
+                    self.enqueue(500, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreVote(host)));
                 }
             }
-            RecoveryStep::Cleanup => {
+            FaultRecoveryStep::Cleanup => {
                 if self.are_faults_over() {
-                    self.restart_stranded_hosts();
+                    self.restart_hosts_left_fenced();
                 }
                 self.clear_failures();
-                self.allow_rejoins();
-                self.accept_losses();
+                self.operator_allows_replica_rejoins();
+                self.operator_accepts_write_loss();
             }
         }
     }
 
     /// Simulates an operator who switches on the hosts that fencing has left off, for example because the node that
     /// should switch them on is gone. The operator also reboots a running host that a device wrongly reported as off.
-    fn restart_stranded_hosts(&mut self) {
+    fn restart_hosts_left_fenced(&mut self) {
         for host in 0..self.hosts.len() {
             let machine = &self.hosts[host];
             if machine.stays_off {
@@ -119,24 +119,24 @@ impl Sim {
     }
 
     /// A machine loses its power for good. The cluster must prove it off, and run its services on other nodes.
-    fn maybe_lose_host(&mut self) {
-        if self.hosts.len() < 3 || !self.rng.one_in(PERMANENT_LOSS_ONE_IN) {
+    fn maybe_lose_host_permanently(&mut self) {
+        if self.hosts.len() < 3 || !self.rng.one_in(PERMANENT_HOST_LOSS_ONE_IN) {
             return;
         }
         let host = self.rng.index_below(self.hosts.len());
-        if self.is_dispensable(host) && !self.has_disk_replica(host) {
+        if self.can_cluster_survive_loss_of(host) && !self.has_disk_replica(host) {
             self.trace_fault(|| format!("n{} is lost for good", host + 1));
-            self.lose_host(host);
+            self.power_off_permanently(host);
         }
     }
 
     /// Whether the cluster can continue without this host. The other voters with an intact log must form a majority,
     /// another node must be able to run resources, and the host must be fenceable.
-    pub(crate) fn is_dispensable(&self, host: usize) -> bool {
+    pub(crate) fn can_cluster_survive_loss_of(&self, host: usize) -> bool {
         let name = &self.hosts[host].name;
         let other_voters = self.voters().filter(|voter| *voter != host);
         let remaining_voters =
-            other_voters.filter(|voter| !self.log.has_old_disk[*voter] && !self.hosts[*voter].stays_off);
+            other_voters.filter(|voter| !self.log.has_rolled_back_disk[*voter] && !self.hosts[*voter].stays_off);
         self.is_majority(remaining_voters.count())
             && self.spec.nodes.iter().any(|(other, node)| other != name && node.role.runs_resources())
             && self.can_be_proven_off(host)
@@ -171,15 +171,15 @@ impl Sim {
         self.lossy_links.clear();
         self.proposal_replies_to_lose = 0;
         self.end_file_faults();
-        self.maybe_lose_host();
+        self.maybe_lose_host_permanently();
         for host in 0..self.hosts.len() {
             let machine = &mut self.hosts[host];
             machine.next_action_faults.clear();
-            machine.device_behavior = Behavior::Works;
+            machine.device_behavior = SimulatedBehavior::Works;
             machine.extra_delay_ms = 0;
-            machine.exec_fails_until = 0;
-            machine.paused_until = 0;
-            machine.stalled_until = 0;
+            machine.agent_exec_fails_until = 0;
+            machine.machine_paused_until = 0;
+            machine.daemon_stalled_until = 0;
             machine.disk_stalled_until = 0;
             let boot = machine.boot_count;
             if !machine.is_up && !machine.stays_off {
@@ -188,8 +188,8 @@ impl Sim {
             self.enqueue(3_000, SimEvent::DaemonStart { host, boot });
         }
         for delay in [6_000, 20_000, 45_000, 70_000, 95_000] {
-            self.enqueue(delay, SimEvent::ApplyRecovery(RecoveryStep::Cleanup));
-            self.enqueue(delay + 10, SimEvent::ApplyRecovery(RecoveryStep::ClearAllOverrides));
+            self.enqueue(delay, SimEvent::ApplyRecovery(FaultRecoveryStep::Cleanup));
+            self.enqueue(delay + 10, SimEvent::ApplyRecovery(FaultRecoveryStep::ClearAllOverrides));
             // An earlier push that was still in progress may have overwritten the newest spec as the target, so push
             // again.
             self.enqueue(delay + 20, SimEvent::PushPendingSpec);
@@ -210,10 +210,10 @@ mod tests {
         names.iter().for_each(|node| builder.watchdog(node));
         let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
         sim.run_until(10_000).unwrap();
-        assert!(sim.is_dispensable(1));
+        assert!(sim.can_cluster_survive_loss_of(1));
         let incarnation = sim.newest_state().nodes["n2"].incarnation.clone();
         let commands = vec![Command::Watchdog { node: "n2".into(), incarnation, report: None }];
         sim.enqueue(3_000, SimEvent::ProposalArrives { to: 0, commands, term: None, proposer: None });
-        assert!(!sim.is_dispensable(1));
+        assert!(!sim.can_cluster_survive_loss_of(1));
     }
 }

@@ -10,8 +10,8 @@ use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
 use crate::schedule::{PlannedFault, shorten_timeouts};
-use hafen_files::memory::{FAILS_CHECK_MARKER, FAILS_READER_MARKER};
-use hafen_files::{analyze_file_sets, template_facts};
+use hafen_files::memory::{MARKER_THAT_FAILS_CHECK, MARKER_THAT_FAILS_SERVICE};
+use hafen_files::{analyze_file_sets, template_nodes_and_services};
 use hafen_model::*;
 use hafen_state::State;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub fn file_set_ids() -> [FileSetId; 3] {
     [FileSetId::Resource("dir".into()), FileSetId::Resource("site".into()), FileSetId::Files("hosts".into())]
 }
 
-pub fn add_file_services(spec: Spec) -> Spec {
+pub fn add_services_with_config_files(spec: Spec) -> Spec {
     let mut builder = SimSpecBuilder { spec };
     for name in ["dir", "site"] {
         let resource = builder.resource(name);
@@ -45,13 +45,13 @@ pub fn add_file_services(spec: Spec) -> Spec {
     let promoted_location =
         Location { role: Some(Role::Promoted), strength: Strength::Preferred, weight: 10, ..any_node };
     builder.spec.locations.insert("dir-begins".into(), promoted_location);
-    set_template_text(&mut builder.spec, "first");
+    set_shared_template_text(&mut builder.spec, "first");
     builder.spec
 }
 
 /// Rebuilds the file sets of `spec` with a new text for the shared template. This changes one file in every file set.
-pub fn set_template_text(spec: &mut Spec, shared_text: &str) {
-    let mut file_sets = template_facts(spec, &BTreeMap::new());
+pub fn set_shared_template_text(spec: &mut Spec, shared_text: &str) {
+    let mut file_sets = template_nodes_and_services(spec, &BTreeMap::new());
     file_sets.templates = TEMPLATES
         .iter()
         .chain([&(SHARED_TEMPLATE, shared_text)])
@@ -91,7 +91,7 @@ fn file_source(template: &str) -> FileSource {
 /// Rebuilds the file sets after other parts of the spec have changed, such as its nodes or resources.
 pub fn refresh_file_sets(spec: &mut Spec) {
     if let Some(shared_text) = spec.files.templates.get(SHARED_TEMPLATE).cloned() {
-        set_template_text(spec, shared_text.trim_end());
+        set_shared_template_text(spec, shared_text.trim_end());
     }
 }
 
@@ -103,7 +103,7 @@ pub fn has_bad_template(spec: &Spec) -> bool {
     spec.files
         .templates
         .get(SHARED_TEMPLATE)
-        .is_some_and(|text| text.contains(FAILS_CHECK_MARKER) || text.contains(FAILS_READER_MARKER))
+        .is_some_and(|text| text.contains(MARKER_THAT_FAILS_CHECK) || text.contains(MARKER_THAT_FAILS_SERVICE))
 }
 
 /// The expected content of a file set on a node, computed independently of the template renderer. `None` if the file
@@ -112,7 +112,7 @@ pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeI
     if spec.files.sets.get(id).is_none_or(|set| !set.eligible_nodes.contains_key(node)) {
         return Some(String::new());
     }
-    let primary = state.serving_primary(&"dir".into()).map(|(key, _)| key.node.clone());
+    let primary = state.healthy_primary(&"dir".into()).map(|(key, _)| key.node.clone());
     let node_text = match id.name() {
         "dir" if primary.as_ref() == Some(node) => "primary",
         "dir" => "secondary",
@@ -129,8 +129,8 @@ pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut R
         let host = rng.index_below(host_count);
         let at = rng.range(from, to);
         let fault = match rng.range(0, 10) {
-            0 => Fault::TemplateChange(format!("{FAILS_CHECK_MARKER} {fault_number}")),
-            1 => Fault::TemplateChange(format!("{FAILS_READER_MARKER} {fault_number}")),
+            0 => Fault::TemplateChange(format!("{MARKER_THAT_FAILS_CHECK} {fault_number}")),
+            1 => Fault::TemplateChange(format!("{MARKER_THAT_FAILS_SERVICE} {fault_number}")),
             2 => Fault::TemplateChange("first".into()),
             3 => Fault::DiskFull { host, duration_ms: rng.range(500, 9_000) },
             4 => Fault::Move { resource: rng.pick(&["dir", "site"]).to_string().into(), host },

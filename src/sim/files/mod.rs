@@ -4,14 +4,14 @@ mod manifests;
 #[cfg(test)]
 mod tests;
 
-pub use manifests::{add_file_services, random_file_faults, refresh_file_sets, set_template_text};
+pub use manifests::{add_services_with_config_files, random_file_faults, refresh_file_sets, set_shared_template_text};
 
 use super::check::Invariant;
 use super::faults::Fault;
 use super::world::{Sim, SimEvent};
-use crate::world::agents::{Behavior, RunningAction, instance_service_id};
-use hafen_files::memory::{FAILS_CHECK_MARKER, FAILS_READER_MARKER, InMemoryFileHost};
-use hafen_files::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer, Job};
+use crate::world::agents::{RunningAction, SimulatedBehavior, instance_service_id};
+use hafen_files::memory::{InMemoryFileHost, MARKER_THAT_FAILS_CHECK, MARKER_THAT_FAILS_SERVICE};
+use hafen_files::{FAILED_WITH_NEW_FILES_MESSAGE, Installer, Job, LoadedFilesDigest};
 use hafen_model::{ActionKind, AgentRequest, FileSetId, FileStatus, ResourceId};
 use hafen_reconcile::NodeEvent;
 use hafen_state::State;
@@ -23,11 +23,11 @@ pub struct SimDisk {
     pub memory: InMemoryFileHost,
     /// The simulated time until which the disk is full.
     pub full_until: u64,
-    /// What happens when `memory.steps_left` reaches zero: if true, the machine loses its power; if false, only the
-    /// daemon dies.
+    /// What happens when `memory.steps_until_crash` reaches zero: if true, the machine loses its power; if false, only
+    /// the daemon dies.
     pub cuts_power: bool,
     /// The content of its configuration files that each service read most recently.
-    pub last_read_config: BTreeMap<ResourceId, String>,
+    pub config_last_read_by_service: BTreeMap<ResourceId, String>,
 }
 
 /// The directory that holds the files of a file set.
@@ -42,9 +42,9 @@ impl Sim {
         let disk = &mut self.hosts[host].disk;
         disk.memory.is_full = disk.full_until > self.now;
         let result = work(&mut disk.memory);
-        let has_daemon_died = disk.memory.steps_left.take_if(|steps| *steps == 0).is_some();
+        let has_daemon_died = disk.memory.steps_until_crash.take_if(|steps| *steps == 0).is_some();
         let cuts_power = disk.cuts_power;
-        if disk.memory.read_by_prefix("/").contains(FAILS_CHECK_MARKER) {
+        if disk.memory.read_files_with_prefix("/").contains(MARKER_THAT_FAILS_CHECK) {
             self.report_violation(Invariant::Files, format!("a file that fails its check lies on n{}", host + 1));
         }
         if has_daemon_died {
@@ -74,8 +74,8 @@ impl Sim {
         &mut self,
         host: usize,
         request: &AgentRequest,
-        behavior: &mut Behavior,
-    ) -> Result<Option<InstalledFiles>, ()> {
+        behavior: &mut SimulatedBehavior,
+    ) -> Result<Option<LoadedFilesDigest>, ()> {
         let Some(files) = &request.files else { return Ok(None) };
         let resource = &request.instance.resource;
         let id = FileSetId::from(resource);
@@ -84,23 +84,24 @@ impl Sim {
         let reads_files = request.kind != ActionKind::Start || !is_running;
         let installed = self.with_disk(host, |memory| {
             let installed =
-                Installer::open(memory, id.clone())?.install_for_action(request.kind, request.epoch, files)?;
-            let rejects_files = reads_files && memory.read_by_prefix(&file_set_dir(&id)).contains(FAILS_READER_MARKER);
+                Installer::open(memory, id.clone())?.install_files_for_action(request.kind, request.epoch, files)?;
+            let rejects_files =
+                reads_files && memory.read_files_with_prefix(&file_set_dir(&id)).contains(MARKER_THAT_FAILS_SERVICE);
             let mut installer = Installer::open(memory, id.clone())?;
-            if rejects_files && installer.fall_back(FAILS_READER_MARKER)? {
-                installer.install_for_action(request.kind, request.epoch, files)
+            if rejects_files && installer.revert_to_previous_files(MARKER_THAT_FAILS_SERVICE)? {
+                installer.install_files_for_action(request.kind, request.epoch, files)
             } else {
                 Ok(installed)
             }
         });
         let installed = installed.ok_or(())?.map_err(drop)?;
         let disk = &mut self.hosts[host].disk;
-        let text = disk.memory.read_by_prefix(&file_set_dir(&id));
+        let text = disk.memory.read_files_with_prefix(&file_set_dir(&id));
         if reads_files {
-            if text.contains(FAILS_READER_MARKER) {
-                *behavior = Behavior::Fails;
+            if text.contains(MARKER_THAT_FAILS_SERVICE) {
+                *behavior = SimulatedBehavior::Fails;
             }
-            disk.last_read_config.insert(resource.clone(), text);
+            disk.config_last_read_by_service.insert(resource.clone(), text);
         }
         Ok(Some(installed))
     }
@@ -110,17 +111,17 @@ impl Sim {
     pub fn confirm_files_loaded(&mut self, host: usize, action: &RunningAction) {
         let (Some(installed), Some(files)) = (action.installed_files, &action.request.files) else { return };
         let id = FileSetId::from(&action.request.instance.resource);
-        self.with_disk(host, |memory| Installer::open(memory, id)?.confirm_loaded(installed, files.role));
+        self.with_disk(host, |memory| Installer::open(memory, id)?.mark_files_as_loaded(installed, files.role));
     }
 
     /// Ends the faults of all disks, and fixes a bad template.
     pub fn end_file_faults(&mut self) {
         for host in &mut self.hosts {
             host.disk.full_until = 0;
-            host.disk.memory.steps_left = None;
+            host.disk.memory.steps_until_crash = None;
         }
         if manifests::has_bad_template(&self.spec) {
-            set_template_text(&mut self.spec, "mended");
+            set_shared_template_text(&mut self.spec, "mended");
             self.push();
         }
     }
@@ -132,12 +133,14 @@ impl Sim {
         let spec = state.spec().filter(|spec| manifests::has_templates(spec) && !manifests::has_bad_template(spec))?;
         // If a service crashes while new files are on trial, the cluster refuses those files until an operator or a
         // commit intervenes. Differences are then expected.
-        let failed_on_trial = FileStatus::Refused(FAILED_ON_TRIAL_MESSAGE.into());
+        let failed_on_trial = FileStatus::Refused(FAILED_WITH_NEW_FILES_MESSAGE.into());
         if state.file_reports.values().flat_map(BTreeMap::values).any(|record| record.report.status == failed_on_trial)
         {
             return None;
         }
-        if let Some(files) = state.unsettled_files().iter().find(|files| !is_waiting_for_primary(state, files.status)) {
+        if let Some(files) =
+            state.out_of_date_file_sets().iter().find(|files| !is_waiting_for_primary(state, files.status))
+        {
             return Some(files.to_string());
         }
         for host in self.hosts.iter().filter(|host| host.is_up && host.exclusion.is_none()) {
@@ -147,11 +150,11 @@ impl Sim {
                 let loaded = match id.resource() {
                     None => disk.memory.last_on_change_input.get(&id),
                     Some(resource) => match state.claim_using_files(&id, &host.name) {
-                        Some((_, claim)) if !claim.found_by_probe => disk.last_read_config.get(resource),
+                        Some((_, claim)) if !claim.found_by_probe => disk.config_last_read_by_service.get(resource),
                         Some(_) | None => None,
                     },
                 };
-                let on_disk = disk.memory.read_by_prefix(&file_set_dir(&id));
+                let on_disk = disk.memory.read_files_with_prefix(&file_set_dir(&id));
                 if on_disk != expected || loaded.is_some_and(|loaded| *loaded != expected) {
                     return Some(format!(
                         "{id} on {} is {on_disk:?}, was read as {loaded:?}, and should be {expected:?}",
@@ -166,5 +169,5 @@ impl Sim {
 
 /// Whether files cannot be rendered, because they name the primary of a service that has none.
 fn is_waiting_for_primary(state: &State, status: Option<&FileStatus>) -> bool {
-    matches!(status, Some(FileStatus::Waiting(name)) if state.serving_primary(name).is_none())
+    matches!(status, Some(FileStatus::Waiting(name)) if state.healthy_primary(name).is_none())
 }

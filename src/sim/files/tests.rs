@@ -12,11 +12,11 @@ fn converged_sim(nodes: usize) -> Sim {
     for number in 1..=nodes {
         builder.node(&format!("n{number:02}"), if number <= 5 { NodeRole::Voter } else { NodeRole::Agent });
     }
-    let spec = add_file_services(builder.spec);
+    let spec = add_services_with_config_files(builder.spec);
     let mut sim = Sim::new(&Schedule {
         seed: 1,
         cluster_id: 1,
-        has_early_faults: false,
+        has_faults_during_startup: false,
         spec,
         feature_levels: BTreeMap::new(),
         faults: Vec::new(),
@@ -74,7 +74,8 @@ fn replicas_take_a_change_in_turn_and_stop_after_a_failure() {
     let mut sim = converged_sim(3);
     let (primary, secondary) =
         (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
-    let has_loaded = |sim: &Sim, host: usize, prefix| sim.hosts[host].disk.last_read_config["dir"].starts_with(prefix);
+    let has_loaded =
+        |sim: &Sim, host: usize, prefix| sim.hosts[host].disk.config_last_read_by_service["dir"].starts_with(prefix);
     sim.inject_fault(Fault::TemplateChange("second".into()));
     run_until_condition(&mut sim, |sim| {
         assert!(sim.hosts.iter().any(|host| host.services.contains_key("/run/dir")));
@@ -83,13 +84,13 @@ fn replicas_take_a_change_in_turn_and_stop_after_a_failure() {
     });
     assert!(has_loaded(&sim, primary, "second\nprimary"));
 
-    for (bad_marker, starts) in [(FAILS_CHECK_MARKER, 0), (FAILS_READER_MARKER, 1)] {
+    for (bad_marker, starts) in [(MARKER_THAT_FAILS_CHECK, 0), (MARKER_THAT_FAILS_SERVICE, 1)] {
         let before = sim.stats.starts;
         sim.inject_fault(Fault::TemplateChange(bad_marker.into()));
         sim.run_until(sim.now + 30_000).unwrap();
         assert_eq!(sim.stats.starts - before, starts, "{bad_marker}");
         assert!(has_loaded(&sim, primary, "second\nprimary") && has_loaded(&sim, secondary, "second\nsecondary"));
-        assert!(sim.newest_state().unsettled_files().iter().any(|files| files.to_string().contains(bad_marker)));
+        assert!(sim.newest_state().out_of_date_file_sets().iter().any(|files| files.to_string().contains(bad_marker)));
     }
 }
 
@@ -118,14 +119,14 @@ fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
         (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
     sim.inject_fault(Fault::TemplateChange("second".into()));
     run_until_condition(&mut sim, |sim| {
-        sim.hosts[secondary].disk.last_read_config["dir"].starts_with("second")
+        sim.hosts[secondary].disk.config_last_read_by_service["dir"].starts_with("second")
             && host_with_role(sim, Role::Unpromoted).is_some()
     });
     sim.run_until(sim.now + 200).unwrap();
     sim.hosts[secondary].services.remove("/run/dir");
     sim.run_until(sim.now + 30_000).unwrap();
     assert_eq!(
-        [primary, secondary].map(|host| &sim.hosts[host].disk.last_read_config["dir"]),
+        [primary, secondary].map(|host| &sim.hosts[host].disk.config_last_read_by_service["dir"]),
         ["first\nprimary\n", "first\nsecondary\n"]
     );
 }
@@ -165,7 +166,7 @@ fn replica_promoted_by_hand_during_maintenance_becomes_the_primary() {
         sim.hosts[old_primary].services.remove("/run/dir");
         sim.hosts[new_primary].services.get_mut("/run/dir").unwrap().promoted = true;
         sim.run_until(sim.now + ms + 5_000).unwrap();
-        sim.allow_rejoins();
+        sim.operator_allows_replica_rejoins();
         run_until_condition(&mut sim, |sim| {
             sim.newest_state().overrides.is_empty() && sim.convergence_problem().is_none()
         });

@@ -3,20 +3,22 @@
 use super::tasks::GuestTaskKind;
 use super::{SimHostError, disk_id};
 use crate::world::Sim;
-use hafen_guest::{DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestResult, VolumeStage};
+use hafen_guest::{
+    DrbdDiskState, DrbdFencePeerVerdict, DrbdPeer, DrbdRequest, DrbdStatus, GuestResult, VolumeCreationStage,
+};
 use hafen_model::spec::guest::SizeMib;
 
 /// The data and DRBD's metadata on one volume.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SimVolume {
-    pub stage: VolumeStage,
+    pub stage: VolumeCreationStage,
     pub size: SizeMib,
     /// The sequence number of the last write that this volume has stored.
     pub last_write: u64,
     /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,
     /// Whether the metadata records that this volume has writes that the peer's volume lacks.
-    is_ahead: bool,
+    has_writes_peer_lacks: bool,
     /// Whether the metadata records that the peer's volume is outdated. DRBD then does not call the `fence-peer`
     /// handler.
     is_peer_outdated: bool,
@@ -25,11 +27,11 @@ pub(super) struct SimVolume {
 impl SimVolume {
     pub fn new(size: SizeMib) -> Self {
         Self {
-            stage: VolumeStage::Allocated,
+            stage: VolumeCreationStage::Allocated,
             size,
             last_write: 0,
             disk_state: DrbdDiskState::Inconsistent,
-            is_ahead: false,
+            has_writes_peer_lacks: false,
             is_peer_outdated: false,
         }
     }
@@ -45,18 +47,18 @@ pub(super) struct SimDrbdDevice {
     peer: Option<DrbdPeer>,
     peer_heard_at: u64,
     is_standalone: bool,
-    discards_data: bool,
+    discards_data_on_connect: bool,
     sync_ends_at: Option<u64>,
 }
 
 /// One end of a connection that is being established.
 #[derive(Clone, Copy)]
-struct Endpoint {
+struct DrbdEndpoint {
     device: SimDrbdDevice,
     volume: SimVolume,
 }
 
-impl Endpoint {
+impl DrbdEndpoint {
     /// Whether DRBD would resync from this end to the other.
     fn is_newer_than(self, peer: Self) -> bool {
         if self.volume.disk_state == DrbdDiskState::Inconsistent || self.device.is_detached {
@@ -65,10 +67,10 @@ impl Endpoint {
         if peer.volume.disk_state == DrbdDiskState::Inconsistent {
             return true;
         }
-        if self.volume.is_ahead && peer.volume.is_ahead {
-            return peer.device.discards_data && !self.device.discards_data;
+        if self.volume.has_writes_peer_lacks && peer.volume.has_writes_peer_lacks {
+            return peer.device.discards_data_on_connect && !self.device.discards_data_on_connect;
         }
-        self.volume.is_ahead
+        self.volume.has_writes_peer_lacks
     }
 
     /// Whether a resync must not overwrite this end. A primary without a usable disk has nothing to lose.
@@ -92,27 +94,28 @@ impl Sim {
         }
     }
 
-    fn is_up_to_date(&self, host: usize) -> bool {
+    fn is_disk_up_to_date(&self, host: usize) -> bool {
         self.disk_state_on(host) == DrbdDiskState::UpToDate
     }
 
-    fn believes_connected(&self, host: usize) -> bool {
+    fn drbd_believes_connected(&self, host: usize) -> bool {
         self.hosts[host].hypervisor.drbd.is_some_and(|device| device.peer.is_some())
     }
 
-    fn reachable_peer(&self, host: usize) -> Option<usize> {
+    fn reachable_drbd_peer(&self, host: usize) -> Option<usize> {
         self.drbd_peer(host).filter(|peer| {
             let is_up = self.hosts[*peer].hypervisor.drbd.is_some_and(|replica| !replica.is_standalone);
             is_up
-                && self.hosts[*peer].paused_until <= self.now
+                && self.hosts[*peer].machine_paused_until <= self.now
                 && self.can_reach(host, *peer)
                 && self.can_reach(*peer, host)
         })
     }
 
     /// The DRBD peer of a host, if the two can reach each other and both consider themselves connected.
-    fn connected_peer(&self, host: usize) -> Option<usize> {
-        self.reachable_peer(host).filter(|peer| self.believes_connected(host) && self.believes_connected(*peer))
+    fn connected_drbd_peer(&self, host: usize) -> Option<usize> {
+        self.reachable_drbd_peer(host)
+            .filter(|peer| self.drbd_believes_connected(host) && self.drbd_believes_connected(*peer))
     }
 
     fn update_drbd(&mut self, host: usize, update: impl FnOnce(&mut SimDrbdDevice, &mut SimVolume)) {
@@ -144,18 +147,20 @@ impl Sim {
         if !self.drbd_status(host)?.is_primary {
             return None;
         }
-        let source =
-            [Some(host), self.connected_peer(host)].into_iter().flatten().find(|host| self.is_up_to_date(*host))?;
+        let source = [Some(host), self.connected_drbd_peer(host)]
+            .into_iter()
+            .flatten()
+            .find(|host| self.is_disk_up_to_date(*host))?;
         self.hosts[source].hypervisor.volume.map(|volume| volume.last_write)
     }
 
     /// Stores a write of the guest on all up-to-date disk replicas. Returns whether DRBD acknowledges the write to the
     /// guest.
-    pub(super) fn store_write(&mut self, host: usize, write: u64) -> bool {
+    pub(super) fn store_guest_write(&mut self, host: usize, write: u64) -> bool {
         let Some(replica) = self.drbd_status(host) else {
             return self.guests.shared_volume.as_mut().map(|volume| volume.last_write = write).is_some();
         };
-        let peer = self.connected_peer(host);
+        let peer = self.connected_drbd_peer(host);
         if replica.is_suspended
             || replica.peer.is_some() && peer.is_none()
             || self.newest_readable_write(host).is_none()
@@ -163,11 +168,11 @@ impl Sim {
             return false;
         }
         let up_to_date_hosts: Vec<_> =
-            [Some(host), peer].into_iter().flatten().filter(|candidate| self.is_up_to_date(*candidate)).collect();
+            [Some(host), peer].into_iter().flatten().filter(|candidate| self.is_disk_up_to_date(*candidate)).collect();
         for host in &up_to_date_hosts {
             self.update_drbd(*host, |_, volume| {
                 volume.last_write = write;
-                volume.is_ahead |= up_to_date_hosts.len() == 1;
+                volume.has_writes_peer_lacks |= up_to_date_hosts.len() == 1;
             });
         }
         true
@@ -175,8 +180,8 @@ impl Sim {
 
     pub(super) fn break_disk(&mut self, host: usize) {
         // Never break the last up-to-date disk replica, because the data would then be lost whatever hafen does.
-        let in_sync =
-            self.connected_peer(host).is_some() && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
+        let in_sync = self.connected_drbd_peer(host).is_some()
+            && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
         if in_sync && self.newest_state().disks.values().all(|record| record.behind.is_empty()) {
             self.update_drbd(host, |replica, _| replica.is_detached = true);
             self.exchange_drbd_state(host);
@@ -185,7 +190,7 @@ impl Sim {
 
     /// Lets a host and its connected DRBD peer learn each other's role and disk state.
     fn exchange_drbd_state(&mut self, host: usize) {
-        let Some(peer) = self.connected_peer(host) else { return };
+        let Some(peer) = self.connected_drbd_peer(host) else { return };
         for (receiver, sender) in [(host, peer), (peer, host)] {
             let sender_state = self
                 .drbd_status(sender)
@@ -216,7 +221,7 @@ impl Sim {
             volume.disk_state = DrbdDiskState::UpToDate;
         });
         self.update_drbd(peer, |_, volume| {
-            volume.is_ahead = false;
+            volume.has_writes_peer_lacks = false;
             volume.is_peer_outdated = false;
         });
     }
@@ -224,24 +229,24 @@ impl Sim {
     /// Advances DRBD on a host by one tick: it resyncs, notices the loss of its peer, or connects to the peer.
     pub(super) fn tick_drbd(&mut self, host: usize) {
         let Some(own_device) = self.hypervisor(host).drbd else { return };
-        if let Some(peer) = self.connected_peer(host) {
-            if self.is_up_to_date(peer) && self.disk_state_on(host) == DrbdDiskState::Inconsistent {
+        if let Some(peer) = self.connected_drbd_peer(host) {
+            if self.is_disk_up_to_date(peer) && self.disk_state_on(host) == DrbdDiskState::Inconsistent {
                 self.tick_resync(host, peer);
             }
             self.exchange_drbd_state(host);
         } else if own_device.peer.is_some() {
             if self.now > own_device.peer_heard_at + self.rng.range(500, 4_000) {
-                self.lose_peer(host);
+                self.handle_drbd_peer_loss(host);
             }
         } else if !own_device.is_standalone
-            && let Some(peer) = self.reachable_peer(host)
+            && let Some(peer) = self.reachable_drbd_peer(host)
             && self.hypervisor(peer).drbd.is_some_and(|peer_device| peer_device.peer.is_none())
         {
             self.connect_drbd([host, peer]);
         }
     }
 
-    fn lose_peer(&mut self, host: usize) {
+    fn handle_drbd_peer_loss(&mut self, host: usize) {
         let suspends_io = self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
         self.update_drbd(host, |replica, _| {
             replica.peer = None;
@@ -249,13 +254,13 @@ impl Sim {
             replica.is_suspended |= suspends_io;
         });
         if suspends_io {
-            self.begin_task(host, GuestTaskKind::FencePeerHandler);
+            self.begin_guest_task(host, GuestTaskKind::FencePeerHandler);
         }
     }
 
     /// Applies the exit code of the `fence-peer` handler.
-    pub(super) fn apply_handler_verdict(&mut self, host: usize, verdict: FencePeerVerdict) {
-        if verdict == FencePeerVerdict::ResumeWrites
+    pub(super) fn apply_fence_peer_result(&mut self, host: usize, verdict: DrbdFencePeerVerdict) {
+        if verdict == DrbdFencePeerVerdict::ResumeWrites
             && self.drbd_status(host).is_some_and(|device| device.peer.is_none())
         {
             self.update_drbd(host, |replica, volume| {
@@ -265,18 +270,19 @@ impl Sim {
         }
     }
 
-    fn endpoint(&self, host: usize) -> Option<Endpoint> {
+    fn drbd_endpoint(&self, host: usize) -> Option<DrbdEndpoint> {
         let hypervisor = &self.hosts[host].hypervisor;
-        Some(Endpoint { device: hypervisor.drbd?, volume: hypervisor.volume? })
+        Some(DrbdEndpoint { device: hypervisor.drbd?, volume: hypervisor.volume? })
     }
 
     /// DRBD's handshake: it chooses the source of a resync, or refuses the connection.
     fn connect_drbd(&mut self, hosts: [usize; 2]) {
-        let [Some(first), Some(second)] = hosts.map(|host| self.endpoint(host)) else { return };
+        let [Some(first), Some(second)] = hosts.map(|host| self.drbd_endpoint(host)) else { return };
         // The index in `hosts` of the host that has the newer data.
         let source_index =
             [first.is_newer_than(second), second.is_newer_than(first)].iter().position(|is_newer| *is_newer);
-        let is_split_brain = source_index.is_none() && first.volume.is_ahead && second.volume.is_ahead;
+        let is_split_brain =
+            source_index.is_none() && first.volume.has_writes_peer_lacks && second.volume.has_writes_peer_lacks;
         let overwrites_primary = source_index.is_some_and(|index| [second, first][index].is_primary_with_data());
         let is_refused = is_split_brain
             || overwrites_primary
@@ -285,7 +291,7 @@ impl Sim {
         for (index, host) in hosts.into_iter().enumerate() {
             self.update_drbd(host, |replica, volume| {
                 replica.is_standalone = is_refused;
-                replica.discards_data = false;
+                replica.discards_data_on_connect = false;
                 if is_refused {
                     return;
                 }
@@ -293,7 +299,7 @@ impl Sim {
                 replica.is_suspended = false;
                 if source_index == Some(1 - index) {
                     volume.disk_state = DrbdDiskState::Inconsistent;
-                    volume.is_ahead = false;
+                    volume.has_writes_peer_lacks = false;
                 } else if volume.disk_state != DrbdDiskState::Inconsistent && !replica.is_detached {
                     volume.disk_state = DrbdDiskState::UpToDate;
                 }
@@ -305,7 +311,7 @@ impl Sim {
 
     pub(super) fn run_drbd_request(&mut self, host: usize, request: DrbdRequest) -> GuestResult {
         let replica = self.drbd_status(host);
-        let peer = self.connected_peer(host);
+        let peer = self.connected_drbd_peer(host);
         let in_use = self.hypervisor(host).process.is_some();
         match (request, replica) {
             (DrbdRequest::Format, None) => {
@@ -337,21 +343,21 @@ impl Sim {
             (DrbdRequest::Connect { discard }, Some(_)) => {
                 self.update_drbd(host, |replica, _| {
                     replica.is_standalone = false;
-                    replica.discards_data = discard;
+                    replica.discards_data_on_connect = discard;
                 });
             }
             (DrbdRequest::Disconnect, Some(_)) => {
                 self.update_drbd(host, |replica, _| {
                     replica.peer = None;
                     replica.is_standalone = true;
-                    replica.discards_data = false;
+                    replica.discards_data_on_connect = false;
                 });
             }
             (DrbdRequest::Promote { force }, Some(replica)) => self.promote_drbd(host, replica, force)?,
             (DrbdRequest::Demote, Some(replica)) if !in_use && !replica.is_suspended => {
                 self.update_drbd(host, |replica, _| replica.is_primary = false);
             }
-            (DrbdRequest::AllowTwo(allowed), Some(device))
+            (DrbdRequest::AllowTwoPrimaries(allowed), Some(device))
                 if allowed || !(device.is_primary && device.peer.is_some_and(|peer| peer.is_primary)) =>
             {
                 for host in [Some(host), peer].into_iter().flatten() {
@@ -376,7 +382,7 @@ impl Sim {
     /// simulation reads the handler's answer directly from the cluster state.
     fn promote_drbd(&mut self, host: usize, replica: DrbdStatus, force: bool) -> GuestResult {
         let is_peer_recorded_as_behind =
-            self.newest_state().disks.values().all(|record| record.is_peer_behind(&self.hosts[host].name));
+            self.newest_state().disks.values().all(|record| record.is_peer_replica_outdated(&self.hosts[host].name));
         let has_data = match replica.disk_state {
             DrbdDiskState::UpToDate => true,
             DrbdDiskState::Consistent => is_peer_recorded_as_behind || force,
@@ -386,18 +392,18 @@ impl Sim {
         let is_second_primary = replica.peer.is_some_and(|peer| peer.is_primary);
         if !has_data
             || is_second_primary && !replica.allows_two_primaries
-            || replica.peer.is_some() && self.connected_peer(host).is_none()
+            || replica.peer.is_some() && self.connected_drbd_peer(host).is_none()
         {
             return Err(SimHostError::DrbdRefusesPromotion.into());
         }
         if is_second_primary {
-            self.check_two_primaries(host);
+            self.check_dual_primary_is_migration(host);
         }
         self.update_drbd(host, |own_device, volume| {
             own_device.is_primary = true;
             if !replica.is_peer_up_to_date() {
                 volume.disk_state = DrbdDiskState::UpToDate;
-                volume.is_ahead = true;
+                volume.has_writes_peer_lacks = true;
                 volume.is_peer_outdated = true;
             }
         });

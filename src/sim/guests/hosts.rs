@@ -3,12 +3,12 @@
 use super::SimHostError;
 use super::drbd::SimVolume;
 use super::libvirt::SimLibvirtRequest;
-use super::tasks::{GuestTaskKind, REPLY_TIMEOUT_MS, TaskReplay, TaskReply};
+use super::tasks::{GUEST_TASK_REPLY_TIMEOUT_MS, GuestTaskKind, GuestTaskReplay, GuestTaskReply};
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{
     DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
-    GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, StartKind, VolumeInfo, VolumeStage,
+    GuestResult, GuestStartKind, GuestVolume, LibvirtRequest, MigrationProgress, VolumeCreationStage, VolumeInfo,
 };
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Sim {
-    fn volume_slot(&mut self, host: usize, volume: &GuestVolume) -> &mut Option<SimVolume> {
+    fn stored_volume_mut(&mut self, host: usize, volume: &GuestVolume) -> &mut Option<SimVolume> {
         if volume.record.place.is_drbd_pair() {
             &mut self.hypervisor(host).volume
         } else {
@@ -33,24 +33,24 @@ impl Sim {
     }
 
     fn is_storage_mounted(&self, host: usize) -> bool {
-        self.hosts[host].hypervisor.unmounted_until <= self.now
+        self.hosts[host].hypervisor.shared_dir_unmounted_until <= self.now
     }
 
-    fn check_disk_not_created(&mut self, host: usize, verb: &str) {
+    fn check_disk_not_yet_created(&mut self, host: usize, verb: &str) {
         if self.newest_state().disks.values().any(|record| record.created) {
             self.report_violation(Invariant::Guests, format!("n{} {verb} a disk that is made", host + 1));
         }
     }
 }
 
-impl TaskReplay<'_> {
+impl GuestTaskReplay<'_> {
     /// Waits for the reply to the task's last proposal or request. Returns `None` on a timeout, or if the task's
     /// current step must end first.
-    fn await_reply(&self) -> Option<TaskReply> {
-        let deadline = self.query(|sim| sim.now + REPLY_TIMEOUT_MS).ok()?;
-        let received = self.replay_or_call(|sim| match sim.guests.tasks.get(&self.task_id)?.reply.clone() {
+    fn await_reply(&self) -> Option<GuestTaskReply> {
+        let deadline = self.query(|sim| sim.now + GUEST_TASK_REPLY_TIMEOUT_MS).ok()?;
+        let received = self.recorded_result_or_call(|sim| match sim.guests.tasks.get(&self.task_id)?.reply.clone() {
             _ if sim.now > deadline => Some(None),
-            Some(TaskReply::Log(Ok(applied))) if applied.index > sim.local_state(self.host).index => None,
+            Some(GuestTaskReply::Log(Ok(applied))) if applied.index > sim.local_state(self.host).index => None,
             reply => reply.map(Some),
         });
         received.flatten()
@@ -58,7 +58,10 @@ impl TaskReplay<'_> {
 
     fn call_libvirt(&self, request: SimLibvirtRequest) -> GuestResult {
         let (result, hangs) = self.perform(|sim| {
-            (sim.run_libvirt_request(self.host, request), !sim.hypervisor(self.host).delayed_requests.is_empty())
+            (
+                sim.run_libvirt_request(self.host, request),
+                !sim.hypervisor(self.host).delayed_libvirt_requests.is_empty(),
+            )
         })?;
         if hangs {
             self.sleep(700)?;
@@ -67,12 +70,12 @@ impl TaskReplay<'_> {
     }
 
     fn update_volume(&self, volume: &GuestVolume, update: impl FnOnce(&mut SimVolume)) -> GuestResult {
-        let updated = self.perform(|sim| sim.volume_slot(self.host, volume).as_mut().map(update))?;
+        let updated = self.perform(|sim| sim.stored_volume_mut(self.host, volume).as_mut().map(update))?;
         Ok(updated.ok_or(SimHostError::NoVolume)?)
     }
 }
 
-impl GuestClusterView for TaskReplay<'_> {
+impl GuestClusterView for GuestTaskReplay<'_> {
     fn state(&self) -> Arc<State> {
         self.query(|sim| sim.local_state(self.host)).unwrap_or_else(|_| self.newest_state())
     }
@@ -86,34 +89,34 @@ impl GuestClusterView for TaskReplay<'_> {
         let send_result = self.perform(|sim| {
             let node = sim.hosts[self.host].name.clone();
             let boot = sim.boot_id(self.host);
-            let id = sim.await_proposal(self.task_id);
+            let id = sim.register_awaited_proposal(self.task_id);
             let command = Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report });
             sim.propose(self.host, 0, id, vec![command], None);
         });
         match send_result.ok().and_then(|()| self.await_reply()) {
-            Some(TaskReply::Log(Ok(applied))) => {
+            Some(GuestTaskReply::Log(Ok(applied))) => {
                 applied.answers.into_iter().try_for_each(|answer| answer.map_err(DiskReportError::Refused))
             }
-            Some(TaskReply::Log(Err(_)) | TaskReply::Node(_)) | None => Err(DiskReportError::NoAnswer),
+            Some(GuestTaskReply::Log(Err(_)) | GuestTaskReply::Node(_)) | None => Err(DiskReportError::NoAnswer),
         }
     }
 
     fn ask_peer(&self, node: &NodeId, _: &ResourceId, question: GuestPeerRequest) -> GuestResult<GuestPeerResponse> {
         self.perform(|sim| {
             let other = sim.host_index(node);
-            sim.await_proposal(self.task_id);
+            sim.register_awaited_proposal(self.task_id);
             if sim.can_reach(self.host, other) && sim.hosts[other].daemon.is_some() {
-                sim.begin_task(other, GuestTaskKind::AnswerPeer(self.task_id, question));
+                sim.begin_guest_task(other, GuestTaskKind::AnswerPeer(self.task_id, question));
             }
         })?;
         match self.await_reply() {
-            Some(TaskReply::Node(result)) => Ok(result),
-            Some(TaskReply::Log(_)) | None => Err(SimHostError::PeerSilent.into()),
+            Some(GuestTaskReply::Node(result)) => Ok(result),
+            Some(GuestTaskReply::Log(_)) | None => Err(SimHostError::PeerSilent.into()),
         }
     }
 }
 
-impl GuestHost for TaskReplay<'_> {
+impl GuestHost for GuestTaskReplay<'_> {
     fn now(&self) -> Duration {
         Duration::from_millis(self.query(|sim| sim.now).unwrap_or_default())
     }
@@ -129,18 +132,18 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn kill(&self, _: &Guest) -> GuestResult {
-        self.perform(|sim| sim.set_process(self.host, None))
+        self.perform(|sim| sim.set_qemu_process(self.host, None))
     }
 
-    fn is_marked_unresumed(&self) -> GuestResult<bool> {
+    fn has_never_resumed_marker(&self) -> GuestResult<bool> {
         self.query(|sim| sim.hypervisor(self.host).is_marked_as_unresumed)
     }
 
-    fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
+    fn set_never_resumed_marker(&self, marked: bool) -> GuestResult {
         self.perform(|sim| sim.hypervisor(self.host).is_marked_as_unresumed = marked)
     }
 
-    fn prepare_host(&self, _: &Guest, _: StartKind) -> GuestResult {
+    fn prepare_host(&self, _: &Guest, _: GuestStartKind) -> GuestResult {
         self.call_libvirt(SimLibvirtRequest::Ask)
     }
 
@@ -162,7 +165,7 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn begin_migration(&self, _: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult {
-        self.perform(|sim| sim.begin_transfer(self.host, sim.host_index(to), migration_id))?
+        self.perform(|sim| sim.begin_memory_transfer(self.host, sim.host_index(to), migration_id))?
     }
 
     fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>> {
@@ -178,7 +181,7 @@ impl GuestHost for TaskReplay<'_> {
             if !sim.is_storage_mounted(self.host) {
                 return None;
             }
-            sim.volume_slot(self.host, volume)
+            sim.stored_volume_mut(self.host, volume)
                 .map(|stored_volume| VolumeInfo { stage: Some(stored_volume.stage), size: stored_volume.size })
         })
     }
@@ -186,13 +189,13 @@ impl GuestHost for TaskReplay<'_> {
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
         self.perform(|sim| {
             if !volume.record.place.is_drbd_pair() {
-                sim.check_disk_not_created(self.host, "makes");
+                sim.check_disk_not_yet_created(self.host, "makes");
             }
-            *sim.volume_slot(self.host, volume) = Some(SimVolume::new(size));
+            *sim.stored_volume_mut(self.host, volume) = Some(SimVolume::new(size));
         })
     }
 
-    fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult {
+    fn set_volume_creation_stage(&self, volume: &GuestVolume, stage: VolumeCreationStage) -> GuestResult {
         self.update_volume(volume, |stored_volume| stored_volume.stage = stage)
     }
 
@@ -202,12 +205,12 @@ impl GuestHost for TaskReplay<'_> {
 
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult {
         self.perform(|sim| {
-            sim.check_disk_not_created(self.host, "removes");
-            *sim.volume_slot(self.host, volume) = None;
+            sim.check_disk_not_yet_created(self.host, "removes");
+            *sim.stored_volume_mut(self.host, volume) = None;
         })
     }
 
-    fn volume_user(&self, _: &GuestVolume, _: &[(hafen_model::ResourceId, String)]) -> Option<String> {
+    fn describe_volume_user(&self, _: &GuestVolume, _: &[(hafen_model::ResourceId, String)]) -> Option<String> {
         None
     }
 
@@ -227,12 +230,12 @@ impl GuestHost for TaskReplay<'_> {
         })
     }
 
-    fn write_share_token(&self, _: &GuestVolume, token: LogIndex) -> GuestResult {
-        self.perform(|sim| sim.guests.storage_token = Some(token))
+    fn write_shared_dir_test_file(&self, _: &GuestVolume, token: LogIndex) -> GuestResult {
+        self.perform(|sim| sim.guests.shared_dir_token = Some(token))
     }
 
-    fn read_share_token(&self, _: &GuestVolume) -> GuestResult<Option<LogIndex>> {
-        self.query(|sim| if sim.is_storage_mounted(self.host) { sim.guests.storage_token } else { None })
+    fn read_shared_dir_test_file(&self, _: &GuestVolume) -> GuestResult<Option<LogIndex>> {
+        self.query(|sim| if sim.is_storage_mounted(self.host) { sim.guests.shared_dir_token } else { None })
     }
 
     fn drbd_status(&self, _: &GuestVolume) -> GuestResult<Option<DrbdStatus>> {

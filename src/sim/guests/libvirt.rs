@@ -10,18 +10,23 @@ use hafen_model::planted::{Planted, planted};
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SimulatedQemu {
     pub is_paused: bool,
-    pub has_run: bool,
+    pub has_been_resumed: bool,
     /// The sequence number of the last disk write that the guest remembers in its memory. `None` if the guest has not
     /// booted yet.
-    pub last_seen_write: Option<u64>,
+    pub last_write_known_to_guest: Option<u64>,
     /// Whether this process is the destination of a migration and is still receiving the guest's memory.
-    pub is_incoming: bool,
+    pub is_incoming_migration: bool,
     /// The time at which the process exits, if the guest is shutting down.
     pub ends_at: Option<u64>,
 }
 
-const NEW_QEMU_PROCESS: SimulatedQemu =
-    SimulatedQemu { is_paused: true, has_run: false, last_seen_write: None, is_incoming: false, ends_at: None };
+const NEW_QEMU_PROCESS: SimulatedQemu = SimulatedQemu {
+    is_paused: true,
+    has_been_resumed: false,
+    last_write_known_to_guest: None,
+    is_incoming_migration: false,
+    ends_at: None,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SimLibvirtRequest {
@@ -35,8 +40,8 @@ pub(super) enum SimLibvirtRequest {
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MemoryTransfer {
-    target_host: usize,
-    target_boot: u64,
+    destination_host: usize,
+    destination_boot: u64,
     ends_at: u64,
     /// Whether the destination has received all memory, but its acknowledgement did not reach the source.
     is_ack_lost: bool,
@@ -44,23 +49,25 @@ pub(super) struct MemoryTransfer {
 
 impl Sim {
     pub(super) fn run_libvirt_request(&mut self, host: usize, request: SimLibvirtRequest) -> GuestResult {
-        if self.hosts[host].hypervisor.hangs_until > self.now {
-            self.hypervisor(host).delayed_requests.push(request);
+        if self.hosts[host].hypervisor.libvirt_hangs_until > self.now {
+            self.hypervisor(host).delayed_libvirt_requests.push(request);
             return Err(SimHostError::LibvirtHangs.into());
         }
         let process = self.hypervisor(host).process;
         match (request, process) {
             (SimLibvirtRequest::Ask, _) => {}
             (SimLibvirtRequest::Create, None) if self.newest_readable_write(host).is_some() => {
-                self.set_process(host, Some(NEW_QEMU_PROCESS))
+                self.set_qemu_process(host, Some(NEW_QEMU_PROCESS))
             }
-            (SimLibvirtRequest::Resume, Some(qemu)) if qemu.is_paused && !qemu.is_incoming => self.resume_guest(host),
+            (SimLibvirtRequest::Resume, Some(qemu)) if qemu.is_paused && !qemu.is_incoming_migration => {
+                self.resume_guest(host)
+            }
             (SimLibvirtRequest::Shutdown, Some(qemu)) if !qemu.is_paused => {
                 let ends_at = qemu.ends_at.or(Some(self.now + self.rng.range(50, 2_500)));
-                self.set_process(host, Some(SimulatedQemu { ends_at, ..qemu }));
+                self.set_qemu_process(host, Some(SimulatedQemu { ends_at, ..qemu }));
             }
             (SimLibvirtRequest::AbortMove, _) if self.hypervisor(host).transfer.is_some() => {
-                self.end_transfer(host, false)
+                self.end_memory_transfer(host, false)
             }
             _ => return Err(SimHostError::LibvirtRefuses(request).into()),
         }
@@ -68,18 +75,18 @@ impl Sim {
     }
 
     /// Starts to send the guest's memory to another host.
-    pub(super) fn begin_transfer(&mut self, host: usize, to: usize, migration_id: LogIndex) -> GuestResult {
+    pub(super) fn begin_memory_transfer(&mut self, host: usize, to: usize, migration_id: LogIndex) -> GuestResult {
         if self.hypervisor(host).transfer.is_some() {
-            return Err(MigrationError::PreviousStillRuns.into());
+            return Err(MigrationError::PreviousMigrationStillRuns.into());
         }
         let transfer = MemoryTransfer {
-            target_host: to,
-            target_boot: self.hosts[to].boot_count,
+            destination_host: to,
+            destination_boot: self.hosts[to].boot_count,
             ends_at: self.now + self.rng.range(100, 1_200),
             is_ack_lost: false,
         };
-        let progress = if self.can_transfer(host, transfer) && self.hypervisor(to).process.is_none() {
-            self.set_process(to, Some(SimulatedQemu { is_incoming: true, ..NEW_QEMU_PROCESS }));
+        let progress = if self.can_transfer_memory(host, transfer) && self.hypervisor(to).process.is_none() {
+            self.set_qemu_process(to, Some(SimulatedQemu { is_incoming_migration: true, ..NEW_QEMU_PROCESS }));
             self.hypervisor(host).transfer = Some(transfer);
             MigrationProgress::Running
         } else {
@@ -89,10 +96,11 @@ impl Sim {
         Ok(())
     }
 
-    fn can_transfer(&self, host: usize, transfer: MemoryTransfer) -> bool {
-        let to = transfer.target_host;
+    fn can_transfer_memory(&self, host: usize, transfer: MemoryTransfer) -> bool {
+        let to = transfer.destination_host;
         let target = &self.hosts[to];
-        let is_target_up = target.is_up && target.boot_count == transfer.target_boot && target.paused_until <= self.now;
+        let is_target_up =
+            target.is_up && target.boot_count == transfer.destination_boot && target.machine_paused_until <= self.now;
         is_target_up && self.can_reach(host, to) && self.can_reach(to, host) && self.newest_readable_write(to).is_some()
     }
 
@@ -100,51 +108,52 @@ impl Sim {
     /// requests, and completes a migration that is due.
     pub(super) fn tick_libvirt(&mut self, host: usize) {
         if self.hypervisor(host).process.is_some_and(|qemu| qemu.ends_at.is_some_and(|at| at <= self.now)) {
-            self.set_process(host, None);
+            self.set_qemu_process(host, None);
         }
-        if self.hosts[host].hypervisor.hangs_until > self.now {
+        if self.hosts[host].hypervisor.libvirt_hangs_until > self.now {
             return;
         }
-        for request in std::mem::take(&mut self.hypervisor(host).delayed_requests) {
+        for request in std::mem::take(&mut self.hypervisor(host).delayed_libvirt_requests) {
             self.run_libvirt_request(host, request).ok();
         }
         let Some(transfer) = self.hypervisor(host).transfer else { return };
-        let is_incoming = self.hypervisor(transfer.target_host).process.is_some_and(|qemu| qemu.is_incoming);
+        let is_incoming_migration =
+            self.hypervisor(transfer.destination_host).process.is_some_and(|qemu| qemu.is_incoming_migration);
         let source = self.hypervisor(host).process;
         if transfer.ends_at > self.now {
             return;
         }
         let source = match source {
-            Some(source) if is_incoming && self.can_transfer(host, transfer) => source,
-            Some(_) | None => return self.end_transfer(host, false),
+            Some(source) if is_incoming_migration && self.can_transfer_memory(host, transfer) => source,
+            Some(_) | None => return self.end_memory_transfer(host, false),
         };
-        self.set_process(
-            transfer.target_host,
-            Some(SimulatedQemu { last_seen_write: source.last_seen_write, ..NEW_QEMU_PROCESS }),
+        self.set_qemu_process(
+            transfer.destination_host,
+            Some(SimulatedQemu { last_write_known_to_guest: source.last_write_known_to_guest, ..NEW_QEMU_PROCESS }),
         );
         if std::mem::take(&mut self.guests.loses_next_migration_ack) {
             // The source gives up after a while, and resumes its guest.
             let ends_at = self.now + self.rng.range(200, 1_000);
             self.hypervisor(host).transfer = Some(MemoryTransfer { ends_at, is_ack_lost: true, ..transfer });
-            self.set_process(host, Some(SimulatedQemu { is_paused: true, ..source }));
+            self.set_qemu_process(host, Some(SimulatedQemu { is_paused: true, ..source }));
         } else {
-            self.end_transfer(host, true);
+            self.end_memory_transfer(host, true);
         }
         if planted(Planted::ResumedEarly) {
-            self.resume_guest(transfer.target_host);
+            self.resume_guest(transfer.destination_host);
         }
     }
 
-    fn end_transfer(&mut self, host: usize, succeeded: bool) {
+    fn end_memory_transfer(&mut self, host: usize, succeeded: bool) {
         let Some(transfer) = self.hypervisor(host).transfer.take() else { return };
         if succeeded {
             self.stats.migrations += 1;
-            self.set_process(host, None);
+            self.set_qemu_process(host, None);
         } else if transfer.is_ack_lost && self.rng.one_in(3) {
             self.trace_step(|| format!("the guest goes on on n{}, writes, and crashes", host + 1));
             self.resume_guest(host);
             self.write_from_guest(host);
-            self.set_process(host, None);
+            self.set_qemu_process(host, None);
         } else if transfer.is_ack_lost && self.rng.one_in(2) {
             self.resume_guest(host);
         }

@@ -77,7 +77,7 @@ pub struct SharedGuestState {
     /// The guest's disk, if it is a file in a shared directory and not a DRBD volume.
     shared_volume: Option<drbd::SimVolume>,
     /// The number that one host has written to the shared directory, so that the others can verify that they share it.
-    storage_token: Option<LogIndex>,
+    shared_dir_token: Option<LogIndex>,
     /// The sequence number of the last disk write that was acknowledged to the guest.
     last_acked_write: u64,
     /// How often the guest has booted.
@@ -95,10 +95,10 @@ pub struct Hypervisor {
     transfer: Option<libvirt::MemoryTransfer>,
     /// The time until which libvirt hangs. It queues the requests that it receives meanwhile, and carries them out
     /// afterwards.
-    hangs_until: u64,
-    delayed_requests: Vec<libvirt::SimLibvirtRequest>,
+    libvirt_hangs_until: u64,
+    delayed_libvirt_requests: Vec<libvirt::SimLibvirtRequest>,
     /// The time until which the shared directory is not mounted on this host.
-    unmounted_until: u64,
+    shared_dir_unmounted_until: u64,
     /// The host's disk replica. It is the only field that survives a reboot.
     volume: Option<drbd::SimVolume>,
     drbd: Option<drbd::SimDrbdDevice>,
@@ -124,7 +124,7 @@ impl Sim {
             return;
         }
         for host in 0..self.hosts.len() {
-            if self.hosts[host].is_up && self.hosts[host].paused_until <= self.now {
+            if self.hosts[host].is_up && self.hosts[host].machine_paused_until <= self.now {
                 self.tick_libvirt(host);
                 self.tick_drbd(host);
                 self.write_from_guest(host);
@@ -134,17 +134,17 @@ impl Sim {
 
     /// Sets or removes the guest's QEMU process on a host. Once the process has been resumed, it is also listed as a
     /// running service, so that the checkers for services cover it.
-    fn set_process(&mut self, host: usize, process: Option<libvirt::SimulatedQemu>) {
+    fn set_qemu_process(&mut self, host: usize, process: Option<libvirt::SimulatedQemu>) {
         self.hypervisor(host).process = process;
         let service_id = ServiceId::from(GUEST_NAME);
         let definition = self.newest_state().current_definition(&guest_id()).map(|(_, definition)| definition.clone());
-        if process.is_some_and(|process| process.has_run)
+        if process.is_some_and(|process| process.has_been_resumed)
             && let Some(definition) = definition
         {
             let service = RunningService {
                 promoted: false,
                 definition,
-                is_exempt: false,
+                is_ignored_by_checkers: false,
                 started_by_hand_at: None,
                 moved_by_hand_at: None,
             };
@@ -171,7 +171,7 @@ impl Sim {
                 format!("the guest goes on on n{host_number} while it runs on n{}", other + 1),
             );
         }
-        if process.last_seen_write.is_some_and(|write| write != last_acked_write) {
+        if process.last_write_known_to_guest.is_some_and(|write| write != last_acked_write) {
             self.report_violation(
                 Invariant::Guests,
                 format!("the guest goes on on n{host_number} with memory older than its disk"),
@@ -184,29 +184,29 @@ impl Sim {
                 format!("n{host_number} has write {newest_readable_write:?}, and {last_acked_write} was acknowledged"),
             );
         }
-        self.guests.boot_count += u64::from(process.last_seen_write.is_none());
+        self.guests.boot_count += u64::from(process.last_write_known_to_guest.is_none());
         self.trace_step(|| format!("the guest goes on on n{host_number}"));
         let process = libvirt::SimulatedQemu {
             is_paused: false,
-            has_run: true,
-            last_seen_write: Some(last_acked_write),
+            has_been_resumed: true,
+            last_write_known_to_guest: Some(last_acked_write),
             ..process
         };
-        self.set_process(host, Some(process));
+        self.set_qemu_process(host, Some(process));
     }
 
     fn write_from_guest(&mut self, host: usize) {
         let write = self.guests.last_acked_write + 1;
-        if self.guest_runs_on(host) && self.store_write(host, write) {
+        if self.guest_runs_on(host) && self.store_guest_write(host, write) {
             self.guests.last_acked_write = write;
             if let Some(process) = &mut self.hypervisor(host).process {
-                process.last_seen_write = Some(write);
+                process.last_write_known_to_guest = Some(write);
             }
         }
     }
 
     /// Checks that a host becomes the second DRBD primary only as the destination of a migration.
-    fn check_two_primaries(&mut self, host: usize) {
+    fn check_dual_primary_is_migration(&mut self, host: usize) {
         let daemon = self.hosts[host].daemon.as_ref();
         let local_state = daemon.map_or(self.newest_state(), |daemon| &self.states[daemon.state_index]);
         let phase = local_state.claim_on(&guest_id(), &self.hosts[host].name).map(|claim| claim.phase);

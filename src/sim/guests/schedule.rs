@@ -4,7 +4,9 @@ use super::{GUEST_NAME, SimHostError, disk_id, guest_id};
 use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
-use crate::schedule::{CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule, make_migratable, shorten_timeouts};
+use crate::schedule::{
+    DISTINCT_CLUSTER_COUNT, FIRST_FAULT_MS, PlannedFault, Schedule, make_migratable, shorten_timeouts,
+};
 use crate::world::Sim;
 use hafen_guest::MigrationProgress;
 use hafen_model::spec::guest::{DiskImage, DiskLocation, GUEST_AGENT, Guest, GuestDisk, SizeMib};
@@ -103,11 +105,11 @@ pub fn guest_schedule(seed: u64) -> Schedule {
         }
         fault_at_ms += rng.range(1_500, 12_000);
     }
-    let cluster_id = 2 * CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes_on_quorum_loss);
+    let cluster_id = 2 * DISTINCT_CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes_on_quorum_loss);
     Schedule {
         seed,
         cluster_id,
-        has_early_faults: false,
+        has_faults_during_startup: false,
         spec: self::guest_cluster(is_replicated, freezes_on_quorum_loss),
         feature_levels: BTreeMap::new(),
         faults,
@@ -139,7 +141,7 @@ fn random_guest_fault(is_replicated: bool, rng: &mut Rng) -> Fault {
 impl Sim {
     pub fn apply_guest_fault(&mut self, fault: GuestFault) {
         match fault {
-            GuestFault::LibvirtHangs { host, ms } => self.hypervisor(host).hangs_until = self.now + ms,
+            GuestFault::LibvirtHangs { host, ms } => self.hypervisor(host).libvirt_hangs_until = self.now + ms,
             GuestFault::AnswersLost => self.guests.loses_next_migration_ack = true,
             GuestFault::VirshKilled => {
                 for (_, state) in
@@ -150,11 +152,11 @@ impl Sim {
             }
             GuestFault::Crashes => {
                 if let Some(host) = (0..self.hosts.len()).find(|host| self.guest_runs_on(*host)) {
-                    self.set_process(host, None);
+                    self.set_qemu_process(host, None);
                 }
             }
             GuestFault::Unmounted { host, ms } if self.guests.boot_count > 0 => {
-                self.hypervisor(host).unmounted_until = self.now + ms;
+                self.hypervisor(host).shared_dir_unmounted_until = self.now + ms;
             }
             GuestFault::Unmounted { .. } => {}
             GuestFault::DiskBreaks { host } => self.break_disk(host),

@@ -5,7 +5,7 @@
 
 use super::{SimHostError, disk_id, guest_id};
 use crate::world::{Sim, SimEvent};
-use hafen_guest::{FencePeerVerdict, GuestPeerRequest, GuestPeerResponse, GuestResult, Work};
+use hafen_guest::{DrbdFencePeerVerdict, GuestPeerRequest, GuestPeerResponse, GuestResult, Work};
 use hafen_model::{AgentOutcome, AgentRequest, ExecStatus};
 use hafen_reconcile::{NodeEvent, OpId, ProposalId};
 use hafen_state::port::{Applied, ProposeError};
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// `reconcile::Node`.
 const FIRST_TASK_PROPOSAL_ID: u64 = 1 << 40;
 /// How long a guest task waits for the outcome of a proposal, or for the reply of another node.
-pub(super) const REPLY_TIMEOUT_MS: u64 = 3_000;
+pub(super) const GUEST_TASK_REPLY_TIMEOUT_MS: u64 = 3_000;
 
 #[derive(Clone)]
 pub(super) enum GuestTaskKind {
@@ -29,7 +29,7 @@ pub(super) enum GuestTaskKind {
 }
 
 #[derive(Clone)]
-pub(super) enum TaskReply {
+pub(super) enum GuestTaskReply {
     Log(Result<Applied, ProposeError>),
     Node(GuestPeerResponse),
 }
@@ -41,16 +41,16 @@ pub struct GuestTask {
     /// The daemon that runs this task. `None` for DRBD's `fence-peer` handler, which is independent of any daemon.
     daemon_id: Option<u64>,
     kind: GuestTaskKind,
-    holds_lock: bool,
+    holds_guest_lock: bool,
     recorded_results: Vec<Arc<dyn Any + Send + Sync>>,
     /// The id of the proposal or peer request whose reply this task waits for.
     pub(super) awaited_proposal: Option<ProposalId>,
-    pub(super) reply: Option<TaskReply>,
+    pub(super) reply: Option<GuestTaskReply>,
 }
 
 /// One step of a guest task. It runs the task's code from the beginning, replays the recorded results of earlier calls,
 /// and performs at most one new side effect.
-pub(super) struct TaskReplay<'a> {
+pub(super) struct GuestTaskReplay<'a> {
     sim: RefCell<&'a mut Sim>,
     pub host: usize,
     pub task_id: u64,
@@ -62,10 +62,10 @@ pub(super) struct TaskReplay<'a> {
     pub delay_ms: Cell<u64>,
 }
 
-impl TaskReplay<'_> {
+impl GuestTaskReplay<'_> {
     /// Returns the recorded result of this call if an earlier step made it. Otherwise runs `execute` and records its
     /// result. Returns `None` if the current step must end.
-    pub fn replay_or_call<T: Clone + Send + Sync + 'static>(
+    pub fn recorded_result_or_call<T: Clone + Send + Sync + 'static>(
         &self,
         execute: impl FnOnce(&mut Sim) -> Option<T>,
     ) -> Option<T> {
@@ -83,14 +83,15 @@ impl TaskReplay<'_> {
 
     /// Reads from the simulation, or returns the recorded result if an earlier step has already made this call.
     pub fn query<T: Clone + Send + Sync + 'static>(&self, read: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
-        Ok(self.replay_or_call(|sim| Some(read(sim))).ok_or(SimHostError::StepOver)?)
+        Ok(self.recorded_result_or_call(|sim| Some(read(sim))).ok_or(SimHostError::StepOver)?)
     }
 
     /// Like [`Self::query`], but for a call with a side effect. Each step performs only one new side effect; a second
     /// one ends the step instead.
     pub fn perform<T: Clone + Send + Sync + 'static>(&self, effect: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
-        let result =
-            self.replay_or_call(|sim| if self.has_performed_effect.replace(true) { None } else { Some(effect(sim)) });
+        let result = self.recorded_result_or_call(|sim| {
+            if self.has_performed_effect.replace(true) { None } else { Some(effect(sim)) }
+        });
         Ok(result.ok_or(SimHostError::StepOver)?)
     }
 
@@ -113,23 +114,23 @@ impl TaskReplay<'_> {
     }
 }
 
-enum TaskResult {
+enum GuestTaskResult {
     ActionFinished(OpId, (ExecStatus, String)),
     Reconciled(Option<Duration>),
     Answered(u64, GuestPeerResponse),
-    HandlerDecided(FencePeerVerdict),
+    HandlerDecided(DrbdFencePeerVerdict),
 }
 
 impl Sim {
     pub fn run_guest_action(&mut self, host: usize, op: OpId, request: AgentRequest) {
-        self.begin_task(host, GuestTaskKind::Action(op, request));
+        self.begin_guest_task(host, GuestTaskKind::Action(op, request));
     }
 
     pub fn reconcile_guest(&mut self, host: usize) {
-        self.begin_task(host, GuestTaskKind::Reconcile);
+        self.begin_guest_task(host, GuestTaskKind::Reconcile);
     }
 
-    pub(super) fn begin_task(&mut self, host: usize, kind: GuestTaskKind) {
+    pub(super) fn begin_guest_task(&mut self, host: usize, kind: GuestTaskKind) {
         let daemon_id = match &self.hosts[host].daemon {
             Some(daemon) if !matches!(kind, GuestTaskKind::FencePeerHandler) => Some(daemon.id),
             Some(_) | None => None,
@@ -140,20 +141,20 @@ impl Sim {
             boot,
             daemon_id,
             kind,
-            holds_lock: false,
+            holds_guest_lock: false,
             recorded_results: Vec::new(),
             awaited_proposal: None,
             reply: None,
         };
-        let task_id = self.last_serial + 1;
+        let task_id = self.last_unique_id + 1;
         self.guests.tasks.insert(task_id, new_task);
         self.enqueue(1, SimEvent::GuestTaskStep { host, task: task_id });
     }
 
     /// Allocates a new proposal id, and marks the task as waiting for the outcome of that proposal.
-    pub(super) fn await_proposal(&mut self, task_id: u64) -> ProposalId {
-        self.last_serial += 1;
-        let id = ProposalId(FIRST_TASK_PROPOSAL_ID + self.last_serial);
+    pub(super) fn register_awaited_proposal(&mut self, task_id: u64) -> ProposalId {
+        self.last_unique_id += 1;
+        let id = ProposalId(FIRST_TASK_PROPOSAL_ID + self.last_unique_id);
         if let Some(task) = self.guests.tasks.get_mut(&task_id) {
             task.awaited_proposal = Some(id);
             task.reply = None;
@@ -162,10 +163,10 @@ impl Sim {
     }
 
     /// Passes the result of a proposal to the task that waits for it. Returns whether a task made the proposal.
-    pub fn answer_task(&mut self, id: ProposalId, result: &Result<Applied, ProposeError>) -> bool {
+    pub fn deliver_result_to_guest_task(&mut self, id: ProposalId, result: &Result<Applied, ProposeError>) -> bool {
         for task in self.guests.tasks.values_mut() {
             if task.awaited_proposal == Some(id) {
-                task.reply = Some(TaskReply::Log(result.clone()));
+                task.reply = Some(GuestTaskReply::Log(result.clone()));
             }
         }
         id.0 >= FIRST_TASK_PROPOSAL_ID
@@ -183,11 +184,11 @@ impl Sim {
         self.guests
             .tasks
             .iter()
-            .any(|(id, task)| *id != task_id && task.host == host && task.holds_lock && self.is_task_alive(task))
+            .any(|(id, task)| *id != task_id && task.host == host && task.holds_guest_lock && self.is_task_alive(task))
     }
 
     /// Runs a task up to its next effect, or to its end.
-    pub fn step_task(&mut self, task_id: u64) {
+    pub fn step_guest_task(&mut self, task_id: u64) {
         let Some(task) = self.guests.tasks.get(&task_id).filter(|task| self.is_task_alive(task)) else {
             self.guests.tasks.remove(&task_id);
             return;
@@ -203,11 +204,11 @@ impl Sim {
             return self.enqueue(20, SimEvent::GuestTaskStep { host, task: task_id });
         }
         let Some(task) = self.guests.tasks.get_mut(&task_id) else { return };
-        task.holds_lock = needs_lock;
+        task.holds_guest_lock = needs_lock;
         let recorded_results = std::mem::take(&mut task.recorded_results).into();
         let node = self.hosts[host].name.clone();
         let delay_ms = Cell::new(self.rng.range(2, 30));
-        let replay = TaskReplay {
+        let replay = GuestTaskReplay {
             sim: RefCell::new(self),
             host,
             task_id,
@@ -219,40 +220,40 @@ impl Sim {
         };
         let work = Work { host: &replay, cluster: &replay, name: &guest_id(), node: &node };
         let result = match &kind {
-            GuestTaskKind::Action(op, request) => TaskResult::ActionFinished(*op, work.run_action(request)),
-            GuestTaskKind::Reconcile => TaskResult::Reconciled(work.reconcile()),
+            GuestTaskKind::Action(op, request) => GuestTaskResult::ActionFinished(*op, work.run_action(request)),
+            GuestTaskKind::Reconcile => GuestTaskResult::Reconciled(work.reconcile()),
             GuestTaskKind::AnswerPeer(requesting_task_id, question) => {
-                TaskResult::Answered(*requesting_task_id, work.answer(question))
+                GuestTaskResult::Answered(*requesting_task_id, work.answer(question))
             }
             GuestTaskKind::FencePeerHandler => {
-                TaskResult::HandlerDecided(FencePeerVerdict::request(&replay, &node, &disk_id()))
+                GuestTaskResult::HandlerDecided(DrbdFencePeerVerdict::request(&replay, &node, &disk_id()))
             }
         };
-        let TaskReplay { recorded_results, is_interrupted, delay_ms, .. } = replay;
+        let GuestTaskReplay { recorded_results, is_interrupted, delay_ms, .. } = replay;
         if is_interrupted.get() {
             self.guests.tasks.entry(task_id).and_modify(|task| task.recorded_results = recorded_results.into_inner());
             return self.enqueue(delay_ms.get(), SimEvent::GuestTaskStep { host, task: task_id });
         }
-        self.finish_task(host, task_id, result);
+        self.finish_guest_task(host, task_id, result);
     }
 
     /// Delivers the result of a task that has run to its end.
-    fn finish_task(&mut self, host: usize, task_id: u64, result: TaskResult) {
+    fn finish_guest_task(&mut self, host: usize, task_id: u64, result: GuestTaskResult) {
         match result {
-            TaskResult::HandlerDecided(FencePeerVerdict::AskAgain) => {
+            GuestTaskResult::HandlerDecided(DrbdFencePeerVerdict::AskAgain) => {
                 return self.enqueue(300, SimEvent::GuestTaskStep { host, task: task_id });
             }
-            TaskResult::HandlerDecided(verdict) => self.apply_handler_verdict(host, verdict),
-            TaskResult::Reconciled(requeue_delay) => {
+            GuestTaskResult::HandlerDecided(verdict) => self.apply_fence_peer_result(host, verdict),
+            GuestTaskResult::Reconciled(requeue_delay) => {
                 self.step_daemon(host, [NodeEvent::GuestReconciled { guest: guest_id(), requeue_after: requeue_delay }])
             }
-            TaskResult::Answered(requesting_task_id, answer) => {
+            GuestTaskResult::Answered(requesting_task_id, answer) => {
                 self.guests
                     .tasks
                     .entry(requesting_task_id)
-                    .and_modify(|task| task.reply = Some(TaskReply::Node(answer)));
+                    .and_modify(|task| task.reply = Some(GuestTaskReply::Node(answer)));
             }
-            TaskResult::ActionFinished(op, (status, output)) => {
+            GuestTaskResult::ActionFinished(op, (status, output)) => {
                 self.trace_detail(|| format!("n{} ended an action of the guest: {status:?} {output}", host + 1));
                 let outcome = AgentOutcome { status, output, duration: Duration::from_millis(10) };
                 self.step_daemon(host, [NodeEvent::OpFinished { op, outcome }]);

@@ -5,7 +5,7 @@ use super::*;
 use crate::faults::Fault;
 use crate::{Schedule, run};
 use hafen_model::spec::guest::SizeMib;
-use hafen_state::{Command, DiskCommand, DiskDecision, OverrideKind, OverrideScope};
+use hafen_state::{Command, DiskCommand, OperatorDiskDecision, OverrideKind, OverrideScope};
 
 /// A cluster whose guest runs on n1, with both copies in sync.
 fn sim_with_running_guest(is_replicated: bool) -> Sim {
@@ -13,7 +13,7 @@ fn sim_with_running_guest(is_replicated: bool) -> Sim {
     let mut sim = Sim::new(&Schedule {
         seed: 1,
         cluster_id: 1,
-        has_early_faults: false,
+        has_faults_during_startup: false,
         spec,
         feature_levels: levels,
         faults: Vec::new(),
@@ -96,7 +96,8 @@ fn outdated_replica_waits_for_its_peer_or_for_an_operator() {
     bring_back(&mut sim, 0);
     run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
 
-    let order = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: DiskDecision::Accept("n2".into()) };
+    let order =
+        DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Accept("n2".into()) };
     assert!(with_accepted_loss.submit_as_operator(vec![Command::Disk(order)]));
     with_accepted_loss.guests.last_acked_write = before;
     run_until_condition(&mut with_accepted_loss, |sim| guest_host(sim) == Some(1));
@@ -133,7 +134,7 @@ fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     let mut sim = Sim::new(&Schedule {
         seed: 1,
         cluster_id: 1,
-        has_early_faults: false,
+        has_faults_during_startup: false,
         spec,
         feature_levels: levels,
         faults: Vec::new(),
@@ -148,7 +149,7 @@ fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     power_off_for_good(&mut sim, filling_host);
     // An operator copies a disk over the unfinished one, which leaves the mark of the attempt in place.
     sim.guests.shared_volume.as_mut().unwrap().size = OWN_SIZE;
-    let order = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: DiskDecision::Adopt };
+    let order = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Adopt };
     run_until_condition(&mut sim, |sim| sim.submit_as_operator(vec![Command::Disk(order.clone())]));
     run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
     assert_eq!(sim.guests.shared_volume.as_ref().unwrap().size, OWN_SIZE);

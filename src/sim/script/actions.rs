@@ -1,9 +1,9 @@
 //! Runs the script lines that let time pass, inject faults, or change the simulated world.
 
-use super::{BaselineCounters, ScriptError, ScriptRunner, find_host, operator, parse_seconds_as_ms};
+use super::{ScriptError, ScriptRunner, StartAndFenceCounts, find_host, operator, parse_seconds_as_ms};
 use crate::faults::{FOREVER_MS, Fault};
 use crate::world::Sim;
-use crate::world::agents::Behavior;
+use crate::world::agents::SimulatedBehavior;
 use hafen_model::{ActionKind, DeviceId, ResourceId};
 
 /// Carries out one script line that describes an action, given as its words.
@@ -15,14 +15,16 @@ pub(super) fn run_action(runner: &mut ScriptRunner, words: &[&str]) -> Result<()
     match words {
         ["settle"] => runner.settle()?,
         ["wait", seconds, "s"] => sim.run_until(sim.now + parse_seconds_as_ms(seconds)?)?,
-        ["remember"] => runner.baseline = BaselineCounters { starts: sim.stats.starts, fences: sim.stats.fences },
-        _ => change_world(sim, words)?,
+        ["remember"] => {
+            runner.remembered_counts = StartAndFenceCounts { starts: sim.stats.starts, fences: sim.stats.fences }
+        }
+        _ => apply_simulation_change(sim, words)?,
     }
     Ok(())
 }
 
 /// Changes a machine, a device, the network or the forge. Changes that a schedule can also make are injected as faults.
-fn change_world(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
+fn apply_simulation_change(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
     match words {
         ["machine", "of", node, "is", "replaced"] => sim.replace_machine(find_host(sim, node)?)?,
         ["former", "machine", "of", node, "boots"] => {
@@ -36,7 +38,7 @@ fn change_world(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
             sim.hosts[host].stays_off = false;
             sim.power_on(host);
         }
-        [node, "stays", "off"] => sim.lose_host(parse_host(sim, node)?),
+        [node, "stays", "off"] => sim.power_off_permanently(parse_host(sim, node)?),
         ["network", "heals"] => {
             sim.cut_links.clear();
             sim.lossy_links.clear();
@@ -44,16 +46,16 @@ fn change_world(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
                 host.extra_delay_ms = 0;
             }
         }
-        ["forge", behavior @ ..] => change_forge(sim, behavior)?,
+        ["forge", behavior @ ..] => set_forge_behavior(sim, behavior)?,
         ["device", device, "of", node, behavior] => {
             let host = parse_host(sim, node)?;
-            sim.hosts[host].device_overrides.insert(DeviceId::new(*device), parse_behavior(behavior)?);
+            sim.hosts[host].behavior_by_device.insert(DeviceId::new(*device), parse_behavior(behavior)?);
         }
         _ => {
             if let [action, "of", resource, "on", node, behavior] = words
                 && let Some(behavior) = behavior.strip_suffix("-always")
             {
-                return set_permanent_behavior(sim, action, resource, node, behavior);
+                return set_permanent_agent_behavior(sim, action, resource, node, behavior);
             }
             sim.inject_fault(parse_fault(sim, words)?);
         }
@@ -61,7 +63,7 @@ fn change_world(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
     Ok(())
 }
 
-fn change_forge(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
+fn set_forge_behavior(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
     let forge = &mut sim.forge;
     match words {
         ["is", "down"] => forge.is_down = true,
@@ -79,7 +81,7 @@ fn change_forge(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
 }
 
 /// Makes every action of one kind, such as every start, behave in the given way for a resource on a node.
-fn set_permanent_behavior(
+fn set_permanent_agent_behavior(
     sim: &mut Sim,
     action: &str,
     resource: &str,
@@ -94,7 +96,7 @@ fn set_permanent_behavior(
     let machine = &mut sim.hosts[host];
     let key = (service_id, kind);
     let behavior = parse_behavior(behavior)?;
-    if behavior == Behavior::Works {
+    if behavior == SimulatedBehavior::Works {
         machine.next_action_faults.remove(&key);
         machine.permanent_action_faults.remove(&key);
     } else {
@@ -143,7 +145,7 @@ fn parse_fault(sim: &Sim, words: &[&str]) -> Result<Fault, ScriptError> {
         [node, "hears", "nothing"] => Fault::InboundBlocked { host: parse_host(sim, node)?, duration_ms: FOREVER_MS },
         ["network", "splits", sides @ ..] => {
             let first_side = sides.split(|word| *word == "|").next().unwrap_or_default();
-            Fault::Partition { side_mask: parse_host_mask(sim, first_side)?, duration_ms: FOREVER_MS }
+            Fault::Partition { first_side_host_mask: parse_host_mask(sim, first_side)?, duration_ms: FOREVER_MS }
         }
         ["network", "loses", number, "%"] => {
             Fault::PacketLoss { percent: parse_fault_number(number)?, duration_ms: FOREVER_MS }
@@ -241,16 +243,16 @@ fn parse_action(text: &str) -> Result<ActionKind, ScriptError> {
 
 /// Parses `fails`, `hangs`, `lies` and so on: the behaviour of the next action. With the suffix `-always`, it applies
 /// to every action.
-fn parse_behavior(text: &str) -> Result<Behavior, ScriptError> {
+fn parse_behavior(text: &str) -> Result<SimulatedBehavior, ScriptError> {
     Ok(match text {
-        "work" | "works" => Behavior::Works,
-        "fail" | "fails" => Behavior::Fails,
-        "hang" | "hangs" => Behavior::Hangs,
-        "lie" | "lies" => Behavior::ReportsFalsely,
-        "slow" => Behavior::Slow,
-        "late" => Behavior::TakesEffectLate,
-        "half" => Behavior::PartlyWorks,
-        "missing" => Behavior::NotInstalled,
+        "work" | "works" => SimulatedBehavior::Works,
+        "fail" | "fails" => SimulatedBehavior::Fails,
+        "hang" | "hangs" => SimulatedBehavior::Hangs,
+        "lie" | "lies" => SimulatedBehavior::ReportsFalsely,
+        "slow" => SimulatedBehavior::Slow,
+        "late" => SimulatedBehavior::TakesEffectLate,
+        "half" => SimulatedBehavior::PartlyWorks,
+        "missing" => SimulatedBehavior::NotInstalled,
         other => return Err(ScriptError::UnknownBehavior(other.to_owned())),
     })
 }

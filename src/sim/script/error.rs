@@ -1,7 +1,7 @@
 //! Why a script fails.
 
 use crate::Violation;
-use crate::world::machines::ReplaceError;
+use crate::world::machines::MachineReplacementError;
 
 /// A script that did not run to its end.
 #[derive(Debug, thiserror::Error)]
@@ -79,11 +79,11 @@ pub enum ScriptError {
     InvalidSeconds(String),
 }
 
-impl From<ReplaceError> for ScriptError {
-    fn from(error: ReplaceError) -> Self {
+impl From<MachineReplacementError> for ScriptError {
+    fn from(error: MachineReplacementError) -> Self {
         match error {
-            ReplaceError::NotProvenOff => Self::NotProvenOff,
-            ReplaceError::NoQuorum => Self::NoQuorum,
+            MachineReplacementError::NotProvenOff => Self::NotProvenOff,
+            MachineReplacementError::NoQuorum => Self::NoQuorum,
         }
     }
 }

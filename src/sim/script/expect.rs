@@ -31,7 +31,7 @@ enum InstanceFilter {
 
 /// Evaluates the expectation in a script line. Returns an error if the line cannot be parsed.
 pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Result<ExpectationResult, ScriptError> {
-    let baseline = runner.baseline;
+    let remembered_counts = runner.remembered_counts;
     let sim = runner.started_sim()?;
     Ok(match words {
         [name, "nowhere"] => {
@@ -97,20 +97,20 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
             ExpectationResult::met_if(assigned_nodes.is_empty(), format!("{name} is assigned to {assigned_nodes:?}"))
         }
         ["no", "start", "since"] => {
-            let starts = sim.stats.starts - baseline.starts;
+            let starts = sim.stats.starts - remembered_counts.starts;
             ExpectationResult::met_if(starts == 0, format!("{starts} starts since"))
         }
         [number, "starts", "since"] => {
-            let starts = sim.stats.starts - baseline.starts;
+            let starts = sim.stats.starts - remembered_counts.starts;
             let expected: u64 = parse_number(number)?;
             ExpectationResult::met_if(starts == expected, format!("{starts} starts since"))
         }
         ["no", "fencing", "since"] => {
-            let fences = sim.stats.fences - baseline.fences;
+            let fences = sim.stats.fences - remembered_counts.fences;
             ExpectationResult::met_if(fences == 0, format!("{fences} attempts since"))
         }
         [number, "attempts", "since"] => {
-            let fences = sim.stats.fences - baseline.fences;
+            let fences = sim.stats.fences - remembered_counts.fences;
             let expected: u64 = parse_number(number)?;
             ExpectationResult::met_if(fences == expected, format!("{fences} attempts since"))
         }

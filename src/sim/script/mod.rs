@@ -36,27 +36,27 @@ use std::fmt::Write;
 /// The time within which a cluster must reach its planned state, in ms.
 const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
 /// The interval at which `within` checks its condition, ms.
-const POLL_INTERVAL_MS: u64 = 50;
+const EXPECTATION_POLL_INTERVAL_MS: u64 = 50;
 /// A cluster has settled when this many polls in a row have found nothing left to do.
-const STABLE_POLLS: u32 = 4;
+const REQUIRED_CONVERGED_POLLS: u32 = 4;
 
 /// The current state of a script. First the script describes its cluster, then the cluster runs.
 pub(super) struct ScriptRunner {
     builder: SimSpecBuilder,
     sim: Option<Sim>,
     /// The number of trace lines that were already appended to the script's output.
-    shown_lines: usize,
+    printed_trace_line_count: usize,
     /// The simulated time of the script's last action. Times in the output are relative to it.
     last_action_at: u64,
     /// The hosts that are off at the beginning.
-    initially_off: Vec<String>,
+    initially_off_hosts: Vec<String>,
     /// The numbers of starts and fencing attempts at the script's last `remember` line. Expectations with `since` count
     /// from them.
-    pub(super) baseline: BaselineCounters,
+    pub(super) remembered_counts: StartAndFenceCounts,
 }
 
 #[derive(Default, Clone, Copy)]
-pub(super) struct BaselineCounters {
+pub(super) struct StartAndFenceCounts {
     pub starts: u64,
     pub fences: u64,
 }
@@ -91,10 +91,10 @@ impl ScriptRunner {
         Self {
             builder,
             sim: None,
-            shown_lines: 0,
+            printed_trace_line_count: 0,
             last_action_at: 0,
-            initially_off: Vec::new(),
-            baseline: BaselineCounters::default(),
+            initially_off_hosts: Vec::new(),
+            remembered_counts: StartAndFenceCounts::default(),
         }
     }
 
@@ -102,7 +102,7 @@ impl ScriptRunner {
         let words: Vec<&str> = sentence.split_whitespace().collect();
         match words.as_slice() {
             ["begin"] => self.start_and_settle(),
-            ["begin", "cold"] => self.start_cold(),
+            ["begin", "cold"] => self.start_without_waiting(),
             ["git:", rest @ ..] => {
                 // `git: a only on n1 ; b only on n2` makes both changes in one push.
                 for sentence in rest.split(|word| *word == ";") {
@@ -140,7 +140,7 @@ impl ScriptRunner {
 
     fn apply_setup(&mut self, words: &[&str]) -> Result<(), ScriptError> {
         if let ["off", nodes @ ..] = words {
-            self.initially_off.extend(nodes.iter().map(|node| (*node).to_owned()));
+            self.initially_off_hosts.extend(nodes.iter().map(|node| (*node).to_owned()));
             return Ok(());
         }
         setup::apply_setup_statement(&mut self.builder, words)
@@ -161,10 +161,10 @@ impl ScriptRunner {
     }
 
     /// Creates the simulation and switches its machines on, without waiting for services to start.
-    fn start_cold(&mut self) -> Result<(), ScriptError> {
+    fn start_without_waiting(&mut self) -> Result<(), ScriptError> {
         self.finalize_spec();
         let mut sim = Sim::new(&Schedule::without_faults(1, self.builder.spec.clone()));
-        for name in &self.initially_off {
+        for name in &self.initially_off_hosts {
             let host = find_host(&sim, name)?;
             sim.hosts[host].stays_off = true;
         }
@@ -176,9 +176,9 @@ impl ScriptRunner {
     /// Switches the machines on, and waits until everything runs on its assigned node. The trace of this phase is not
     /// shown.
     fn start_and_settle(&mut self) -> Result<(), ScriptError> {
-        self.start_cold()?;
+        self.start_without_waiting()?;
         self.settle()?;
-        self.shown_lines = self.started_sim()?.trace().len();
+        self.printed_trace_line_count = self.started_sim()?.trace().len();
         Ok(())
     }
 
@@ -188,7 +188,7 @@ impl ScriptRunner {
         let deadline = sim.now + CONVERGENCE_TIMEOUT_MS;
         let mut stable_polls = 0;
         sim.run_until(sim.now + 1_500)?;
-        while stable_polls < STABLE_POLLS {
+        while stable_polls < REQUIRED_CONVERGED_POLLS {
             sim.run_until(sim.now + 250)?;
             match sim.convergence_problem() {
                 None => stable_polls += 1,
@@ -208,7 +208,7 @@ impl ScriptRunner {
             if sim.now >= deadline {
                 return Err(ScriptError::UnmetInTime { actual, waited_ms: sim.now - started_at });
             }
-            sim.run_until(sim.now + POLL_INTERVAL_MS)?;
+            sim.run_until(sim.now + EXPECTATION_POLL_INTERVAL_MS)?;
         }
         Ok(())
     }
@@ -216,13 +216,13 @@ impl ScriptRunner {
     /// Appends the new lines of the trace.
     fn append_trace(&mut self, output: &mut String) {
         let Some(sim) = &self.sim else { return };
-        for line in &sim.trace()[self.shown_lines..] {
+        for line in &sim.trace()[self.printed_trace_line_count..] {
             if line.level >= TraceLevel::Notable {
                 let at = line.at_ms.saturating_sub(self.last_action_at) as f64 / 1_000.0;
                 writeln!(output, "  {at:>6.1} s  {}", line.text).expect("writing to a string cannot fail");
             }
         }
-        self.shown_lines = sim.trace().len();
+        self.printed_trace_line_count = sim.trace().len();
     }
 }
 

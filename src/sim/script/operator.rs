@@ -6,45 +6,55 @@ use hafen_model::{NodeId, Revision};
 use hafen_state::{Command, NodeState, OverrideKind, OverrideScope, State};
 
 /// The operator's name in all commands of a script.
-const OPERATOR: &str = "ann";
+const OPERATOR_NAME: &str = "ann";
 /// The reason that the operator gives in all commands of a script.
-const REASON: &str = "a test";
+const OPERATOR_REASON: &str = "a test";
 
 /// Parses a script line that describes an operator's action into log commands. Returns `None` if the line describes
 /// something else.
 pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Command>>, ScriptError> {
     let state = sim.newest_state();
-    let by = OPERATOR.to_owned();
-    let reason = REASON.to_owned();
+    let by = OPERATOR_NAME.to_owned();
+    let reason = OPERATOR_REASON.to_owned();
     let commands = match words {
-        ["drain", name] => set_override(node_scope(sim, name)?, OverrideKind::Drain),
-        ["undrain", name] => clear_overrides(state, node_scope(sim, name)?, |kind| *kind == OverrideKind::Drain)?,
-        ["move", name, "to", to] => set_override(resource_scope(name), OverrideKind::Move { to: node_id(sim, to)? }),
+        ["drain", name] => commands_to_set_override(node_scope(sim, name)?, OverrideKind::Drain),
+        ["undrain", name] => {
+            commands_to_clear_overrides(state, node_scope(sim, name)?, |kind| *kind == OverrideKind::Drain)?
+        }
+        ["move", name, "to", to] => {
+            commands_to_set_override(resource_scope(name), OverrideKind::Move { to: node_id(sim, to)? })
+        }
         ["move", name, "to", to, "for", seconds, "s"] => {
             let kind = OverrideKind::Move { to: node_id(sim, to)? };
             let expires_ms = Some(state.now_ms + parse_seconds_as_ms(seconds)?);
             vec![Command::SetOverride { scope: resource_scope(name), kind, by, reason, expires_ms }]
         }
         ["ban", name, "from", from] => {
-            set_override(resource_scope(name), OverrideKind::Ban { node: node_id(sim, from)? })
+            commands_to_set_override(resource_scope(name), OverrideKind::Ban { node: node_id(sim, from)? })
         }
         ["unban", name] => {
-            clear_overrides(state, resource_scope(name), |kind| matches!(kind, OverrideKind::Ban { .. }))?
+            commands_to_clear_overrides(state, resource_scope(name), |kind| matches!(kind, OverrideKind::Ban { .. }))?
         }
-        ["stop", name] => set_override(resource_scope(name), OverrideKind::Stop),
-        ["unstop", name] => clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Stop)?,
-        ["maintenance", "begins"] => set_override(OverrideScope::Cluster, OverrideKind::Maintenance),
+        ["stop", name] => commands_to_set_override(resource_scope(name), OverrideKind::Stop),
+        ["unstop", name] => {
+            commands_to_clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Stop)?
+        }
+        ["maintenance", "begins"] => commands_to_set_override(OverrideScope::Cluster, OverrideKind::Maintenance),
         ["maintenance", "ends"] => {
-            clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Maintenance)?
+            commands_to_clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Maintenance)?
         }
-        ["maintenance", "of", name, "begins"] => set_override(resource_scope(name), OverrideKind::Maintenance),
+        ["maintenance", "of", name, "begins"] => {
+            commands_to_set_override(resource_scope(name), OverrideKind::Maintenance)
+        }
         ["maintenance", "of", name, "ends"] => {
-            clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Maintenance)?
+            commands_to_clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Maintenance)?
         }
-        ["fence", name] => set_override(node_scope(sim, name)?, OverrideKind::Fence),
+        ["fence", name] => commands_to_set_override(node_scope(sim, name)?, OverrideKind::Fence),
         ["cleanup"] => vec![Command::ClearFailures { resource: None, node: None, by }],
-        ["suspend"] => set_override(OverrideScope::Cluster, OverrideKind::Suspend),
-        ["resume"] => clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Suspend)?,
+        ["suspend"] => commands_to_set_override(OverrideScope::Cluster, OverrideKind::Suspend),
+        ["resume"] => {
+            commands_to_clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Suspend)?
+        }
         ["confirm", "the", "target"] => vec![Command::Confirm { leader: None, revision: target_revision(state)?, by }],
         ["roll", "back"] => vec![Command::Rollback { from: target_revision(state)?, by, reason }],
         ["release", "the", "hold"] => {
@@ -56,7 +66,7 @@ pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Com
             let boot = joined_node(state, &node)?.incarnation.boot.clone();
             vec![Command::ConfirmOff { node, boot, by, reason }]
         }
-        ["trust", "devices", "of", name] => trust_all_levels(state, &node_id(sim, name)?)?,
+        ["trust", "devices", "of", name] => commands_to_trust_fencing_levels(state, &node_id(sim, name)?)?,
         _ => return Ok(None),
     };
     Ok(Some(commands))
@@ -70,11 +80,17 @@ pub(super) fn submit(sim: &mut Sim, commands: Vec<Command>) -> Result<(), Script
     Ok(())
 }
 
-fn set_override(scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
-    vec![Command::SetOverride { scope, kind, by: OPERATOR.into(), reason: REASON.into(), expires_ms: None }]
+fn commands_to_set_override(scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
+    vec![Command::SetOverride {
+        scope,
+        kind,
+        by: OPERATOR_NAME.into(),
+        reason: OPERATOR_REASON.into(),
+        expires_ms: None,
+    }]
 }
 
-fn clear_overrides(
+fn commands_to_clear_overrides(
     state: &State,
     scope: OverrideScope,
     is_chosen: fn(&OverrideKind) -> bool,
@@ -82,7 +98,7 @@ fn clear_overrides(
     let mut commands = Vec::new();
     for (id, entry) in state.overrides_of(&scope) {
         if is_chosen(&entry.kind) {
-            commands.push(Command::ClearOverride { id, by: OPERATOR.into() });
+            commands.push(Command::ClearOverride { id, by: OPERATOR_NAME.into() });
         }
     }
     if commands.is_empty() {
@@ -91,7 +107,7 @@ fn clear_overrides(
     Ok(commands)
 }
 
-fn trust_all_levels(state: &State, name: &NodeId) -> Result<Vec<Command>, ScriptError> {
+fn commands_to_trust_fencing_levels(state: &State, name: &NodeId) -> Result<Vec<Command>, ScriptError> {
     let node = joined_node(state, name)?;
     let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len());
     let mut commands = Vec::new();
@@ -101,8 +117,8 @@ fn trust_all_levels(state: &State, name: &NodeId) -> Result<Vec<Command>, Script
                 node: name.clone(),
                 level,
                 digest,
-                by: OPERATOR.into(),
-                reason: REASON.into(),
+                by: OPERATOR_NAME.into(),
+                reason: OPERATOR_REASON.into(),
             });
         }
     }

@@ -22,7 +22,7 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         ["group", name, "of", members @ ..] => builder.group(name, members),
         ["clone", name, "of", resource, rest @ ..] => add_clone(builder, name, resource, rest)?,
         ["commits", "are", "reported"] => {
-            let report = ForgeReportTarget {
+            let report = ForgeStatusDestination {
                 provider: Provider::Gitea,
                 url: "https://git.example.com".into(),
                 project: "ops/cluster".into(),
@@ -55,10 +55,10 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         }
         ["drift", "is", "reported"] => builder.spec.cluster.drift_policy = DriftPolicy::Report,
         ["commits", "are", "confirmed", "within", number, "s"] => {
-            set_confirmation(builder, number, ConfirmedBy::Health)?
+            set_commit_confirmation(builder, number, ConfirmedBy::Health)?
         }
         ["commits", "are", "confirmed", "by", "an", "operator", "within", number, "s"] => {
-            set_confirmation(builder, number, ConfirmedBy::Operator)?;
+            set_commit_confirmation(builder, number, ConfirmedBy::Operator)?;
         }
         ["fencing", "switches", "off"] => builder.spec.cluster.fencing.action = FencingAction::Off,
         ["fencing", "requires", "tests"] => builder.spec.cluster.fencing.require_tested = true,
@@ -144,7 +144,11 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
     Ok(())
 }
 
-fn set_confirmation(builder: &mut SimSpecBuilder, deadline_seconds: &str, by: ConfirmedBy) -> Result<(), ScriptError> {
+fn set_commit_confirmation(
+    builder: &mut SimSpecBuilder,
+    deadline_seconds: &str,
+    by: ConfirmedBy,
+) -> Result<(), ScriptError> {
     let deadline = Duration::from_millis(parse_seconds_as_ms(deadline_seconds)?);
     builder.spec.cluster.confirmation = Some(CommitConfirmation { deadline, stable: Duration::from_secs(1), by });
     Ok(())

@@ -26,7 +26,7 @@ const OCF_RUNNING_PROMOTED: ExecStatus = ExecStatus::Exited(8);
 
 /// How an agent or a device behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Behavior {
+pub enum SimulatedBehavior {
     Works,
     Fails,
     Hangs,
@@ -42,13 +42,13 @@ pub enum Behavior {
     NotInstalled,
 }
 
-impl Behavior {
+impl SimulatedBehavior {
     fn succeeds(self) -> bool {
         matches!(self, Self::Works | Self::Slow)
     }
 }
 
-impl fmt::Display for Behavior {
+impl fmt::Display for SimulatedBehavior {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Works => "work",
@@ -71,7 +71,7 @@ pub struct RunningService {
     pub definition: Arc<InstanceDefinition>,
     /// Whether the checkers ignore this service because the cluster cannot know its real state, for example after its
     /// agent reported a false state.
-    pub is_exempt: bool,
+    pub is_ignored_by_checkers: bool,
     /// The time at which an admin started this service by hand, if one did. The cluster finds it only when a daemon
     /// joins on this node and probes.
     pub started_by_hand_at: Option<u64>,
@@ -85,7 +85,7 @@ impl RunningService {
         Self {
             promoted: false,
             definition: Arc::clone(&request.definition),
-            is_exempt: false,
+            is_ignored_by_checkers: false,
             started_by_hand_at: None,
             moved_by_hand_at: None,
         }
@@ -93,8 +93,8 @@ impl RunningService {
 
     /// Whether the cluster is not responsible for this service, because an admin started it by hand or its agent
     /// reported a false state.
-    pub fn is_outside_control(&self) -> bool {
-        self.is_exempt || self.started_by_hand_at.is_some()
+    pub fn is_outside_cluster_control(&self) -> bool {
+        self.is_ignored_by_checkers || self.started_by_hand_at.is_some()
     }
 }
 
@@ -108,7 +108,7 @@ enum ServiceState {
 
 /// The leftover processes of an interrupted start action. They may still bring the service up.
 #[derive(Debug, Clone)]
-pub struct OrphanedStart {
+pub struct OrphanedStartProcesses {
     pub service: RunningService,
     /// Whether the processes hang in the kernel, so that they cannot be killed.
     pub is_unkillable: bool,
@@ -120,17 +120,17 @@ pub struct RunningAction {
     pub daemon_id: u64,
     pub op: OpId,
     pub request: AgentRequest,
-    pub behavior: Behavior,
-    pub installed_files: Option<hafen_files::InstalledFiles>,
+    pub behavior: SimulatedBehavior,
+    pub installed_files: Option<hafen_files::LoadedFilesDigest>,
     /// The agent could not be executed, so the action has no effect and no result.
     exec_failed: bool,
     /// The state of the service when this probe or monitor began, if the action will report that state. `None` if it
     /// reports the state at its end.
-    state_at_start: Option<ServiceState>,
+    service_state_at_action_start: Option<ServiceState>,
     /// For a start action: whether the service comes up at the end of the action instead of at its beginning.
-    service_appears_at_end: bool,
+    service_starts_when_action_ends: bool,
     /// The destination host of a migration, and its boot. If the destination reboots, the migration fails.
-    migration_target: Option<(usize, BootId)>,
+    migration_destination: Option<(usize, BootId)>,
 }
 
 /// The [`ServiceId`] that a resource runs.
@@ -150,7 +150,7 @@ pub fn instance_service_id(instance: &InstanceId, definition: &InstanceDefinitio
 }
 
 /// Whether the claim of an instance is for this service.
-pub fn claim_runs_service(state: &State, instance: &InstanceId, claim: &Claim, service_id: &ServiceId) -> bool {
+pub fn is_claim_for_service(state: &State, instance: &InstanceId, claim: &Claim, service_id: &ServiceId) -> bool {
     let definition = state.definitions.get(&claim.definition);
     definition.is_some_and(|definition| instance_service_id(instance, definition) == *service_id)
 }
@@ -163,8 +163,8 @@ impl RunningAction {
     /// Whether the agent reports a false result. This includes a probe or monitor that reports "not installed", because
     /// that hides a running service.
     fn reports_falsely(&self) -> bool {
-        let hides_service = self.behavior == Behavior::NotInstalled && is_read_only(self.request.kind);
-        !self.exec_failed && (self.behavior == Behavior::ReportsFalsely || hides_service)
+        let hides_service = self.behavior == SimulatedBehavior::NotInstalled && is_read_only(self.request.kind);
+        !self.exec_failed && (self.behavior == SimulatedBehavior::ReportsFalsely || hides_service)
     }
 
     /// The exit status of the action, given the state in which the agent has observed the service.
@@ -174,22 +174,30 @@ impl RunningAction {
         }
         let kind = self.request.kind;
         match self.behavior {
-            Behavior::Hangs | Behavior::TakesEffectLate => ExecStatus::TimedOut,
-            Behavior::Fails => OCF_ERR_GENERIC,
-            Behavior::NotInstalled => OCF_ERR_INSTALLED,
-            Behavior::ReportsFalsely if is_read_only(kind) => OCF_NOT_RUNNING,
-            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks if is_read_only(kind) => match observed_state {
-                ServiceState::Stopped => OCF_NOT_RUNNING,
-                ServiceState::Running => OCF_SUCCESS,
-                ServiceState::Promoted => OCF_RUNNING_PROMOTED,
-            },
-            Behavior::Works | Behavior::Slow if observed_state == ServiceState::Stopped => match kind {
+            SimulatedBehavior::Hangs | SimulatedBehavior::TakesEffectLate => ExecStatus::TimedOut,
+            SimulatedBehavior::Fails => OCF_ERR_GENERIC,
+            SimulatedBehavior::NotInstalled => OCF_ERR_INSTALLED,
+            SimulatedBehavior::ReportsFalsely if is_read_only(kind) => OCF_NOT_RUNNING,
+            SimulatedBehavior::Works | SimulatedBehavior::Slow | SimulatedBehavior::PartlyWorks
+                if is_read_only(kind) =>
+            {
+                match observed_state {
+                    ServiceState::Stopped => OCF_NOT_RUNNING,
+                    ServiceState::Running => OCF_SUCCESS,
+                    ServiceState::Promoted => OCF_RUNNING_PROMOTED,
+                }
+            }
+            SimulatedBehavior::Works | SimulatedBehavior::Slow if observed_state == ServiceState::Stopped => match kind
+            {
                 ActionKind::Promote | ActionKind::Demote => OCF_NOT_RUNNING,
                 // The migration did not bring the service to this host.
                 ActionKind::MigrateFrom => OCF_ERR_GENERIC,
                 _ => OCF_SUCCESS,
             },
-            Behavior::Works | Behavior::Slow | Behavior::ReportsFalsely | Behavior::PartlyWorks => OCF_SUCCESS,
+            SimulatedBehavior::Works
+            | SimulatedBehavior::Slow
+            | SimulatedBehavior::ReportsFalsely
+            | SimulatedBehavior::PartlyWorks => OCF_SUCCESS,
         }
     }
 }
@@ -205,7 +213,7 @@ impl Sim {
         let is_quiet = is_read_only(request.kind) || request.kind == ActionKind::Notify;
         let level = if is_quiet { TraceLevel::Detail } else { TraceLevel::Step };
         self.trace_at(level, || format!("n{} begins to {} {}", host + 1, request.kind, request.instance));
-        self.check_action(host, &request);
+        self.check_agent_action(host, &request);
         if request.definition.resource.agent.is_guest() {
             return self.run_guest_action(host, op, request);
         }
@@ -215,8 +223,8 @@ impl Sim {
             .next_action_faults
             .remove(&fault_key)
             .or(self.hosts[host].permanent_action_faults.get(&fault_key).copied());
-        let mut behavior = behavior.unwrap_or(Behavior::Works);
-        let installed_files = if self.hosts[host].exec_fails_until > self.now {
+        let mut behavior = behavior.unwrap_or(SimulatedBehavior::Works);
+        let installed_files = if self.hosts[host].agent_exec_fails_until > self.now {
             Err(())
         } else {
             self.install_files(host, &request, &mut behavior)
@@ -228,26 +236,28 @@ impl Sim {
         let installed_files = installed_files.unwrap_or_default();
         let is_needed_for_stopping = matches!(request.kind, ActionKind::Stop | ActionKind::Demote | ActionKind::Probe);
         if (exec_failed || !behavior.succeeds()) && is_needed_for_stopping {
-            self.checker.unreliable_stops.insert((host, service_id.clone()));
+            self.checker.services_with_stop_faults.insert((host, service_id.clone()));
         }
-        self.last_serial += 1;
-        let serial = self.last_serial;
-        let service_appears_at_end = serial.is_multiple_of(2);
+        self.last_unique_id += 1;
+        let serial = self.last_unique_id;
+        let service_starts_when_action_ends = serial.is_multiple_of(2);
         let services = &mut self.hosts[host].services;
         match request.kind {
             _ if exec_failed => {}
-            ActionKind::Start if behavior != Behavior::ReportsFalsely && behavior != Behavior::NotInstalled => {
-                if !service_appears_at_end && behavior != Behavior::TakesEffectLate {
+            ActionKind::Start
+                if behavior != SimulatedBehavior::ReportsFalsely && behavior != SimulatedBehavior::NotInstalled =>
+            {
+                if !service_starts_when_action_ends && behavior != SimulatedBehavior::TakesEffectLate {
                     services.entry(service_id.clone()).or_insert_with(|| RunningService::started_by(&request));
                 }
                 self.stats.starts += 1;
             }
-            ActionKind::Promote if behavior != Behavior::ReportsFalsely => {
+            ActionKind::Promote if behavior != SimulatedBehavior::ReportsFalsely => {
                 services.entry(service_id.clone()).and_modify(|service| service.promoted = true);
             }
             // The agent will falsely report success. Record the service as dead, so that the order check excuses the
             // services that depend on it.
-            ActionKind::Start | ActionKind::Promote => self.checker.record_death(host, &service_id),
+            ActionKind::Start | ActionKind::Promote => self.checker.record_service_death(host, &service_id),
             _ => {}
         }
         let reads_at_start = is_read_only(request.kind) && self.rng.one_in(2);
@@ -257,9 +267,13 @@ impl Sim {
             behavior,
             installed_files,
             exec_failed,
-            state_at_start: if reads_at_start { Some(self.service_state(host, &service_id)) } else { None },
-            service_appears_at_end,
-            migration_target: self.migration_target(host, &request),
+            service_state_at_action_start: if reads_at_start {
+                Some(self.service_state(host, &service_id))
+            } else {
+                None
+            },
+            service_starts_when_action_ends,
+            migration_destination: self.migration_destination(host, &request),
             request,
         };
         let delay = self.action_duration_ms(&action);
@@ -276,7 +290,7 @@ impl Sim {
     }
 
     /// The destination host of a `migrate_to` action, and the destination's boot according to the source's state.
-    fn migration_target(&self, host: usize, request: &AgentRequest) -> Option<(usize, BootId)> {
+    fn migration_destination(&self, host: usize, request: &AgentRequest) -> Option<(usize, BootId)> {
         if request.kind != ActionKind::MigrateTo {
             return None;
         }
@@ -286,9 +300,9 @@ impl Sim {
     }
 
     fn action_duration_ms(&mut self, action: &RunningAction) -> u64 {
-        if matches!(action.behavior, Behavior::Hangs | Behavior::TakesEffectLate) {
+        if matches!(action.behavior, SimulatedBehavior::Hangs | SimulatedBehavior::TakesEffectLate) {
             action.request.timeout.as_millis() as u64
-        } else if action.behavior == Behavior::Slow {
+        } else if action.behavior == SimulatedBehavior::Slow {
             self.rng.range(500, MAX_SLOW_ACTION_MS)
         } else if action.exec_failed {
             1
@@ -312,23 +326,25 @@ impl Sim {
         if action.exec_failed {
             return;
         }
-        if action.request.kind == ActionKind::Start && action.behavior == Behavior::TakesEffectLate {
-            return self.orphan_start(host, action);
+        if action.request.kind == ActionKind::Start && action.behavior == SimulatedBehavior::TakesEffectLate {
+            return self.leave_start_processes_running(host, action);
         }
-        let reports_falsely = action.behavior == Behavior::ReportsFalsely;
+        let reports_falsely = action.behavior == SimulatedBehavior::ReportsFalsely;
         let took_effect = (action.behavior.succeeds() && !was_killed)
-            || (failure_took_effect && !reports_falsely && action.behavior != Behavior::NotInstalled);
+            || (failure_took_effect && !reports_falsely && action.behavior != SimulatedBehavior::NotInstalled);
         // The daemon that requested a reload may have exited. The next daemon does not know the result, and keeps using
         // the parameters with which the service was started.
         let is_daemon_gone = self.hosts[host].daemon.as_ref().is_none_or(|daemon| daemon.id != action.daemon_id);
         if action.request.kind == ActionKind::Reload && (!action.behavior.succeeds() || was_killed || is_daemon_gone) {
-            self.checker.record_uncertain_reload(host, &service_id);
+            self.checker.record_reload_with_unknown_outcome(host, &service_id);
         }
         let services = &mut self.hosts[host].services;
         match action.request.kind {
             ActionKind::Start if !took_effect => _ = services.remove(&service_id),
             ActionKind::Start
-                if action.service_appears_at_end && !reports_falsely && action.behavior != Behavior::NotInstalled =>
+                if action.service_starts_when_action_ends
+                    && !reports_falsely
+                    && action.behavior != SimulatedBehavior::NotInstalled =>
             {
                 services.entry(service_id).or_insert_with(|| RunningService::started_by(&action.request));
             }
@@ -339,7 +355,7 @@ impl Sim {
                 // Tell the checker about the stop only if the log has recorded it. Otherwise the other nodes cannot
                 // know that the service is down.
                 if self.newest_state().claims.get(&key).is_some_and(|claim| claim.phase == Phase::Stopping) {
-                    self.checker.record_stop(host, &service_id);
+                    self.checker.record_service_stop(host, &service_id);
                 }
             }
             ActionKind::Demote if took_effect => {
@@ -367,13 +383,13 @@ impl Sim {
     }
 
     /// Records a start action that timed out, but whose processes keep running and may still bring the service up.
-    fn orphan_start(&mut self, host: usize, action: &RunningAction) {
+    fn leave_start_processes_running(&mut self, host: usize, action: &RunningAction) {
         let service_id = action.service_id();
         let is_unkillable = self.rng.one_in(2);
         self.trace_step(|| format!("what should start {service_id} on n{} goes on without its agent", host + 1));
         self.hosts[host].orphaned_starts.insert(
             service_id.clone(),
-            OrphanedStart { service: RunningService::started_by(&action.request), is_unkillable },
+            OrphanedStartProcesses { service: RunningService::started_by(&action.request), is_unkillable },
         );
         let delay = self.rng.range(500, 6_000);
         let boot = self.hosts[host].boot_count;
@@ -390,8 +406,8 @@ impl Sim {
         let state = self.newest_state();
         let is_claimed = state
             .claims_on(&self.hosts[host].name)
-            .any(|(key, claim)| claim_runs_service(state, &key.instance, claim, service_id));
-        if !is_claimed && !self.hosts[host].is_exempt() {
+            .any(|(key, claim)| is_claim_for_service(state, &key.instance, claim, service_id));
+        if !is_claimed && !self.hosts[host].is_ignored_by_checkers() {
             self.report_violation(
                 Invariant::Evidence,
                 format!("{service_id} comes up on n{}, whose claim has ended", host + 1),
@@ -412,8 +428,8 @@ impl Sim {
     }
 
     /// The destination host of a migration, if it has not rebooted and the source can reach it.
-    fn reachable_migration_target(&self, host: usize, action: &RunningAction) -> Option<usize> {
-        let (peer, boot) = action.migration_target.clone()?;
+    fn reachable_migration_destination(&self, host: usize, action: &RunningAction) -> Option<usize> {
+        let (peer, boot) = action.migration_destination.clone()?;
         let are_hosts_connected = self.can_reach(host, peer) && self.can_reach(peer, host);
         if self.hosts[peer].is_up && self.boot_id(peer) == boot && are_hosts_connected { Some(peer) } else { None }
     }
@@ -421,15 +437,16 @@ impl Sim {
     /// Moves the running service to the target host, with its state.
     fn migrate_service(&mut self, host: usize, action: &RunningAction) {
         let service_id = action.service_id();
-        let Some(peer) = self.reachable_migration_target(host, action) else { return };
+        let Some(peer) = self.reachable_migration_destination(host, action) else { return };
         let Some(service) = self.hosts[host].services.remove(&service_id) else { return };
         let service_at_destination = self.hosts[peer].services.get(&service_id);
         // If a device reported this host as off although it runs, the host still completes its actions. The cluster
         // cannot prevent that, so it is no violation.
-        let is_host_exempt = self.hosts[host].is_exempt();
+        let is_host_exempt = self.hosts[host].is_ignored_by_checkers();
         if !is_host_exempt
-            && service_at_destination.is_some_and(|service_at_destination| !service_at_destination.is_outside_control())
-            && !service.is_outside_control()
+            && service_at_destination
+                .is_some_and(|service_at_destination| !service_at_destination.is_outside_cluster_control())
+            && !service.is_outside_cluster_control()
         {
             self.report_violation(
                 Invariant::Limits,
@@ -453,36 +470,36 @@ impl Sim {
         let service_id = action.service_id();
         if kind == ActionKind::MigrateTo && action.behavior.succeeds() {
             let can_migrate = self.hosts[host].services.contains_key(&service_id)
-                && self.reachable_migration_target(host, &action).is_some();
+                && self.reachable_migration_destination(host, &action).is_some();
             if !can_migrate {
-                action.behavior = Behavior::Fails;
+                action.behavior = SimulatedBehavior::Fails;
             }
         }
         self.apply_action_effect(host, &action, failure_took_effect, false);
-        let observed_state = action.state_at_start.unwrap_or(self.service_state(host, &service_id));
+        let observed_state = action.service_state_at_action_start.unwrap_or(self.service_state(host, &service_id));
         // The agent reports "demoted" for a promoted service, or "not running" for a running one. From here on, the
         // cluster is not responsible for this service.
         if action.reports_falsely()
             && (is_read_only(kind) || kind == ActionKind::Demote)
             && let Some(service) = self.hosts[host].services.get_mut(&service_id)
         {
-            service.is_exempt = true;
+            service.is_ignored_by_checkers = true;
         }
         let mut status = action.exit_status(observed_state);
         let reports_stopped = (kind == ActionKind::Stop && status == OCF_SUCCESS)
             || (kind == ActionKind::Probe && status == OCF_NOT_RUNNING);
         if reports_stopped && action.request.epoch.is_some() && !self.kill_orphaned_start(host, &service_id) {
             status = ExecStatus::Lingering;
-            self.checker.unreliable_stops.insert((host, service_id.clone()));
+            self.checker.services_with_stop_faults.insert((host, service_id.clone()));
         }
         if kind == ActionKind::MigrateFrom {
             // A migrated service read its configuration files on the source host, so forget what was last read on this
             // host.
-            self.hosts[host].disk.last_read_config.remove(&action.request.instance.resource);
+            self.hosts[host].disk.config_last_read_by_service.remove(&action.request.instance.resource);
             // The agent falsely reports success. Record the service as dead, so that the order check excuses the
             // services that depend on it.
             if observed_state == ServiceState::Stopped && status == OCF_SUCCESS {
-                self.checker.record_death(host, &service_id);
+                self.checker.record_service_death(host, &service_id);
             }
         }
         let level = if status == OCF_SUCCESS || is_read_only(kind) { TraceLevel::Detail } else { TraceLevel::Step };
@@ -498,14 +515,14 @@ impl Sim {
     pub fn kill_service(&mut self, host: usize, service_id: &ServiceId) {
         self.trace_step(|| format!("{service_id} dies on n{}", host + 1));
         self.hosts[host].services.remove(service_id);
-        self.checker.record_death(host, service_id);
+        self.checker.record_service_death(host, service_id);
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let daemon_id = daemon.id;
         let state = &self.states[daemon.state_index];
         let mut affected_instances = Vec::new();
         for instance in &daemon.watched_instances {
             if let Some(claim) = state.claim_on(&instance.resource, &self.hosts[host].name)
-                && claim_runs_service(state, instance, claim, service_id)
+                && is_claim_for_service(state, instance, claim, service_id)
             {
                 affected_instances.push(instance.clone());
             }

@@ -1,6 +1,6 @@
 //! Simulated fencing devices. They switch a host off, fail to do so, or report something false.
 
-use super::agents::Behavior;
+use super::agents::SimulatedBehavior;
 use super::{Sim, SimEvent};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, DeviceId, FencingDevice, NodeId};
@@ -9,11 +9,11 @@ use hafen_state::FenceOutcome;
 use std::time::Duration;
 
 /// The maximum duration of a simulated fencing attempt, in ms. Longer attempts would only slow the simulation down.
-const MAX_ATTEMPT_MS: u64 = 20_000;
+const MAX_FENCE_ATTEMPT_MS: u64 = 20_000;
 
 /// What the fencing devices report at the end of a fencing attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DeviceReport {
+pub enum FenceDeviceReport {
     Off,
     /// The devices report "off" although the host runs.
     FalseOff,
@@ -34,43 +34,46 @@ impl Sim {
     ) {
         let target = self.host_index(target);
         let machine = &self.hosts[target];
-        let device_behavior = devices.iter().find_map(|(device, _)| machine.device_overrides.get(device)).copied();
-        let behavior =
-            if devices.is_empty() { Behavior::Fails } else { device_behavior.unwrap_or(machine.device_behavior) };
+        let device_behavior = devices.iter().find_map(|(device, _)| machine.behavior_by_device.get(device)).copied();
+        let behavior = if devices.is_empty() {
+            SimulatedBehavior::Fails
+        } else {
+            device_behavior.unwrap_or(machine.device_behavior)
+        };
         self.trace_step(|| {
             format!("n{} fences n{} (attempt {attempt}), whose devices: {behavior}", host + 1, target + 1)
         });
         self.stats.fences += 1;
-        let timeout = (timeout.as_millis() as u64).min(MAX_ATTEMPT_MS);
+        let timeout = (timeout.as_millis() as u64).min(MAX_FENCE_ATTEMPT_MS);
         let off_delay = self.rng.range(50, 500);
         let read_delay = off_delay + self.rng.range(0, 200);
         let (done_delay, report) = match behavior {
             // The second of several devices fails, so a host with two power supplies keeps running.
-            Behavior::PartlyWorks if devices.len() > 1 && planted(Planted::OneDeviceOfLevel) => {
-                (read_delay, DeviceReport::Off)
+            SimulatedBehavior::PartlyWorks if devices.len() > 1 && planted(Planted::OneDeviceOfLevel) => {
+                (read_delay, FenceDeviceReport::Off)
             }
-            Behavior::PartlyWorks if devices.len() > 1 => (read_delay, DeviceReport::NotOff),
-            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks => {
+            SimulatedBehavior::PartlyWorks if devices.len() > 1 => (read_delay, FenceDeviceReport::NotOff),
+            SimulatedBehavior::Works | SimulatedBehavior::Slow | SimulatedBehavior::PartlyWorks => {
                 self.enqueue(off_delay, SimEvent::PowerOff { target });
-                (read_delay, DeviceReport::Off)
+                (read_delay, FenceDeviceReport::Off)
             }
-            Behavior::Fails | Behavior::NotInstalled => (off_delay, DeviceReport::NotOff),
-            Behavior::Hangs => (timeout, DeviceReport::NotOff),
+            SimulatedBehavior::Fails | SimulatedBehavior::NotInstalled => (off_delay, FenceDeviceReport::NotOff),
+            SimulatedBehavior::Hangs => (timeout, FenceDeviceReport::NotOff),
             // The attempt is reported as failed, and the host is switched off after that.
-            Behavior::TakesEffectLate => {
+            SimulatedBehavior::TakesEffectLate => {
                 let late_delay = timeout + self.rng.range(0, 4_000);
                 self.enqueue(late_delay, SimEvent::PowerOff { target });
-                (timeout, DeviceReport::NotOff)
+                (timeout, FenceDeviceReport::NotOff)
             }
-            Behavior::ReportsFalsely => (read_delay, DeviceReport::FalseOff),
+            SimulatedBehavior::ReportsFalsely => (read_delay, FenceDeviceReport::FalseOff),
         };
         self.enqueue(done_delay, SimEvent::FenceDone { host, daemon_id, attempt, target, report });
     }
 
     /// Whether the cluster trusts all devices of a fencing attempt. It distrusts a device that has reported a false
     /// state, and must ignore further reports from it.
-    fn are_devices_trusted(&self, attempt: AttemptId) -> bool {
-        let untrusted_devices_by_id = self.newest_state().untrusted_devices();
+    fn has_no_known_lying_device(&self, attempt: AttemptId) -> bool {
+        let untrusted_devices_by_id = self.newest_state().unreliable_fence_devices();
         let attempt_record = self.newest_state().attempts.get(&attempt);
         attempt_record.is_none_or(|attempt_record| {
             !attempt_record.devices.iter().any(|device| untrusted_devices_by_id.contains_key(device))
@@ -83,18 +86,18 @@ impl Sim {
         daemon_id: u64,
         attempt: AttemptId,
         target: usize,
-        report: DeviceReport,
+        report: FenceDeviceReport,
     ) {
-        if report == DeviceReport::FalseOff && self.are_devices_trusted(attempt) {
+        if report == FenceDeviceReport::FalseOff && self.has_no_known_lying_device(attempt) {
             self.hosts[target].falsely_fenced_boot = Some(self.hosts[target].boot_count);
         }
         let outcome = match report {
-            DeviceReport::NotOff => FenceOutcome::Failed("it does not read off".into()),
+            FenceDeviceReport::NotOff => FenceOutcome::Failed("it does not read off".into()),
             // Another node has switched the host on again before the device was read.
-            DeviceReport::Off if self.hosts[target].is_powered && !planted(Planted::OneDeviceOfLevel) => {
+            FenceDeviceReport::Off if self.hosts[target].is_powered && !planted(Planted::OneDeviceOfLevel) => {
                 FenceOutcome::Failed("it reads on".into())
             }
-            DeviceReport::Off | DeviceReport::FalseOff => FenceOutcome::Off,
+            FenceDeviceReport::Off | FenceDeviceReport::FalseOff => FenceOutcome::Off,
         };
         self.trace_step(|| format!("attempt {attempt} of n{} against n{}: {outcome:?}", host + 1, target + 1));
         self.deliver_event(host, daemon_id, NodeEvent::FenceFinished { attempt, outcome });
@@ -103,14 +106,20 @@ impl Sim {
     pub fn check_device(&mut self, host: usize, daemon_id: u64, device: DeviceId, target: &NodeId) {
         let machine = &self.hosts[self.host_index(target)];
         let reading = match machine.device_behavior_of(&device) {
-            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate if machine.is_up => PowerReading::On,
+            SimulatedBehavior::Works | SimulatedBehavior::Slow | SimulatedBehavior::TakesEffectLate
+                if machine.is_up =>
+            {
+                PowerReading::On
+            }
             // A lying device reports "off" here too, although the host runs.
-            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate | Behavior::ReportsFalsely => {
-                PowerReading::Off
-            }
-            Behavior::Fails | Behavior::Hangs | Behavior::PartlyWorks | Behavior::NotInstalled => {
-                PowerReading::Failed("no answer".to_owned())
-            }
+            SimulatedBehavior::Works
+            | SimulatedBehavior::Slow
+            | SimulatedBehavior::TakesEffectLate
+            | SimulatedBehavior::ReportsFalsely => PowerReading::Off,
+            SimulatedBehavior::Fails
+            | SimulatedBehavior::Hangs
+            | SimulatedBehavior::PartlyWorks
+            | SimulatedBehavior::NotInstalled => PowerReading::Failed("no answer".to_owned()),
         };
         let delay = self.rng.range(100, 1_000);
         self.enqueue(delay, SimEvent::DeviceChecked { host, daemon_id, device, reading });
@@ -119,19 +128,19 @@ impl Sim {
 
 impl super::machines::SimHost {
     /// The behaviour of a fencing device of this host.
-    fn device_behavior_of(&self, device: &DeviceId) -> Behavior {
-        self.device_overrides.get(device).copied().unwrap_or(self.device_behavior)
+    fn device_behavior_of(&self, device: &DeviceId) -> SimulatedBehavior {
+        self.behavior_by_device.get(device).copied().unwrap_or(self.device_behavior)
     }
 
     /// Whether a fencing device of this host passes a check while the host runs.
     pub fn device_works(&self, device: &DeviceId) -> bool {
         match self.device_behavior_of(device) {
-            Behavior::Works | Behavior::Slow | Behavior::TakesEffectLate => true,
-            Behavior::ReportsFalsely
-            | Behavior::Fails
-            | Behavior::Hangs
-            | Behavior::PartlyWorks
-            | Behavior::NotInstalled => false,
+            SimulatedBehavior::Works | SimulatedBehavior::Slow | SimulatedBehavior::TakesEffectLate => true,
+            SimulatedBehavior::ReportsFalsely
+            | SimulatedBehavior::Fails
+            | SimulatedBehavior::Hangs
+            | SimulatedBehavior::PartlyWorks
+            | SimulatedBehavior::NotInstalled => false,
         }
     }
 }
@@ -181,9 +190,13 @@ mod tests {
     #[test]
     fn once_distrusted_device_gets_no_early_power_check() {
         let (mut sim, host) = three_node_sim(1);
-        sim.inject_fault(Fault::DeviceMisbehaves { host, behavior: Behavior::ReportsFalsely, duration_ms: 30_000 });
+        sim.inject_fault(Fault::DeviceMisbehaves {
+            host,
+            behavior: SimulatedBehavior::ReportsFalsely,
+            duration_ms: 30_000,
+        });
         sim.run_until(sim.now + 90_000).unwrap();
-        assert!(sim.newest_state().untrusted_devices().is_empty());
+        assert!(sim.newest_state().unreliable_fence_devices().is_empty());
         sim.inject_fault(Fault::PowerCut { host, duration_ms: 60_000 });
         assert_eq!(memberships_during(&mut sim, host, 4_000), [Membership::Online]);
     }

@@ -7,51 +7,54 @@
 
 use super::machines::SimHost;
 use super::{Sim, SimEvent};
-use crate::faults::recovery::RecoveryStep;
+use crate::faults::recovery::FaultRecoveryStep;
 use hafen_model::NodeId;
 use hafen_reconcile::{NodeEvent, RetirementReason};
-use hafen_state::{Command, SECTIONS_LEVEL};
+use hafen_state::{Command, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::fmt;
 
 /// The interval at which an excluded host tries to contact the members of the cluster, in ms.
-const REPORT_INTERVAL_MS: u64 = 2_000;
+const EXCLUDED_HOST_CONTACT_INTERVAL_MS: u64 = 2_000;
 /// Time between the loss of the other nodes and the operator's statement that they are off, ms.
-const CONFIRM_OFF_DELAY_MS: u64 = 1_500;
+const OPERATOR_CONFIRMATION_DELAY_MS: u64 = 1_500;
 
 /// A snapshot of a machine with its memory and its disk.
 #[derive(Clone)]
 pub struct MachineSnapshot {
     host: Box<SimHost>,
-    stored_entries: usize,
+    synced_log_entry_count: usize,
 }
 
 impl fmt::Debug for MachineSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} with {} entries", self.host.name, self.stored_entries)
+        write!(f, "{} with {} entries", self.host.name, self.synced_log_entry_count)
     }
 }
 
 impl Sim {
     /// Whether a host takes part in the Raft log: its daemon runs, and it is not excluded from the cluster.
     pub fn is_log_participant(&self, host: usize) -> bool {
-        self.is_awake(host) && self.hosts[host].exclusion.is_none()
+        self.is_daemon_responsive(host) && self.hosts[host].exclusion.is_none()
     }
 
     /// Takes a snapshot of a machine, and restores it after `delay_ms`.
     pub(crate) fn snapshot_machine(&mut self, host: usize, delay_ms: u64) {
         // Watchdogs of restored machines are not simulated, and older versions do not fence such machines.
-        let can_snapshot =
-            self.hosts[host].is_up && !self.has_watchdogs && self.newest_state().feature_level >= SECTIONS_LEVEL;
+        let can_snapshot = self.hosts[host].is_up
+            && !self.has_watchdogs
+            && self.newest_state().feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
         if can_snapshot && self.hosts[host].exclusion.is_none() {
-            let snapshot =
-                MachineSnapshot { host: Box::new(self.hosts[host].clone()), stored_entries: self.log.synced_len[host] };
-            self.enqueue(delay_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreSnapshot(host, snapshot)));
+            let snapshot = MachineSnapshot {
+                host: Box::new(self.hosts[host].clone()),
+                synced_log_entry_count: self.log.synced_len[host],
+            };
+            self.enqueue(delay_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreSnapshot(host, snapshot)));
         }
     }
 
     pub(crate) fn restore_machine(&mut self, host: usize, snapshot: MachineSnapshot) {
         let is_same_boot = self.hosts[host].is_up && self.hosts[host].boot_count == snapshot.host.boot_count;
-        if !is_same_boot || self.hosts[host].exclusion.is_some() || !self.is_dispensable(host) {
+        if !is_same_boot || self.hosts[host].exclusion.is_some() || !self.can_cluster_survive_loss_of(host) {
             return;
         }
         self.trace_fault(|| format!("n{} is set back to a snapshot of its memory", host + 1));
@@ -61,10 +64,10 @@ impl Sim {
         self.hosts[host] = *snapshot.host;
         let machine = &mut self.hosts[host];
         machine.is_voter = was_voter;
-        machine.exclusion = Some(RetirementReason::OldDisk);
+        machine.exclusion = Some(RetirementReason::DiskRestored);
         machine.stays_off = true;
         machine.heartbeat_inbox.clear();
-        machine.heard_peers.clear();
+        machine.heartbeats_by_peer.clear();
         let boot = machine.boot_count;
         let action_serials: Vec<u64> = machine.running_actions.keys().copied().collect();
         let daemon_id = machine.daemon.as_mut().map(|daemon| {
@@ -77,10 +80,10 @@ impl Sim {
         if let Some(daemon_id) = daemon_id {
             self.enqueue(1, SimEvent::WakeDaemon { host, daemon_id });
         }
-        self.log.synced_len[host] = snapshot.stored_entries;
-        self.log.acked_len[host] = snapshot.stored_entries;
-        self.log.has_old_disk[host] = true;
-        self.log.leader_views[host] = None;
+        self.log.synced_len[host] = snapshot.synced_log_entry_count;
+        self.log.acked_len[host] = snapshot.synced_log_entry_count;
+        self.log.has_rolled_back_disk[host] = true;
+        self.log.known_leader_by_host[host] = None;
         if self.log.leader == Some(host) {
             self.drop_leader();
         }
@@ -98,7 +101,7 @@ impl Sim {
             self.is_log_participant(host) && self.hosts[host].is_voter && runs_resources && has_all_entries;
         // Skip this for a cluster that is still starting, because it does not know yet what must run.
         if !can_recover
-            || state.feature_level < SECTIONS_LEVEL
+            || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
             || self.hosts.iter().any(|other| other.exclusion.is_some())
         {
             return;
@@ -106,7 +109,7 @@ impl Sim {
         let generation = state.generation + 1;
         for other in (0..self.hosts.len()).filter(|other| *other != host) {
             if self.rng.one_in(3) && self.hosts[other].is_up {
-                self.hosts[other].paused_until = self.now + downtime_ms;
+                self.hosts[other].machine_paused_until = self.now + downtime_ms;
             } else {
                 self.cut_power(other, downtime_ms);
             }
@@ -117,7 +120,10 @@ impl Sim {
         }
         self.update_voter_names();
         self.drop_leader();
-        self.enqueue(CONFIRM_OFF_DELAY_MS, SimEvent::ApplyRecovery(RecoveryStep::ConfirmOthersOff(host, generation)));
+        self.enqueue(
+            OPERATOR_CONFIRMATION_DELAY_MS,
+            SimEvent::ApplyRecovery(FaultRecoveryStep::ConfirmOthersOff(host, generation)),
+        );
     }
 
     /// Proposes the operator's statement that all other nodes are off, and repeats that until it is committed.
@@ -131,7 +137,7 @@ impl Sim {
         let by = "ann".into();
         let reason = "the others are gone".into();
         _ = self.submit_as_operator(vec![Command::Recover { node, generation, nodes_off: off_nodes, by, reason }]);
-        self.enqueue(1_000, SimEvent::ApplyRecovery(RecoveryStep::ConfirmOthersOff(host, generation)));
+        self.enqueue(1_000, SimEvent::ApplyRecovery(FaultRecoveryStep::ConfirmOthersOff(host, generation)));
     }
 
     /// Lets an excluded host learn of its exclusion once it reaches a member. A host that was restored from a snapshot
@@ -140,17 +146,18 @@ impl Sim {
         let Some(reason) = self.hosts[host].exclusion else { return };
         // A machine that was restored from a snapshot needs no more notifications once that boot has ended. A host that
         // `hafen recover` has left out stays excluded even after a reboot.
-        if reason == RetirementReason::OldDisk && (self.hosts[host].boot_count != boot || !self.hosts[host].is_up) {
+        if reason == RetirementReason::DiskRestored && (self.hosts[host].boot_count != boot || !self.hosts[host].is_up)
+        {
             return;
         }
-        self.enqueue(REPORT_INTERVAL_MS, SimEvent::NotifyExcludedHost { host, boot });
+        self.enqueue(EXCLUDED_HOST_CONTACT_INTERVAL_MS, SimEvent::NotifyExcludedHost { host, boot });
         let reachable_members: Vec<usize> =
-            (0..self.hosts.len()).filter(|other| self.is_connected_to_log_of(host, *other)).collect();
-        if !self.is_awake(host) || reachable_members.is_empty() {
+            (0..self.hosts.len()).filter(|other| self.can_exchange_raft_messages(host, *other)).collect();
+        if !self.is_daemon_responsive(host) || reachable_members.is_empty() {
             return;
         }
         self.step_daemon(host, [NodeEvent::Retired(reason)]);
-        if reason == RetirementReason::OldDisk
+        if reason == RetirementReason::DiskRestored
             && let Some(leader) = self.log.leader
             && reachable_members.contains(&leader)
         {
@@ -162,7 +169,7 @@ impl Sim {
     }
 
     /// Describes an excluded host that is still active. `None` if there is no such host.
-    pub(crate) fn excluded_host_problem(&self) -> Option<String> {
+    pub(crate) fn describe_active_excluded_host(&self) -> Option<String> {
         let host = self.hosts.iter().find(|host| is_active_although_excluded(host))?;
         Some(format!("{} is no longer a member of the cluster, and goes on", host.name))
     }
@@ -170,9 +177,9 @@ impl Sim {
 
 fn is_active_although_excluded(host: &SimHost) -> bool {
     match host.exclusion {
-        Some(RetirementReason::OldDisk) => host.is_up,
+        Some(RetirementReason::DiskRestored) => host.is_up,
         Some(RetirementReason::LeftBehind) => {
-            host.daemon.is_some() || host.services.values().any(|service| !service.is_outside_control())
+            host.daemon.is_some() || host.services.values().any(|service| !service.is_outside_cluster_control())
         }
         None => false,
     }

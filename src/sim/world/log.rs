@@ -25,7 +25,7 @@ pub struct Proposer {
 }
 
 #[derive(Debug, Clone)]
-pub struct LogSlot {
+pub struct LogEntryRecord {
     pub entry: Arc<Entry>,
     /// The simulated time at which a leader appended the entry. A later leader may commit it much later.
     pub written_at: u64,
@@ -37,7 +37,7 @@ pub struct LogSlot {
 /// The log with all entries that a leader has written.
 #[derive(Debug, Clone, Default)]
 pub struct SimLog {
-    pub slots: Vec<LogSlot>,
+    pub slots: Vec<LogEntryRecord>,
     /// The number of committed entries.
     pub committed_len: usize,
     /// The number of entries that each host has acknowledged.
@@ -47,23 +47,23 @@ pub struct SimLog {
     pub synced_len: Vec<usize>,
     /// For each host, whether its disk has lost entries that it had acknowledged. Such a host does not vote until it
     /// has caught up.
-    pub has_old_disk: Vec<bool>,
+    pub has_rolled_back_disk: Vec<bool>,
     pub leader: Option<usize>,
     pub term: u64,
     pub next_election_at: u64,
-    pub leader_views: Vec<Option<LeaderView>>,
+    pub known_leader_by_host: Vec<Option<KnownLeader>>,
 }
 
 /// Which host is the leader, as far as one host knows.
 #[derive(Debug, Clone, Copy)]
-pub struct LeaderView {
+pub struct KnownLeader {
     leader: usize,
     term: u64,
     last_contact_at: u64,
 }
 
 /// Whether an event is important enough for the trace of a script.
-fn is_notable(event: &Event) -> bool {
+fn is_shown_in_script_trace(event: &Event) -> bool {
     match event.kind {
         EventKind::Started
         | EventKind::Stopped
@@ -101,7 +101,7 @@ fn is_notable(event: &Event) -> bool {
 /// The time without contact after which a host considers its leader gone, in ms.
 const LEADER_TIMEOUT_MS: u64 = 1_000;
 
-pub(crate) fn lost_answer_error() -> ProposeError {
+pub(crate) fn lost_proposal_reply_error() -> ProposeError {
     ProposeError::Unknown("the answer was lost".into())
 }
 
@@ -110,26 +110,26 @@ impl SimLog {
         Self {
             acked_len: vec![0; host_count],
             synced_len: vec![0; host_count],
-            has_old_disk: vec![false; host_count],
-            leader_views: vec![None; host_count],
+            has_rolled_back_disk: vec![false; host_count],
+            known_leader_by_host: vec![None; host_count],
             ..Self::default()
         }
     }
 
     pub fn has_all_committed_entries(&self, host: usize) -> bool {
-        self.synced_len[host] >= self.committed_len && !self.has_old_disk[host]
+        self.synced_len[host] >= self.committed_len && !self.has_rolled_back_disk[host]
     }
 }
 
 impl Sim {
     /// Whether a host can exchange messages with a majority of the voters.
     pub fn has_majority(&self, host: usize) -> bool {
-        let connected_voters = self.voters().filter(|voter| self.is_connected_to_log_of(host, *voter));
+        let connected_voters = self.voters().filter(|voter| self.can_exchange_raft_messages(host, *voter));
         self.is_log_participant(host) && self.is_majority(connected_voters.count())
     }
 
     /// Whether `other` takes part in the log, and requests pass between it and `host` in both directions.
-    pub(super) fn is_connected_to_log_of(&self, host: usize, other: usize) -> bool {
+    pub(super) fn can_exchange_raft_messages(&self, host: usize, other: usize) -> bool {
         self.is_log_participant(other) && self.can_reach(host, other) && self.can_reach(other, host)
     }
 
@@ -140,11 +140,11 @@ impl Sim {
 
     /// Sends a daemon's proposal to the leader. The proposal and its answer may be delayed or get lost.
     pub fn propose(&mut self, host: usize, daemon_id: u64, id: ProposalId, commands: Vec<Command>, term: Option<u64>) {
-        let to = self.log.leader_views[host].map(|view| view.leader);
+        let to = self.log.known_leader_by_host[host].map(|view| view.leader);
         let reachable_leader = to.filter(|to| self.can_reach(host, *to) && self.is_log_participant(*to));
         let delay = self.message_delay_ms(host, to.unwrap_or(host));
         let Some(to) = reachable_leader else {
-            let result = Err(if self.rng.one_in(2) { ProposeError::NoLeader } else { lost_answer_error() });
+            let result = Err(if self.rng.one_in(2) { ProposeError::NoLeader } else { lost_proposal_reply_error() });
             let delay = if self.rng.one_in(3) { 1_000 } else { delay };
             return self.enqueue(delay, SimEvent::ProposalAnswered { host, daemon_id, id, result });
         };
@@ -155,7 +155,10 @@ impl Sim {
         }
         // The proposer never learns the outcome. The proposal may still be appended to the log, possibly late or twice.
         self.proposal_replies_to_lose = self.proposal_replies_to_lose.saturating_sub(1);
-        self.enqueue(1_000, SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_answer_error()) });
+        self.enqueue(
+            1_000,
+            SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_proposal_reply_error()) },
+        );
         for _ in 0..self.rng.range(0, if term.is_none() { 3 } else { 2 }) {
             let delay = self.rng.range(1, 3_000);
             let commands = commands.clone();
@@ -175,13 +178,13 @@ impl Sim {
         let is_right_term = term.is_none_or(|term| term == self.log.term || planted(Planted::OtherTermAccepted));
         if !is_leader || !is_right_term {
             if let Some(Proposer { host, daemon_id, id }) = proposer {
-                let result = Err(if is_leader { ProposeError::NoLeader } else { lost_answer_error() });
+                let result = Err(if is_leader { ProposeError::NoLeader } else { lost_proposal_reply_error() });
                 self.enqueue(500, SimEvent::ProposalAnswered { host, daemon_id, id, result });
             }
             return;
         }
         let entry = Arc::new(Entry { at_ms: self.wall_clock_ms(to), commands });
-        self.log.slots.push(LogSlot { entry, written_at: self.now, proposer });
+        self.log.slots.push(LogEntryRecord { entry, written_at: self.now, proposer });
         self.replicate(to);
     }
 
@@ -226,20 +229,23 @@ impl Sim {
         }
         // A host with an outdated disk may vote again once it has caught up. An excluded host may not: it may have sent
         // this acknowledgement before it was restored from a snapshot.
-        if log.has_old_disk[host] && log.acked_len[host] >= log.committed_len && self.hosts[host].exclusion.is_none() {
-            log.has_old_disk[host] = false;
+        if log.has_rolled_back_disk[host]
+            && log.acked_len[host] >= log.committed_len
+            && self.hosts[host].exclusion.is_none()
+        {
+            log.has_rolled_back_disk[host] = false;
         }
-        self.advance_commit();
+        self.advance_commit_index();
     }
 
     /// Commits the entries that a majority has stored.
-    fn advance_commit(&mut self) {
+    fn advance_commit_index(&mut self) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_log_participant(*leader)) else { return };
         let voters: Vec<usize> = self.voters().collect();
         let mut acked_lengths: Vec<usize> = voters
             .iter()
             .map(|host| {
-                let is_counted = self.can_reach(*host, leader) && !self.log.has_old_disk[*host];
+                let is_counted = self.can_reach(*host, leader) && !self.log.has_rolled_back_disk[*host];
                 if is_counted { self.log.acked_len[*host] } else { 0 }
             })
             .collect();
@@ -264,7 +270,7 @@ impl Sim {
         let index = LogIndex(state.index.0 + 1);
         let (answers, events) = state.apply(index, entry);
         for event in events {
-            let level = if is_notable(&event) { TraceLevel::Notable } else { TraceLevel::Step };
+            let level = if is_shown_in_script_trace(&event) { TraceLevel::Notable } else { TraceLevel::Step };
             self.trace_at(level, || event.text);
         }
         for (command, answer) in entry.commands.iter().zip(&answers) {
@@ -295,7 +301,7 @@ impl Sim {
             self.drop_leader();
         }
         if self.log.leader.is_none() && self.now >= self.log.next_election_at {
-            let candidates: Vec<usize> = (0..self.hosts.len()).filter(|host| self.would_win(*host)).collect();
+            let candidates: Vec<usize> = (0..self.hosts.len()).filter(|host| self.would_win_election(*host)).collect();
             if !candidates.is_empty() {
                 let leader = *self.rng.pick(&candidates);
                 self.become_leader(leader);
@@ -308,9 +314,10 @@ impl Sim {
                 && self.can_reach(leader, host)
                 && self.is_log_participant(leader)
             {
-                self.log.leader_views[host] = Some(LeaderView { leader, term: self.log.term, last_contact_at: now });
+                self.log.known_leader_by_host[host] =
+                    Some(KnownLeader { leader, term: self.log.term, last_contact_at: now });
             } else {
-                self.log.leader_views[host].take_if(|view| now > view.last_contact_at + LEADER_TIMEOUT_MS);
+                self.log.known_leader_by_host[host].take_if(|view| now > view.last_contact_at + LEADER_TIMEOUT_MS);
             }
         }
         if let Some(leader) = self.log.leader {
@@ -319,14 +326,14 @@ impl Sim {
     }
 
     /// Whether a host would win an election. It must reach a majority of voters whose logs are no longer than its own.
-    fn would_win(&self, host: usize) -> bool {
-        if !self.hosts[host].is_voter || !self.is_log_participant(host) || self.log.has_old_disk[host] {
+    fn would_win_election(&self, host: usize) -> bool {
+        if !self.hosts[host].is_voter || !self.is_log_participant(host) || self.log.has_rolled_back_disk[host] {
             return false;
         }
         let mut votes = 0;
         for voter in self.voters() {
             let is_up_to_date = self.log.synced_len[voter] <= self.log.synced_len[host];
-            if is_up_to_date && !self.log.has_old_disk[voter] && self.is_connected_to_log_of(host, voter) {
+            if is_up_to_date && !self.log.has_rolled_back_disk[voter] && self.can_exchange_raft_messages(host, voter) {
                 votes += 1;
             }
         }
@@ -343,7 +350,10 @@ impl Sim {
         // Entries that the new leader does not have are overwritten.
         for slot in self.log.slots.split_off(entry_count) {
             if let Some(Proposer { host, daemon_id, id }) = slot.proposer {
-                self.enqueue(500, SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_answer_error()) });
+                self.enqueue(
+                    500,
+                    SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_proposal_reply_error()) },
+                );
             }
         }
         for host in 0..self.hosts.len() {
@@ -351,7 +361,7 @@ impl Sim {
             self.log.synced_len[host] = self.log.synced_len[host].min(entry_count);
         }
         self.replicate(leader);
-        self.advance_commit();
+        self.advance_commit_index();
     }
 
     pub fn drop_leader(&mut self) {
@@ -360,9 +370,9 @@ impl Sim {
     }
 
     /// A machine has lost its power, so entries that were not on its disk are gone.
-    pub fn forget_unsynced(&mut self, host: usize) {
+    pub fn drop_unsynced_log_entries(&mut self, host: usize) {
         self.log.acked_len[host] = self.log.acked_len[host].min(self.log.synced_len[host]);
-        self.log.leader_views[host] = None;
+        self.log.known_leader_by_host[host] = None;
     }
 
     /// Replaces a machine's disk by a copy that lacks the last `older_by` log entries. Does nothing unless the other
@@ -371,7 +381,7 @@ impl Sim {
         // If a majority lost its entries, the cluster could not know what was committed, and an operator would have to
         // decide.
         let other_intact_voter_count =
-            self.voters().filter(|other| *other != host && !self.log.has_old_disk[*other]).count();
+            self.voters().filter(|other| *other != host && !self.log.has_rolled_back_disk[*other]).count();
         if !self.is_majority(other_intact_voter_count) {
             return;
         }
@@ -381,13 +391,13 @@ impl Sim {
         self.log.acked_len[host] = remaining_len;
         self.hosts[host].applied_index = self.hosts[host].applied_index.min(remaining_len);
         if !planted(Planted::OldDiskVotes) {
-            self.log.has_old_disk[host] |= remaining_len < acknowledged_len;
+            self.log.has_rolled_back_disk[host] |= remaining_len < acknowledged_len;
         }
     }
 
     /// The current leader, term and voters, as the Raft log on a host would report them to its daemon.
     pub fn leadership(&self, host: usize) -> Leadership {
-        let view = self.log.leader_views[host];
+        let view = self.log.known_leader_by_host[host];
         Leadership {
             leader: view.map(|view| self.hosts[view.leader].name.clone()),
             term: view.map_or(0, |view| view.term),

@@ -1,7 +1,9 @@
 //! The simulated machines and their daemons: power, boots and clocks. Each daemon contains the real `reconcile::Node`.
 
-use super::agents::{Behavior, OrphanedStart, RunningAction, RunningService, ServiceId, instance_service_id};
-use super::network::HeardPeer;
+use super::agents::{
+    OrphanedStartProcesses, RunningAction, RunningService, ServiceId, SimulatedBehavior, instance_service_id,
+};
+use super::network::PeerHeartbeatRecord;
 use super::watchdogs::SimWatchdog;
 use super::{START_WALL_MS, Sim, SimEvent};
 use crate::check::{Invariant, RateCounter};
@@ -13,7 +15,7 @@ use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::*;
 use hafen_reconcile::{Effect, Node, NodeEvent, ReconcilerConfig, RetirementReason};
-use hafen_state::{Command, FEATURE_LEVEL, JoinInfo, Phase, StoredToken, StoredTokenRole};
+use hafen_state::{Command, FEATURE_LEVEL, NodeJoinInfo, Phase, StoredToken, StoredTokenRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,11 +30,11 @@ const MAX_WAKES_PER_SECOND: u32 = 60;
 /// on all nodes.
 const MANUAL_MOVE_DETECTION_MS: u64 = 8_000;
 /// How outdated the status is on which a simulated operator bases a fencing request, in ms.
-const OPERATOR_VIEW_AGE_MS: u64 = 30_000;
+const OPERATOR_STATUS_STALENESS_MS: u64 = 30_000;
 
 /// Why a machine cannot be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReplaceError {
+pub enum MachineReplacementError {
     NotProvenOff,
     NoQuorum,
 }
@@ -49,12 +51,12 @@ pub struct SimHost {
     /// The simulated time at which the machine last booted.
     booted_at: u64,
     previous_boot_id: BootId,
-    pub incarnation_counter: u64,
+    pub daemon_start_count: u64,
     /// Until when the whole machine is suspended, including its services. After that it continues as if nothing had
     /// happened.
-    pub paused_until: u64,
+    pub machine_paused_until: u64,
     /// Until when only the daemon is suspended.
-    pub stalled_until: u64,
+    pub daemon_stalled_until: u64,
     /// Until when the disk accepts no writes.
     pub disk_stalled_until: u64,
     /// The additional delay of all messages to and from this host, in ms.
@@ -77,21 +79,21 @@ pub struct SimHost {
     pub hypervisor: Hypervisor,
     pub running_actions: BTreeMap<u64, RunningAction>,
     /// The leftover processes of interrupted start actions, by service.
-    pub orphaned_starts: BTreeMap<ServiceId, OrphanedStart>,
+    pub orphaned_starts: BTreeMap<ServiceId, OrphanedStartProcesses>,
     /// Until when no agent can be executed on this machine.
-    pub exec_fails_until: u64,
+    pub agent_exec_fails_until: u64,
     /// Injected faults that apply once: how the next agent action of a kind behaves for a service.
-    pub next_action_faults: BTreeMap<(ServiceId, ActionKind), Behavior>,
+    pub next_action_faults: BTreeMap<(ServiceId, ActionKind), SimulatedBehavior>,
     /// Injected faults that last: how every agent action of a kind behaves for a service.
-    pub permanent_action_faults: BTreeMap<(ServiceId, ActionKind), Behavior>,
+    pub permanent_action_faults: BTreeMap<(ServiceId, ActionKind), SimulatedBehavior>,
     /// The behaviour of the devices that fence this host.
-    pub device_behavior: Behavior,
+    pub device_behavior: SimulatedBehavior,
     /// The behaviour of individual fencing devices, which takes precedence over `device_behavior`. Only scripts set it.
-    pub device_overrides: BTreeMap<DeviceId, Behavior>,
+    pub behavior_by_device: BTreeMap<DeviceId, SimulatedBehavior>,
     /// The heartbeats on their way to this host, with their arrival times.
     pub heartbeat_inbox: Vec<(u64, Arc<Heartbeat>)>,
     /// The hosts whose heartbeats this host receives, by host index. Only the checkers use this.
-    pub heard_peers: BTreeMap<usize, HeardPeer>,
+    pub heartbeats_by_peer: BTreeMap<usize, PeerHeartbeatRecord>,
     /// The `boot_count` of a boot that a fencing device wrongly reported as off. The cluster cannot prevent the
     /// services of that boot from also running on another host.
     pub falsely_fenced_boot: Option<u64>,
@@ -142,9 +144,9 @@ impl SimHost {
             is_up: false,
             is_powered: true,
             boot_count: 0,
-            incarnation_counter: 0,
-            paused_until: 0,
-            stalled_until: 0,
+            daemon_start_count: 0,
+            machine_paused_until: 0,
+            daemon_stalled_until: 0,
             disk_stalled_until: 0,
             extra_delay_ms: 0,
             clock_offset_ms: 0,
@@ -158,13 +160,13 @@ impl SimHost {
             hypervisor: Hypervisor::default(),
             running_actions: BTreeMap::new(),
             orphaned_starts: BTreeMap::new(),
-            exec_fails_until: 0,
+            agent_exec_fails_until: 0,
             next_action_faults: BTreeMap::new(),
             permanent_action_faults: BTreeMap::new(),
-            device_behavior: Behavior::Works,
-            device_overrides: BTreeMap::new(),
+            device_behavior: SimulatedBehavior::Works,
+            behavior_by_device: BTreeMap::new(),
             heartbeat_inbox: Vec::new(),
-            heard_peers: BTreeMap::new(),
+            heartbeats_by_peer: BTreeMap::new(),
             falsely_fenced_boot: None,
             watchdog: None,
             stays_off: false,
@@ -175,15 +177,16 @@ impl SimHost {
 
     /// Whether the checkers ignore the services of this boot, because the cluster cannot prevent them from running
     /// twice. This is so if a fencing device wrongly reported the host as off, or if the host is excluded.
-    pub fn is_exempt(&self) -> bool {
+    pub fn is_ignored_by_checkers(&self) -> bool {
         self.falsely_fenced_boot == Some(self.boot_count) || self.exclusion.is_some()
     }
 
     /// Makes the checkers ignore services that an admin moved here by hand shortly before `lost_at`. The cluster could
     /// not have noticed such a move, because only the next monitor on the previous host would show it.
-    pub fn exempt_recently_moved(&mut self, lost_at: u64) {
+    pub fn ignore_recent_manual_moves(&mut self, lost_at: u64) {
         for service in self.services.values_mut() {
-            service.is_exempt |= service.moved_by_hand_at.is_some_and(|at| lost_at < at + MANUAL_MOVE_DETECTION_MS);
+            service.is_ignored_by_checkers |=
+                service.moved_by_hand_at.is_some_and(|at| lost_at < at + MANUAL_MOVE_DETECTION_MS);
         }
     }
 
@@ -205,10 +208,10 @@ impl Sim {
         self.hosts[host].boot_id.clone()
     }
 
-    /// The boot of a host as a simulated operator sees it, in a status that is [`OPERATOR_VIEW_AGE_MS`] old.
+    /// The boot of a host as a simulated operator sees it, in a status that is [`OPERATOR_STATUS_STALENESS_MS`] old.
     pub fn boot_seen_by_operator(&self, host: usize) -> BootId {
         let machine = &self.hosts[host];
-        let rebooted_since = machine.booted_at + OPERATOR_VIEW_AGE_MS > self.now;
+        let rebooted_since = machine.booted_at + OPERATOR_STATUS_STALENESS_MS > self.now;
         if rebooted_since { machine.previous_boot_id.clone() } else { machine.boot_id.clone() }
     }
 
@@ -228,13 +231,13 @@ impl Sim {
         }
         machine.is_up = true;
         machine.boot_count = previous_boot + 1;
-        machine.incarnation_counter = 0;
+        machine.daemon_start_count = 0;
         let boot_id = BootId::new(format!("{}-b{}", machine.name, machine.boot_count))
             .with_machine_number(machine.machine_number);
         machine.previous_boot_id = std::mem::replace(&mut machine.boot_id, boot_id);
         machine.booted_at = self.now;
-        machine.paused_until = 0;
-        machine.stalled_until = 0;
+        machine.machine_paused_until = 0;
+        machine.daemon_stalled_until = 0;
         self.trace_notable(|| format!("n{} boots ({})", host + 1, previous_boot + 1));
         let delay = self.rng.range(50, 500);
         self.enqueue(delay, SimEvent::DaemonStart { host, boot: previous_boot + 1 });
@@ -252,24 +255,24 @@ impl Sim {
         machine.disk.memory.lose_power();
         machine.running_actions.clear();
         machine.orphaned_starts.clear();
-        machine.heard_peers.clear();
+        machine.heartbeats_by_peer.clear();
         machine.watchdog = None;
-        machine.paused_until = 0;
-        machine.stalled_until = 0;
+        machine.machine_paused_until = 0;
+        machine.daemon_stalled_until = 0;
         self.crash_hypervisor(host);
-        self.forget_unsynced(host);
+        self.drop_unsynced_log_entries(host);
         self.checker.forget_daemon(host);
-        self.checker.record_crash(host);
+        self.checker.record_host_crash(host);
         for service_id in lost_services.keys() {
-            self.checker.record_death(host, service_id);
+            self.checker.record_service_death(host, service_id);
         }
     }
 
     /// A machine with an empty disk joins under the name of this host, which must be off.
-    pub fn replace_machine(&mut self, host: usize) -> Result<(), ReplaceError> {
+    pub fn replace_machine(&mut self, host: usize) -> Result<(), MachineReplacementError> {
         let node = self.hosts[host].name.clone();
         if self.hosts[host].is_up || !self.newest_state().is_node_name_vacant(&node) {
-            return Err(ReplaceError::NotProvenOff);
+            return Err(MachineReplacementError::NotProvenOff);
         }
         let admission_index = self.newest_state().index.0;
         let token = StoredToken {
@@ -285,7 +288,7 @@ impl Sim {
             Command::Admit { token: admission_index, node, addresses: Vec::new(), port: 7443 },
         ];
         if !self.submit_as_operator(commands) {
-            return Err(ReplaceError::NoQuorum);
+            return Err(MachineReplacementError::NoQuorum);
         }
         self.restore_old_disk(host, usize::MAX);
         self.hosts[host].machine_number = admission_index;
@@ -294,7 +297,7 @@ impl Sim {
     }
 
     /// The machine stops immediately, and does not boot again by itself.
-    pub fn lose_host(&mut self, host: usize) {
+    pub fn power_off_permanently(&mut self, host: usize) {
         self.hosts[host].stays_off = true;
         if self.hosts[host].is_up {
             self.crash(host);
@@ -331,18 +334,18 @@ impl Sim {
             }
         }
         self.mark_interrupted_reloads(host);
-        self.last_serial += 1;
-        let daemon_id = self.last_serial;
+        self.last_unique_id += 1;
+        let daemon_id = self.last_unique_id;
         let boot = self.boot_id(host);
         let now = self.now;
-        let heartbeat_table = self.new_heartbeat_table(host, self.hosts[host].incarnation_counter + 1);
+        let heartbeat_table = self.new_heartbeat_table(host, self.hosts[host].daemon_start_count + 1);
         let machine = &mut self.hosts[host];
-        machine.incarnation_counter += 1;
-        machine.heard_peers.clear();
+        machine.daemon_start_count += 1;
+        machine.heartbeats_by_peer.clear();
         // Drop the heartbeats that arrived while no daemon was listening.
         machine.heartbeat_inbox.retain(|(at, _)| *at > now);
-        let incarnation = Incarnation { boot, counter: machine.incarnation_counter };
-        let facts = JoinInfo {
+        let incarnation = Incarnation { boot, counter: machine.daemon_start_count };
+        let facts = NodeJoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "sim".into(),
@@ -369,7 +372,10 @@ impl Sim {
         let state = Arc::clone(&self.states[state_index]);
         let graph = self.graph(state_index);
         let file_set_ids = self.hosts[host].disk.memory.records.keys().cloned().collect();
-        self.step_daemon(host, [NodeEvent::FileSetsFound(file_set_ids), NodeEvent::CommittedWith { state, graph }]);
+        self.step_daemon(
+            host,
+            [NodeEvent::FileSetsFound(file_set_ids), NodeEvent::CommittedWithGraph { state, graph }],
+        );
         self.enqueue(5, SimEvent::DeliverState { host, daemon_id });
     }
 
@@ -380,7 +386,7 @@ impl Sim {
         let claims = state.claims_on(&self.hosts[host].name).filter(|(_, claim)| claim.phase == Phase::Reloading);
         for (key, claim) in claims {
             if let Some(definition) = state.definitions.get(&claim.definition) {
-                self.checker.record_uncertain_reload(host, &instance_service_id(&key.instance, definition));
+                self.checker.record_reload_with_unknown_outcome(host, &instance_service_id(&key.instance, definition));
             }
         }
     }
@@ -399,7 +405,7 @@ impl Sim {
         self.hosts[host].applied_index = newest_index;
         let state = Arc::clone(&self.states[newest_index]);
         let graph = self.graph(newest_index);
-        self.step_daemon(host, [NodeEvent::CommittedWith { state, graph }]);
+        self.step_daemon(host, [NodeEvent::CommittedWithGraph { state, graph }]);
     }
 
     pub fn wake_daemon(&mut self, host: usize, daemon_id: u64) {
@@ -490,7 +496,7 @@ impl Sim {
             Effect::Log { key, text } => self.trace_detail(|| format!("n{host_number} notes {key:?}: {text}")),
             Effect::Exit { clean } => {
                 self.trace_notable(|| format!("the daemon of n{host_number} ends (clean: {clean})"));
-                self.check_exit(host, clean);
+                self.check_daemon_exit(host, clean);
                 self.hosts[host].daemon = None;
                 self.checker.forget_daemon(host);
                 // Do not restart the daemon of a host that `hafen recover` has excluded. A real daemon keeps running in

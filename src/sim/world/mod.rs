@@ -17,9 +17,9 @@ use super::check::{Invariant, InvariantChecker, Violation};
 use super::faults::Fault;
 use super::rng::Rng;
 use super::schedule::{PlannedFault, Schedule};
-use crate::faults::recovery::RecoveryStep;
-use agents::{Behavior, ServiceId};
-use devices::DeviceReport;
+use crate::faults::recovery::FaultRecoveryStep;
+use agents::{ServiceId, SimulatedBehavior};
+use devices::FenceDeviceReport;
 use forge::SimForge;
 use hafen_model::*;
 use hafen_plan::{self as plan, Graph};
@@ -42,16 +42,16 @@ pub const HEARTBEAT_INTERVAL_MS: u64 = 400;
 const CONVERGENCE_TIMEOUT_MS: u64 = 150_000;
 /// Extra time for reaching the final state if a machine is lost permanently, in ms. A node that has sent no heartbeat
 /// since the cluster started becomes suspect only after this grace period.
-const JOIN_GRACE_MS: u64 = 120_000;
+const MISSING_NODE_GRACE_MS: u64 = 120_000;
 /// How long the cluster must stay in its final state, ms.
 const STABLE_PERIOD_MS: u64 = 1_500;
 /// The percentage of runs in which the final state is observed for [`LONG_STABLE_PERIOD_MS`]. During that time, the
-/// cluster may write at most [`MAX_IDLE_ENTRIES`] log entries.
-const LONG_STABLE_PERCENT: u64 = 4;
+/// cluster may write at most [`MAX_IDLE_LOG_ENTRIES`] log entries.
+const LONG_STABLE_PERIOD_RUN_PERCENT: u64 = 4;
 const LONG_STABLE_PERIOD_MS: u64 = 12_000;
 /// The maximum number of log entries that an idle cluster may write. It allows for clock ticks, and for proposals that
 /// a leader repeats late.
-const MAX_IDLE_ENTRIES: usize = 8;
+const MAX_IDLE_LOG_ENTRIES: usize = 8;
 
 #[derive(Debug, Clone)]
 pub enum SimEvent {
@@ -111,7 +111,7 @@ pub enum SimEvent {
         daemon_id: u64,
         attempt: AttemptId,
         target: usize,
-        report: DeviceReport,
+        report: FenceDeviceReport,
     },
     PowerOn {
         host: usize,
@@ -146,7 +146,7 @@ pub enum SimEvent {
     WatchdogFires {
         host: usize,
         boot: u64,
-        pet_serial: u64,
+        pet_request_id: u64,
     },
     Boot {
         host: usize,
@@ -161,7 +161,7 @@ pub enum SimEvent {
         boot: u64,
     },
     InjectFault(usize),
-    ApplyRecovery(RecoveryStep),
+    ApplyRecovery(FaultRecoveryStep),
     /// Runs the next step of a guest task, such as a start or a migration.
     GuestTaskStep {
         host: usize,
@@ -173,7 +173,7 @@ pub enum SimEvent {
 
 impl SimEvent {
     /// The host that handles this event. If that host is suspended, the event is delayed until it resumes.
-    fn required_host(&self) -> Option<usize> {
+    fn handling_host(&self) -> Option<usize> {
         match self {
             Self::DeliverState { host, .. }
             | Self::WakeDaemon { host, .. }
@@ -215,7 +215,7 @@ pub struct RunStats {
     pub fences: u64,
     pub starts: u64,
     /// The number of operations on clones with `notify` that ran after the replicas had been notified.
-    pub notified_ops: u64,
+    pub notified_clone_op_count: u64,
     pub reloads: u64,
     pub contradictions: u64,
     /// The number of live migrations.
@@ -229,7 +229,7 @@ pub struct Sim {
     /// The simulated time, in ms since the start.
     pub now: u64,
     /// A counter that provides unique ids, and that orders events with the same time.
-    pub(super) last_serial: u64,
+    pub(super) last_unique_id: u64,
     queue: BTreeMap<(u64, u64), SimEvent>,
     pub hosts: Vec<SimHost>,
     pub(super) voter_names: Vec<NodeId>,
@@ -322,7 +322,7 @@ impl Sim {
         let mut sim = Self {
             rng,
             now: 0,
-            last_serial: 0,
+            last_unique_id: 0,
             queue: BTreeMap::new(),
             log: SimLog::new(hosts.len()),
             voter_names: hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect(),
@@ -365,7 +365,7 @@ impl Sim {
         self.rng = Rng::new(schedule.seed ^ 0xFA17);
         self.faults = schedule.faults.clone();
         self.stats.faults = schedule.faults.len() as u64;
-        self.uses_long_stable_period = self.rng.chance_percent(LONG_STABLE_PERCENT);
+        self.uses_long_stable_period = self.rng.chance_percent(LONG_STABLE_PERIOD_RUN_PERCENT);
         let now = self.now;
         for (index, planned) in schedule.faults.iter().enumerate() {
             self.enqueue(planned.at_ms.saturating_sub(now), SimEvent::InjectFault(index));
@@ -415,8 +415,8 @@ impl Sim {
     }
 
     pub fn enqueue(&mut self, delay_ms: u64, sim_event: SimEvent) {
-        self.last_serial += 1;
-        self.queue.insert((self.now + delay_ms, self.last_serial), sim_event);
+        self.last_unique_id += 1;
+        self.queue.insert((self.now + delay_ms, self.last_unique_id), sim_event);
     }
 
     /// Whether a command for which `matches` returns true has been proposed and may still be committed.
@@ -502,7 +502,7 @@ impl Sim {
 
     /// Runs the final checks of a cluster that has been stable for long enough.
     fn finish(&mut self, stable_period: StablePeriod) -> Result<RunStats, Violation> {
-        self.check_idle_entries(self.states.len() - stable_period.state_count, MAX_IDLE_ENTRIES);
+        self.check_idle_log_growth(self.states.len() - stable_period.state_count, MAX_IDLE_LOG_ENTRIES);
         self.check_snapshot_replay();
         self.stats.entries = self.states.len() as u64;
         self.stats.simulated_ms = self.now;
@@ -528,7 +528,7 @@ impl Sim {
 
     fn convergence_timeout_ms(&self) -> u64 {
         let has_lost_host = self.hosts.iter().any(|host| host.stays_off);
-        if has_lost_host { CONVERGENCE_TIMEOUT_MS + JOIN_GRACE_MS } else { CONVERGENCE_TIMEOUT_MS }
+        if has_lost_host { CONVERGENCE_TIMEOUT_MS + MISSING_NODE_GRACE_MS } else { CONVERGENCE_TIMEOUT_MS }
     }
 
     /// Runs the simulation until the simulated time `until`. Returns an error if an invariant is violated.
@@ -547,14 +547,14 @@ impl Sim {
     }
 
     fn handle_event(&mut self, sim_event: SimEvent) {
-        if let Some(host) = sim_event.required_host() {
+        if let Some(host) = sim_event.handling_host() {
             let machine = &self.hosts[host];
             // If only the daemon of a host is suspended, its kernel continues: agents end, and the disk works.
             let suspended_until = match &sim_event {
                 SimEvent::AgentDone { .. }
                 | SimEvent::OrphanedStartCompletes { .. }
-                | SimEvent::EntriesStored { .. } => machine.paused_until,
-                _ => machine.paused_until.max(machine.stalled_until),
+                | SimEvent::EntriesStored { .. } => machine.machine_paused_until,
+                _ => machine.machine_paused_until.max(machine.daemon_stalled_until),
             };
             if suspended_until > self.now {
                 return self.enqueue(suspended_until - self.now, sim_event);
@@ -566,7 +566,7 @@ impl Sim {
                 self.tick_guests();
                 self.write_to_databases();
             }
-            SimEvent::GuestTaskStep { task, .. } => self.step_task(task),
+            SimEvent::GuestTaskStep { task, .. } => self.step_guest_task(task),
             SimEvent::PollDaemons => self.poll_daemons(),
             SimEvent::DeliverState { host, daemon_id } => self.deliver_state(host, daemon_id),
             SimEvent::WakeDaemon { host, daemon_id } => self.wake_daemon(host, daemon_id),
@@ -577,8 +577,8 @@ impl Sim {
                 self.acknowledge_entries(host, entry_count, term, is_synced)
             }
             SimEvent::ProposalAnswered { host, daemon_id, id, result } => {
-                if !self.answer_task(id, &result) && self.daemon(host, daemon_id).is_some() {
-                    self.checker.record_answer(host, id, &result);
+                if !self.deliver_result_to_guest_task(id, &result) && self.daemon(host, daemon_id).is_some() {
+                    self.checker.record_proposal_result(host, id, &result);
                     self.step_daemon(host, [NodeEvent::ProposalAnswered { id, result }]);
                 }
             }
@@ -616,7 +616,7 @@ impl Sim {
             SimEvent::WatchdogArmed { host, daemon_id, facts } => {
                 self.deliver_event(host, daemon_id, NodeEvent::WatchdogArmed(Ok(facts)));
             }
-            SimEvent::WatchdogFires { host, boot, pet_serial } => self.fire_watchdog(host, boot, pet_serial),
+            SimEvent::WatchdogFires { host, boot, pet_request_id } => self.fire_watchdog(host, boot, pet_request_id),
             SimEvent::Boot { host, boot } => self.boot_machine(host, boot),
             SimEvent::NotifyExcludedHost { host, boot } => self.notify_excluded_host(host, boot),
             SimEvent::DaemonStart { host, boot } => self.start_daemon(host, boot),
@@ -628,7 +628,13 @@ impl Sim {
     }
 
     /// Injects a fault into the next agent action of this kind for a service on a host.
-    pub fn break_agent(&mut self, host: usize, service_id: ServiceId, kind: ActionKind, behavior: Behavior) {
+    pub fn inject_next_action_fault(
+        &mut self,
+        host: usize,
+        service_id: ServiceId,
+        kind: ActionKind,
+        behavior: SimulatedBehavior,
+    ) {
         self.hosts[host].next_action_faults.insert((service_id, kind), behavior);
     }
 

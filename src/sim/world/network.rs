@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// What one host has received from a peer. Only the checkers use this.
 #[derive(Debug, Clone)]
-pub struct HeardPeer {
+pub struct PeerHeartbeatRecord {
     boot: BootId,
     last_heard_at: u64,
     /// The time since which the peer's heartbeats have arrived without a gap.
@@ -25,13 +25,13 @@ pub struct HeardPeer {
 const MAX_HEARTBEAT_GAP_MS: u64 = 1_000;
 /// The delay between sending the heartbeats and reading them, in ms. By then, all heartbeats on links of normal speed
 /// have arrived.
-const POLL_DELAY_MS: u64 = 15;
+const HEARTBEAT_READ_DELAY_MS: u64 = 15;
 /// The maximum number of heartbeats that wait for a daemon or are on their way to it. Further ones are lost, as with a
 /// full buffer.
-const MAX_INBOX_LEN: usize = 128;
+const MAX_HEARTBEAT_INBOX_LEN: usize = 128;
 /// On a lossy link, this percentage of the heartbeats arrives twice, the second time up to
 /// [`MAX_DUPLICATE_DELAY_MS`] later.
-const DUPLICATE_PERCENT: u64 = 20;
+const DUPLICATE_HEARTBEAT_PERCENT: u64 = 20;
 const MAX_DUPLICATE_DELAY_MS: u64 = 4_000;
 
 impl Sim {
@@ -47,7 +47,7 @@ impl Sim {
     }
 
     /// Whether `hafen recover` has excluded this host. The simulation exchanges no heartbeats with such a host.
-    fn is_left_behind(&self, host: usize) -> bool {
+    fn is_excluded_by_recovery(&self, host: usize) -> bool {
         self.hosts[host].exclusion == Some(RetirementReason::LeftBehind)
     }
 
@@ -64,21 +64,23 @@ impl Sim {
     }
 
     /// Whether a host has a daemon that runs and is not suspended.
-    pub fn is_awake(&self, host: usize) -> bool {
+    pub fn is_daemon_responsive(&self, host: usize) -> bool {
         let machine = &self.hosts[host];
-        machine.is_up && machine.daemon.is_some() && machine.paused_until.max(machine.stalled_until) <= self.now
+        machine.is_up
+            && machine.daemon.is_some()
+            && machine.machine_paused_until.max(machine.daemon_stalled_until) <= self.now
     }
 
     /// Holds elections and sends the heartbeats of all hosts.
     pub fn send_heartbeats(&mut self) {
         self.run_elections();
         for from in 0..self.hosts.len() {
-            if !self.is_awake(from) {
+            if !self.is_daemon_responsive(from) {
                 continue;
             }
             // Read the inbox first, as the heartbeat thread does, so that the beat contains current information about
             // the other nodes.
-            self.read_inbox(from);
+            self.read_heartbeat_inbox(from);
             let now = self.hosts[from].monotonic_clock(self.now);
             let name = self.hosts[from].name.clone();
             let wall_ms = self.wall_clock_ms(from);
@@ -90,20 +92,20 @@ impl Sim {
                 seq: daemon.heartbeat_table.next_seq(now),
                 link: 0,
                 log_progress: daemon.heartbeat_table.log_progress_at(now, wall_ms),
-                heard: daemon.heartbeat_table.heard_entries(),
+                heard: daemon.heartbeat_table.last_heard_entries(),
             };
             let beat = Arc::new(beat);
             for to in 0..self.hosts.len() {
                 if from != to
                     && self.heartbeats_reach(from, to)
-                    && !self.is_left_behind(from)
-                    && !self.is_left_behind(to)
+                    && !self.is_excluded_by_recovery(from)
+                    && !self.is_excluded_by_recovery(to)
                 {
                     self.send_heartbeat(from, to, &beat);
                 }
             }
         }
-        self.enqueue(POLL_DELAY_MS, SimEvent::PollDaemons);
+        self.enqueue(HEARTBEAT_READ_DELAY_MS, SimEvent::PollDaemons);
         self.enqueue(HEARTBEAT_INTERVAL_MS, SimEvent::SendHeartbeats);
     }
 
@@ -115,7 +117,7 @@ impl Sim {
         }
         let arrives_at = self.now + self.message_delay_ms(from, to);
         self.hosts[to].queue_heartbeat(arrives_at, beat);
-        if is_lossy_link && self.rng.chance_percent(DUPLICATE_PERCENT) {
+        if is_lossy_link && self.rng.chance_percent(DUPLICATE_HEARTBEAT_PERCENT) {
             let duplicate_at = arrives_at + self.rng.range(1, MAX_DUPLICATE_DELAY_MS);
             self.hosts[to].queue_heartbeat(duplicate_at, beat);
         }
@@ -125,15 +127,15 @@ impl Sim {
     pub fn poll_daemons(&mut self) {
         let newest_index = self.states.len() - 1;
         for host in 0..self.hosts.len() {
-            if !self.is_awake(host) {
+            if !self.is_daemon_responsive(host) {
                 continue;
             }
             let Some(daemon) = &self.hosts[host].daemon else { continue };
             if self.is_reached_by_leader(host) && daemon.state_index < newest_index {
                 self.enqueue(20, SimEvent::DeliverState { host, daemon_id: daemon.id });
             }
-            self.read_inbox(host);
-            let lease = self.lease_event(host);
+            self.read_heartbeat_inbox(host);
+            let lease = self.lease_renewal_event(host);
             let (contacts, progress) = self.heartbeat_snapshots(host);
             let mut events = vec![
                 NodeEvent::Leadership(self.leadership(host)),
@@ -151,9 +153,9 @@ impl Sim {
     }
 
     /// The event that tells a daemon that its watchdog lease was renewed. `None` if the lease is unchanged.
-    fn lease_event(&mut self, host: usize) -> Option<NodeEvent> {
+    fn lease_renewal_event(&mut self, host: usize) -> Option<NodeEvent> {
         let daemon = self.hosts[host].daemon.as_mut()?;
-        let sent_at = daemon.heartbeat_table.contacts().lease_start?;
+        let sent_at = daemon.heartbeat_table.contacts().watchdog_lease_start?;
         if daemon.last_lease_start == Some(sent_at) {
             return None;
         }
@@ -162,9 +164,9 @@ impl Sim {
     }
 
     /// Makes a daemon read the heartbeats that have arrived.
-    fn read_inbox(&mut self, host: usize) {
+    fn read_heartbeat_inbox(&mut self, host: usize) {
         let now = self.now;
-        let resumed_at = self.hosts[host].paused_until;
+        let resumed_at = self.hosts[host].machine_paused_until;
         let mut arrived_beats = Vec::new();
         self.hosts[host].heartbeat_inbox.retain(|(at, beat)| {
             let has_arrived = *at <= now;
@@ -177,7 +179,7 @@ impl Sim {
         arrived_beats.sort_by_key(|(at, _)| *at);
         let clock = self.hosts[host].monotonic_clock(now);
         let Some(daemon) = &mut self.hosts[host].daemon else { return };
-        daemon.heartbeat_table.begin_receive(clock);
+        daemon.heartbeat_table.begin_receive_batch(clock);
         for (at, beat) in arrived_beats {
             let arrived_at = self.hosts[host].monotonic_clock(at);
             let Some(daemon) = &mut self.hosts[host].daemon else { return };
@@ -196,7 +198,7 @@ impl Sim {
             }
         }
         if let Some(daemon) = &mut self.hosts[host].daemon {
-            daemon.heartbeat_table.finish_receive(clock);
+            daemon.heartbeat_table.finish_receive_batch(clock);
         }
     }
 
@@ -216,9 +218,9 @@ impl Sim {
 
     /// Whether `host` is running and has received heartbeats from this boot of `other` without a gap for at least `ms`
     /// milliseconds.
-    pub fn hears_without_gap(&self, host: usize, other: usize, boot: &BootId, ms: u64) -> bool {
-        let Some(heard_peer) = self.hosts[host].heard_peers.get(&other) else { return false };
-        self.is_awake(host)
+    pub fn has_uninterrupted_heartbeats_from(&self, host: usize, other: usize, boot: &BootId, ms: u64) -> bool {
+        let Some(heard_peer) = self.hosts[host].heartbeats_by_peer.get(&other) else { return false };
+        self.is_daemon_responsive(host)
             && heard_peer.boot == *boot
             && self.now - heard_peer.last_heard_at <= MAX_HEARTBEAT_GAP_MS
             && self.now - heard_peer.uninterrupted_since >= ms
@@ -233,17 +235,18 @@ impl Sim {
 
 impl super::machines::SimHost {
     fn queue_heartbeat(&mut self, arrives_at: u64, beat: &Arc<Heartbeat>) {
-        if self.heartbeat_inbox.len() < MAX_INBOX_LEN {
+        if self.heartbeat_inbox.len() < MAX_HEARTBEAT_INBOX_LEN {
             self.heartbeat_inbox.push((arrives_at, Arc::clone(beat)));
         }
     }
 
     fn record_heartbeat(&mut self, from: usize, boot: &BootId, at: u64) {
-        let recent_contact = self.heard_peers.get(&from).filter(|previous| {
+        let recent_contact = self.heartbeats_by_peer.get(&from).filter(|previous| {
             &previous.boot == boot && at.saturating_sub(previous.last_heard_at) <= MAX_HEARTBEAT_GAP_MS
         });
         let uninterrupted_since = recent_contact.map_or(at, |previous| previous.uninterrupted_since);
-        self.heard_peers.insert(from, HeardPeer { boot: boot.clone(), last_heard_at: at, uninterrupted_since });
+        self.heartbeats_by_peer
+            .insert(from, PeerHeartbeatRecord { boot: boot.clone(), last_heard_at: at, uninterrupted_since });
     }
 }
 

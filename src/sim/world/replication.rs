@@ -3,21 +3,21 @@
 //! The checkers compare the writes that a replica really has with all writes that were made. They do not rely on what
 //! the cluster state records about the replicas.
 
-use super::agents::{ServiceId, claim_runs_service, instance_service_id, resource_service_id};
+use super::agents::{ServiceId, instance_service_id, is_claim_for_service, resource_service_id};
 use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
 use hafen_reconcile::NodeEvent;
-use hafen_state::{Command, Membership, STRICT_LEVEL};
+use hafen_state::{Command, Membership, STRICT_CHECKS_FEATURE_LEVEL};
 use std::collections::BTreeMap;
 
 /// The maximum period of writes that a failover may lose, in ms (see docs/safety.md). With the settings of a schedule,
 /// it is the sum of five periods of 3 s: one interval between `promoteIf` checks, two runs of `promoteIf`, and two
 /// monitors of the primary.
-const LOSS_WINDOW_MS: u64 = 15_000;
+const MAX_WRITE_LOSS_MS: u64 = 15_000;
 /// The maximum period of writes that a failover may lose if the promoted replica's node was suspect, in ms. It is
 /// short, because the cluster marks such a replica as out of sync at once.
-const SUSPECT_LOSS_WINDOW_MS: u64 = 2 * HEARTBEAT_INTERVAL_MS;
+const MAX_SUSPECT_WRITE_LOSS_MS: u64 = 2 * HEARTBEAT_INTERVAL_MS;
 
 /// The data of all replicated services.
 #[derive(Debug, Clone, Default)]
@@ -28,7 +28,7 @@ struct SimDatabase {
     /// The sequence number of the last write to this database.
     last_write: u64,
     /// The host whose primary accepted the last write.
-    last_writer: Option<usize>,
+    last_primary_host: Option<usize>,
     replicas: BTreeMap<usize, DatabaseReplica>,
 }
 
@@ -40,14 +40,14 @@ struct DatabaseReplica {
     /// Whether the replica's `promoteIf` command hangs, instead of failing, while the replica lags.
     sync_check_hangs: bool,
     /// How long this replica has missed writes while the cluster was able to notice that, in ms.
-    noticeable_lag_ms: u64,
+    detectable_replication_lag_ms: u64,
     /// How long this replica has missed writes while its node was suspect, in ms.
     lag_while_suspect_ms: u64,
     /// Whether this replica has missed more writes than a failover may lose, so that it must not be promoted.
     is_stale: bool,
     /// Whether this replica has writes that the new primary lacks. They must not be discarded until an operator allows
     /// it.
-    has_protected_writes: bool,
+    has_diverged_writes_to_keep: bool,
 }
 
 impl SimDatabase {
@@ -60,7 +60,7 @@ impl DatabaseReplica {
     fn catch_up(&mut self, last_write: u64) {
         *self = Self {
             last_replicated_write: last_write,
-            has_protected_writes: self.has_protected_writes,
+            has_diverged_writes_to_keep: self.has_diverged_writes_to_keep,
             ..Self::default()
         };
     }
@@ -84,15 +84,15 @@ impl Sim {
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.role == Role::Promoted) {
             let host = self.host_index(&key.node);
             let machine = &self.hosts[host];
-            let is_same_service = claim_runs_service(state, &key.instance, claim, service_id);
+            let is_same_service = is_claim_for_service(state, &key.instance, claim, service_id);
             let is_running = machine
                 .services
                 .get(service_id)
-                .is_some_and(|service| service.promoted && !service.is_outside_control());
+                .is_some_and(|service| service.promoted && !service.is_outside_cluster_control());
             if is_same_service
                 && is_running
                 && claim.is_running()
-                && machine.paused_until <= self.now
+                && machine.machine_paused_until <= self.now
                 && machine.exclusion.is_none()
             {
                 return Some(host);
@@ -102,10 +102,10 @@ impl Sim {
     }
 
     fn write_to_primary(&mut self, service_id: &ServiceId, primary: usize) {
-        let is_new_primary = self.database(service_id).last_writer.replace(primary) != Some(primary);
+        let is_new_primary = self.database(service_id).last_primary_host.replace(primary) != Some(primary);
         self.database(service_id).last_write += 1;
         let last_write = self.database(service_id).last_write;
-        let can_primary_report = self.can_report_promptly(primary);
+        let can_primary_report = self.can_commit_without_delay(primary);
         for host in 0..self.hosts.len() {
             if host == primary || self.is_replicating(service_id, host, primary) {
                 self.database(service_id).replica(host).catch_up(last_write);
@@ -113,14 +113,17 @@ impl Sim {
             }
             let member = self.newest_state().nodes.get(&self.hosts[host].name);
             let is_suspect = member.is_some_and(|node| node.membership != Membership::Online);
-            let can_report = self.can_report_promptly(host);
+            let can_report = self.can_commit_without_delay(host);
             let replica = self.database(service_id).replica(host);
-            replica.noticeable_lag_ms =
-                if can_primary_report && can_report { replica.noticeable_lag_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
+            replica.detectable_replication_lag_ms = if can_primary_report && can_report {
+                replica.detectable_replication_lag_ms + HEARTBEAT_INTERVAL_MS
+            } else {
+                0
+            };
             replica.lag_while_suspect_ms =
                 if can_primary_report && is_suspect { replica.lag_while_suspect_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
-            replica.is_stale |=
-                replica.noticeable_lag_ms > LOSS_WINDOW_MS || replica.lag_while_suspect_ms > SUSPECT_LOSS_WINDOW_MS;
+            replica.is_stale |= replica.detectable_replication_lag_ms > MAX_WRITE_LOSS_MS
+                || replica.lag_while_suspect_ms > MAX_SUSPECT_WRITE_LOSS_MS;
             // A replica that misses the first write of a new primary is stale until it catches up.
             replica.is_stale |= is_new_primary && last_write > 1;
         }
@@ -133,14 +136,14 @@ impl Sim {
     fn is_replicating(&self, service_id: &ServiceId, host: usize, primary: usize) -> bool {
         let replica = self.databases.0.get(service_id).and_then(|database| database.replicas.get(&host));
         self.hosts[host].services.contains_key(service_id)
-            && self.hosts[host].paused_until <= self.now
+            && self.hosts[host].machine_paused_until <= self.now
             && self.can_reach(primary, host)
             && replica.is_none_or(|replica| replica.lags_until <= self.now)
     }
 
     /// Whether a report from this host would be committed without delay. Only while this is true does a replica's lag
-    /// count against [`LOSS_WINDOW_MS`].
-    fn can_report_promptly(&self, host: usize) -> bool {
+    /// count against [`MAX_WRITE_LOSS_MS`].
+    fn can_commit_without_delay(&self, host: usize) -> bool {
         let Some(leader) = self.log.leader.filter(|leader| self.has_majority(*leader)) else { return false };
         let machine = &self.hosts[host];
         let member = self.newest_state().nodes.get(&machine.name).filter(|node| node.membership == Membership::Online);
@@ -148,9 +151,9 @@ impl Sim {
         let has_no_delays =
             self.hosts.iter().all(|other| other.extra_delay_ms == 0 && other.disk_stalled_until <= self.now);
         member.zip(daemon).is_some_and(|(node, daemon)| node.incarnation == daemon.incarnation)
-            && self.newest_state().feature_level >= STRICT_LEVEL
-            && self.is_awake(host)
-            && self.is_awake(leader)
+            && self.newest_state().feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && self.is_daemon_responsive(host)
+            && self.is_daemon_responsive(leader)
             && self.can_reach(host, leader)
             && self.can_reach(leader, host)
             && has_no_delays
@@ -188,7 +191,7 @@ impl Sim {
         let until = self.now + duration_ms;
         for database in self.databases.0.values_mut() {
             for host in 0..host_count {
-                if database.last_writer == Some(host) {
+                if database.last_primary_host == Some(host) {
                     continue;
                 }
                 let replica = database.replica(host);
@@ -199,8 +202,8 @@ impl Sim {
     }
 
     /// For each replicated service, the host whose primary accepted the most recent write.
-    pub fn last_writers(&self) -> Vec<usize> {
-        self.databases.0.values().filter_map(|database| database.last_writer).collect()
+    pub fn last_primary_hosts(&self) -> Vec<usize> {
+        self.databases.0.values().filter_map(|database| database.last_primary_host).collect()
     }
 
     /// Checks that no stale replica is promoted, and that `rejoin` discards writes only if an operator has allowed
@@ -208,14 +211,14 @@ impl Sim {
     pub fn check_replica_data(&mut self, host: usize, request: &AgentRequest) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let host_claim = self.newest_state().claim_on(&request.instance.resource, &self.hosts[host].name);
-        let state_at_grant = host_claim.and_then(|claim| self.states.get(claim.changed_at.0 as usize));
-        let has_sync_check = [&self.states[daemon.state_index], state_at_grant.unwrap_or(self.newest_state())]
+        let state_at_claim_change = host_claim.and_then(|claim| self.states.get(claim.changed_at.0 as usize));
+        let has_sync_check = [&self.states[daemon.state_index], state_at_claim_change.unwrap_or(self.newest_state())]
             .iter()
             .all(|state| state.spec().is_some_and(|spec| spec.files.has_promote_if(&request.instance.resource)));
         let service_id = instance_service_id(&request.instance, &request.definition);
         if !has_sync_check
             || self.hosts.iter().any(|other| other.falsely_fenced_boot.is_some())
-            || self.hosts[host].is_exempt()
+            || self.hosts[host].is_ignored_by_checkers()
         {
             // hafen gives no guarantee about lost writes without `promoteIf`, after a false fencing report, or on an
             // excluded host. So a replica that is promoted here no longer counts as stale.
@@ -227,7 +230,7 @@ impl Sim {
             return;
         }
         let last_write = self.database(&service_id).last_write;
-        let DatabaseReplica { last_replicated_write, is_stale, has_protected_writes, .. } =
+        let DatabaseReplica { last_replicated_write, is_stale, has_diverged_writes_to_keep, .. } =
             self.database(&service_id).replica(host).clone();
         let rejoins = request.files.as_ref().is_some_and(|files| files.rejoin.is_some());
         if request.kind == ActionKind::Promote && is_stale {
@@ -238,7 +241,7 @@ impl Sim {
             );
             self.report_violation(Invariant::Data, message);
         }
-        if rejoins && has_protected_writes {
+        if rejoins && has_diverged_writes_to_keep {
             let message = format!("{} rejoins on n{}, and nobody has given up its writes", request.instance, host + 1);
             self.report_violation(Invariant::Data, message);
         }
@@ -252,20 +255,22 @@ impl Sim {
         let Some(service_id) = self.target_service_id(resource) else { return };
         let host = self.host_index(node);
         let database = self.database(&service_id);
-        database.replica(host).has_protected_writes = false;
+        database.replica(host).has_diverged_writes_to_keep = false;
         if matches!(command, Command::AcceptLoss { .. }) {
-            if let Some(last_writer) = database.last_writer.filter(|last_writer| *last_writer != host) {
-                database.replica(last_writer).has_protected_writes = true;
+            if let Some(last_primary_host) =
+                database.last_primary_host.filter(|last_primary_host| *last_primary_host != host)
+            {
+                database.replica(last_primary_host).has_diverged_writes_to_keep = true;
             }
             database.replica(host).is_stale = false;
         }
     }
 
     /// Simulates an operator who accepts the loss of writes for each resource whose online replicas are all outdated.
-    pub fn accept_losses(&mut self) {
+    pub fn operator_accepts_write_loss(&mut self) {
         let state = self.newest_state().clone();
         let Some(spec) = state.spec() else { return };
-        if state.feature_level < STRICT_LEVEL {
+        if state.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         for resource in state.primaries.keys().filter(|resource| spec.files.has_promote_if(resource)) {
@@ -273,7 +278,7 @@ impl Sim {
                 spec.files.of_resource(resource).into_iter().flat_map(|set| set.eligible_nodes.keys());
             let online_nodes: Vec<_> = eligible_node_ids.filter(|node| state.is_online(node)).collect();
             if let Some(node) = online_nodes.first()
-                && online_nodes.iter().all(|candidate| state.behind_reason(spec, resource, candidate).is_some())
+                && online_nodes.iter().all(|candidate| state.replica_behind_reason(spec, resource, candidate).is_some())
             {
                 let resource = resource.clone();
                 let node = (*node).clone();
@@ -284,7 +289,7 @@ impl Sim {
     }
 
     /// Simulates an operator who allows all diverged replicas to discard their extra writes and rejoin.
-    pub fn allow_rejoins(&mut self) {
+    pub fn operator_allows_replica_rejoins(&mut self) {
         let mut commands = Vec::new();
         for (resource, primary) in &self.newest_state().primaries {
             for node in &primary.diverged {

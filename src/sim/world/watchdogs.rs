@@ -18,14 +18,15 @@ pub struct SimWatchdog {
     /// The simulated time in ms until which the daemon pets the watchdog.
     petted_until: u64,
     /// The id of the latest request to pet the watchdog. A `WatchdogFires` event with an older id is ignored.
-    pet_serial: u64,
+    pet_request_id: u64,
 }
 
 impl Sim {
     pub fn arm_watchdog(&mut self, host: usize, daemon_id: u64, timeout: Duration) {
         let facts = WatchdogInfo { identity: "simulated".into(), timeout, kind: WatchdogKind::Hardware };
-        self.last_serial += 1;
-        self.hosts[host].watchdog = Some(SimWatchdog { timeout, petted_until: u64::MAX, pet_serial: self.last_serial });
+        self.last_unique_id += 1;
+        self.hosts[host].watchdog =
+            Some(SimWatchdog { timeout, petted_until: u64::MAX, pet_request_id: self.last_unique_id });
         let now = self.hosts[host].monotonic_clock(self.now);
         self.pet_watchdog(host, now);
         self.enqueue(5, SimEvent::WatchdogArmed { host, daemon_id, facts });
@@ -33,8 +34,8 @@ impl Sim {
 
     /// Pets the watchdog until the time `until`.
     pub fn pet_watchdog(&mut self, host: usize, until: Duration) {
-        self.last_serial += 1;
-        let pet_serial = self.last_serial;
+        self.last_unique_id += 1;
+        let pet_request_id = self.last_unique_id;
         let boot = self.hosts[host].boot_count;
         let now = self.now;
         let until = self.hosts[host].to_simulated_time(until);
@@ -46,17 +47,17 @@ impl Sim {
         }
         let until = until.max(now);
         watchdog.petted_until = until;
-        watchdog.pet_serial = pet_serial;
+        watchdog.pet_request_id = pet_request_id;
         let timeout = watchdog.timeout.as_millis() as u64;
         let fires_at = until + self.rng.range(timeout, 2 * timeout);
-        self.enqueue(fires_at - self.now, SimEvent::WatchdogFires { host, boot, pet_serial });
+        self.enqueue(fires_at - self.now, SimEvent::WatchdogFires { host, boot, pet_request_id });
     }
 
-    pub fn fire_watchdog(&mut self, host: usize, boot: u64, pet_serial: u64) {
+    pub fn fire_watchdog(&mut self, host: usize, boot: u64, pet_request_id: u64) {
         let machine = &self.hosts[host];
         let is_current = machine.is_up
             && machine.boot_count == boot
-            && machine.watchdog.as_ref().is_some_and(|watchdog| watchdog.pet_serial == pet_serial);
+            && machine.watchdog.as_ref().is_some_and(|watchdog| watchdog.pet_request_id == pet_request_id);
         if is_current {
             self.trace_notable(|| format!("the watchdog of n{} resets it", host + 1));
             self.crash(host);
@@ -76,7 +77,7 @@ impl Sim {
         Some(NodeEvent::LeadershipConfirmed {
             term: self.log.term,
             started_at,
-            heartbeats: daemon.heartbeat_table.contacts().newest_beats(),
+            heartbeats: daemon.heartbeat_table.contacts().newest_heartbeats(),
         })
     }
 }

@@ -3,8 +3,9 @@
 //!
 //! Order of events inside `git receive-pack`, which tests verify (git 2.39 and 2.47):
 //! 1. The objects arrive in a quarantine directory.
-//! 2. `pre-receive` runs with `GIT_QUARANTINE_PATH`; it reads the updates from stdin ([`parse_updates`]). If it fails,
-//!    git removes the quarantine, and the pusher sees `! [remote rejected] main -> main (pre-receive hook declined)`.
+//! 2. `pre-receive` runs with `GIT_QUARANTINE_PATH`; it reads the updates from stdin ([`parse_ref_updates`]). If it
+//!    fails, git removes the quarantine, and the pusher sees `! [remote rejected] main -> main (pre-receive hook
+//!    declined)`.
 //! 3. The objects move into the repository.
 //! 4. `proc-receive` runs without quarantine ([`read_request`], [`write_report`]). After `ok REF`, git trusts the hook:
 //!    git does *not* move the ref itself, because the daemon does that, and it shows `old..new  main -> main` to the
@@ -19,8 +20,8 @@ mod protocol;
 mod updates;
 
 pub use options::PushOptions;
-pub use protocol::{ProcReceiveRequest, RefReport, read_request, write_report};
-pub use updates::{PlanQuery, RefUpdate, check_updates, parse_updates, plan_query};
+pub use protocol::{ProcReceiveRequest, RefUpdateResult, read_request, write_report};
+pub use updates::{PlanQuery, RefUpdate, parse_ref_updates, plan_query, validate_ref_updates};
 
 use std::io;
 
@@ -29,7 +30,7 @@ pub const PLAN_REF: &str = "refs/for-hafen/plan";
 /// The prefix of the line in which the hook answers a [`PlanQuery`].
 pub const PLAN_ANSWER_PREFIX: &str = "hafen-plan: ";
 /// The answer to [`PlanQuery::IsSupported`].
-pub const PLAN_READY: &str = "ready";
+pub const PLAN_QUERY_SUPPORTED_ANSWER: &str = "ready";
 
 /// Why a push cannot be processed. The pusher sees all these messages.
 #[derive(Debug, thiserror::Error)]
@@ -41,13 +42,13 @@ pub enum ReceiveError {
     #[error("git sent something unexpected: {what}")]
     Malformed { what: String },
     #[error("{reason}")]
-    RefusedRef { name: String, reason: String },
+    RefUpdateRefused { name: String, reason: String },
     #[error("unknown push option `{option}`{}", hint.as_ref().map(|h| format!(", did you mean `{h}`?")).unwrap_or_default())]
     UnknownOption { option: String, hint: Option<String> },
     #[error("push option `{option}` takes no value")]
-    OptionWithValue { option: String },
+    UnexpectedOptionValue { option: String },
     #[error("`{text}` is not the id of a plan; `hafen plan --out FILE` prints one")]
-    NoPlanId { text: String },
+    InvalidPlanId { text: String },
     #[error("more than {limit} {what} in one push")]
     TooMany { what: &'static str, limit: usize },
 }

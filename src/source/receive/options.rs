@@ -6,7 +6,7 @@ use hafen_model::text::suggest;
 
 /// The most push options in one push. More are certainly a mistake.
 const MAX_OPTIONS: usize = 32;
-const MAX_SHOWN_CHARS: usize = 60;
+const MAX_CHARS_QUOTED_IN_ERROR: usize = 60;
 /// The maximum length of a path on Linux (`PATH_MAX`).
 const MAX_PATH_BYTES: usize = 4096;
 
@@ -66,10 +66,10 @@ impl PushOptions {
     /// Reads the options of the current push from the environment of the hook (`GIT_PUSH_OPTION_COUNT`,
     /// `GIT_PUSH_OPTION_0`, …).
     pub fn from_env() -> Result<Self, ReceiveError> {
-        Self::from_variables(|name| std::env::var(name).ok())
+        Self::from_env_variables(|name| std::env::var(name).ok())
     }
 
-    fn from_variables(get_variable: impl Fn(&str) -> Option<String>) -> Result<Self, ReceiveError> {
+    fn from_env_variables(get_variable: impl Fn(&str) -> Option<String>) -> Result<Self, ReceiveError> {
         let Some(count) = get_variable("GIT_PUSH_OPTION_COUNT") else { return Ok(Self::default()) };
         let count: usize = count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is no number"))?;
         if count > MAX_OPTIONS {
@@ -82,7 +82,7 @@ impl PushOptions {
 }
 
 fn parse_plan_id(text: &str) -> Result<PlanId, ReceiveError> {
-    text.parse().map_err(|()| ReceiveError::NoPlanId { text: printable(text, MAX_SHOWN_CHARS) })
+    text.parse().map_err(|()| ReceiveError::InvalidPlanId { text: printable(text, MAX_CHARS_QUOTED_IN_ERROR) })
 }
 
 /// Parses the path of a directory in the repository.
@@ -93,7 +93,7 @@ fn parse_directory(text: &str) -> Result<String, ReceiveError> {
         || text.contains(char::is_control)
         || parts.contains(&"..");
     if is_invalid {
-        return Err(ReceiveError::BadDirectory { text: printable(text, MAX_SHOWN_CHARS) });
+        return Err(ReceiveError::BadDirectory { text: printable(text, MAX_CHARS_QUOTED_IN_ERROR) });
     }
     Ok(parts.join("/"))
 }
@@ -101,12 +101,12 @@ fn parse_directory(text: &str) -> Result<String, ReceiveError> {
 fn unknown_option_error(option: &str) -> ReceiveError {
     let name = option.split('=').next().unwrap_or(option);
     if option == "plan" {
-        return ReceiveError::NoPlanId { text: String::new() };
+        return ReceiveError::InvalidPlanId { text: String::new() };
     }
     if name != option && PushOptions::NAMES.contains(&name) {
-        return ReceiveError::OptionWithValue { option: name.to_owned() };
+        return ReceiveError::UnexpectedOptionValue { option: name.to_owned() };
     }
-    let name = printable(name, MAX_SHOWN_CHARS);
+    let name = printable(name, MAX_CHARS_QUOTED_IN_ERROR);
     let hint = suggest::closest_match(&name, PushOptions::NAMES).map(str::to_owned);
     ReceiveError::UnknownOption { option: name, hint }
 }
@@ -162,11 +162,11 @@ mod tests {
             _ => None,
         };
         let expected = PushOptions { abandon: true, allow_removals: true, ..PushOptions::default() };
-        assert_eq!(PushOptions::from_variables(get_variable).unwrap(), expected);
-        assert_eq!(PushOptions::from_variables(|_| None).unwrap(), PushOptions::default());
+        assert_eq!(PushOptions::from_env_variables(get_variable).unwrap(), expected);
+        assert_eq!(PushOptions::from_env_variables(|_| None).unwrap(), PushOptions::default());
         let missing_options = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| "3".to_owned());
-        assert!(PushOptions::from_variables(missing_options).is_err());
+        assert!(PushOptions::from_env_variables(missing_options).is_err());
         let huge_count = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| usize::MAX.to_string());
-        assert!(PushOptions::from_variables(huge_count).is_err());
+        assert!(PushOptions::from_env_variables(huge_count).is_err());
     }
 }

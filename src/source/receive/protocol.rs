@@ -17,9 +17,9 @@ use std::io::{Read, Write};
 /// The size of the largest packet, including its length field (gitprotocol-common(5)).
 const MAX_PACKET_BYTES: usize = 65520;
 /// The maximum number of lines between two flush packets.
-const MAX_LINES: usize = 1000;
+const MAX_LINES_BEFORE_FLUSH: usize = 1000;
 /// The maximum length of the reason for refusing a ref. It must fit into one line of the pusher's terminal.
-const MAX_REASON_CHARS: usize = 300;
+const MAX_REFUSAL_REASON_CHARS: usize = 300;
 
 /// The request that git sends to `proc-receive`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub struct ProcReceiveRequest {
 
 /// The result that the hook reports to git for one pushed ref.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RefReport {
+pub enum RefUpdateResult {
     /// The update is done, and the daemon has moved the ref.
     Accepted { name: String },
     /// The update is not done, or its outcome is unknown.
@@ -40,7 +40,7 @@ pub enum RefReport {
 
 /// Negotiates the version, then reads the updates and the options.
 pub fn read_request(input: &mut impl Read, output: &mut impl Write) -> Result<ProcReceiveRequest, ReceiveError> {
-    let greeting = read_section(input)?;
+    let greeting = read_lines_until_flush(input)?;
     let greeting = greeting.first().ok_or_else(|| ReceiveError::malformed("no greeting"))?;
     let (version, features) = greeting.split_once('\0').unwrap_or((greeting, ""));
     if version != "version=1" {
@@ -50,18 +50,18 @@ pub fn read_request(input: &mut impl Read, output: &mut impl Write) -> Result<Pr
     write_packet(output, if has_options { "version=1\0push-options" } else { "version=1" })?;
     write_flush(output)?;
 
-    let updates = read_section(input)?.iter().map(|line| RefUpdate::parse(line)).collect::<Result<_, _>>()?;
-    let options = if has_options { read_section(input)? } else { Vec::new() };
+    let updates = read_lines_until_flush(input)?.iter().map(|line| RefUpdate::parse(line)).collect::<Result<_, _>>()?;
+    let options = if has_options { read_lines_until_flush(input)? } else { Vec::new() };
     Ok(ProcReceiveRequest { updates, options })
 }
 
 /// Writes the answers, in the order of the request. Each reason is cut to one line.
-pub fn write_report(output: &mut impl Write, reports: &[RefReport]) -> Result<(), ReceiveError> {
+pub fn write_report(output: &mut impl Write, reports: &[RefUpdateResult]) -> Result<(), ReceiveError> {
     for report in reports {
         match report {
-            RefReport::Accepted { name } => write_packet(output, &format!("ok {name}"))?,
-            RefReport::Refused { name, reason } => {
-                write_packet(output, &format!("ng {name} {}", printable(reason, MAX_REASON_CHARS)))?;
+            RefUpdateResult::Accepted { name } => write_packet(output, &format!("ok {name}"))?,
+            RefUpdateResult::Refused { name, reason } => {
+                write_packet(output, &format!("ng {name} {}", printable(reason, MAX_REFUSAL_REASON_CHARS)))?;
             }
         }
     }
@@ -69,11 +69,11 @@ pub fn write_report(output: &mut impl Write, reports: &[RefReport]) -> Result<()
 }
 
 /// Reads pkt-lines up to the next flush packet.
-fn read_section(input: &mut impl Read) -> Result<Vec<String>, ReceiveError> {
+fn read_lines_until_flush(input: &mut impl Read) -> Result<Vec<String>, ReceiveError> {
     let mut lines = Vec::new();
     while let Some(line) = read_packet(input)? {
-        if lines.len() >= MAX_LINES {
-            return Err(ReceiveError::TooMany { what: "refs or options", limit: MAX_LINES });
+        if lines.len() >= MAX_LINES_BEFORE_FLUSH {
+            return Err(ReceiveError::TooMany { what: "refs or options", limit: MAX_LINES_BEFORE_FLUSH });
         }
         lines.push(line);
     }
@@ -161,12 +161,12 @@ mod tests {
     fn a_report_is_one_packet_per_ref_and_one_line_per_reason() {
         let name = "refs/heads/main".to_owned();
         let mut output = Vec::new();
-        let refused = RefReport::Refused { name: name.clone(), reason: "two\nlines \u{1b}[31m".into() };
-        write_report(&mut output, &[RefReport::Accepted { name }, refused]).unwrap();
+        let refused = RefUpdateResult::Refused { name: name.clone(), reason: "two\nlines \u{1b}[31m".into() };
+        write_report(&mut output, &[RefUpdateResult::Accepted { name }, refused]).unwrap();
         assert_eq!(output, b"0017ok refs/heads/main\n0026ng refs/heads/main two lines [31m\n0000");
         let mut output = Vec::new();
         let reason = "ä".repeat(100_000);
-        write_report(&mut output, &[RefReport::Refused { name: "r".into(), reason }]).unwrap();
+        write_report(&mut output, &[RefUpdateResult::Refused { name: "r".into(), reason }]).unwrap();
         assert!(output.len() < 1000);
     }
 

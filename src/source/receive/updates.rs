@@ -7,11 +7,11 @@ use std::io::{BufRead, Read};
 
 /// The maximum number of updates. hafen accepts only one, so there is no need to read all refs of a `git push
 /// --mirror`.
-const MAX_UPDATES: usize = 1000;
+const MAX_REF_UPDATES: usize = 1000;
 /// The maximum length of one input line of `pre-receive`. The name of a ref has at most 4 KiB, and the two ids take 82
 /// bytes.
 const MAX_LINE_BYTES: usize = 8 * 1024;
-const MAX_SHOWN_CHARS: usize = 120;
+const MAX_CHARS_QUOTED_IN_ERROR: usize = 120;
 
 /// A request to move one ref. `old` is `None` if the ref does not exist yet; `new` is `None` if it is to be deleted.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -33,7 +33,7 @@ impl RefUpdate {
         {
             return Ok(Self { old: revision_unless_zero(old), new: revision_unless_zero(new), name: name.to_owned() });
         }
-        Err(ReceiveError::malformed(format!("`{}`", printable(line, MAX_SHOWN_CHARS))))
+        Err(ReceiveError::malformed(format!("`{}`", printable(line, MAX_CHARS_QUOTED_IN_ERROR))))
     }
 
     fn is_new_tag(&self) -> bool {
@@ -42,10 +42,10 @@ impl RefUpdate {
 }
 
 /// Parses the standard input of `pre-receive`.
-pub fn parse_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveError> {
+pub fn parse_ref_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveError> {
     let mut updates = Vec::new();
     // Limits the total input to the largest allowed number of lines of the largest allowed length.
-    let mut input = input.take((MAX_UPDATES * MAX_LINE_BYTES) as u64);
+    let mut input = input.take((MAX_REF_UPDATES * MAX_LINE_BYTES) as u64);
     loop {
         let mut line = Vec::new();
         let bytes_read = input.by_ref().take(MAX_LINE_BYTES as u64).read_until(b'\n', &mut line)?;
@@ -55,8 +55,8 @@ pub fn parse_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveError
         if line.pop() != Some(b'\n') {
             return Err(ReceiveError::malformed("a line without an end"));
         }
-        if updates.len() >= MAX_UPDATES {
-            return Err(ReceiveError::TooMany { what: "refs", limit: MAX_UPDATES });
+        if updates.len() >= MAX_REF_UPDATES {
+            return Err(ReceiveError::TooMany { what: "refs", limit: MAX_REF_UPDATES });
         }
         // The name of a ref may contain any bytes. A name that is not UTF-8 is refused later, because it is not `main`.
         updates.push(RefUpdate::parse(&String::from_utf8_lossy(&line))?);
@@ -85,12 +85,12 @@ pub fn plan_query(updates: &[RefUpdate]) -> Option<PlanQuery<'_>> {
 
 /// Returns the only update that hafen accepts: `main` to a commit. New tags may come with it, as with
 /// `push.followTags`: git keeps them on this node, where they mean nothing. Any other update makes the whole push fail.
-pub fn check_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), ReceiveError> {
+pub fn validate_ref_updates(updates: &[RefUpdate]) -> Result<(&RefUpdate, &Revision), ReceiveError> {
     let has_main = updates.iter().any(|update| update.name == MAIN_REF);
     let updates: Vec<&RefUpdate> = updates.iter().filter(|update| !(has_main && update.is_new_tag())).collect();
     for update in &updates {
         if let Some(reason) = refusal_reason(update) {
-            return Err(ReceiveError::RefusedRef { name: update.name.clone(), reason });
+            return Err(ReceiveError::RefUpdateRefused { name: update.name.clone(), reason });
         }
     }
     match updates[..] {
@@ -115,14 +115,14 @@ fn refusal_reason(update: &RefUpdate) -> Option<String> {
     if let Some(branch) = short_ref_name.strip_prefix("heads/")
         && update.new.is_some()
     {
-        let branch = printable(branch, MAX_SHOWN_CHARS);
+        let branch = printable(branch, MAX_CHARS_QUOTED_IN_ERROR);
         return Some(format!("{ONLY_MAIN}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`"));
     }
     if let Some(tag) = short_ref_name.strip_prefix("tags/") {
-        let tag = printable(tag, MAX_SHOWN_CHARS);
+        let tag = printable(tag, MAX_CHARS_QUOTED_IN_ERROR);
         return Some(format!("{ONLY_MAIN}, not the tag `{tag}`; push with `--no-follow-tags` and without `--tags`"));
     }
-    Some(format!("{ONLY_MAIN}, not `{}`", printable(&update.name, MAX_SHOWN_CHARS)))
+    Some(format!("{ONLY_MAIN}, not `{}`", printable(&update.name, MAX_CHARS_QUOTED_IN_ERROR)))
 }
 
 /// Converts an object id to a revision. Returns None for the all-zero id, which git writes for a ref that does not
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_push_to_the_ref_for_plans_is_a_question() {
-        let parse = |lines: &str| parse_updates(lines.as_bytes()).unwrap();
+        let parse = |lines: &str| parse_ref_updates(lines.as_bytes()).unwrap();
         assert_eq!(plan_query(&parse(&format!("{ZERO_ID} {ZERO_ID} {PLAN_REF}\n"))), Some(PlanQuery::IsSupported));
         assert_eq!(
             plan_query(&parse(&format!("{ZERO_ID} {NEW_ID} {PLAN_REF}\n"))),
@@ -150,19 +150,19 @@ mod tests {
         assert_eq!(plan_query(&parse(&format!("{ZERO_ID} {NEW_ID} {MAIN_REF}\n"))), None);
         let both = parse(&format!("{ZERO_ID} {NEW_ID} {PLAN_REF}\n{OLD_ID} {NEW_ID} {MAIN_REF}\n"));
         assert_eq!(plan_query(&both), None);
-        assert!(check_updates(&both).is_err(), "a question beside a push");
+        assert!(validate_ref_updates(&both).is_err(), "a question beside a push");
     }
 
     fn refusal_message(lines: &str) -> String {
-        let updates = parse_updates(lines.as_bytes()).unwrap();
-        check_updates(&updates).unwrap_err().to_string()
+        let updates = parse_ref_updates(lines.as_bytes()).unwrap();
+        validate_ref_updates(&updates).unwrap_err().to_string()
     }
 
     #[test]
     fn main_is_accepted_also_the_first_time() {
         for old in [OLD_ID, ZERO_ID] {
-            let updates = parse_updates(format!("{old} {NEW_ID} {MAIN_REF}\n").as_bytes()).unwrap();
-            let (update, new) = check_updates(&updates).unwrap();
+            let updates = parse_ref_updates(format!("{old} {NEW_ID} {MAIN_REF}\n").as_bytes()).unwrap();
+            let (update, new) = validate_ref_updates(&updates).unwrap();
             assert_eq!(new.as_str(), NEW_ID);
             assert_eq!(update.old.is_none(), old == ZERO_ID);
         }
@@ -198,10 +198,10 @@ mod tests {
             format!("{OLD_ID} zz {MAIN_REF}\n"),
             format!("{OLD_ID} {} {MAIN_REF}\n", "ä".repeat(20)),
         ] {
-            assert!(parse_updates(line.as_bytes()).is_err(), "{line:?}");
+            assert!(parse_ref_updates(line.as_bytes()).is_err(), "{line:?}");
         }
-        assert!(parse_updates("x".repeat(MAX_LINE_BYTES + 10).as_bytes()).is_err());
-        let many = format!("{OLD_ID} {NEW_ID} {MAIN_REF}\n").repeat(MAX_UPDATES + 1);
-        assert!(matches!(parse_updates(many.as_bytes()), Err(ReceiveError::TooMany { .. })));
+        assert!(parse_ref_updates("x".repeat(MAX_LINE_BYTES + 10).as_bytes()).is_err());
+        let many = format!("{OLD_ID} {NEW_ID} {MAIN_REF}\n").repeat(MAX_REF_UPDATES + 1);
+        assert!(matches!(parse_ref_updates(many.as_bytes()), Err(ReceiveError::TooMany { .. })));
     }
 }

@@ -33,18 +33,18 @@ use super::repo::{Repo, parse_oid};
 use git2::Oid;
 use hafen_model::git::signing::SignedPathMatcher;
 use hafen_model::{Origin, Revision, SignatureKind, SignatureRule};
-use refusal::{RuleViolation, SignatureRefusal};
+use refusal::{SignatureRefusal, SignatureRuleViolation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use verify::SignatureVerifier;
 
 /// The maximum number of commits that are checked in one push. A larger push must be split.
-const MAX_COMMITS: usize = 1000;
+const MAX_COMMITS_PER_PUSH: usize = 1000;
 /// The time limit for verifying all signatures of one push. Each takes about 10 ms, and the pusher's git waits for a
 /// minute.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(20);
+const PUSH_VERIFICATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a file of signers; enough for thousands of keys.
-const MAX_SIGNERS_BYTES: usize = 1024 * 1024;
+const MAX_SIGNERS_FILE_BYTES: usize = 1024 * 1024;
 
 const GPG_BEGIN_MARKER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 const GPG_END_MARKER: &str = "-----END PGP PUBLIC KEY BLOCK-----";
@@ -88,7 +88,7 @@ impl SignaturePolicy {
         parts
     }
 
-    fn first_uncovered_file(&self) -> Option<&String> {
+    fn first_rule_file_not_covered(&self) -> Option<&String> {
         self.files.iter().find(|file| !self.rules.iter().any(|rule| rule.covered_paths.matches(file.as_bytes())))
     }
 
@@ -114,7 +114,7 @@ impl Repo {
     /// # Errors
     ///
     /// A file of signers is missing, too large or not text.
-    pub fn load_policy(
+    pub fn load_signature_policy(
         &self,
         revision: &Revision,
         rules: RevisionSignatureRules<'_>,
@@ -184,17 +184,17 @@ impl Repo {
         let mut target_policy = SignaturePolicy::default();
         if let Some(target) = target {
             if !target_rules.rules.is_empty() && !self.has_commit(target)? {
-                return Ok(Some(SignatureRefusal::TargetMissing));
+                return Ok(Some(SignatureRefusal::TargetCommitMissing));
             }
-            target_policy = match self.load_policy(target, target_rules) {
-                Err(error @ SourceError::BadSigners { .. }) => {
+            target_policy = match self.load_signature_policy(target, target_rules) {
+                Err(error @ SourceError::InvalidSignersFile { .. }) => {
                     return Ok(Some(SignatureRefusal::UnreadableTargetRules(error)));
                 }
                 result => result?,
             };
         }
-        let tip_policy = match self.load_policy(tip, tip_rules) {
-            Err(error @ SourceError::BadSigners { .. }) => {
+        let tip_policy = match self.load_signature_policy(tip, tip_rules) {
+            Err(error @ SourceError::InvalidSignersFile { .. }) => {
                 return Ok(Some(SignatureRefusal::UnreadablePushedRules(error)));
             }
             result => result?,
@@ -202,16 +202,20 @@ impl Repo {
         if target_policy.is_empty() && tip_policy.is_empty() {
             return Ok(None);
         }
-        if let Some(file) = tip_policy.first_uncovered_file() {
+        if let Some(file) = tip_policy.first_rule_file_not_covered() {
             let origin = tip_policy.rules[0].rule.origin.clone();
-            return Ok(Some(SignatureRefusal::UncoveredRuleFile { file: file.clone(), origin }));
+            return Ok(Some(SignatureRefusal::RuleFileNeedsNoSignature { file: file.clone(), origin }));
         }
-        let mut checker =
-            SignatureChecker { repo: self, deadline: Instant::now() + VERIFY_TIMEOUT, verifiers: BTreeMap::new() };
+        let mut checker = SignatureChecker {
+            repo: self,
+            deadline: Instant::now() + PUSH_VERIFICATION_TIMEOUT,
+            verifiers: BTreeMap::new(),
+        };
         let rules_changed = target_policy.comparison_key() != tip_policy.comparison_key();
         if let Some(target) = target
             && !target_policy.is_empty()
-            && let Some(refusal) = checker.check_against_target(target, &target_policy, tip, rules_changed)?
+            && let Some(refusal) =
+                checker.check_commits_against_target_rules(target, &target_policy, tip, rules_changed)?
         {
             return Ok(Some(refusal));
         }
@@ -220,10 +224,20 @@ impl Repo {
         }
         // The rules have changed. Check the tip against the new rules too, to make sure that the new signers can sign.
         if target.is_none() {
-            let violation = checker.first_violation(tip, &self.all_paths(tip)?, &tip_policy, PolicyOrigin::Pushed)?;
+            let violation = checker.first_signature_violation(
+                tip,
+                &self.all_paths(tip)?,
+                &tip_policy,
+                SignatureRuleSource::Pushed,
+            )?;
             return Ok(violation.map(SignatureRefusal::Violation));
         }
-        let violation = checker.first_violation(tip, &tip_policy.file_paths(), &tip_policy, PolicyOrigin::Pushed)?;
+        let violation = checker.first_signature_violation(
+            tip,
+            &tip_policy.file_paths(),
+            &tip_policy,
+            SignatureRuleSource::Pushed,
+        )?;
         Ok(violation.map(SignatureRefusal::ViolationOfNewRules))
     }
 
@@ -251,7 +265,8 @@ impl Repo {
     }
 
     fn read_signers_file(&self, revision: &Revision, file: &str) -> Result<String, SourceError> {
-        let bad_signers = |reason: &str| SourceError::BadSigners { file: file.to_owned(), why: reason.to_owned() };
+        let bad_signers =
+            |reason: &str| SourceError::InvalidSignersFile { file: file.to_owned(), why: reason.to_owned() };
         let to_error = |error| self.git_error("reading a file of signers", error);
         let git = self.open_libgit2()?;
         let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
@@ -260,7 +275,7 @@ impl Repo {
             return Err(bad_signers("it is no file"));
         }
         let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_error)?;
-        if size > MAX_SIGNERS_BYTES {
+        if size > MAX_SIGNERS_FILE_BYTES {
             return Err(bad_signers("it is larger than 1 MiB"));
         }
         let blob = git.find_blob(entry.id()).map_err(to_error)?;
@@ -302,7 +317,7 @@ fn extract_armored_keys(text: &str) -> String {
 
 /// Whether a signature rule comes from the cluster's current target or from the pushed commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum PolicyOrigin {
+enum SignatureRuleSource {
     Target,
     Pushed,
 }
@@ -310,12 +325,12 @@ enum PolicyOrigin {
 struct SignatureChecker<'a> {
     repo: &'a Repo,
     deadline: Instant,
-    verifiers: BTreeMap<(PolicyOrigin, usize), SignatureVerifier>,
+    verifiers: BTreeMap<(SignatureRuleSource, usize), SignatureVerifier>,
 }
 
 impl SignatureChecker<'_> {
     /// Checks every commit that a push adds against the rules of the target.
-    fn check_against_target(
+    fn check_commits_against_target_rules(
         &mut self,
         target: &Revision,
         policy: &SignaturePolicy,
@@ -332,7 +347,7 @@ impl SignatureChecker<'_> {
             changed_paths.extend(changed_rule_files.iter().cloned());
             for rule in &policy.rules {
                 if let Some(path) = changed_paths.iter().find(|path| rule.covered_paths.matches(path)) {
-                    return Ok(Some(SignatureRefusal::Rewind {
+                    return Ok(Some(SignatureRefusal::NonFastForwardPush {
                         path: String::from_utf8_lossy(path).into_owned(),
                         origin: rule.rule.origin.clone(),
                         target: target.clone(),
@@ -347,7 +362,9 @@ impl SignatureChecker<'_> {
             let mut touched = self.touched_paths(&git, &commit, target)?;
             touched.extend(changed_rule_files.iter().cloned());
             let revision = Revision::new(commit.id().to_string());
-            let Some(violation) = self.first_violation(&revision, &touched, policy, PolicyOrigin::Target)? else {
+            let Some(violation) =
+                self.first_signature_violation(&revision, &touched, policy, SignatureRuleSource::Target)?
+            else {
                 continue;
             };
             if rules_changed {
@@ -359,7 +376,7 @@ impl SignatureChecker<'_> {
     }
 
     /// The commits that the push adds to the target, the oldest first. Returns None if there are more than
-    /// [`MAX_COMMITS`].
+    /// [`MAX_COMMITS_PER_PUSH`].
     fn commits_between<'g>(
         &self,
         git: &'g git2::Repository,
@@ -371,8 +388,8 @@ impl SignatureChecker<'_> {
         walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(to_error)?;
         walk.push(parse_oid(tip)?).map_err(to_error)?;
         walk.hide(parse_oid(target)?).map_err(to_error)?;
-        let ids: Vec<Oid> = walk.take(MAX_COMMITS + 1).collect::<Result<_, _>>().map_err(to_error)?;
-        if ids.len() > MAX_COMMITS {
+        let ids: Vec<Oid> = walk.take(MAX_COMMITS_PER_PUSH + 1).collect::<Result<_, _>>().map_err(to_error)?;
+        if ids.len() > MAX_COMMITS_PER_PUSH {
             return Ok(None);
         }
         ids.into_iter().map(|id| git.find_commit(id).map_err(to_error)).collect::<Result<_, _>>().map(Some)
@@ -410,13 +427,13 @@ impl SignatureChecker<'_> {
     }
 
     /// Checks the signature of a commit against each rule that covers a path in `touched`. Returns the first violation.
-    fn first_violation(
+    fn first_signature_violation(
         &mut self,
         revision: &Revision,
         touched: &TouchedPaths,
         policy: &SignaturePolicy,
-        policy_origin: PolicyOrigin,
-    ) -> Result<Option<RuleViolation>, SourceError> {
+        policy_origin: SignatureRuleSource,
+    ) -> Result<Option<SignatureRuleViolation>, SourceError> {
         for (rule_index, rule) in policy.rules.iter().enumerate() {
             let paths: Vec<String> = touched
                 .iter()
@@ -432,17 +449,17 @@ impl SignatureChecker<'_> {
                     vacant.insert(SignatureVerifier::new(self.repo, rule_index, &rule.ssh_signers, &rule.gpg_keys)?)
                 }
             };
-            let untrusted_reason = match verifier.verify(revision, self.deadline)? {
+            let signature_rejection_reason = match verifier.verify(revision, self.deadline)? {
                 SignatureStatus::Good(_) => continue,
                 SignatureStatus::None => None,
                 SignatureStatus::Untrusted(reason) => Some(reason),
             };
-            return Ok(Some(RuleViolation {
+            return Ok(Some(SignatureRuleViolation {
                 commit: self.repo.commit_info(revision)?,
                 paths,
                 rule_origin: rule.rule.origin.clone(),
-                required_kind: rule.rule.require,
-                untrusted_reason,
+                required_signature_kind: rule.rule.require,
+                signature_rejection_reason,
             }));
         }
         Ok(None)

@@ -10,7 +10,7 @@
 //! exactly this commit, and its key is listed and neither expired nor revoked at the present time.
 
 use super::super::error::SourceError;
-use super::super::process::{ProgramOutput, run_isolated};
+use super::super::process::{ProgramOutput, run_with_clean_environment};
 use super::super::repo::{Repo, parse_oid};
 use hafen_model::Revision;
 use std::fmt;
@@ -59,8 +59,8 @@ impl fmt::Display for Signer {
 pub(super) struct SignatureVerifier {
     repo: Repo,
     directory: PathBuf,
-    has_ssh: bool,
-    has_gpg: bool,
+    has_ssh_signers: bool,
+    has_gpg_keys: bool,
     /// Whether the OpenPGP keys were already imported into the keyring.
     is_keyring_imported: std::cell::Cell<bool>,
 }
@@ -75,14 +75,14 @@ impl SignatureVerifier {
     pub(super) fn new(repo: &Repo, rule_index: usize, ssh_signers: &str, gpg_keys: &str) -> Result<Self, SourceError> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let verifier_id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let directory = repo.signatures_dir().join(format!("{}-{verifier_id}-{rule_index}", std::process::id()));
+        let directory = repo.signature_temp_dir().join(format!("{}-{verifier_id}-{rule_index}", std::process::id()));
         let to_error = |error| SourceError::io("looking at signatures", &directory, error);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(to_error)?;
         let verifier = Self {
             repo: repo.clone(),
             directory: directory.clone(),
-            has_ssh: !ssh_signers.trim().is_empty(),
-            has_gpg: !gpg_keys.trim().is_empty(),
+            has_ssh_signers: !ssh_signers.trim().is_empty(),
+            has_gpg_keys: !gpg_keys.trim().is_empty(),
             is_keyring_imported: false.into(),
         };
         fs::write(directory.join("allowed"), format!("{}\n", ssh_signers.trim())).map_err(to_error)?;
@@ -126,7 +126,7 @@ impl SignatureVerifier {
         // The output is `Good "git" signature with ED25519 key SHA256:…`.
         let stdout = String::from_utf8_lossy(&check_output.stdout).into_owned();
         let key = stdout.split_whitespace().rfind(|word| word.starts_with("SHA256:")).unwrap_or("unknown").to_owned();
-        if !self.has_ssh {
+        if !self.has_ssh_signers {
             return Ok(SignatureStatus::Untrusted(format!("with SSH (key {key}), and the rule lists no SSH signer")));
         }
         let principals_output =
@@ -162,7 +162,7 @@ impl SignatureVerifier {
     /// Verifies an OpenPGP signature. GnuPG's doc/DETAILS explains the status lines. All imported keys are trusted,
     /// because the rule has listed them.
     fn verify_gpg(&self, deadline: Instant) -> Result<SignatureStatus, SourceError> {
-        if !self.has_gpg {
+        if !self.has_gpg_keys {
             return Ok(SignatureStatus::Untrusted("with OpenPGP, and the rule lists no OpenPGP key".into()));
         }
         if !self.is_keyring_imported.get() {
@@ -210,7 +210,7 @@ impl SignatureVerifier {
         if time_left.is_zero() {
             return Err(timeout_error);
         }
-        run_isolated(program, args, &self.directory, stdin, time_left)?.ok_or(timeout_error)
+        run_with_clean_environment(program, args, &self.directory, stdin, time_left)?.ok_or(timeout_error)
     }
 
     fn write_file(&self, name: &str, bytes: &[u8]) -> Result<(), SourceError> {
@@ -235,7 +235,7 @@ enum GpgSignatureError {
     #[error("the OpenPGP key {key} is not that of a signer")]
     UnknownKey { key: String },
     #[error("the OpenPGP signature cannot be judged")]
-    NoVerdict,
+    InconclusiveGpgOutput,
 }
 
 /// Finds the signer in the status lines of `gpg --verify`.
@@ -244,23 +244,24 @@ fn parse_gpg_status(status: &str) -> Result<Signer, GpgSignatureError> {
     if lines.iter().filter(|line| line.starts_with("NEWSIG")).count() > 1 {
         return Err(GpgSignatureError::SeveralSignatures);
     }
-    if let Some(key) = status_key_id(&lines, "BADSIG") {
+    if let Some(key) = gpg_status_key_id(&lines, "BADSIG") {
         return Err(GpgSignatureError::BadSignature { key });
     }
-    if let Some(key) = status_key_id(&lines, "REVKEYSIG") {
+    if let Some(key) = gpg_status_key_id(&lines, "REVKEYSIG") {
         return Err(GpgSignatureError::RevokedKey { key });
     }
-    if let Some(key) = status_key_id(&lines, "EXPKEYSIG") {
+    if let Some(key) = gpg_status_key_id(&lines, "EXPKEYSIG") {
         return Err(GpgSignatureError::ExpiredKey { key });
     }
-    if let Some(key) = status_key_id(&lines, "EXPSIG") {
+    if let Some(key) = gpg_status_key_id(&lines, "EXPSIG") {
         return Err(GpgSignatureError::ExpiredSignature { key });
     }
-    if let Some(key) = status_key_id(&lines, "NO_PUBKEY").or_else(|| status_key_id(&lines, "ERRSIG")) {
+    if let Some(key) = gpg_status_key_id(&lines, "NO_PUBKEY").or_else(|| gpg_status_key_id(&lines, "ERRSIG")) {
         return Err(GpgSignatureError::UnknownKey { key });
     }
-    let goodsig_arguments = status_arguments(&lines, "GOODSIG").ok_or(GpgSignatureError::NoVerdict)?;
-    let validsig_arguments = status_arguments(&lines, "VALIDSIG").ok_or(GpgSignatureError::NoVerdict)?;
+    let goodsig_arguments = gpg_status_arguments(&lines, "GOODSIG").ok_or(GpgSignatureError::InconclusiveGpgOutput)?;
+    let validsig_arguments =
+        gpg_status_arguments(&lines, "VALIDSIG").ok_or(GpgSignatureError::InconclusiveGpgOutput)?;
     let name = goodsig_arguments.split_once(' ').map_or("", |(_, name)| name);
     // The last word is the fingerprint of the primary key.
     let key = validsig_arguments.split(' ').next_back().unwrap_or_default();
@@ -268,7 +269,7 @@ fn parse_gpg_status(status: &str) -> Result<Signer, GpgSignatureError> {
 }
 
 /// The rest of the first status line with this keyword.
-fn status_arguments<'a>(lines: &[&'a str], keyword: &str) -> Option<&'a str> {
+fn gpg_status_arguments<'a>(lines: &[&'a str], keyword: &str) -> Option<&'a str> {
     for line in lines {
         let (line_keyword, arguments) = line.split_once(' ').unwrap_or((line, ""));
         if line_keyword == keyword {
@@ -279,8 +280,8 @@ fn status_arguments<'a>(lines: &[&'a str], keyword: &str) -> Option<&'a str> {
 }
 
 /// The id of the key in the first status line with this keyword.
-fn status_key_id(lines: &[&str], keyword: &str) -> Option<String> {
-    status_arguments(lines, keyword)?.split(' ').next().map(printable)
+fn gpg_status_key_id(lines: &[&str], keyword: &str) -> Option<String> {
+    gpg_status_arguments(lines, keyword)?.split(' ').next().map(printable)
 }
 
 fn last_stderr_line(output: &ProgramOutput) -> String {

@@ -55,7 +55,7 @@ fn on_a_tiny_disk() {
     world.write("small.yaml", "a: b\n");
     let small = world.commit("small");
     world.copy_revision(&repo, &small);
-    repo.set_main(&small).unwrap();
+    repo.set_main_branch(&small).unwrap();
     let before = disk_usage(&mount_point);
     let assert_disk_full = |result: Result<(), SourceError>, step: &str| {
         let error = result.unwrap_err();
@@ -97,7 +97,7 @@ fn on_a_tiny_disk() {
 
     // When there is room again, the installation succeeds.
     repo.install_pack(&pack, &mid).unwrap();
-    repo.set_main(&mid).unwrap();
+    repo.set_main_branch(&mid).unwrap();
 }
 
 fn git_reset(world: &GitFixture, to: &Revision) {

@@ -130,7 +130,7 @@ fn an_unreadable_repository_is_reported_with_its_cause() {
     let path_of = |name: &str| world.path().join(name);
     let assert_mentions =
         |error: SourceError, expected: &str| assert!(error.to_string().contains(expected), "{error:?}");
-    let open = |name: &str| super::super::RepoLocation::discover(&path_of(name));
+    let open = |name: &str| super::super::PathInWorkingTree::discover(&path_of(name));
     let fetch = |name: &str| world.repo().fetch(path_of(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
 
     git(world.path(), &["init", "--quiet", "--initial-branch=main", "--object-format=sha256", "long"]);
@@ -143,7 +143,7 @@ fn an_unreadable_repository_is_reported_with_its_cause() {
     git(world.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
     let repo = open("partial").unwrap().repo;
     assert_mentions(
-        repo.explain_missing_object(repo.read_files(&head, "", Default::default()).unwrap_err()),
+        repo.explain_partial_clone_error(repo.read_files(&head, "", Default::default()).unwrap_err()),
         "partial clone",
     );
     git(&path_of("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
@@ -157,6 +157,6 @@ fn an_unreadable_repository_is_reported_with_its_cause() {
 fn as_root_a_repository_of_another_user_is_named_as_such() {
     let world = GitFixture::new();
     std::os::unix::fs::chown(world.work_dir(), Some(54_321), None).expect("this test needs root");
-    let error = super::super::RepoLocation::discover(&world.work_dir()).unwrap_err();
+    let error = super::super::PathInWorkingTree::discover(&world.work_dir()).unwrap_err();
     assert!(error.to_string().contains("another user"), "{error:?}");
 }

@@ -1,6 +1,6 @@
 //! Tests of packs between two nodes, and of what survives gc.
 
-use super::super::{PART_BYTES, PackProgress, Repo, SourceError};
+use super::super::{MAX_PACK_PART_BYTES, PackDownloadProgress, Repo, SourceError};
 use super::disk::random_bytes;
 use super::{GitFixture, git};
 use hafen_model::Revision;
@@ -115,15 +115,15 @@ fn kept_revisions_survive_gc_and_forgotten_ones_do_not() {
     let repo = world.repo();
     world.copy_revision(&repo, &first);
     world.copy_revision(&repo, &second);
-    repo.set_main(&first).unwrap();
+    repo.set_main_branch(&first).unwrap();
     git(repo.path(), &["gc", "--quiet", "--prune=now"]);
     assert_eq!(repo.read_files(&second, "", Default::default()).unwrap().len(), 1);
     assert_eq!(repo.main_tip().unwrap(), Some(first.clone()));
     let mut both = vec![first.clone(), second.clone()];
     both.sort();
     assert_eq!(repo.protected_revisions().unwrap(), both);
-    repo.unprotect(&second).unwrap();
-    repo.unprotect(&second).unwrap();
+    repo.remove_gc_protection(&second).unwrap();
+    repo.remove_gc_protection(&second).unwrap();
     git(repo.path(), &["gc", "--quiet", "--prune=now"]);
     assert!(!repo.has_commit(&second).unwrap());
     assert!(repo.has_commit(&first).unwrap());
@@ -148,7 +148,7 @@ fn writers_of_the_same_ref_wait_for_each_other() {
             scope.spawn(move || {
                 for _ in 0..50 {
                     repo.protect_from_gc(revision).unwrap();
-                    repo.set_main(revision).unwrap();
+                    repo.set_main_branch(revision).unwrap();
                 }
             });
         }
@@ -197,7 +197,9 @@ fn a_large_pack_arrives_in_parts_and_goes_on_after_a_break() {
     let world = GitFixture::new();
     let (sender, [first, second]) = large_repo(&world, 1 << 20);
     let receiver = world.repo_named("b.git");
-    let request_part = |have: &[Revision]| sender.pack_part(&second, have, &receiver.pack_progress(), LIMIT).unwrap();
+    let request_part = |have: &[Revision]| {
+        sender.build_pack_part_response(&second, have, &receiver.pack_download_progress(), LIMIT).unwrap()
+    };
     let mut answers = 0;
     loop {
         let answer = request_part(&[]);
@@ -208,22 +210,22 @@ fn a_large_pack_arrives_in_parts_and_goes_on_after_a_break() {
             assert_eq!(request_part(&[]), answer);
         }
         assert!(!receiver.has_commit(&second).unwrap(), "nothing is used before it is complete");
-        if receiver.receive_part(&answer, &second).unwrap() {
+        if receiver.store_received_pack_part(&answer, &second).unwrap() {
             break;
         }
     }
     assert_eq!(answers, (1 << 20) / LIMIT + 1);
     assert!(receiver.has_commit(&first).unwrap() && receiver.protected_revisions().unwrap() == [second.clone()]);
-    assert_eq!(receiver.pack_progress(), PackProgress::default());
+    assert_eq!(receiver.pack_download_progress(), PackDownloadProgress::default());
     git(receiver.path(), &["fsck", "--strict", "--no-dangling"]);
     assert_eq!(std::fs::read_dir(sender.path().join("hafen-outgoing")).unwrap().count(), 1, "the list of revisions");
     // A node that lacks nothing gets an empty pack, and a small pack comes whole, as in release 0.1.
     assert_eq!(request_part(std::slice::from_ref(&second)), b"");
     world.write("a.yaml", "a: b\n");
     let third = world.commit("a small one");
-    let answer = sender.pack_part(&third, &[second], &receiver.pack_progress(), LIMIT).unwrap();
+    let answer = sender.build_pack_part_response(&third, &[second], &receiver.pack_download_progress(), LIMIT).unwrap();
     assert!(answer.starts_with(b"PACK"));
-    assert!(receiver.receive_part(&answer, &third).unwrap());
+    assert!(receiver.store_received_pack_part(&answer, &third).unwrap());
 }
 
 #[test]
@@ -232,29 +234,34 @@ fn parts_of_another_or_a_damaged_pack_are_dropped() {
     let world = GitFixture::new();
     let (sender, [first, second]) = large_repo(&world, 300 << 10);
     let receiver = world.repo_named("b.git");
-    let request_part = |revision: &Revision| sender.pack_part(revision, &[], &receiver.pack_progress(), LIMIT).unwrap();
-    assert!(!receiver.receive_part(&request_part(&first), &first).unwrap());
-    let first_progress = receiver.pack_progress();
+    let request_part = |revision: &Revision| {
+        sender.build_pack_part_response(revision, &[], &receiver.pack_download_progress(), LIMIT).unwrap()
+    };
+    assert!(!receiver.store_received_pack_part(&request_part(&first), &first).unwrap());
+    let first_progress = receiver.pack_download_progress();
     assert_eq!(first_progress.bytes, LIMIT);
     // The target has changed. The other pack begins at its start.
-    assert!(!receiver.receive_part(&request_part(&second), &second).unwrap());
-    assert_ne!(receiver.pack_progress().pack, first_progress.pack);
+    assert!(!receiver.store_received_pack_part(&request_part(&second), &second).unwrap());
+    assert_ne!(receiver.pack_download_progress().pack, first_progress.pack);
     let next = request_part(&second);
-    assert!(!receiver.receive_part(&next, &second).unwrap());
-    assert!(matches!(receiver.receive_part(&next, &second), Err(SourceError::Corrupt { .. })), "it is here already");
-    assert_eq!(receiver.pack_progress(), PackProgress::default());
+    assert!(!receiver.store_received_pack_part(&next, &second).unwrap());
+    assert!(
+        matches!(receiver.store_received_pack_part(&next, &second), Err(SourceError::Corrupt { .. })),
+        "it is here already"
+    );
+    assert_eq!(receiver.pack_download_progress(), PackDownloadProgress::default());
     let error = loop {
         let mut answer = request_part(&second);
         *answer.last_mut().unwrap() ^= 1;
-        match receiver.receive_part(&answer, &second) {
+        match receiver.store_received_pack_part(&answer, &second) {
             Ok(done) => assert!(!done),
             Err(error) => break error,
         }
     };
     assert!(matches!(error, SourceError::Corrupt { .. }), "{error}");
-    assert_eq!(receiver.pack_progress(), PackProgress::default());
+    assert_eq!(receiver.pack_download_progress(), PackDownloadProgress::default());
     assert!(!receiver.has_commit(&second).unwrap());
-    while !receiver.receive_part(&request_part(&second), &second).unwrap() {}
+    while !receiver.store_received_pack_part(&request_part(&second), &second).unwrap() {}
 }
 
 #[test]
@@ -266,7 +273,12 @@ fn a_node_gets_past_the_longest_answer() {
     let start = std::time::Instant::now();
     let mut answers = 0;
     while !receiver
-        .receive_part(&sender.pack_part(&second, &[], &receiver.pack_progress(), PART_BYTES).unwrap(), &second)
+        .store_received_pack_part(
+            &sender
+                .build_pack_part_response(&second, &[], &receiver.pack_download_progress(), MAX_PACK_PART_BYTES)
+                .unwrap(),
+            &second,
+        )
         .unwrap()
     {
         answers += 1;

@@ -2,8 +2,8 @@
 //!
 //! They verify the behaviour of git as well as that of hafen, with every git that is installed.
 
-use super::super::receive::{self, PushOptions, RefReport};
-use super::super::{ReadLimits, Repo};
+use super::super::receive::{self, PushOptions, RefUpdateResult};
+use super::super::{ManifestReadLimits, Repo};
 use super::{GitFixture, combined_output, git};
 use hafen_model::Revision;
 use std::io::Write;
@@ -90,15 +90,15 @@ fn stand_in_for_hafen() {
 }
 
 fn pre_receive() -> Result<(), Box<dyn std::error::Error>> {
-    let updates = receive::parse_updates(std::io::stdin().lock())?;
-    let (_, new) = receive::check_updates(&updates)?;
+    let updates = receive::parse_ref_updates(std::io::stdin().lock())?;
+    let (_, new) = receive::validate_ref_updates(&updates)?;
     let options = PushOptions::from_env()?;
     let repo = Repo::open_in_hook()?;
-    let files = repo.read_files(new, "", ReadLimits::default())?;
+    let files = repo.read_files(new, "", ManifestReadLimits::default())?;
     let plain = Repo::open(Path::new("."))?;
     let daemon = Repo::open(&std::env::current_dir()?)?.with_quarantine(repo.quarantine().unwrap());
     eprintln!("pre-receive: {} files, visible outside quarantine: {}", files.len(), plain.has_commit(new)?);
-    eprintln!("read by a daemon: {}", daemon.read_files(new, "", ReadLimits::default())? == files);
+    eprintln!("read by a daemon: {}", daemon.read_files(new, "", ManifestReadLimits::default())? == files);
     eprintln!("\n  indented, after an empty line");
     if options.dry_run {
         return Err("dry run".into());
@@ -110,7 +110,7 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
     let mut output = std::fs::OpenOptions::new().write(true).open("/proc/self/fd/3")?;
     let request = receive::read_request(&mut std::io::stdin().lock(), &mut output)?;
     let options = PushOptions::parse(request.options.iter().map(String::as_str))?;
-    let (update, new) = receive::check_updates(&request.updates)?;
+    let (update, new) = receive::validate_ref_updates(&request.updates)?;
     let repo = Repo::open_in_hook()?;
     let quarantined = repo.quarantine().is_some() || std::env::var_os("GIT_QUARANTINE_PATH").is_some();
     eprintln!("proc-receive: here: {}, quarantine: {quarantined}", repo.has_commit(new)?);
@@ -120,15 +120,15 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
     };
     let name = update.name.clone();
     let report = if let Ok(reason) = std::env::var(REFUSE_ENV) {
-        RefReport::Refused { name, reason }
+        RefUpdateResult::Refused { name, reason }
     } else if is_rewind && !options.allow_rewind {
-        RefReport::Refused { name, reason: "not built on the current revision; add -o allow-rewind".into() }
+        RefUpdateResult::Refused { name, reason: "not built on the current revision; add -o allow-rewind".into() }
     } else if std::env::var_os("HAFEN_TEST_LIE").is_some() {
-        RefReport::Accepted { name }
+        RefUpdateResult::Accepted { name }
     } else {
         repo.protect_from_gc(new)?;
-        repo.set_main(new)?;
-        RefReport::Accepted { name }
+        repo.set_main_branch(new)?;
+        RefUpdateResult::Accepted { name }
     };
     receive::write_report(&mut output, &[report])?;
     output.flush()?;
@@ -271,10 +271,10 @@ fn three_hundred_files_take_little_of_our_time() {
         total += start.elapsed();
     };
     step("install on a peer, with git's index-pack", &mut || repo.install_pack(&pack, &revision).unwrap());
-    step("read", &mut || assert_eq!(repo.read_files(&revision, "", ReadLimits::default()).unwrap().len(), 300));
+    step("read", &mut || assert_eq!(repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap().len(), 300));
     step("pack", &mut || assert!(!repo.pack(&revision, &[]).unwrap().is_empty()));
     step("keep", &mut || repo.protect_from_gc(&revision).unwrap());
-    step("set main", &mut || repo.set_main(&revision).unwrap());
+    step("set main", &mut || repo.set_main_branch(&revision).unwrap());
     assert!(total < Duration::from_millis(500), "{total:?}");
 }
 

@@ -1,6 +1,6 @@
 //! Tests of reading a revision.
 
-use super::super::{FileProblemKind, ReadLimits, Repo, SourceError};
+use super::super::{FileProblemKind, ManifestReadLimits, Repo, SourceError};
 use super::{GitFixture, git};
 use hafen_model::Revision;
 use std::os::unix::ffi::OsStrExt;
@@ -19,17 +19,17 @@ fn manifests_below_a_directory_are_read_and_others_are_not() {
     }
     let revision = world.commit("files");
     let repo = world.clone_as_repo();
-    let all = repo.read_files(&revision, "", ReadLimits::default()).unwrap();
+    let all = repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap();
     assert_eq!(paths_of(&all), ["a.yaml", "x/b.yml", "x/y/c.yaml"]);
     assert_eq!(all[0].1, b"a.yaml");
     for subdir in ["x", "/x/", "./x//"] {
         assert_eq!(
-            paths_of(&repo.read_files(&revision, subdir, ReadLimits::default()).unwrap()),
+            paths_of(&repo.read_files(&revision, subdir, ManifestReadLimits::default()).unwrap()),
             ["x/b.yml", "x/y/c.yaml"]
         );
     }
     for subdir in ["nowhere", "a.yaml", "../x"] {
-        let error = repo.read_files(&revision, subdir, ReadLimits::default()).unwrap_err();
+        let error = repo.read_files(&revision, subdir, ManifestReadLimits::default()).unwrap_err();
         assert!(matches!(error, SourceError::NoSuchDirectory { .. }), "{error}");
     }
 }
@@ -57,7 +57,7 @@ fn files_that_would_silently_be_missing_are_named() {
     git(&world.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
     git(&world.work_dir(), &["commit", "--quiet", "--message", "submodule"]);
     assert_ne!(world.head(), revision);
-    let limits = ReadLimits { file_bytes: 1000, ..ReadLimits::default() };
+    let limits = ManifestReadLimits { file_bytes: 1000, ..ManifestReadLimits::default() };
     let error = world.clone_as_repo().read_files(&world.head(), "", limits).unwrap_err();
     assert!(error.is_refusal());
     let SourceError::Unusable { problems, .. } = error else { panic!("{error}") };
@@ -84,7 +84,7 @@ fn a_file_that_validate_accepts_is_accepted_in_a_push() {
     let world = GitFixture::new();
     world.write("large.yaml", vec![b'#'; 5 << 20]);
     let revision = world.commit("large");
-    let files = world.clone_as_repo().read_files(&revision, "", ReadLimits::default()).unwrap();
+    let files = world.clone_as_repo().read_files(&revision, "", ManifestReadLimits::default()).unwrap();
     assert_eq!(files[0].1.len(), 5 << 20);
 }
 
@@ -97,13 +97,13 @@ fn every_limit_is_enforced() {
     let revision = world.commit("five");
     let repo = world.clone_as_repo();
     let read = |limits| repo.read_files(&revision, "", limits);
-    let exact_limits = ReadLimits { files: 5, entries: 10, file_bytes: 10, total_bytes: 50 };
+    let exact_limits = ManifestReadLimits { files: 5, entries: 10, file_bytes: 10, total_bytes: 50 };
     assert_eq!(read(exact_limits).unwrap().len(), 5);
     for limits in [
-        ReadLimits { files: 4, ..exact_limits },
-        ReadLimits { entries: 9, ..exact_limits },
-        ReadLimits { file_bytes: 9, ..exact_limits },
-        ReadLimits { total_bytes: 49, ..exact_limits },
+        ManifestReadLimits { files: 4, ..exact_limits },
+        ManifestReadLimits { entries: 9, ..exact_limits },
+        ManifestReadLimits { file_bytes: 9, ..exact_limits },
+        ManifestReadLimits { total_bytes: 49, ..exact_limits },
     ] {
         assert!(read(limits).unwrap_err().is_refusal(), "{limits:?}");
     }
@@ -149,8 +149,8 @@ fn unknown_and_malformed_revisions_are_different_errors() {
     for text in ["main", "", "HEAD", &"A".repeat(40), &"1".repeat(39), "../../x", &"ä".repeat(20)] {
         assert!(matches!(repo.has_commit(&Revision::from(text)), Err(SourceError::BadRevision { .. })), "{text}");
         assert!(repo.protect_from_gc(&Revision::from(text)).is_err());
-        assert!(repo.unprotect(&Revision::from(text)).is_err());
-        assert!(repo.set_main(&Revision::from(text)).is_err());
+        assert!(repo.remove_gc_protection(&Revision::from(text)).is_err());
+        assert!(repo.set_main_branch(&Revision::from(text)).is_err());
     }
 }
 
@@ -161,7 +161,7 @@ fn opening_again_repairs_settings_and_hooks_and_changes_nothing_else() {
     let repo = world.repo();
     world.copy_revision(&repo, &revision);
     assert_eq!(repo.main_tip().unwrap(), None);
-    repo.set_main(&revision).unwrap();
+    repo.set_main_branch(&revision).unwrap();
     git(repo.path(), &["config", "receive.procReceiveRefs", "refs/for"]);
     git(repo.path(), &["symbolic-ref", "HEAD", "refs/heads/master"]);
     std::fs::write(repo.path().join("objects/pack/tmp_pack_x"), "half").unwrap();
@@ -191,7 +191,7 @@ fn a_repository_that_a_power_cut_emptied_is_made_whole_again() {
     let reopened = world.repo();
     assert_eq!(reopened, repo);
     assert_eq!(reopened.protected_revisions().unwrap(), std::slice::from_ref(&revision));
-    reopened.set_main(&revision).unwrap();
+    reopened.set_main_branch(&revision).unwrap();
     assert_eq!(git(reopened.path(), &["rev-parse", "HEAD"]).trim(), revision.as_str());
     assert_eq!(git(reopened.path(), &["config", "core.bare"]).trim(), "true");
     for name in ["HEAD", "objects", "refs"] {
@@ -223,7 +223,7 @@ fn locks_and_a_damaged_main_left_by_a_power_cut_stop_nothing() {
         assert!(!repo.path().join(name).exists(), "{name}");
     }
     assert!(fresh.exists());
-    repo.set_main(&revision).unwrap();
+    repo.set_main_branch(&revision).unwrap();
     assert_eq!(repo.main_tip().unwrap(), Some(revision));
 }
 
@@ -252,6 +252,9 @@ fn each_line_is_blamed_on_the_commit_that_changed_it_last() {
     assert!(repo.blame(&second, "nothing.yaml", &[1].into(), timeout).is_err());
     let timeout_error = repo.blame(&second, "-a/web.yaml", &[1].into(), Duration::ZERO).unwrap_err();
     assert!(matches!(timeout_error, SourceError::TimedOut { .. }), "{timeout_error}");
-    assert_eq!(repo.find_by_prefix(first.short()).unwrap().unwrap().revision, first);
-    assert!(repo.find_by_prefix("0123456789").unwrap().is_none() && repo.find_by_prefix("main").unwrap().is_none());
+    assert_eq!(repo.find_commit_by_id_prefix(first.short()).unwrap().unwrap().revision, first);
+    assert!(
+        repo.find_commit_by_id_prefix("0123456789").unwrap().is_none()
+            && repo.find_commit_by_id_prefix("main").unwrap().is_none()
+    );
 }

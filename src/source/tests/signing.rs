@@ -418,7 +418,8 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     let repo = fixture.repo();
     let signature_with = |signers: Signers| {
         let rules = policy(signers);
-        let policy = repo.load_policy(&start, RevisionSignatureRules { rules: &rules, cluster: None }).unwrap();
+        let policy =
+            repo.load_signature_policy(&start, RevisionSignatureRules { rules: &rules, cluster: None }).unwrap();
         repo.commit_signature(&by_ada, &policy, Duration::from_secs(20)).unwrap()
     };
     let SignatureStatus::Good(signer) = signature_with(keys(&[&ada])) else { panic!("it is good") };

@@ -1,12 +1,12 @@
 //! The assignment: on which node and in which role the leader wants each instance to run.
 
 use crate::apply::ApplyContext;
-use crate::{AssignChange, AssignedPlacement, Assignment, ClaimKey, EventKind, Refusal, State};
+use crate::{AssignedPlacement, Assignment, AssignmentChange, ClaimKey, EventKind, Refusal, State};
 use hafen_model::{Incarnation, InstanceId, LogIndex};
 
 impl State {
     /// Refuses a plan that was made before a node joined: the plan does not know what runs on that node.
-    pub(crate) fn check_no_join_since(&self, seen_index: LogIndex) -> Result<(), Refusal> {
+    pub(crate) fn check_no_node_joined_since(&self, seen_index: LogIndex) -> Result<(), Refusal> {
         if self.nodes.values().any(|node| node.joined_at > seen_index) {
             return Err(Refusal::StaleObservation);
         }
@@ -17,7 +17,7 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
-        changes: &[AssignChange],
+        changes: &[AssignmentChange],
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         for change in changes {
@@ -40,7 +40,7 @@ impl State {
         } else {
             let text = format!("{instance} is to be {} on {}: {}", placement.role, placement.node, placement.reason);
             ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(instance), text);
-            ctx.attach_reason(&placement.reason);
+            ctx.attach_reason_to_last_event(&placement.reason);
         }
         self.assignment.insert(instance.clone(), assignment);
     }

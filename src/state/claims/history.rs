@@ -1,17 +1,17 @@
 //! The history of an instance on a node: its last operation, its failures, and the bans that follow from them.
 
-use crate::OpReport;
+use crate::OperationReport;
 use hafen_model::{ActionKind, ExecStatus};
 use serde::{Deserialize, Serialize};
 
 /// The shortest pause before a failed start or move is tried again on the same node. The pause doubles after each
-/// further failure, up to [`MAX_RETRY_MS`]. Pacemaker does not retry by itself in this case.
-const MIN_RETRY_MS: u64 = 10_000;
-const MAX_RETRY_MS: u64 = 600_000;
+/// further failure, up to [`MAX_START_RETRY_PAUSE_MS`]. Pacemaker does not retry by itself in this case.
+const MIN_START_RETRY_PAUSE_MS: u64 = 10_000;
+const MAX_START_RETRY_PAUSE_MS: u64 = 600_000;
 
 /// The last results of an instance on a node. Kept after its claim has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpRecord {
+pub struct OperationHistory {
     pub last_action: ActionKind,
     pub last_status: ExecStatus,
     pub at_ms: u64,
@@ -33,9 +33,9 @@ pub struct OpRecord {
     pub standby: bool,
 }
 
-impl OpRecord {
+impl OperationHistory {
     /// Stores the result of an operation that ended at `at_ms`.
-    pub(super) fn record_operation(&mut self, report: &OpReport, at_ms: u64) {
+    pub(super) fn record_operation(&mut self, report: &OperationReport, at_ms: u64) {
         self.last_action = report.action;
         self.last_status = report.status;
         self.at_ms = at_ms;
@@ -43,7 +43,7 @@ impl OpRecord {
     }
 
     /// Counts a start that could not be run here as a failed start, so that another node is tried.
-    pub(super) fn record_start_not_run(&mut self, now_ms: u64) {
+    pub(super) fn record_unexecuted_start(&mut self, now_ms: u64) {
         self.fail_count = self.fail_count.saturating_add(1);
         self.ban_after_failed_start(now_ms);
     }
@@ -53,7 +53,7 @@ impl OpRecord {
     pub(super) fn ban_after_failed_migration(&mut self, now_ms: u64, text: &str) {
         let previous_pause_ms =
             if self.is_migration_ban() { self.retry_ms.saturating_sub(self.last_failure_ms) } else { 0 };
-        let pause_ms = previous_pause_ms.saturating_mul(2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
+        let pause_ms = previous_pause_ms.saturating_mul(2).clamp(MIN_START_RETRY_PAUSE_MS, MAX_START_RETRY_PAUSE_MS);
         self.last_action = ActionKind::MigrateTo;
         // Repeated failed migrations count as one failure, because a normal start on this node may still work.
         self.fail_count = self.fail_count.max(1);
@@ -72,8 +72,8 @@ impl OpRecord {
     /// Bans the node for a while after a failed start.
     pub(super) fn ban_after_failed_start(&mut self, now_ms: u64) {
         self.start_failed = true;
-        let backoff_ms = MIN_RETRY_MS.saturating_mul(1 << self.fail_count.saturating_sub(1).min(10));
-        self.retry_ms = now_ms.saturating_add(backoff_ms.min(MAX_RETRY_MS));
+        let backoff_ms = MIN_START_RETRY_PAUSE_MS.saturating_mul(1 << self.fail_count.saturating_sub(1).min(10));
+        self.retry_ms = now_ms.saturating_add(backoff_ms.min(MAX_START_RETRY_PAUSE_MS));
     }
 
     /// Creates a record with this last operation and no failures.

@@ -1,7 +1,7 @@
 //! How many claims a resource may have, and whether its claims stay within that.
 
 use super::is_promotable;
-use crate::{ClaimKey, Refusal, SECTIONS_LEVEL, State};
+use crate::{ClaimKey, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceDefinition, NodeId, ResourceId};
 use std::fmt;
@@ -40,14 +40,14 @@ impl ClaimLimits {
 
 /// A count of claims together with the limit that applies to it. Refusals and alarms show it through `Display`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LimitUsage<'a> {
+pub enum ClaimLimitUsage<'a> {
     Total { count: u32, max: u32 },
     PerNode { node: &'a NodeId, count: u32, max: u32 },
     Promoted { count: u32, max: u32 },
     PromotedPerNode { node: &'a NodeId, count: u32, max: u32 },
 }
 
-impl fmt::Display for LimitUsage<'_> {
+impl fmt::Display for ClaimLimitUsage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Total { count, max } => write!(f, "{count} of at most {max}"),
@@ -66,13 +66,14 @@ impl State {
         let target_definition = self.current_definition(resource).map(|(_, definition)| definition);
         // Older hafen versions also enforce the limits under which the running instances were started. Keep that rule
         // until all nodes are upgraded, so that all compute the same state.
-        let prefers_git_limits = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
+        let prefers_git_limits =
+            self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && !planted(Planted::OldLimitsCount);
         let mut limits = target_definition.map(|definition| ClaimLimits::from_definition(definition));
         for (_, claim) in self.claims_of(resource) {
             let Some(claimed_definition) = self.definitions.get(&claim.definition) else { continue };
             if prefers_git_limits
                 && target_definition
-                    .is_some_and(|target_definition| is_same_kind(target_definition, claimed_definition))
+                    .is_some_and(|target_definition| has_same_clone_mode(target_definition, claimed_definition))
             {
                 continue;
             }
@@ -83,11 +84,11 @@ impl State {
     }
 
     /// The first limit that the live claims of this resource exceed.
-    pub fn exceeded_limit<'a>(&'a self, resource: &'a ResourceId) -> Option<LimitUsage<'a>> {
+    pub fn exceeded_limit<'a>(&'a self, resource: &'a ResourceId) -> Option<ClaimLimitUsage<'a>> {
         let limits = self.limits(resource)?;
         let count = self.claimed_instance_count(resource);
         if count > limits.total {
-            return Some(LimitUsage::Total { count, max: limits.total });
+            return Some(ClaimLimitUsage::Total { count, max: limits.total });
         }
         let mut claimed_nodes = Vec::new();
         let mut promoted_nodes = Vec::new();
@@ -98,18 +99,18 @@ impl State {
             }
         }
         if let Some((node, count)) = first_node_over_limit(&claimed_nodes, limits.per_node) {
-            return Some(LimitUsage::PerNode { node, count, max: limits.per_node });
+            return Some(ClaimLimitUsage::PerNode { node, count, max: limits.per_node });
         }
         let count = promoted_nodes.len() as u32;
         if count > limits.promoted {
-            return Some(LimitUsage::Promoted { count, max: limits.promoted });
+            return Some(ClaimLimitUsage::Promoted { count, max: limits.promoted });
         }
         let (node, count) = first_node_over_limit(&promoted_nodes, limits.promoted_per_node)?;
-        Some(LimitUsage::PromotedPerNode { node, count, max: limits.promoted_per_node })
+        Some(ClaimLimitUsage::PromotedPerNode { node, count, max: limits.promoted_per_node })
     }
 
     /// Refuses a further claim if it would exceed a limit of the resource.
-    pub(super) fn check_capacity(&self, key: &ClaimKey) -> Result<(), Refusal> {
+    pub(super) fn check_claim_limits(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
         if planted(Planted::GrantedPastLimit) {
             return Ok(());
@@ -134,9 +135,9 @@ impl State {
             }
         }
         let usage = if total_claims >= limits.total {
-            LimitUsage::Total { count: total_claims, max: limits.total }
+            ClaimLimitUsage::Total { count: total_claims, max: limits.total }
         } else if claims_on_node >= limits.per_node {
-            LimitUsage::PerNode { node: &key.node, count: claims_on_node, max: limits.per_node }
+            ClaimLimitUsage::PerNode { node: &key.node, count: claims_on_node, max: limits.per_node }
         } else {
             return Ok(());
         };
@@ -146,7 +147,7 @@ impl State {
 
 /// Whether two definitions are of the same kind: both plain resources, both non-promotable clones, or both promotable
 /// clones.
-pub(crate) fn is_same_kind(left: &InstanceDefinition, right: &InstanceDefinition) -> bool {
+pub(crate) fn has_same_clone_mode(left: &InstanceDefinition, right: &InstanceDefinition) -> bool {
     left.clone.is_some() == right.clone.is_some() && is_promotable(left) == is_promotable(right)
 }
 

@@ -23,15 +23,15 @@ pub(crate) mod types;
 
 use super::apply::ApplyContext;
 use super::{
-    AssignedPlacement, Claim, ClaimKey, EventKind, Phase, Precondition, PreconditionPhase, Probe, ProbeKey, Refusal,
-    SECTIONS_LEVEL, STRICT_LEVEL, State,
+    AssignedPlacement, Claim, ClaimKey, EventKind, Phase, Precondition, Probe, ProbeKey, Refusal,
+    RequiredInstanceState, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL, State,
 };
-use hafen_model::compat::RELEASED_PROBE_TEXT;
+use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
 
 /// Output of agents is cut to this many characters in the log.
-const MAX_TEXT_CHARS: usize = 240;
+const MAX_AGENT_OUTPUT_CHARS: usize = 240;
 
 impl State {
     pub(super) fn apply_claim(
@@ -52,19 +52,19 @@ impl State {
         };
         self.check_runnable(key, definition)?;
         let role = if is_promotable(definition) { Role::Unpromoted } else { Role::Started };
-        self.check_not_renamed(key, definition)?;
+        self.check_no_claim_under_old_name(key, definition)?;
         if let Some(node) = self.first_unprobed_node(resource)
             && !planted(Planted::ProbedByOne)
         {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
-        self.check_capacity(key)?;
-        self.check_disks(key)?;
-        if self.spec().is_some_and(|spec| self.has_diverged(spec, resource, &key.node)) {
+        self.check_claim_limits(key)?;
+        self.check_guest_disks_usable(key)?;
+        if self.spec().is_some_and(|spec| self.has_replica_diverged(spec, resource, &key.node)) {
             return Err(Refusal::NotAllowed { reason: format!("{key} may have writes that the primary lacks") });
         }
         self.check_preconditions(&placement.after)?;
-        self.check_notified(ActionKind::Start, key)?;
+        self.check_pre_notification_done(ActionKind::Start, key)?;
 
         let dependencies = placement
             .after
@@ -87,7 +87,7 @@ impl State {
             failure: None,
         };
         self.claims.insert(key.clone(), claim);
-        // Check the limits a second time, now with the new claim. If `check_capacity` above missed a violation, the
+        // Check the limits a second time, now with the new claim. If `check_claim_limits` above missed a violation, the
         // claim is removed again.
         if let Some(usage) = self.exceeded_limit(resource)
             && !planted(Planted::GrantedPastLimit)
@@ -127,7 +127,7 @@ impl State {
             let reason = format!("{} is a remote node, which can be planned, but this version cannot run it", key.node);
             return Err(Refusal::NotAllowed { reason });
         }
-        if self.is_disarmed(&key.node) {
+        if self.is_watchdog_disarmed(&key.node) {
             let reason = format!("the watchdog of {} is disarmed: nothing may be started there", key.node);
             return Err(Refusal::NotAllowed { reason });
         }
@@ -136,9 +136,13 @@ impl State {
 
     /// Refuses a claim on a renamed resource until all claims under its old name are gone. Otherwise the old and the
     /// new instance could run at the same time and use the same files or IP address.
-    fn check_not_renamed(&self, key: &ClaimKey, new_definition: &InstanceDefinition) -> Result<(), Refusal> {
+    fn check_no_claim_under_old_name(
+        &self,
+        key: &ClaimKey,
+        new_definition: &InstanceDefinition,
+    ) -> Result<(), Refusal> {
         for (other_key, claim) in &self.claims {
-            if self.is_under_previous_name(other_key, claim, new_definition) {
+            if self.is_claim_under_old_name(other_key, claim, new_definition) {
                 let reason = format!("{} is the same service as {other_key}, which still has a claim", key.instance);
                 return Err(Refusal::NotAllowed { reason });
             }
@@ -148,7 +152,7 @@ impl State {
 
     /// Whether `claim` is for the service that `definition` describes, but under an old name that the target no longer
     /// has.
-    fn is_under_previous_name(&self, key: &ClaimKey, claim: &Claim, definition: &InstanceDefinition) -> bool {
+    fn is_claim_under_old_name(&self, key: &ClaimKey, claim: &Claim, definition: &InstanceDefinition) -> bool {
         !self.current_definitions.contains_key(&key.instance.resource)
             && self
                 .definitions
@@ -174,19 +178,19 @@ impl State {
             key.instance == condition.instance && condition.node.as_ref().is_none_or(|node| node == &key.node)
         });
         match condition.phase {
-            PreconditionPhase::Running => claims.any(|(_, claim)| claim.is_running()),
-            PreconditionPhase::Promoted => {
+            RequiredInstanceState::Running => claims.any(|(_, claim)| claim.is_running()),
+            RequiredInstanceState::Promoted => {
                 claims.any(|(_, claim)| claim.role == Role::Promoted && claim.is_running_and_idle())
             }
-            PreconditionPhase::Gone => claims.next().is_none(),
-            PreconditionPhase::NotPromoted => claims.all(|(_, claim)| !claim.may_be_promoted()),
+            RequiredInstanceState::Gone => claims.next().is_none(),
+            RequiredInstanceState::NotPromoted => claims.all(|(_, claim)| !claim.may_be_promoted()),
         }
     }
 
     /// Refuses a stop or demotion that the node decided on an outdated state. `seen_index` is the last log entry that
     /// the node had applied. The decision is outdated if, since then, the claim has changed, there is a new target, or
     /// a dependent service was granted a claim or promoted.
-    pub(super) fn check_stop_is_current(
+    pub(super) fn check_stop_not_outdated(
         &self,
         key: &ClaimKey,
         next_phase: Phase,
@@ -195,9 +199,9 @@ impl State {
         if !matches!(next_phase, Phase::Stopping | Phase::Demoting) {
             return Ok(());
         }
-        let has_changed = self.feature_level >= SECTIONS_LEVEL
+        let has_changed = self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
             && self.claims.get(key).is_some_and(|claim| claim.changed_at > seen_index);
-        let has_new_target = self.feature_level >= STRICT_LEVEL && self.has_new_target_since(seen_index);
+        let has_new_target = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && self.has_new_target_since(seen_index);
         if has_changed || has_new_target || self.has_new_dependent(key, seen_index) {
             return Err(Refusal::StaleObservation);
         }
@@ -225,7 +229,7 @@ impl State {
         false
     }
 
-    pub(super) fn apply_advance(
+    pub(super) fn apply_claim_phase_change(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
@@ -253,10 +257,10 @@ impl State {
         }
         let previous_claim = claim.clone();
         if previous_claim.phase.is_migrating() {
-            self.check_source_done_sending(key, previous_claim.phase)?;
+            self.check_migration_transfer_ended(key, previous_claim.phase)?;
             self.invalidate_migration_probes(key, previous_claim.phase);
         }
-        let claim = self.claims.get_mut(key).expect("check_owner found it");
+        let claim = self.claims.get_mut(key).expect("the claim was checked above");
         // A promotion that failed, or whose result is unknown, may have worked. So the instance counts as promoted
         // until a demotion or a stop has succeeded.
         if claim.phase == Phase::Promoting && next_phase != Phase::Promoting {
@@ -267,7 +271,7 @@ impl State {
         // The service counts as down from now on. The duration of the stop is measured from this time.
         if next_phase == Phase::Stopping
             && previous_claim.phase != Phase::Stopping
-            && self.feature_level >= reload::RELOAD_LEVEL
+            && self.feature_level >= reload::RELOAD_FEATURE_LEVEL
         {
             claim.since_ms = ctx.at_ms;
         }
@@ -298,11 +302,11 @@ impl State {
             self.check_preconditions(&assignment.to.after_promote)?;
         }
         if let Some(spec) = self.spec()
-            && let Some(reason) = self.behind_reason(spec, &key.instance.resource, &key.node)
+            && let Some(reason) = self.replica_behind_reason(spec, &key.instance.resource, &key.node)
         {
             return Err(Refusal::not_allowed(format!("{key} is not promoted: {reason}")));
         }
-        self.check_notified(ActionKind::Promote, key)
+        self.check_pre_notification_done(ActionKind::Promote, key)
     }
 
     /// Ends a claim whose instance has stopped. The release also counts as a probe that saw it stopped.
@@ -328,11 +332,11 @@ impl State {
                 identity,
                 reading: MonitorResult::Stopped,
                 at: ctx.index,
-                text: RELEASED_PROBE_TEXT.into(),
+                text: CLAIM_RELEASED_PROBE_TEXT.into(),
             };
             self.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
         }
-        self.prune_unreferenced();
+        self.prune_unreferenced_records();
         let text = format!("{} stopped on {}", key.instance, key.node);
         ctx.emit_claim_event(EventKind::Stopped, key, text);
         Ok(())

@@ -3,8 +3,8 @@
 //!
 //! A node announces an operation (`Announce`), and every active replica answers (`Notified`). Then the operation runs,
 //! every active replica answers again, and the notice is deleted. After every accepted command,
-//! [`State::update_notices`] compares the notices with the claims. So nothing else has to tell this module when a claim
-//! changes or ends.
+//! [`State::update_clone_notifications`] compares the notices with the claims. So nothing else has to tell this module
+//! when a claim changes or ends.
 //!
 //! Invariants:
 //! - nobody waits for a replica that cannot answer: it is stopped, failed or in maintenance, or its node is not online;
@@ -16,42 +16,42 @@
 //! Notices play no part in safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion
 //! waits, and only for replicas on nodes that are online.
 
-use super::MAX_TEXT_CHARS;
+use super::MAX_AGENT_OUTPUT_CHARS;
 use crate::apply::{ApplyContext, truncate};
-use crate::{ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
+use crate::{ClaimKey, EventKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
-    ActionKind, Epoch, ExecStatus, Incarnation, InstanceId, InstanceOnNode, NodeId, NotifyInstances, NotifyPhase,
+    ActionKind, Epoch, ExecStatus, Incarnation, InstanceId, InstanceOnNode, NodeId, NotifyPhase, NotifyReplicaLists,
     ResourceId, Role,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// From this feature level on, the replicas of a clone with `notify` are notified before and after operations.
-pub const NOTICES_LEVEL: u32 = 2;
-/// The maximum number of operations in one [`Announcement`], and in its list of planned operations. No clone has nearly
-/// as many replicas, and a log entry with this many is still well below its size limit.
-const MAX_ANNOUNCED_OPERATIONS: usize = 1_000;
+pub const CLONE_NOTIFY_FEATURE_LEVEL: u32 = 2;
+/// The maximum number of operations in one [`CloneNotificationRequest`], and in its list of planned operations. No
+/// clone has nearly as many replicas, and a log entry with this many is still well below its size limit.
+const MAX_OPERATIONS_PER_NOTIFICATION: usize = 1_000;
 
 /// A pending notification about starts, stops, promotions or demotions of replicas of one clone. All active replicas
 /// receive it before and after the operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Notice {
+pub struct CloneNotification {
     pub resource: ResourceId,
     /// Start, Stop, Promote or Demote.
     pub operation: ActionKind,
-    pub stage: NoticeStage,
+    pub stage: CloneNotificationStage,
     /// The instances on which the operation runs, each with its progress.
-    pub members: BTreeMap<ClaimKey, NoticeProgress>,
+    pub members: BTreeMap<ClaimKey, NotifiedOperationProgress>,
     /// The replicas that have not confirmed the notification yet, with the epochs of their claims.
     #[serde(rename = "owed")]
     pub awaited_answers: BTreeMap<ClaimKey, Epoch>,
     /// The lists of replicas and nodes that agents receive with the notification.
-    pub copies: NotifyInstances,
+    pub copies: NotifyReplicaLists,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NoticeStage {
+pub enum CloneNotificationStage {
     /// The operation waits until all replicas have confirmed the pre-notification.
     Before,
     /// All replicas have confirmed the pre-notification. The operation may begin, or has begun.
@@ -62,7 +62,7 @@ pub enum NoticeStage {
 
 /// The progress of one announced operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NoticeProgress {
+pub enum NotifiedOperationProgress {
     /// The operation has not finished. The value is the epoch of its claim, or None for a start that has no claim yet.
     Pending(Option<Epoch>),
     Done,
@@ -71,7 +71,7 @@ pub enum NoticeProgress {
 /// A node's request to notify the replicas of a clone about upcoming operations. The node itself performs at least one
 /// of the operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Announcement {
+pub struct CloneNotificationRequest {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub resource: ResourceId,
@@ -83,9 +83,9 @@ pub struct Announcement {
 
 /// The result of running the agent's `notify` action on one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoticeAnswer {
+pub struct CloneNotificationResult {
     pub notice: Epoch,
-    pub stage: NoticeStage,
+    pub stage: CloneNotificationStage,
     pub key: ClaimKey,
     pub epoch: Epoch,
     pub incarnation: Incarnation,
@@ -94,7 +94,7 @@ pub struct NoticeAnswer {
     pub text: String,
 }
 
-impl NoticeStage {
+impl CloneNotificationStage {
     /// Which notification (pre or post) the replicas receive in this stage, if any.
     pub fn moment(self) -> Option<NotifyPhase> {
         match self {
@@ -108,7 +108,7 @@ impl NoticeStage {
 impl State {
     /// Whether this resource is a clone with `notify`, in the target or in the definition of one of its claims.
     pub fn has_notify(&self, resource: &ResourceId) -> bool {
-        if self.feature_level < NOTICES_LEVEL {
+        if self.feature_level < CLONE_NOTIFY_FEATURE_LEVEL {
             return false;
         }
         let claimed_definitions =
@@ -120,10 +120,12 @@ impl State {
     }
 
     /// The pending clone notification about an operation, as long as the operation is not over.
-    pub fn notice_of(&self, operation: ActionKind, key: &ClaimKey) -> Option<(Epoch, &Notice)> {
-        for (notice_id, notice) in &self.notices {
-            if notice.operation == operation && matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
-                return Some((*notice_id, notice));
+    pub fn clone_notification_for(&self, operation: ActionKind, key: &ClaimKey) -> Option<(Epoch, &CloneNotification)> {
+        for (notification_id, notice) in &self.notices {
+            if notice.operation == operation
+                && matches!(notice.members.get(key), Some(NotifiedOperationProgress::Pending(_)))
+            {
+                return Some((*notification_id, notice));
             }
         }
         None
@@ -131,12 +133,12 @@ impl State {
 
     /// Refuses a start or promotion that was never announced, was withdrawn, or still waits for answers. Stops and
     /// demotions are never refused.
-    pub(crate) fn check_notified(&self, operation: ActionKind, key: &ClaimKey) -> Result<(), Refusal> {
+    pub(crate) fn check_pre_notification_done(&self, operation: ActionKind, key: &ClaimKey) -> Result<(), Refusal> {
         if planted(Planted::StartsUntold) {
             return Ok(());
         }
-        match self.notice_of(operation, key) {
-            Some((_, notice)) if notice.stage == NoticeStage::Before => {
+        match self.clone_notification_for(operation, key) {
+            Some((_, notice)) if notice.stage == CloneNotificationStage::Before => {
                 Err(Refusal::not_allowed(format!("the other copies are still being notified of the {operation}")))
             }
             None if self.has_notify(&key.instance.resource) => {
@@ -146,26 +148,26 @@ impl State {
         }
     }
 
-    pub(crate) fn apply_announce(
+    pub(crate) fn apply_notification_request(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        announcement: &Announcement,
+        announcement: &CloneNotificationRequest,
     ) -> Result<(), Refusal> {
-        let Announcement { node, incarnation, resource, operation, keys, planned } = announcement;
+        let CloneNotificationRequest { node, incarnation, resource, operation, keys, planned } = announcement;
         self.check_online(node, incarnation)?;
-        if self.feature_level < NOTICES_LEVEL {
+        if self.feature_level < CLONE_NOTIFY_FEATURE_LEVEL {
             return Err(Refusal::NotAllowed { reason: "not every node knows notices yet".into() });
         }
-        if keys.len() > MAX_ANNOUNCED_OPERATIONS || planned.len() > MAX_ANNOUNCED_OPERATIONS {
+        if keys.len() > MAX_OPERATIONS_PER_NOTIFICATION || planned.len() > MAX_OPERATIONS_PER_NOTIFICATION {
             return Err(Refusal::TooLarge { subject: format!("the announcement for {resource}") });
         }
         let is_announceable =
             matches!(operation, ActionKind::Start | ActionKind::Stop | ActionKind::Promote | ActionKind::Demote);
         let mut members = BTreeMap::new();
         for key in keys {
-            if key.instance.resource == *resource && self.may_announce(*operation, key) {
+            if key.instance.resource == *resource && self.may_request_notification(*operation, key) {
                 let epoch = self.claims.get(key).map(|claim| claim.epoch);
-                members.insert(key.clone(), NoticeProgress::Pending(epoch));
+                members.insert(key.clone(), NotifiedOperationProgress::Pending(epoch));
             }
         }
         if !is_announceable || !members.keys().any(|key| &key.node == node) || !self.has_notify(resource) {
@@ -176,27 +178,27 @@ impl State {
                 reason: format!("the {operation} waits for another copy of {resource}"),
             });
         }
-        let notice_id = self.next_epoch();
+        let notification_id = self.next_epoch();
         let member_names: Vec<String> = members.keys().map(ToString::to_string).collect();
-        let awaited_answers = self.notice_recipients(resource);
+        let awaited_answers = self.notification_recipients(resource);
         let text = format!("{operation} of {} announced to {} copies", member_names.join(", "), awaited_answers.len());
-        let notice = Notice {
+        let notice = CloneNotification {
             resource: resource.clone(),
             operation: *operation,
-            stage: NoticeStage::Before,
+            stage: CloneNotificationStage::Before,
             members,
             awaited_answers,
             copies: self.notification_lists(resource, planned),
         };
-        self.notices.insert(notice_id, notice);
+        self.notices.insert(notification_id, notice);
         ctx.emit_event(EventKind::Announced, None, None, text);
         Ok(())
     }
 
     /// Whether a node may request a clone notification for an operation. The operation must match the assignment and
     /// the claims, and must have no notification yet. This check limits the number of pending notifications.
-    fn may_announce(&self, operation: ActionKind, key: &ClaimKey) -> bool {
-        if self.notice_of(operation, key).is_some() {
+    fn may_request_notification(&self, operation: ActionKind, key: &ClaimKey) -> bool {
+        if self.clone_notification_for(operation, key).is_some() {
             return false;
         }
         let Some(claim) = self.claims.get(key) else {
@@ -210,10 +212,10 @@ impl State {
     /// Notifies the remaining replicas that the instances of `lost_claims` went down with their node. They are reported
     /// as demoted, then as stopped. A MariaDB replica needs this notification to apply the writes that it has received.
     /// Call this before the lost claims are removed.
-    pub(crate) fn announce_loss(&mut self, lost_claims: &[ClaimKey]) {
+    pub(crate) fn notify_replicas_of_lost_claims(&mut self, lost_claims: &[ClaimKey]) {
         for key in lost_claims {
             let resource = &key.instance.resource;
-            if self.feature_level < SECTIONS_LEVEL || !self.has_notify(resource) {
+            if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || !self.has_notify(resource) {
                 continue;
             }
             let mut planned = Vec::new();
@@ -224,33 +226,37 @@ impl State {
             for &(operation, _) in &planned {
                 // If a notification about this stop is already pending, it reaches the other replicas when the claim
                 // ends. No second one is needed.
-                if operation == ActionKind::Stop && self.notice_of(operation, key).is_some() {
+                if operation == ActionKind::Stop && self.clone_notification_for(operation, key).is_some() {
                     continue;
                 }
-                let notice = Notice {
+                let notice = CloneNotification {
                     resource: resource.clone(),
                     operation,
-                    stage: NoticeStage::After,
-                    members: [(key.clone(), NoticeProgress::Done)].into(),
-                    awaited_answers: self.notice_recipients(resource),
+                    stage: CloneNotificationStage::After,
+                    members: [(key.clone(), NotifiedOperationProgress::Done)].into(),
+                    awaited_answers: self.notification_recipients(resource),
                     copies: self.notification_lists(resource, &planned),
                 };
-                let notice_id = self.next_epoch();
-                self.notices.insert(notice_id, notice);
+                let notification_id = self.next_epoch();
+                self.notices.insert(notification_id, notice);
             }
         }
     }
 
-    pub(crate) fn apply_notified(&mut self, ctx: &mut ApplyContext<'_>, answer: &NoticeAnswer) -> Result<(), Refusal> {
-        let NoticeAnswer { notice, stage, key, epoch, incarnation, status, text } = answer;
+    pub(crate) fn apply_notification_result(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        answer: &CloneNotificationResult,
+    ) -> Result<(), Refusal> {
+        let CloneNotificationResult { notice, stage, key, epoch, incarnation, status, text } = answer;
         self.check_claim_holder(key, *epoch, incarnation)?;
-        let open_notice = self.notices.get_mut(notice).ok_or(Refusal::NothingToDo)?;
-        if open_notice.stage != *stage || open_notice.awaited_answers.get(key) != Some(epoch) {
+        let pending_notification = self.notices.get_mut(notice).ok_or(Refusal::NothingToDo)?;
+        if pending_notification.stage != *stage || pending_notification.awaited_answers.get(key) != Some(epoch) {
             return Err(Refusal::NothingToDo);
         }
-        open_notice.awaited_answers.remove(key);
+        pending_notification.awaited_answers.remove(key);
         if *status != ExecStatus::Exited(0) {
-            let stage_text = if *stage == NoticeStage::Before { "before" } else { "after" };
+            let stage_text = if *stage == CloneNotificationStage::Before { "before" } else { "after" };
             let outcome_text = match status {
                 ExecStatus::TimedOut => "timed out",
                 ExecStatus::Exited(_) | ExecStatus::NotInstalled | ExecStatus::Failed | ExecStatus::Lingering => {
@@ -258,22 +264,23 @@ impl State {
                 }
                 ExecStatus::NotRun => "was not run",
             };
-            let text = format!("notify {stage_text} {} of {key} {outcome_text}: {text}", open_notice.operation);
-            ctx.emit_claim_event(EventKind::Failed, key, truncate(&text, MAX_TEXT_CHARS));
+            let text =
+                format!("notify {stage_text} {} of {key} {outcome_text}: {text}", pending_notification.operation);
+            ctx.emit_claim_event(EventKind::Failed, key, truncate(&text, MAX_AGENT_OUTPUT_CHARS));
         }
         Ok(())
     }
 
     /// Removes an operation that will not take place from its pending clone notification.
-    pub(crate) fn apply_withdraw(
+    pub(crate) fn apply_withdraw_notification(
         &mut self,
-        notice_id: Epoch,
+        notification_id: Epoch,
         key: &ClaimKey,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        self.check_incarnation(&key.node, incarnation)?;
-        let notice = self.notices.get_mut(&notice_id).ok_or(Refusal::NothingToDo)?;
-        if !matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
+        self.check_current_daemon_run(&key.node, incarnation)?;
+        let notice = self.notices.get_mut(&notification_id).ok_or(Refusal::NothingToDo)?;
+        if !matches!(notice.members.get(key), Some(NotifiedOperationProgress::Pending(_))) {
             return Err(Refusal::NothingToDo);
         }
         notice.members.remove(key);
@@ -281,26 +288,27 @@ impl State {
     }
 
     /// Updates the pending clone notifications from the current claims. Called after every accepted command.
-    pub(crate) fn update_notices(&mut self) {
+    pub(crate) fn update_clone_notifications(&mut self) {
         // Usually no notification is pending.
         if self.notices.is_empty() {
             return;
         }
         let mut notices = std::mem::take(&mut self.notices);
-        notices.retain(|_, notice| self.update_notice(notice));
+        notices.retain(|_, notice| self.update_clone_notification(notice));
         self.notices = notices;
     }
 
     /// Updates one clone notification from the current claims. Returns false if the notification is finished and can be
     /// deleted.
-    fn update_notice(&self, notice: &mut Notice) -> bool {
+    fn update_clone_notification(&self, notice: &mut CloneNotification) -> bool {
         let operation = notice.operation;
         // No replica is notified during a maintenance, so a start or promotion must be announced again afterwards.
         let is_start_or_promote = matches!(operation, ActionKind::Start | ActionKind::Promote);
-        let is_awaiting_answers =
-            is_start_or_promote && notice.stage == NoticeStage::Before && self.feature_level >= SECTIONS_LEVEL;
+        let is_awaiting_answers = is_start_or_promote
+            && notice.stage == CloneNotificationStage::Before
+            && self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
         notice.members.retain(|key, member_progress| {
-            let NoticeProgress::Pending(epoch) = *member_progress else { return true };
+            let NotifiedOperationProgress::Pending(epoch) = *member_progress else { return true };
             if (is_awaiting_answers && self.is_claim_unmanaged(key)) || self.has_conflicting_operation(operation, key) {
                 return false;
             }
@@ -312,16 +320,19 @@ impl State {
         if notice.members.is_empty() {
             return false;
         }
-        let is_done = notice.members.values().all(|member_progress| *member_progress == NoticeProgress::Done);
+        let is_done =
+            notice.members.values().all(|member_progress| *member_progress == NotifiedOperationProgress::Done);
         match notice.stage {
-            NoticeStage::Before | NoticeStage::Doing if is_done => {
-                notice.stage = NoticeStage::After;
-                notice.awaited_answers = self.notice_recipients(&notice.resource);
+            CloneNotificationStage::Before | CloneNotificationStage::Doing if is_done => {
+                notice.stage = CloneNotificationStage::After;
+                notice.awaited_answers = self.notification_recipients(&notice.resource);
             }
-            NoticeStage::Before if notice.awaited_answers.is_empty() => notice.stage = NoticeStage::Doing,
-            NoticeStage::Before | NoticeStage::Doing | NoticeStage::After => {}
+            CloneNotificationStage::Before if notice.awaited_answers.is_empty() => {
+                notice.stage = CloneNotificationStage::Doing
+            }
+            CloneNotificationStage::Before | CloneNotificationStage::Doing | CloneNotificationStage::After => {}
         }
-        notice.stage != NoticeStage::After || !notice.awaited_answers.is_empty()
+        notice.stage != CloneNotificationStage::After || !notice.awaited_answers.is_empty()
     }
 
     /// Whether an operation that has not begun must wait for another replica. A start waits for a promotion in
@@ -334,7 +345,7 @@ impl State {
             }
             _ => return false,
         };
-        if self.feature_level < SECTIONS_LEVEL {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return false;
         }
         self.claims_of(&key.instance.resource).any(|(other_key, claim)| {
@@ -351,13 +362,13 @@ impl State {
         operation: ActionKind,
         key: &ClaimKey,
         epoch: Option<Epoch>,
-    ) -> Option<NoticeProgress> {
+    ) -> Option<NotifiedOperationProgress> {
         let claim = self.claims.get(key).filter(|claim| epoch.is_none_or(|epoch| claim.epoch == epoch));
-        let pending = Some(NoticeProgress::Pending(claim.map(|claim| claim.epoch)));
+        let pending = Some(NotifiedOperationProgress::Pending(claim.map(|claim| claim.epoch)));
         let Some(claim) = claim else {
             return match operation {
                 // The claim is gone, so the instance does not run there any more, whatever ended it.
-                ActionKind::Stop => Some(NoticeProgress::Done),
+                ActionKind::Stop => Some(NotifiedOperationProgress::Done),
                 ActionKind::Start if epoch.is_none() && self.is_online(&key.node) => pending,
                 _ => None,
             };
@@ -369,20 +380,24 @@ impl State {
             (ActionKind::Stop, _) => pending,
             (_, Phase::Stopping) => None,
             (ActionKind::Start, Phase::Starting) => pending,
-            (ActionKind::Start, _) => Some(NoticeProgress::Done),
+            (ActionKind::Start, _) => Some(NotifiedOperationProgress::Done),
             (ActionKind::Promote, Phase::Promoting) | (ActionKind::Demote, Phase::Demoting | Phase::Promoting) => {
                 pending
             }
             (ActionKind::Promote, Phase::Running) if claim.failure.is_some() => None,
-            (ActionKind::Promote, Phase::Running) if claim.role == Role::Promoted => Some(NoticeProgress::Done),
-            (ActionKind::Demote, Phase::Running) if claim.role != Role::Promoted => Some(NoticeProgress::Done),
+            (ActionKind::Promote, Phase::Running) if claim.role == Role::Promoted => {
+                Some(NotifiedOperationProgress::Done)
+            }
+            (ActionKind::Demote, Phase::Running) if claim.role != Role::Promoted => {
+                Some(NotifiedOperationProgress::Done)
+            }
             (ActionKind::Promote | ActionKind::Demote, Phase::Running | Phase::Reloading) => pending,
             (_, _) => None,
         }
     }
 
     /// The replicas that must be notified at this moment, with the epochs of their claims.
-    fn notice_recipients(&self, resource: &ResourceId) -> BTreeMap<ClaimKey, Epoch> {
+    fn notification_recipients(&self, resource: &ResourceId) -> BTreeMap<ClaimKey, Epoch> {
         let claims = self.claims_of(resource).map(|(key, claim)| (key.clone(), claim.epoch));
         claims.filter(|(key, epoch)| self.can_be_notified(key, *epoch)).collect()
     }
@@ -398,13 +413,13 @@ impl State {
     }
 
     /// The lists of replicas and nodes that agents receive with a notification.
-    fn notification_lists(&self, resource: &ResourceId, planned: &[(ActionKind, ClaimKey)]) -> NotifyInstances {
-        let mut lists = NotifyInstances::default();
+    fn notification_lists(&self, resource: &ResourceId, planned: &[(ActionKind, ClaimKey)]) -> NotifyReplicaLists {
+        let mut lists = NotifyReplicaLists::default();
         for (operation, key) in planned {
             // The proposer's plan may be old, so leave out operations that are already done.
             let epoch = self.claims.get(key).map(|claim| claim.epoch);
             let is_pending =
-                matches!(self.operation_progress(*operation, key, epoch), Some(NoticeProgress::Pending(_)));
+                matches!(self.operation_progress(*operation, key, epoch), Some(NotifiedOperationProgress::Pending(_)));
             if key.instance.resource != *resource || !is_pending {
                 continue;
             }
@@ -432,7 +447,8 @@ impl State {
                 Role::Started => {}
             }
         }
-        let max_instances = self.limits(resource).map_or(0, |limits| limits.total).min(MAX_ANNOUNCED_OPERATIONS as u32);
+        let max_instances =
+            self.limits(resource).map_or(0, |limits| limits.total).min(MAX_OPERATIONS_PER_NOTIFICATION as u32);
         for number in 0..max_instances {
             let instance = InstanceId::numbered(resource.clone(), number);
             if !lists.active.iter().any(|(active, _)| *active == instance) {

@@ -4,7 +4,7 @@
 //!
 //! Invariant: a result is refused if the probe began before the node joined, or before the stored result was recorded.
 
-use super::{MAX_TEXT_CHARS, is_promotable};
+use super::{MAX_AGENT_OUTPUT_CHARS, is_promotable};
 use crate::apply::{ApplyContext, truncate};
 use crate::{
     Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Phase, Probe, ProbeKey, ProbeReport, Refusal, State,
@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 impl State {
     pub(crate) fn apply_probe(&mut self, ctx: &mut ApplyContext<'_>, report: &ProbeReport) -> Result<(), Refusal> {
-        let node = self.check_incarnation(&report.node, &report.incarnation)?;
+        let node = self.check_current_daemon_run(&report.node, &report.incarnation)?;
         // A report can arrive late, because a node repeats it if the reply was lost. Refuse it if the probe began
         // before the node joined, or before somebody may have moved the service by hand. Also refuse all reports of a
         // node whose disk lost data or was restored from a backup.
         let predates_reprobe = self.reprobe_since.get(&report.resource).is_some_and(|since| report.began < *since);
         if report.began < node.joined_at
             || predates_reprobe
-            || self.is_condemned(&report.node, &report.incarnation.boot)
+            || self.has_disk_rolled_back(&report.node, &report.incarnation.boot)
         {
             return Err(Refusal::StaleObservation);
         }
@@ -43,10 +43,10 @@ impl State {
             identity: report.identity,
             reading: report.reading,
             at: ctx.index,
-            text: truncate(&report.text, MAX_TEXT_CHARS),
+            text: truncate(&report.text, MAX_AGENT_OUTPUT_CHARS),
         };
         self.probes.insert(key, probe);
-        self.claim_if_found(ctx, report, digest, &definition);
+        self.claim_if_found_running(ctx, report, digest, &definition);
         Ok(())
     }
 
@@ -56,11 +56,11 @@ impl State {
             return true;
         }
         !report.reading.proves_stopped()
-            && self.claims_on(&report.node).any(|(key, claim)| self.is_under_previous_name(key, claim, definition))
+            && self.claims_on(&report.node).any(|(key, claim)| self.is_claim_under_old_name(key, claim, definition))
     }
 
     /// Grants a claim on a service that the probe found active, so that the limits count it and the plan can stop it.
-    fn claim_if_found(
+    fn claim_if_found_running(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         report: &ProbeReport,
@@ -102,10 +102,10 @@ impl State {
         if has_failed {
             claim.failure = Some(ClaimFailure::new(ActionKind::Probe, FailureKind::Failed, ctx.at_ms, text));
         } else {
-            self.record_found_resource(&report.resource);
+            self.record_resource_found_running(&report.resource);
         }
         self.claims.insert(key, claim);
-        self.record_found_guest(ctx, &report.resource);
+        self.record_guest_found_running(ctx, &report.resource);
         self.halt_if_multiple_active(ctx, &report.resource);
     }
 

@@ -9,7 +9,7 @@ use hafen_model::{Digest, InstanceDefinition, ReloadSupport};
 use std::sync::Arc;
 
 /// From this feature level on, agents apply changed parameters without a restart.
-pub const RELOAD_LEVEL: u32 = 2;
+pub const RELOAD_FEATURE_LEVEL: u32 = 2;
 
 impl State {
     /// The digest of the definition that a reload of this claim would apply, and how the agent supports the reload.
@@ -18,7 +18,7 @@ impl State {
         let claimed_definition = self.definitions.get(&claim.definition)?;
         let (digest, target_definition) = self.current_definition(&key.instance.resource)?;
         let reload = self.spec()?.reload(&claimed_definition.resource, &target_definition.resource)?;
-        if self.feature_level < RELOAD_LEVEL || digest == claim.definition {
+        if self.feature_level < RELOAD_FEATURE_LEVEL || digest == claim.definition {
             return None;
         }
         Some((digest, reload))
@@ -54,7 +54,7 @@ impl State {
         if let Some((digest, _)) = self.applicable_reload(key, claim) {
             return Some(digest);
         }
-        let next_node = self.next_node_for_files(self.spec()?, &key.instance.resource)?;
+        let next_node = self.next_node_to_reload_files(self.spec()?, &key.instance.resource)?;
         if next_node == key.node { Some(claim.definition) } else { None }
     }
 

@@ -7,15 +7,15 @@
 //! - a result is ignored if the operation began before the last change of the claim;
 //! - the result of a monitor or probe never ends a claim.
 
-use super::MAX_TEXT_CHARS;
+use super::MAX_AGENT_OUTPUT_CHARS;
 use crate::apply::{ApplyContext, truncate};
-use crate::{Claim, ClaimFailure, EventKind, FailureKind, OpRecord, OpReport, Phase, Refusal, State};
+use crate::{Claim, ClaimFailure, EventKind, FailureKind, OperationHistory, OperationReport, Phase, Refusal, State};
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, MonitorResult, OnFail, OpName, Role};
 
 impl State {
-    pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) -> Result<(), Refusal> {
+    pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) -> Result<(), Refusal> {
         let key = &report.key;
         let claim = self.check_claim_holder(key, report.epoch, &report.incarnation)?;
         if report.began < claim.changed_at && !planted(Planted::KeyWithoutEpoch) {
@@ -32,7 +32,7 @@ impl State {
         // A migration that could not be run counts as a failed migration, so it skips this branch.
         let is_migration = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
         if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunFails) {
-            self.record_not_run(ctx, report);
+            self.record_unexecuted_operation(ctx, report);
             self.update_migration(ctx, report, &previous_claim, failure_kind);
             return Ok(());
         }
@@ -40,7 +40,8 @@ impl State {
             self.claims.remove(key);
             return Ok(());
         }
-        let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
+        let record =
+            self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         record.record_operation(report, ctx.at_ms);
         match failure_kind {
             None => self.record_success(ctx, report),
@@ -57,7 +58,7 @@ impl State {
     }
 
     /// Moves a claim to the phase that follows a successful operation.
-    fn record_success(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
+    fn record_success(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         self.record_action_duration(report);
         let key = &report.key;
         let Some(claim) = self.claims.get_mut(key) else { return };
@@ -107,7 +108,7 @@ impl State {
                 claim.definition = definition;
                 claim.changed_at = ctx.index;
                 ctx.emit_claim_event(EventKind::Reloaded, key, format!("{key} reloaded in {duration_ms} ms"));
-                self.prune_unreferenced();
+                self.prune_unreferenced_records();
             }
             ActionKind::Stop | ActionKind::Notify => {}
         }
@@ -115,12 +116,13 @@ impl State {
 
     /// Records an operation that could not even be started before its timeout. That says nothing about the service, so
     /// the claim returns to its earlier phase. This node or another one tries again.
-    fn record_not_run(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
+    fn record_unexecuted_operation(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;
         let now_ms = self.now_ms;
         let text = failure_text(report, FailureKind::NotRun);
         ctx.emit_claim_event(EventKind::Failed, key, text.clone());
-        let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
+        let record =
+            self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         record.record_operation(report, ctx.at_ms);
         record.last_failure.clone_from(&text);
         record.last_failure_ms = now_ms;
@@ -128,12 +130,12 @@ impl State {
         let failure = ClaimFailure::new(report.action, FailureKind::NotRun, ctx.at_ms, text);
         match report.action {
             ActionKind::Start => {
-                record.record_start_not_run(now_ms);
+                record.record_unexecuted_start(now_ms);
                 // If the claim has not changed since it was granted, nothing has run, so it is simply removed.
                 // Otherwise the daemon may have begun the start before it restarted, and the instance must be stopped.
                 if claim.granted_at == claim.changed_at {
                     self.claims.remove(key);
-                    self.prune_unreferenced();
+                    self.prune_unreferenced_records();
                     return;
                 }
                 claim.failure = Some(failure);
@@ -164,7 +166,7 @@ impl State {
     }
 
     /// Records a failed operation in the claim and its history, as the `onFail` of that operation says.
-    fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport, kind: FailureKind) {
+    fn record_failure(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport, kind: FailureKind) {
         let key = &report.key;
         let now_ms = self.now_ms;
         let Some(claim) = self.claims.get_mut(key) else { return };
@@ -174,7 +176,8 @@ impl State {
         let text = failure_text(report, kind);
         ctx.emit_claim_event(EventKind::Failed, key, text.clone());
 
-        let record = self.history.entry(key.clone()).or_insert_with(|| OpRecord::new(report.action, report.status));
+        let record =
+            self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
         record.fail_count = record.fail_count.saturating_add(1);
         record.last_failure_ms = now_ms;
         record.last_failure = text.clone();
@@ -220,7 +223,7 @@ impl State {
         claim.failure = Some(failure.clone());
         claim.changed_at = ctx.index;
         if matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom) {
-            self.fail_migration_peer(ctx, key, &failure);
+            self.fail_other_migration_claim(ctx, key, &failure);
         }
     }
 }
@@ -250,7 +253,7 @@ fn is_expected_action(action: ActionKind, claim: &Claim) -> bool {
 }
 
 /// The kind of failure that a report shows. None: it shows success.
-fn failure_kind_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
+fn failure_kind_of(report: &OperationReport, claim: &Claim) -> Option<FailureKind> {
     let status_failure = match report.status {
         ExecStatus::Exited(0) => None,
         ExecStatus::Exited(5) | ExecStatus::NotInstalled => Some(FailureKind::NotInstalled),
@@ -284,10 +287,10 @@ fn failure_kind_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
 }
 
 /// The one-line description of a failed action, as the state stores it.
-fn failure_text(report: &OpReport, kind: FailureKind) -> String {
+fn failure_text(report: &OperationReport, kind: FailureKind) -> String {
     let outcome = format!("{}: {}", describe_failure(kind), report.text);
     let text = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
-    truncate(&text, MAX_TEXT_CHARS)
+    truncate(&text, MAX_AGENT_OUTPUT_CHARS)
 }
 
 /// The `onFail` policy that the manifest sets for this action and role.

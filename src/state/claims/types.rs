@@ -113,8 +113,8 @@ pub struct Probe {
 
 impl Probe {
     /// Whether this record was created by the release of a claim, and not by a real probe.
-    pub fn is_release(&self) -> bool {
-        self.text == hafen_model::compat::RELEASED_PROBE_TEXT
+    pub fn is_from_claim_release(&self) -> bool {
+        self.text == hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT
     }
 }
 

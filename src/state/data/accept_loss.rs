@@ -3,13 +3,13 @@
 
 use crate::apply::ApplyContext;
 use crate::overrides::reason_suffix;
-use crate::{EventKind, Refusal, STRICT_LEVEL, State};
+use crate::{EventKind, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::{InstanceId, NodeId, ResourceId, Role, Spec};
 use std::sync::Arc;
 
 impl State {
     /// Makes the replica on this node the primary, although it may lack writes.
-    pub(crate) fn apply_accept_loss(
+    pub(crate) fn apply_accept_data_loss(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         resource: &ResourceId,
@@ -19,7 +19,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let spec = self.check_has_promote_if(resource, node)?;
         // Refuse a repeated command: a client sends it again if the reply was lost.
-        if self.behind_reason(&spec, resource, node).is_none() {
+        if self.replica_behind_reason(&spec, resource, node).is_none() {
             return Err(Refusal::NothingToDo);
         }
         if let Some((key, _)) = self.claims_of(resource).find(|(_, claim)| claim.may_be_promoted()) {
@@ -53,7 +53,7 @@ impl State {
 
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
     fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
-        if self.feature_level < STRICT_LEVEL {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return Err(Refusal::NotAllowed { reason: "this needs this version of hafen on every node".into() });
         }
         let Some(spec) = self.spec().filter(|spec| spec.files.has_promote_if(resource)) else {
@@ -67,28 +67,28 @@ impl State {
 
     /// Forgets which replicas have the newest data, after `hafen recover`. The log of the surviving node may be
     /// outdated, so it proves nothing about data that other nodes could have changed.
-    pub(crate) fn distrust_replicas_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
-        if self.feature_level < STRICT_LEVEL {
+    pub(crate) fn reset_replica_sync_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         let resources: Vec<ResourceId> = self.primaries.keys().cloned().collect();
         for resource in resources {
             let is_promoted =
                 self.claim_on(&resource, surviving_node).is_some_and(|claim| claim.role == Role::Promoted);
-            let is_still_primary = is_promoted && self.are_claims_still_valid(surviving_node);
+            let is_still_primary = is_promoted && self.are_claims_valid_after_recover(surviving_node);
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             let node = primary.node.take_if(|node| is_still_primary && node == surviving_node);
-            primary.distrust();
+            primary.forget_current_replicas();
             primary.node = node;
         }
-        self.distrust_drbd_disks_after_recover(ctx, surviving_node);
+        self.outdate_drbd_disks_after_recover(ctx, surviving_node);
     }
 
     /// Whether the claims of the surviving node are certainly still valid, although its log may lack the newest
     /// entries. Fencing cannot have ended the claims unnoticed: the node would have a new boot, and the daemon records
     /// a new boot before it recovers. But an expired watchdog lease or `assumeOff` can end claims without a reboot, so
     /// with either setting the claims are uncertain.
-    pub(crate) fn are_claims_still_valid(&self, surviving_node: &NodeId) -> bool {
+    pub(crate) fn are_claims_valid_after_recover(&self, surviving_node: &NodeId) -> bool {
         !self.is_leased(surviving_node) && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
     }
 }

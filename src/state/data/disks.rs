@@ -9,7 +9,7 @@
 //!   Its command names the log entry that set the mark.
 
 use crate::apply::{ApplyContext, truncate};
-use crate::{EventKind, Membership, Refusal, STRICT_LEVEL, State};
+use crate::{EventKind, Membership, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub struct DiskRecord {
     pub destroy_pending_on: BTreeSet<NodeId>,
     pub last_node: Option<NodeId>,
     /// The nodes whose disk replica may lack writes.
-    pub behind: BTreeMap<NodeId, DiskReplicaBehind>,
+    pub behind: BTreeMap<NodeId, OutdatedDiskReplica>,
     /// What each node last reported about its disk replica.
     pub copies: BTreeMap<NodeId, DiskReplicaRecord>,
     pub changed_at: LogIndex,
@@ -52,7 +52,7 @@ pub struct DiskRecord {
 
 /// Records that a disk replica may lack writes that were acknowledged to the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskReplicaBehind {
+pub struct OutdatedDiskReplica {
     /// The index of the log entry that last marked the disk replica as behind.
     #[serde(rename = "note")]
     pub noted_at: LogIndex,
@@ -92,7 +92,7 @@ pub enum DiskReplicaState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskUnusableReason {
     Behind,
-    WaitsForPeer,
+    WaitsForDrbdPeer,
     NotSynced,
     Down,
 }
@@ -102,7 +102,7 @@ impl DiskUnusableReason {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Behind => "is behind",
-            Self::WaitsForPeer => "waits for the other one, which may be newer",
+            Self::WaitsForDrbdPeer => "waits for the other one, which may be newer",
             Self::NotSynced => "is not synced yet",
             Self::Down => "is down",
         }
@@ -127,7 +127,7 @@ pub enum DiskCommand {
     Order {
         disk: DiskId,
         by: String,
-        order: DiskDecision,
+        order: OperatorDiskDecision,
     },
 }
 
@@ -148,7 +148,7 @@ impl DiskCommand {
                 DiskReport::InUse(_) => 4,
             },
             Self::Order { order, .. } => match order {
-                DiskDecision::Adopt | DiskDecision::Accept(_) | DiskDecision::Destroy => 3,
+                OperatorDiskDecision::Adopt | OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => 3,
             },
         }
     }
@@ -199,7 +199,7 @@ pub enum DiskReport {
 
 /// An operator's decision about a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DiskDecision {
+pub enum OperatorDiskDecision {
     Adopt,
     /// Use the disk replica on this node, although the peer's replica may be newer.
     Accept(NodeId),
@@ -235,13 +235,13 @@ impl DiskRecord {
     }
 
     /// The record that the disk replica on the DRBD peer of `node` is behind, if there is one.
-    pub fn peer_behind_note(&self, node: &NodeId) -> Option<&DiskReplicaBehind> {
+    pub fn outdated_peer_replica(&self, node: &NodeId) -> Option<&OutdatedDiskReplica> {
         self.behind.get(self.place.peer_of(node)?)
     }
 
     /// Whether the disk replica on the DRBD peer of `node` is known to be older than the replica on `node`.
-    pub fn is_peer_behind(&self, node: &NodeId) -> bool {
-        self.peer_behind_note(node).is_some_and(|behind_note| !behind_note.unproven)
+    pub fn is_peer_replica_outdated(&self, node: &NodeId) -> bool {
+        self.outdated_peer_replica(node).is_some_and(|outdated_mark| !outdated_mark.unproven)
     }
 
     /// Why no guest may start from the disk replica on this node. None if the replica is usable.
@@ -254,8 +254,8 @@ impl DiskRecord {
         }
         match self.copies.get(node)?.state {
             DiskReplicaState::Current => None,
-            DiskReplicaState::Unsure if self.is_peer_behind(node) => None,
-            DiskReplicaState::Unsure => Some(DiskUnusableReason::WaitsForPeer),
+            DiskReplicaState::Unsure if self.is_peer_replica_outdated(node) => None,
+            DiskReplicaState::Unsure => Some(DiskUnusableReason::WaitsForDrbdPeer),
             DiskReplicaState::Partial => Some(DiskUnusableReason::NotSynced),
             DiskReplicaState::Down => Some(DiskUnusableReason::Down),
         }
@@ -269,26 +269,27 @@ impl DiskRecord {
         }
     }
 
-    fn mark_behind(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) -> &mut DiskReplicaBehind {
-        let new_note = DiskReplicaBehind { noted_at: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
-        let behind_note = self.behind.entry(node.clone()).or_insert(new_note);
-        behind_note.noted_at = ctx.index;
-        behind_note.unproven = false;
-        behind_note
+    fn mark_replica_outdated(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) -> &mut OutdatedDiskReplica {
+        let new_note =
+            OutdatedDiskReplica { noted_at: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
+        let outdated_mark = self.behind.entry(node.clone()).or_insert(new_note);
+        outdated_mark.noted_at = ctx.index;
+        outdated_mark.unproven = false;
+        outdated_mark
     }
 
     /// Marks the disk replica on this node as behind, without implying that the peer's replica is current.
-    fn mark_behind_without_proof(
+    fn mark_replica_possibly_outdated(
         &mut self,
         ctx: &ApplyContext<'_>,
         node: &NodeId,
         feature_level: u32,
-    ) -> &mut DiskReplicaBehind {
-        let unproven =
-            feature_level >= STRICT_LEVEL && self.behind.get(node).is_none_or(|behind_note| behind_note.unproven);
-        let behind_note = self.mark_behind(ctx, node);
-        behind_note.unproven = unproven;
-        behind_note
+    ) -> &mut OutdatedDiskReplica {
+        let unproven = feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && self.behind.get(node).is_none_or(|outdated_mark| outdated_mark.unproven);
+        let outdated_mark = self.mark_replica_outdated(ctx, node);
+        outdated_mark.unproven = unproven;
+        outdated_mark
     }
 }
 
@@ -306,7 +307,7 @@ impl State {
     }
 
     /// Whether a node is online, and has reported in its current boot that its disk replica can be used.
-    pub fn has_usable_replica(&self, record: &DiskRecord, node: &NodeId) -> bool {
+    pub fn has_usable_disk_replica(&self, record: &DiskRecord, node: &NodeId) -> bool {
         let Some(member) = self.nodes.get(node) else { return false };
         let Some(replica) = record.copies.get(node) else { return false };
         member.membership == Membership::Online
@@ -352,7 +353,7 @@ impl State {
     /// Marks the disk replicas on this node to be recreated, because the node may have been restored from a backup.
     pub(crate) fn mark_disk_replicas_for_recreation(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
         for record in self.disks.values_mut().filter(|record| record.created && record.place.peer_of(node).is_some()) {
-            record.mark_behind_without_proof(ctx, node, self.feature_level).doubted = true;
+            record.mark_replica_possibly_outdated(ctx, node, self.feature_level).doubted = true;
             record.copies.remove(node);
             record.changed_at = ctx.index;
         }
@@ -361,23 +362,27 @@ impl State {
     /// Marks both replicas of each DRBD disk as behind after `hafen recover`, because the log may lack newer
     /// information. An operator must then choose the replica to use. Disks whose guest never left the surviving node
     /// are exempt.
-    pub(crate) fn distrust_drbd_disks_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
+    pub(crate) fn outdate_drbd_disks_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         let mut disks = std::mem::take(&mut self.disks);
         for record in disks.values_mut().filter(|record| record.created && record.place.is_drbd_pair()) {
             let runs_on_survivor =
                 self.claim_on(&record.guest, surviving_node).is_some() && !self.is_migrating(&record.guest);
-            if runs_on_survivor && self.are_claims_still_valid(surviving_node) {
+            if runs_on_survivor && self.are_claims_valid_after_recover(surviving_node) {
                 continue;
             }
             for node in record.place.nodes().to_vec() {
-                record.mark_behind(ctx, &node).unproven = true;
+                record.mark_replica_outdated(ctx, &node).unproven = true;
             }
             record.changed_at = ctx.index;
         }
         self.disks = disks;
     }
 
-    pub(crate) fn apply_disk(&mut self, ctx: &mut ApplyContext<'_>, command: &DiskCommand) -> Result<(), Refusal> {
+    pub(crate) fn apply_disk_command(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        command: &DiskCommand,
+    ) -> Result<(), Refusal> {
         let (DiskCommand::Report { disk, .. } | DiskCommand::Order { disk, .. }) = command;
         let Some(mut record) = self.disks.get(disk).cloned() else {
             return refuse(format!("there is no disk `{disk}`"));
@@ -385,7 +390,7 @@ impl State {
         let guest = InstanceId::plain(record.guest.clone());
         match command {
             DiskCommand::Report { node, boot, report, .. } => {
-                self.check_boot(node, boot)?;
+                self.check_boot_is_live(node, boot)?;
                 self.check_disk_report(disk, &record, node, report)?;
                 if let Some(text) = self.apply_disk_report(ctx, disk, &mut record, node, boot, report) {
                     ctx.emit_event(EventKind::Disk, Some(node), Some(&guest), text);
@@ -421,7 +426,7 @@ impl State {
                 if record.created {
                     return refuse(format!("{disk} is made already"));
                 }
-                self.check_disk_writer(&record.guest, reporter)?;
+                self.check_node_writes_guest_disks(&record.guest, reporter)?;
             }
             DiskReport::Behind(node) => {
                 if record.place.peer_of(node).is_none() {
@@ -431,7 +436,7 @@ impl State {
                     if record.behind.contains_key(reporter) {
                         return refuse(format!("the copy of {disk} on {reporter} is behind"));
                     }
-                    self.check_disk_writer(&record.guest, reporter)?;
+                    self.check_node_writes_guest_disks(&record.guest, reporter)?;
                 }
             }
             DiskReport::CaughtUp { node, noted_at } => {
@@ -443,7 +448,7 @@ impl State {
             }
             DiskReport::Wipes { noted_at } => {
                 record.check_marked_for_recreation(reporter, *noted_at)?;
-                if !record.place.peer_of(reporter).is_some_and(|peer| self.has_usable_replica(record, peer)) {
+                if !record.place.peer_of(reporter).is_some_and(|peer| self.has_usable_disk_replica(record, peer)) {
                     return refuse("this copy may have gone back in time, and waits for the other one".into());
                 }
             }
@@ -473,7 +478,7 @@ impl State {
                 record.filled_percent = *percent;
                 // The node fills the disk from its image, so it found no existing data to adopt. Withdraw the
                 // permission, so that a partly filled disk is not adopted later.
-                if self.feature_level >= STRICT_LEVEL {
+                if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
                     record.adopted = false;
                 }
                 None
@@ -499,10 +504,10 @@ impl State {
             }
             DiskReport::Behind(node) => {
                 let was_behind = record.behind.contains_key(node);
-                if self.check_disk_writer(&record.guest, reporter).is_ok() {
-                    record.mark_behind(ctx, node);
+                if self.check_node_writes_guest_disks(&record.guest, reporter).is_ok() {
+                    record.mark_replica_outdated(ctx, node);
                 } else {
-                    record.mark_behind_without_proof(ctx, node, self.feature_level);
+                    record.mark_replica_possibly_outdated(ctx, node, self.feature_level);
                 }
                 if was_behind { None } else { Some(format!("the copy of {disk} on {node} is behind")) }
             }
@@ -512,7 +517,7 @@ impl State {
             }
             DiskReport::Wipes { .. } | DiskReport::Destroys => None,
             DiskReport::Wiped { .. } => {
-                record.mark_behind(ctx, reporter).doubted = false;
+                record.mark_replica_outdated(ctx, reporter).doubted = false;
                 Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
             }
             DiskReport::InUse(reason) => {
@@ -520,7 +525,7 @@ impl State {
                 if let Some(peer) = record.place.peer_of(reporter).cloned()
                     && !record.destroy_pending_on.contains(&peer)
                 {
-                    record.mark_behind_without_proof(ctx, &peer, self.feature_level);
+                    record.mark_replica_possibly_outdated(ctx, &peer, self.feature_level);
                 }
                 record.destroy_pending_on.clear();
                 Some(format!("the disk {disk} is not destroyed: {reason}"))
@@ -538,43 +543,43 @@ impl State {
         ctx: &ApplyContext<'_>,
         disk: &DiskId,
         record: &mut DiskRecord,
-        decision: &DiskDecision,
+        decision: &OperatorDiskDecision,
     ) -> Result<String, Refusal> {
         let guest = record.guest.clone();
         let location = record.place.clone();
-        if *decision != DiskDecision::Adopt && self.is_disk_in_use(disk) {
+        if *decision != OperatorDiskDecision::Adopt && self.is_disk_in_use(disk) {
             return refuse(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
         }
         match decision {
-            DiskDecision::Adopt => {
+            OperatorDiskDecision::Adopt => {
                 record.adopted = true;
                 Ok(format!("what lies {location} is adopted as the disk {disk}"))
             }
-            DiskDecision::Accept(node) => {
+            OperatorDiskDecision::Accept(node) => {
                 let Some(peer) = location.peer_of(node) else {
                     return refuse(format!("{disk} lies {location}, so {node} has no copy to choose"));
                 };
                 if record.copies.get(node).is_some_and(|copy| copy.state == DiskReplicaState::Partial) {
                     return refuse(format!("the copy of {disk} on {node} is a mixture of old and new blocks"));
                 }
-                if self.has_usable_replica(record, peer) {
+                if self.has_usable_disk_replica(record, peer) {
                     return refuse(format!("the copy of {disk} on {peer} is there, and has all writes"));
                 }
                 record.behind.remove(node);
-                record.mark_behind(ctx, peer);
+                record.mark_replica_outdated(ctx, peer);
                 Ok(format!("the copy of {disk} on {node} counts; writes that only {peer} has are lost"))
             }
-            DiskDecision::Destroy if record.orphaned_since_ms.is_none() => {
+            OperatorDiskDecision::Destroy if record.orphaned_since_ms.is_none() => {
                 refuse(format!("{disk} is a disk of {guest}; remove it from that document first"))
             }
-            DiskDecision::Destroy => {
+            OperatorDiskDecision::Destroy => {
                 let path = location.source_path(disk);
-                if self.feature_level >= STRICT_LEVEL
+                if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
                     && let Some(using_resource) = self.resource_using_path(&path)
                 {
                     return refuse(format!("{using_resource} uses {path}; remove it from that document first"));
                 }
-                record.destroy_pending_on = self.destroying_nodes(record);
+                record.destroy_pending_on = self.nodes_to_destroy_disk(record);
                 if record.destroy_pending_on.is_empty() {
                     return refuse(format!("no node is there that reaches {disk} {location}"));
                 }
@@ -620,7 +625,7 @@ impl State {
 
     /// The nodes that must destroy a disk: each node that stores a replica of it. For a disk on shared storage it is
     /// only one node. A second node could act late and destroy a new disk with the same name.
-    fn destroying_nodes(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
+    fn nodes_to_destroy_disk(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
         if !record.place.nodes().is_empty() {
             return record.place.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();
         }

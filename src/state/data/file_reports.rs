@@ -74,7 +74,7 @@ pub enum FileReportInvalidation {
 
 /// A file set that differs from the target on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnsettledFiles<'a> {
+pub struct OutOfDateFileSet<'a> {
     pub file_set: &'a FileSetId,
     pub node: &'a NodeId,
     /// The status that the node reported. None if it has not reported yet.
@@ -83,7 +83,7 @@ pub struct UnsettledFiles<'a> {
     pub in_use: bool,
 }
 
-impl UnsettledFiles<'_> {
+impl OutOfDateFileSet<'_> {
     /// Whether the files will reach the target's version without an operator's help.
     pub fn is_under_way(&self) -> bool {
         matches!(self.status, None | Some(FileStatus::Outdated | FileStatus::OnTrial))
@@ -95,7 +95,7 @@ impl UnsettledFiles<'_> {
     }
 }
 
-impl std::fmt::Display for UnsettledFiles<'_> {
+impl std::fmt::Display for OutOfDateFileSet<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = self.file_set.name();
         let node = self.node;
@@ -129,7 +129,7 @@ impl State {
         report: &NodeFileReport,
     ) -> Result<(), Refusal> {
         let NodeFileReport { set: file_set, node, incarnation, began, report: file_report } = report;
-        self.check_incarnation(node, incarnation)?;
+        self.check_current_daemon_run(node, incarnation)?;
         let previous_report = self.file_report_record(file_set, node);
         if previous_report.is_some_and(|previous_report| *began < previous_report.since) {
             return Err(Refusal::StaleObservation);
@@ -140,7 +140,7 @@ impl State {
         });
         if has_changed && !matches!(file_report.status, FileStatus::Ready | FileStatus::Deferred | FileStatus::OnTrial)
         {
-            let unsettled = UnsettledFiles { file_set, node, status: Some(&file_report.status), in_use: true };
+            let unsettled = OutOfDateFileSet { file_set, node, status: Some(&file_report.status), in_use: true };
             ctx.emit_event(EventKind::Files, Some(node), None, unsettled.to_string());
         }
         if !file_report.note.is_empty()
@@ -157,7 +157,7 @@ impl State {
         {
             self.probes.remove(&probe_key);
         }
-        self.detect_primary(resource);
+        self.detect_unrecorded_promotion(resource);
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl State {
     }
 
     /// Forgets the files and replicas on a node whose disk was replaced or is gone.
-    pub(crate) fn forget_node_data(&mut self, node: &NodeId) {
+    pub(crate) fn forget_files_and_replicas_on(&mut self, node: &NodeId) {
         for records_by_node in self.file_reports.values_mut() {
             records_by_node.remove(node);
         }
@@ -266,8 +266,8 @@ impl State {
     }
 
     /// For each file set that the next spec removes, records which resource reads it.
-    pub(crate) fn record_file_users(&mut self, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_if_feature_level(crate::STRICT_LEVEL).cloned() else {
+    pub(crate) fn record_owners_of_removed_files(&mut self, next_spec: &Spec) {
+        let Some(current_spec) = self.spec_if_feature_level(crate::STRICT_CHECKS_FEATURE_LEVEL).cloned() else {
             return;
         };
         for (id, file_set) in current_spec.files.sets.iter().filter(|(id, _)| !next_spec.files.sets.contains_key(id)) {
@@ -279,7 +279,7 @@ impl State {
 
     /// The node whose instance may load changed files now. Instances load them one at a time, and the promoted one is
     /// last. If one instance fails with the new files, no further instance loads them.
-    pub fn next_node_for_files(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
+    pub fn next_node_to_reload_files(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
         let id = FileSetId::from(resource);
         let records = self.file_reports.get(&id)?;
         let mut placements = Vec::new();
@@ -297,7 +297,7 @@ impl State {
             .min_by_key(|placement| (placement.role == Role::Promoted, &placement.node))?;
         let has_refused =
             records.keys().any(|node| matches!(self.file_status(spec, &id, node), Some(FileStatus::Refused(_))));
-        if has_refused || self.has_start_failed_under_target(spec, resource, &id) {
+        if has_refused || self.has_start_failed_since_commit(spec, resource, &id) {
             return None;
         }
         for placement in &placements {
@@ -311,7 +311,7 @@ impl State {
     }
 
     /// Whether an instance of a clone failed to start since the target was accepted, and has not recovered.
-    fn has_start_failed_under_target(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId) -> bool {
+    fn has_start_failed_since_commit(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId) -> bool {
         let accepted_ms = self.target.as_ref().map_or(0, |target| target.accepted_ms);
         let first_key = ClaimKey { instance: InstanceId::numbered(resource.clone(), 0), node: NodeId::default() };
         let mut history = self.history.range(first_key..).take_while(|(key, _)| key.instance.resource == *resource);
@@ -337,7 +337,7 @@ impl State {
     /// Whether a maintenance forbids changes to a file set on a node.
     pub fn are_files_unmanaged(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> bool {
         match self.resource_using_files(spec, id, node) {
-            Some(service) => self.is_unmanaged_under(spec, service, node),
+            Some(service) => self.is_unmanaged_in_spec(spec, service, node),
             None => self
                 .maintenance_overrides()
                 .any(|override_| override_.scope == OverrideScope::Cluster || override_.scope.node() == Some(node)),
@@ -345,19 +345,19 @@ impl State {
     }
 
     /// The file sets that differ from the target, on nodes that could change them.
-    pub fn unsettled_files(&self) -> Vec<UnsettledFiles<'_>> {
+    pub fn out_of_date_file_sets(&self) -> Vec<OutOfDateFileSet<'_>> {
         let Some(spec) = self.spec() else { return Vec::new() };
         let mut unsettled = Vec::new();
         for (id, file_set) in &spec.files.sets {
             for node in file_set.eligible_nodes.keys() {
-                unsettled.extend(self.unsettled_files_on(spec, id, node));
+                unsettled.extend(self.out_of_date_file_set_on(spec, id, node));
             }
         }
         // These files are still on a node where the target does not want them.
         for (id, records_by_node) in &self.file_reports {
             for node in records_by_node.keys() {
                 if spec.files.sets.get(id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(node)) {
-                    unsettled.extend(self.unsettled_files_on(spec, id, node));
+                    unsettled.extend(self.out_of_date_file_set_on(spec, id, node));
                 }
             }
         }
@@ -366,12 +366,12 @@ impl State {
 
     /// How one file set differs from the target on one node. None if it is up to date, or if the node cannot change it
     /// now.
-    fn unsettled_files_on<'a>(
+    fn out_of_date_file_set_on<'a>(
         &'a self,
         spec: &Spec,
         file_set: &'a FileSetId,
         node: &'a NodeId,
-    ) -> Option<UnsettledFiles<'a>> {
+    ) -> Option<OutOfDateFileSet<'a>> {
         let claim = self.claim_using_files(file_set, node).map(|(_, claim)| claim);
         let mut status = self.file_status(spec, file_set, node);
         // A starting instance has a new claim, for which there is no report yet. An error that was reported before the
@@ -386,7 +386,7 @@ impl State {
             return None;
         }
         let in_use = file_set.resource().is_none() || claim.is_some();
-        Some(UnsettledFiles { file_set, node, status, in_use })
+        Some(OutOfDateFileSet { file_set, node, status, in_use })
     }
 
     /// The nodes on which each resource is placed, in the form that file templates use.

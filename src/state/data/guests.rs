@@ -3,14 +3,14 @@
 
 use crate::apply::ApplyContext;
 use crate::maintenance::{is_unmanaged, scope_covers};
-use crate::{Claim, ClaimKey, OverrideScope, Phase, Refusal, STRICT_LEVEL, State};
+use crate::{Claim, ClaimKey, OverrideScope, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{AgentRef, DiskId, NodeId, ResourceId, Spec};
 use std::sync::Arc;
 
 /// Why a disk is not free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BusyDisk<'a> {
+pub enum DiskBusyReason<'a> {
     #[error("{user} still uses a disk of {guest}")]
     InUse { user: &'a ResourceId, guest: &'a ResourceId },
     #[error("{0} is being destroyed")]
@@ -38,7 +38,7 @@ pub(crate) enum GuestChangeError<'a> {
 impl State {
     /// The settings of a guest. If it has a claim, these are the settings it was started with. Otherwise they come from
     /// the target.
-    pub fn effective_guest(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
+    pub fn effective_guest_settings(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
         if let Some(started_guest) = self.started_guests.get(name)
             && self.has_claims(name)
         {
@@ -61,7 +61,7 @@ impl State {
 
     /// Whether this node has an outdated replica of one of the guest's disks.
     fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
-        let Some(guest) = self.effective_guest(name) else { return false };
+        let Some(guest) = self.effective_guest_settings(name) else { return false };
         guest.replicated_disks().any(|disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node)))
     }
 
@@ -73,13 +73,13 @@ impl State {
 
     /// Refuses a node that cannot be writing to the disks of a guest. Either the node has no claim on the guest, or the
     /// guest is being migrated and is paused on this node.
-    pub(crate) fn check_disk_writer(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
+    pub(crate) fn check_node_writes_guest_disks(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
         let Some((key, node_claim)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
             return Err(Refusal::NotAllowed { reason: format!("{node} has no claim on {guest}") });
         };
         if self
             .claims_of(guest)
-            .any(|(_, other_claim)| disk_writer_rank(other_claim.phase) > disk_writer_rank(node_claim.phase))
+            .any(|(_, other_claim)| disk_write_precedence(other_claim.phase) > disk_write_precedence(node_claim.phase))
         {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
@@ -87,10 +87,10 @@ impl State {
     }
 
     /// Refuses a claim on a guest whose disks cannot be used on the claiming node now.
-    pub(crate) fn check_disks(&self, key: &ClaimKey) -> Result<(), Refusal> {
+    pub(crate) fn check_guest_disks_usable(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let name = &key.instance.resource;
         let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
-        if let Some(busy) = self.busy_disk(spec, name) {
+        if let Some(busy) = self.disk_busy_reason(spec, name) {
             return Err(Refusal::not_allowed(busy));
         }
         if self.has_stale_disk_on(name, &key.node) {
@@ -100,34 +100,34 @@ impl State {
     }
 
     /// Which disk keeps a guest from starting on any node, and why. None if all its disks are free.
-    pub fn busy_disk<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<BusyDisk<'a>> {
+    pub fn disk_busy_reason<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<DiskBusyReason<'a>> {
         let guest = spec.guests.all.get(name)?;
         for (other_name, started_guest) in &self.started_guests {
             if other_name != name && self.shares_disk(started_guest, guest) && self.has_claims(other_name) {
-                return Some(BusyDisk::InUse { user: other_name, guest: name });
+                return Some(DiskBusyReason::InUse { user: other_name, guest: name });
             }
         }
         for disk in guest.disks.keys() {
             if self.disks.get(disk).is_some_and(|record| !record.destroy_pending_on.is_empty()) {
-                return Some(BusyDisk::BeingDestroyed(disk));
+                return Some(DiskBusyReason::BeingDestroyed(disk));
             }
         }
         None
     }
 
-    /// Whether two guests have a disk in common. From [`STRICT_LEVEL`] on, equal paths count too.
+    /// Whether two guests have a disk in common. From [`STRICT_CHECKS_FEATURE_LEVEL`] on, equal paths count too.
     fn shares_disk(&self, started_guest: &Guest, guest: &Guest) -> bool {
         if started_guest.shares_a_disk(guest) {
             return true;
         }
-        self.feature_level >= STRICT_LEVEL
+        self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
             && guest.disks.iter().any(|(id, disk)| started_guest.has_disk_at(&disk.location.source_path(id)))
     }
 
     /// Records the settings with which a guest starts under a new claim. Does nothing for other resources.
     pub(crate) fn record_started_guest(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let name = &key.instance.resource;
-        let Some(guest) = self.target_guest(name) else { return };
+        let Some(guest) = self.guest_in_target_spec(name) else { return };
         for disk in guest.disks.keys() {
             if let Some(record) = self.disks.get_mut(disk) {
                 record.guest = name.clone();
@@ -140,13 +140,13 @@ impl State {
 
     /// Records the target's settings for a guest that a probe found running, unless settings are already recorded for
     /// it.
-    pub(crate) fn record_found_guest(&mut self, ctx: &mut ApplyContext<'_>, name: &ResourceId) {
-        let Some(guest) = self.target_guest(name) else { return };
+    pub(crate) fn record_guest_found_running(&mut self, ctx: &mut ApplyContext<'_>, name: &ResourceId) {
+        let Some(guest) = self.guest_in_target_spec(name) else { return };
         self.started_guests.entry(name.clone()).or_insert(guest);
         self.raise_alarm_if_running_twice(ctx, name);
     }
 
-    fn target_guest(&self, name: &ResourceId) -> Option<Arc<Guest>> {
+    fn guest_in_target_spec(&self, name: &ResourceId) -> Option<Arc<Guest>> {
         self.spec()?.guests.all.get(name).cloned()
     }
 
@@ -160,10 +160,10 @@ impl State {
     }
 
     /// Why a commit is refused: it would restart a guest, leave one paused in a migration, or lose track of a disk.
-    pub(crate) fn guest_change_refusal<'a>(&'a self, next_spec: &'a Spec) -> Option<GuestChangeError<'a>> {
+    pub(crate) fn guest_change_error<'a>(&'a self, next_spec: &'a Spec) -> Option<GuestChangeError<'a>> {
         for name in next_spec.guests.all.keys().chain(self.started_guests.keys()) {
             for (key, claim) in self.claims_of(name) {
-                if let Some(error) = self.running_guest_refusal(key, claim, next_spec) {
+                if let Some(error) = self.running_guest_change_error(key, claim, next_spec) {
                     return Some(error);
                 }
             }
@@ -180,7 +180,7 @@ impl State {
     }
 
     /// Why the next spec would harm the guest that runs under this claim.
-    fn running_guest_refusal<'a>(
+    fn running_guest_change_error<'a>(
         &'a self,
         key: &'a ClaimKey,
         claim: &Claim,
@@ -215,7 +215,7 @@ impl State {
 
     /// Whether the disks with which a guest runs let it move live between these nodes.
     pub fn disks_allow_migration(&self, name: &ResourceId, from: &NodeId, to: &NodeId) -> bool {
-        let Some(guest) = self.effective_guest(name) else { return true };
+        let Some(guest) = self.effective_guest_settings(name) else { return true };
         guest.disks.values().all(|disk| disk.location.is_accessible_from(to)) && !self.has_stale_disk_on(name, from)
     }
 
@@ -238,7 +238,7 @@ impl State {
 
 /// Ranks the claims on one guest by their phase. The node whose claim has the highest rank is the one that writes to
 /// the guest's disks.
-fn disk_writer_rank(phase: Phase) -> u8 {
+fn disk_write_precedence(phase: Phase) -> u8 {
     match phase {
         Phase::Migrated => 0,
         Phase::Stopping => 1,

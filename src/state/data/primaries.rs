@@ -12,7 +12,7 @@
 //! later monitor shows that the primary was still running.
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimKey, EventKind, OpReport, Phase, Refusal, STRICT_LEVEL, State};
+use crate::{Claim, ClaimKey, EventKind, OperationReport, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{
     ActionKind, Digest, FileSet, LogIndex, NodeId, OpName, OperationSettings, Resource, ResourceId, Role, Spec,
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A `promoteIf` may take this long before it counts as hanging, however short its interval is.
-const MIN_SYNC_CHECK_DEADLINE: Duration = Duration::from_secs(5);
+const MIN_PROMOTE_IF_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The last promotion of a resource, and which other replicas have caught up with the primary since then. The record
 /// survives reboots.
@@ -67,7 +67,7 @@ impl PrimaryRecord {
     }
 
     /// Whether the node replicates from the primary, or was the primary and has handed over its writes.
-    fn is_following(&self, node: &NodeId) -> bool {
+    fn is_following_primary(&self, node: &NodeId) -> bool {
         self.joined.contains(node) && (self.demoted || self.node.as_ref() != Some(node))
     }
 
@@ -78,7 +78,7 @@ impl PrimaryRecord {
 
     /// The replicas that still count as in sync but may not be, each with the index of the log entry that marked it as
     /// possibly out of sync.
-    fn unresolved_doubts(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
+    fn possibly_out_of_sync_replicas(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
         self.doubted_at
             .iter()
             .filter(|(node, _)| self.in_sync.contains(*node))
@@ -94,7 +94,7 @@ impl PrimaryRecord {
     }
 
     /// Forgets which nodes have the newest data.
-    pub(crate) fn distrust(&mut self) {
+    pub(crate) fn forget_current_replicas(&mut self) {
         self.node = None;
         self.in_sync.clear();
     }
@@ -102,29 +102,29 @@ impl PrimaryRecord {
 
 /// Why a replica may lack data, so that it must not be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BehindReason {
+pub enum ReplicaBehindReason {
     Diverged,
     NeedsRejoin,
     NewestDataUnknown,
     NotCaughtUp,
     /// The replica's `promoteIf` has failed, and the cluster does not know yet whether the primary was alive at that
     /// time.
-    Doubted,
+    SyncCheckJustFailed,
 }
 
-impl BehindReason {
+impl ReplicaBehindReason {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Diverged => "it has diverged: another replica was promoted without all of its writes",
             Self::NeedsRejoin => "it is behind: its `rejoin` has not run since another copy was promoted",
             Self::NewestDataUnknown => "it may be behind: the cluster does not know which node has the newest data",
             Self::NotCaughtUp => "it is behind: its `promoteIf` has not said that it has caught up",
-            Self::Doubted => "it may be behind: its `promoteIf` has just said no",
+            Self::SyncCheckJustFailed => "it may be behind: its `promoteIf` has just said no",
         }
     }
 }
 
-impl std::fmt::Display for BehindReason {
+impl std::fmt::Display for ReplicaBehindReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
     }
@@ -132,7 +132,7 @@ impl std::fmt::Display for BehindReason {
 
 /// The timing of the `promoteIf` of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SyncCheckTiming {
+pub struct PromoteIfTiming {
     /// The pause after a success.
     pub interval: Duration,
     /// If the command has not ended after this time, it counts as failed.
@@ -141,7 +141,7 @@ pub struct SyncCheckTiming {
     pub timeout: Duration,
 }
 
-impl SyncCheckTiming {
+impl PromoteIfTiming {
     pub fn for_resource(resource: &Resource) -> Self {
         let monitor = resource.operations.get(&OpName::Monitor);
         let timeout = monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.timeout);
@@ -149,7 +149,7 @@ impl SyncCheckTiming {
             Some(monitor) if !monitor.interval.is_zero() => monitor.interval,
             Some(_) | None => OperationSettings::DEFAULT_INTERVAL,
         };
-        Self { interval, overdue: interval.max(MIN_SYNC_CHECK_DEADLINE).min(timeout), timeout }
+        Self { interval, overdue: interval.max(MIN_PROMOTE_IF_DEADLINE).min(timeout), timeout }
     }
 
     /// The longest possible time since the last successful `promoteIf` of a replica that counts as in sync.
@@ -165,38 +165,44 @@ impl State {
     }
 
     /// Whether the replica on this node must stay stopped, because it may have writes that the primary lacks.
-    pub fn has_diverged(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
+    pub fn has_replica_diverged(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
         self.primaries.get(resource).is_some_and(|primary| primary.diverged.contains(node))
             && spec.files.has_promote_if(resource)
     }
 
     /// Why the replica on this node may lack data, so that it must not be promoted.
-    pub fn behind_reason(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> Option<BehindReason> {
+    pub fn replica_behind_reason(
+        &self,
+        spec: &Spec,
+        resource: &ResourceId,
+        node: &NodeId,
+    ) -> Option<ReplicaBehindReason> {
         let primary = self.primaries.get(resource)?;
         let file_set = spec.files.of_resource(resource)?;
-        if self.has_diverged(spec, resource, node) {
-            return Some(BehindReason::Diverged);
+        if self.has_replica_diverged(spec, resource, node) {
+            return Some(ReplicaBehindReason::Diverged);
         }
         if self.needs_rejoin(file_set, resource, node) {
-            return Some(BehindReason::NeedsRejoin);
+            return Some(ReplicaBehindReason::NeedsRejoin);
         }
         // Without `promoteIf` nothing more is known about the replica.
         file_set.promote_if.as_ref()?;
         if primary.is_newest_data_unknown() {
-            return Some(BehindReason::NewestDataUnknown);
+            return Some(ReplicaBehindReason::NewestDataUnknown);
         }
         if !primary.is_current(node) {
-            return Some(BehindReason::NotCaughtUp);
+            return Some(ReplicaBehindReason::NotCaughtUp);
         }
-        let is_doubted = primary.unresolved_doubts().any(|(doubted_node, _)| doubted_node == node);
-        if is_doubted && self.serving_primary(resource).is_some() {
-            return Some(BehindReason::Doubted);
+        let may_be_out_of_sync =
+            primary.possibly_out_of_sync_replicas().any(|(unsynced_node, _)| unsynced_node == node);
+        if may_be_out_of_sync && self.healthy_primary(resource).is_some() {
+            return Some(ReplicaBehindReason::SyncCheckJustFailed);
         }
         None
     }
 
     /// A promoted replica that is healthy, as far as the log knows.
-    pub fn serving_primary<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
+    pub fn healthy_primary<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
         self.claims_of(resource).find(|(key, claim)| {
             self.is_online(&key.node)
                 && claim.role == Role::Promoted
@@ -208,12 +214,12 @@ impl State {
     /// Tells whether the primary with this claim should be monitored now, because a replica may be out of sync. Returns
     /// the index of the oldest log entry that marked a replica so. If a later monitor finds the primary alive, the
     /// replica's `promoteIf` did not fail because the primary had died, so the replica is really out of sync.
-    pub fn oldest_sync_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
+    pub fn oldest_unconfirmed_sync_failure(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
-        let oldest_doubt_index =
-            self.primaries.get(resource)?.unresolved_doubts().map(|(_, doubted_at)| doubted_at).min()?;
-        let (serving_key, _) = self.serving_primary(resource)?;
-        if serving_key == key { Some(oldest_doubt_index) } else { None }
+        let oldest_failure_index =
+            self.primaries.get(resource)?.possibly_out_of_sync_replicas().map(|(_, doubted_at)| doubted_at).min()?;
+        let (serving_key, _) = self.healthy_primary(resource)?;
+        if serving_key == key { Some(oldest_failure_index) } else { None }
     }
 
     /// Updates the record of a primary after a successful start, promotion or demotion.
@@ -239,7 +245,7 @@ impl State {
     /// has no file set, because a later commit may add one again.
     fn tracks_primary(&self, spec: &Spec, resource: &ResourceId) -> bool {
         spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
-            || (self.feature_level >= STRICT_LEVEL && self.primaries.contains_key(resource))
+            || (self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && self.primaries.contains_key(resource))
     }
 
     /// Starts a new record with this node as the primary.
@@ -248,7 +254,7 @@ impl State {
         let mut new_record = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
         for (key, claim) in self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none()) {
             if claim.role == Role::Promoted
-                || old_record.as_ref().is_none_or(|old_record| old_record.is_following(&key.node))
+                || old_record.as_ref().is_none_or(|old_record| old_record.is_following_primary(&key.node))
             {
                 new_record.joined.insert(key.node.clone());
             }
@@ -257,7 +263,7 @@ impl State {
             }
         }
         new_record.joined.insert(node.clone());
-        if self.feature_level >= STRICT_LEVEL {
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
             new_record.definition = self.current_definitions.get(resource).copied();
             if let Some(old_record) = old_record {
                 inherit_primary_record(&mut new_record, old_record, spec, resource);
@@ -268,9 +274,9 @@ impl State {
 
     /// Records a promotion that hafen did not record when it happened. It was made by hand during a maintenance, or
     /// before the resource had a file set.
-    pub(crate) fn detect_primary(&mut self, resource: &ResourceId) {
+    pub(crate) fn detect_unrecorded_promotion(&mut self, resource: &ResourceId) {
         let Some(spec) = self.spec().filter(|spec| self.tracks_primary(spec, resource)).cloned() else { return };
-        let Some((key, claim)) = self.serving_primary(resource) else { return };
+        let Some((key, claim)) = self.healthy_primary(resource) else { return };
         let node = key.node.clone();
         let Some(old_record) = self.primaries.get(resource) else {
             return self.record_promotion(&spec, resource, &node);
@@ -286,10 +292,10 @@ impl State {
         // reliable information about another one.
         let is_found_without_record =
             claim.found_by_probe && (old_record.left_git || old_record.is_newest_data_unknown());
-        let is_promoted_by_hand =
-            self.feature_level >= STRICT_LEVEL && (is_found_without_record || self.is_unmanaged_on(resource, &node));
+        let is_promoted_by_hand = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && (is_found_without_record || self.is_unmanaged_on(resource, &node));
         let is_in_sync = old_record.in_sync.contains(&node) && old_record.joined.contains(&node);
-        if is_promoted_by_hand || is_in_sync || self.behind_reason(&spec, resource, &node).is_none() {
+        if is_promoted_by_hand || is_in_sync || self.replica_behind_reason(&spec, resource, &node).is_none() {
             self.record_promotion(&spec, resource, &node);
         }
     }
@@ -297,7 +303,7 @@ impl State {
     /// Records the result of a `promoteIf`. The result is accepted only if the same primary has been running since the
     /// check began. So checks that fail after the loss of the primary cannot overwrite the last result from before that
     /// loss.
-    pub(crate) fn apply_in_sync(
+    pub(crate) fn apply_replica_sync_result(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         resource: &ResourceId,
@@ -305,7 +311,7 @@ impl State {
         began: LogIndex,
         is_in_sync: bool,
     ) -> Result<(), Refusal> {
-        let primary_ran_throughout = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
+        let primary_ran_throughout = self.healthy_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
         let is_replica_unchanged = match self.claim_on(resource, node) {
             Some(claim) => claim.changed_at <= began && claim.role != Role::Promoted,
             None => !is_in_sync,
@@ -313,9 +319,9 @@ impl State {
         if !primary_ran_throughout || !is_replica_unchanged {
             return Err(Refusal::StaleObservation);
         }
-        let is_strict = self.feature_level >= STRICT_LEVEL;
+        let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
         let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
-        let last_check_ms = self.earliest_sync_check_ms(resource, self.proposal_time_ms(ctx));
+        let last_check_ms = self.oldest_possible_sync_check_ms(resource, self.proposal_time_ms(ctx));
         let primary = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
         if is_strict && !is_in_sync {
             if !planted(Planted::DoubtIgnored) {
@@ -341,10 +347,10 @@ impl State {
 
     /// Marks replicas whose `promoteIf` has failed as out of sync, if this report shows that the primary was still
     /// alive after that failure.
-    pub(crate) fn confirm_sync_doubts(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
+    pub(crate) fn confirm_replica_sync_failures(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let resource = &report.key.instance.resource;
         let was_primary_alive = match report.action {
-            ActionKind::Monitor => self.oldest_sync_doubt(&report.key).is_some(),
+            ActionKind::Monitor => self.oldest_unconfirmed_sync_failure(&report.key).is_some(),
             ActionKind::Demote => self.claims.get(&report.key).is_some_and(|claim| claim.failure.is_none()),
             _ => false,
         };
@@ -352,34 +358,35 @@ impl State {
             return;
         }
         let Some(primary) = self.primaries.get_mut(resource) else { return };
-        let confirmed_doubts = primary.unresolved_doubts().filter(|(_, doubted_at)| *doubted_at <= report.began);
-        let confirmed_doubts: Vec<NodeId> = confirmed_doubts.map(|(node, _)| node.clone()).collect();
-        for node in &confirmed_doubts {
+        let out_of_sync_nodes =
+            primary.possibly_out_of_sync_replicas().filter(|(_, doubted_at)| *doubted_at <= report.began);
+        let out_of_sync_nodes: Vec<NodeId> = out_of_sync_nodes.map(|(node, _)| node.clone()).collect();
+        for node in &out_of_sync_nodes {
             mark_out_of_sync(ctx, primary, resource, node);
         }
     }
 
     /// Marks the replicas that cannot run `promoteIf` as possibly out of sync. If their primary is running, they are
     /// marked as definitely out of sync. Called after every accepted command.
-    pub(crate) fn expire_in_sync(&mut self, ctx: &mut ApplyContext<'_>) {
-        if self.feature_level < STRICT_LEVEL {
+    pub(crate) fn expire_replica_sync_status(&mut self, ctx: &mut ApplyContext<'_>) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         // Each element is a resource, the node of the replica, and whether the primary may be accepting writes.
-        let mut doubted_replicas = Vec::new();
+        let mut unchecked_replicas = Vec::new();
         for (resource, primary) in &self.primaries {
-            let is_primary_unwatched = self.has_unwatched_primary(resource);
-            let primary_serves = is_primary_unwatched || self.serving_primary(resource).is_some();
+            let is_failed_primary_left_running = self.has_failed_unstopped_primary(resource);
+            let primary_serves = is_failed_primary_left_running || self.healthy_primary(resource).is_some();
             let claimed_nodes = self.claims_of(resource).map(|(key, _)| &key.node);
             for node in claimed_nodes.chain(&primary.in_sync).filter(|node| primary.node.as_ref() != Some(*node)) {
                 let is_offline = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
                 let is_running = self.claim_on(resource, node).is_some_and(Claim::is_running);
-                if is_offline || is_primary_unwatched || (primary_serves && !is_running) {
-                    doubted_replicas.push((resource.clone(), node.clone(), primary_serves));
+                if is_offline || is_failed_primary_left_running || (primary_serves && !is_running) {
+                    unchecked_replicas.push((resource.clone(), node.clone(), primary_serves));
                 }
             }
         }
-        for (resource, node, primary_serves) in doubted_replicas {
+        for (resource, node, primary_serves) in unchecked_replicas {
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             primary.doubted_at.insert(node.clone(), ctx.index);
             if primary_serves {
@@ -390,7 +397,7 @@ impl State {
 
     /// Whether a primary has failed, and hafen neither stops it nor fences its node. Such a primary may accept writes
     /// again at any time, and nobody runs `promoteIf` meanwhile.
-    fn has_unwatched_primary(&self, resource: &ResourceId) -> bool {
+    fn has_failed_unstopped_primary(&self, resource: &ResourceId) -> bool {
         let Some(node) = self.primaries.get(resource).and_then(|primary| primary.node.as_ref()) else { return false };
         if !self.is_online(node) {
             return false;
@@ -411,14 +418,14 @@ impl State {
 
     /// Advances `current_until_ms`, the time up to which a node is known to have all writes, for each running primary
     /// and the replicas that are in sync with it.
-    pub(crate) fn record_current_replicas(&mut self) {
-        if self.feature_level < STRICT_LEVEL {
+    pub(crate) fn refresh_replica_sync_times(&mut self) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         let served_resources: Vec<ResourceId> =
-            self.primaries.keys().filter(|resource| self.serving_primary(resource).is_some()).cloned().collect();
+            self.primaries.keys().filter(|resource| self.healthy_primary(resource).is_some()).cloned().collect();
         for resource in served_resources {
-            let last_check_ms = self.earliest_sync_check_ms(&resource, self.now_ms);
+            let last_check_ms = self.oldest_possible_sync_check_ms(&resource, self.now_ms);
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             for node in primary.node.iter().chain(&primary.in_sync) {
                 if !primary.doubted_at.contains_key(node) {
@@ -429,15 +436,15 @@ impl State {
     }
 
     /// The earliest possible time of the last successful `promoteIf` of a replica that is in sync at `now_ms`.
-    fn earliest_sync_check_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
+    fn oldest_possible_sync_check_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
         let Some((_, definition)) = self.current_definition(resource) else { return 0 };
-        now_ms.saturating_sub(SyncCheckTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
+        now_ms.saturating_sub(PromoteIfTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
     }
 
     /// Adapts the records of primaries to a new target. A record forgets the facts that the cluster no longer checks.
     /// For example, it forgets which replicas are in sync if `promoteIf` was removed.
-    pub(crate) fn reconcile_primaries(&mut self, spec: &Spec) {
-        if self.feature_level < STRICT_LEVEL {
+    pub(crate) fn reconcile_primary_records(&mut self, spec: &Spec) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             // A resource that was removed from git keeps its record, because it may be added again with its data.
             self.primaries.retain(|resource, _| {
                 !spec.resources.contains_key(resource)
@@ -457,7 +464,7 @@ impl State {
             // A resource that is no longer promotable accepts writes wherever it runs, so any node may have the newest
             // data.
             if spec.clone_of(resource).is_none_or(|(_, clone)| clone.promotable.is_none()) {
-                primary.distrust();
+                primary.forget_current_replicas();
             }
         }
     }

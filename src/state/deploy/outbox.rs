@@ -16,27 +16,27 @@
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Refusal, State};
-use hafen_model::{CommitState, ForgeReportTarget, Incarnation, Revision, StatusDelivery};
+use hafen_model::{CommitState, ForgeStatusDestination, Incarnation, Revision, StatusDelivery};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// From this feature level on, the cluster reports commit statuses to the git hosting service.
-pub const OUTBOX_LEVEL: u32 = 2;
+pub const COMMIT_STATUS_FEATURE_LEVEL: u32 = 2;
 /// For how many commits the outbox stores a status. These are the target, earlier targets, and refused commits.
-const MAX_COMMITS: usize = 8;
+const MAX_STORED_COMMIT_STATUSES: usize = 8;
 /// The maximum length of a status text or an error message, in characters. Git hosting services show 140.
-pub const MAX_STATUS_CHARS: usize = 200;
+pub const MAX_COMMIT_STATUS_CHARS: usize = 200;
 
 /// The statuses of commits, and whether sending them works.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
-pub struct Outbox {
+pub struct CommitStatusOutbox {
     /// The sequence number of the newest status. Numbers are never reused.
     #[serde(rename = "last")]
     pub last_number: u64,
     #[serde(rename = "words")]
     pub statuses: BTreeMap<Revision, CommitStatusEntry>,
     /// Since when and why sending statuses fails. None while sending works.
-    pub failing: Option<OutboxFailure>,
+    pub failing: Option<StatusDeliveryFailure>,
 }
 
 /// The newest status of a commit.
@@ -49,11 +49,11 @@ pub struct CommitStatusEntry {
     /// When the commit became the target or was refused, by the cluster's shared clock.
     pub since_ms: u64,
     #[serde(rename = "told")]
-    pub delivery: DeliveryState,
+    pub delivery: StatusDeliveryState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DeliveryState {
+pub enum StatusDeliveryState {
     NotYet,
     /// The git hosting service confirmed that it has the status.
     Yes,
@@ -62,17 +62,17 @@ pub enum DeliveryState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutboxFailure {
+pub struct StatusDeliveryFailure {
     pub since_ms: u64,
     #[serde(rename = "why")]
     pub reason: String,
 }
 
-impl Outbox {
+impl CommitStatusOutbox {
     /// The statuses that are still to be sent, oldest first.
     pub fn unsent(&self) -> Vec<(&Revision, &CommitStatusEntry)> {
         let mut unsent: Vec<_> =
-            self.statuses.iter().filter(|(_, status)| status.delivery == DeliveryState::NotYet).collect();
+            self.statuses.iter().filter(|(_, status)| status.delivery == StatusDeliveryState::NotYet).collect();
         unsent.sort_by_key(|(_, status)| status.number);
         unsent
     }
@@ -80,25 +80,25 @@ impl Outbox {
 
 impl State {
     /// The git hosting service that receives commit statuses, as the target's manifests configure it.
-    pub fn forge_config(&self) -> Option<&ForgeReportTarget> {
+    pub fn git_hosting_config(&self) -> Option<&ForgeStatusDestination> {
         self.spec()?.cluster.source.as_ref()?.report.as_ref()
     }
 
     /// Updates the commit statuses after a change of the target. The new target becomes pending. The old target becomes
     /// failed if it was rolled back, or superseded if it was still pending.
     pub(crate) fn update_commit_statuses(&mut self, ctx: &mut ApplyContext<'_>, previous_revision: Option<&Revision>) {
-        if self.feature_level < OUTBOX_LEVEL {
+        if self.feature_level < COMMIT_STATUS_FEATURE_LEVEL {
             return;
         }
-        if self.forge_config().is_none() {
+        if self.git_hosting_config().is_none() {
             // Empty the outbox, but keep its sequence number. A status may still be in flight, and its result must not
             // be mistaken for the result of a later status.
-            self.outbox = Outbox { last_number: self.outbox.last_number, ..Outbox::default() };
+            self.outbox = CommitStatusOutbox { last_number: self.outbox.last_number, ..CommitStatusOutbox::default() };
             return;
         }
         let Some(current_revision) = self.target.as_ref().map(|target| target.revision.clone()) else { return };
         if let Some(previous_revision) = previous_revision {
-            self.close_commit_status(ctx, previous_revision, &current_revision);
+            self.finalize_commit_status(ctx, previous_revision, &current_revision);
         }
         // After a rollback, the commit already has an old status. Remove it, so that `since_ms` starts again.
         self.outbox.statuses.remove(&current_revision);
@@ -106,7 +106,7 @@ impl State {
     }
 
     /// Gives a commit that is no longer the target its final status, unless it has one.
-    fn close_commit_status(
+    fn finalize_commit_status(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         previous_revision: &Revision,
@@ -122,7 +122,7 @@ impl State {
         }
     }
 
-    pub(crate) fn apply_note_status(
+    pub(crate) fn apply_queue_commit_status(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
@@ -132,13 +132,13 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         // The manifests may have removed `report` since the leader proposed this.
-        if self.forge_config().is_some() && self.feature_level >= OUTBOX_LEVEL {
+        if self.git_hosting_config().is_some() && self.feature_level >= COMMIT_STATUS_FEATURE_LEVEL {
             self.set_commit_status(ctx, revision, state, text);
         }
         Ok(())
     }
 
-    pub(crate) fn apply_status_sent(
+    pub(crate) fn apply_commit_status_sent(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
@@ -148,7 +148,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         let now_ms = self.now_ms;
-        let Some(provider) = self.forge_config().map(|config| config.provider) else { return Ok(()) };
+        let Some(provider) = self.git_hosting_config().map(|config| config.provider) else { return Ok(()) };
         // None if a newer status has replaced the one that was sent. Then the result only shows whether the git hosting
         // service is reachable.
         let status = self.outbox.statuses.get_mut(revision).filter(|status| status.number == number);
@@ -160,19 +160,19 @@ impl State {
                     None => {
                         let text = format!("statuses of commits cannot be told to {provider}: {reason}");
                         ctx.emit_event(EventKind::Report, None, None, text);
-                        self.outbox.failing = Some(OutboxFailure { since_ms: now_ms, reason });
+                        self.outbox.failing = Some(StatusDeliveryFailure { since_ms: now_ms, reason });
                     }
                 }
                 return Ok(());
             }
             StatusDelivery::Acknowledged => {
                 if let Some(status) = status {
-                    status.delivery = DeliveryState::Yes;
+                    status.delivery = StatusDeliveryState::Yes;
                 }
             }
             StatusDelivery::GivenUp(reason) => {
-                if let Some(status) = status.filter(|status| status.delivery == DeliveryState::NotYet) {
-                    status.delivery = DeliveryState::Never;
+                if let Some(status) = status.filter(|status| status.delivery == StatusDeliveryState::NotYet) {
+                    status.delivery = StatusDeliveryState::Never;
                     let text = format!("{provider} is not told of {}: {}", revision.short(), truncate_text(reason));
                     ctx.emit_event(EventKind::Report, None, None, text);
                 }
@@ -198,10 +198,10 @@ impl State {
             state,
             text,
             since_ms,
-            delivery: DeliveryState::NotYet,
+            delivery: StatusDeliveryState::NotYet,
         };
         self.outbox.statuses.insert(revision.clone(), status);
-        while self.outbox.statuses.len() > MAX_COMMITS {
+        while self.outbox.statuses.len() > MAX_STORED_COMMIT_STATUSES {
             self.drop_oldest_status(ctx);
         }
     }
@@ -210,10 +210,11 @@ impl State {
     fn drop_oldest_status(&mut self, ctx: &mut ApplyContext<'_>) {
         let target = self.target.as_ref().map(|target| &target.revision);
         let other_statuses = self.outbox.statuses.iter().filter(|(revision, _)| Some(*revision) != target);
-        let oldest = other_statuses.min_by_key(|(_, status)| (status.delivery == DeliveryState::NotYet, status.number));
+        let oldest =
+            other_statuses.min_by_key(|(_, status)| (status.delivery == StatusDeliveryState::NotYet, status.number));
         let Some(revision) = oldest.map(|(revision, _)| revision.clone()) else { return };
         let dropped_status = self.outbox.statuses.remove(&revision);
-        if let Some(status) = dropped_status.filter(|status| status.delivery == DeliveryState::NotYet) {
+        if let Some(status) = dropped_status.filter(|status| status.delivery == StatusDeliveryState::NotYet) {
             let text =
                 format!("that {} is `{}` was never told: too many newer ones wait", revision.short(), status.state);
             ctx.emit_event(EventKind::Report, None, None, text);
@@ -222,5 +223,5 @@ impl State {
 }
 
 fn truncate_text(text: &str) -> String {
-    truncate(text, MAX_STATUS_CHARS)
+    truncate(text, MAX_COMMIT_STATUS_CHARS)
 }

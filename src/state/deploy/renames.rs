@@ -6,7 +6,7 @@
 //!
 //! Invariant: a commit never takes a service out of a maintenance or a stop that an operator has set.
 
-use crate::{ClaimKey, Override, OverrideKind, OverrideScope, STRICT_LEVEL, State};
+use crate::{ClaimKey, Override, OverrideKind, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceId, Resource, ResourceId, Role, Spec};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ pub enum RenameError {
         "{old} {record}, and it is not certain whether {new} is the same service; rename {old} in a commit that \
          changes nothing else, or remove it in a commit of its own"
     )]
-    Uncertain { old: ResourceId, new: ResourceId, record: ServiceRecordKind },
+    Uncertain { old: ResourceId, new: ResourceId, record: RenameCriticalState },
     #[error(
         "{old} is replicated and in maintenance, so it cannot be renamed to {new}; end the maintenance, then push again"
     )]
@@ -32,7 +32,7 @@ pub enum RenameError {
 
 /// The kinds of records about a service that a rename must not lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ServiceRecordKind {
+pub enum RenameCriticalState {
     #[error("has replicas of which only some have the newest data")]
     Replication,
     #[error("is in maintenance")]
@@ -45,8 +45,8 @@ impl State {
     /// The resources that the next spec has under another name.
     pub fn detect_renames(&self, next_spec: &Spec) -> Result<Renames, RenameError> {
         let mut renames = Renames::new();
-        let Some(spec) = self.spec_if_feature_level(STRICT_LEVEL) else { return Ok(renames) };
-        for (old, record) in self.resources_with_records(spec) {
+        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL) else { return Ok(renames) };
+        for (old, record) in self.resources_with_state_to_rename(spec) {
             let Some(resource) = self.last_definition(spec, &old) else { continue };
             if next_spec
                 .resources
@@ -66,7 +66,8 @@ impl State {
                 continue;
             }
             let Some(record) = record else { continue };
-            if let Some(new) = candidates.first().copied().or_else(|| possible_successor(spec, next_spec, &old, record))
+            if let Some(new) =
+                candidates.first().copied().or_else(|| possibly_renamed_resource(spec, next_spec, &old, record))
             {
                 return Err(RenameError::Uncertain { old, new: new.clone(), record });
             }
@@ -76,7 +77,7 @@ impl State {
 
     /// The resources that have failures, overrides or a recorded primary, which a rename would have to move. The value
     /// is set if one of these records must not be lost, and gives its kind.
-    fn resources_with_records(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<ServiceRecordKind>> {
+    fn resources_with_state_to_rename(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<RenameCriticalState>> {
         let mut records = BTreeMap::new();
         for name in self.failed_resources().chain(&self.halted) {
             records.insert(name.clone(), None);
@@ -84,8 +85,8 @@ impl State {
         for override_ in self.overrides.values() {
             let OverrideScope::Resource(name) = &override_.scope else { continue };
             let record = match override_.kind {
-                OverrideKind::Maintenance => Some(ServiceRecordKind::Maintenance),
-                OverrideKind::Stop => Some(ServiceRecordKind::Stop),
+                OverrideKind::Maintenance => Some(RenameCriticalState::Maintenance),
+                OverrideKind::Stop => Some(RenameCriticalState::Stop),
                 _ => None,
             };
             for member in spec.primitives_of(name) {
@@ -96,7 +97,7 @@ impl State {
         for name in self.primaries.keys() {
             let existing_record = records.entry(name.clone()).or_default();
             if spec.files.has_promote_if(name) {
-                *existing_record = Some(ServiceRecordKind::Replication);
+                *existing_record = Some(RenameCriticalState::Replication);
             }
         }
         records
@@ -131,14 +132,14 @@ impl State {
 
     /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
     pub(crate) fn apply_renames(&mut self, next_spec: &Spec) {
-        let Some(spec) = self.spec_if_feature_level(STRICT_LEVEL).cloned() else { return };
+        let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL).cloned() else { return };
         let renames = self.detect_renames(next_spec).unwrap_or_default();
         if !planted(Planted::RenameEndsOverride) {
             self.rename_overrides(&spec, next_spec, &renames);
         }
         for (old_name, new_name) in &renames {
             if !planted(Planted::RenameForgetsReplicas) {
-                self.rename_primary(old_name, new_name);
+                self.rename_primary_record(old_name, new_name);
             }
             if self.halted.remove(old_name) {
                 self.halted.insert(new_name.clone());
@@ -155,7 +156,7 @@ impl State {
         }
     }
 
-    fn rename_primary(&mut self, old_name: &ResourceId, new_name: &ResourceId) {
+    fn rename_primary_record(&mut self, old_name: &ResourceId, new_name: &ResourceId) {
         let Some(mut primary) = self.primaries.remove(old_name) else { return };
         // The old primary accepts writes until it has stopped, and nobody runs `promoteIf` under the old name. So the
         // other replicas can no longer count as in sync.
@@ -182,7 +183,7 @@ impl State {
             let OverrideScope::Resource(name) = &override_.scope else { continue };
             let members = spec.primitives_of(name).into_iter().map(|member| renames.get(member).unwrap_or(member));
             let members: BTreeSet<&ResourceId> = members.collect();
-            let successor = successor_of(spec, next_spec, name, &members);
+            let successor = name_in_next_spec(spec, next_spec, name, &members);
             let covered_members = successor.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
             let mut uncovered_members = Vec::new();
             for member in members.iter().filter(|member| !covered_members.contains(*member)) {
@@ -264,11 +265,11 @@ fn rename_candidates<'n>(
 }
 
 /// A new resource in the next spec that may be the removed resource `old`, renamed and with other parameters.
-fn possible_successor<'n>(
+fn possibly_renamed_resource<'n>(
     spec: &Spec,
     next_spec: &'n Spec,
     old: &ResourceId,
-    record: ServiceRecordKind,
+    record: RenameCriticalState,
 ) -> Option<&'n ResourceId> {
     if next_spec.resources.contains_key(old) {
         return None;
@@ -276,7 +277,7 @@ fn possible_successor<'n>(
     let agent = &spec.resources.get(old)?.agent;
     for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
         let is_similar = new_resource.agent == *agent
-            || (record == ServiceRecordKind::Replication && next_spec.files.has_promote_if(name));
+            || (record == RenameCriticalState::Replication && next_spec.files.has_promote_if(name));
         let mut removed_resources = spec.resources.iter().filter(|(name, _)| !next_spec.resources.contains_key(*name));
         if is_similar
             && !removed_resources.any(|(_, removed_resource)| next_spec.is_same_service(removed_resource, new_resource))
@@ -289,7 +290,7 @@ fn possible_successor<'n>(
 
 /// The name of a resource, group or clone in the next spec. `members` are the resources that it contains, under their
 /// new names.
-fn successor_of<'n>(
+fn name_in_next_spec<'n>(
     spec: &Spec,
     next_spec: &'n Spec,
     name: &ResourceId,

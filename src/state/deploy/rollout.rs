@@ -17,23 +17,23 @@
 
 use super::target::AcceptedTarget;
 use crate::apply::ApplyContext;
-use crate::claims::reload::RELOAD_LEVEL;
-use crate::storage::sections::Sections;
-use crate::{AlarmCause, EventKind, Override, OverrideKind, Refusal, STRICT_LEVEL, State, Target};
+use crate::claims::reload::RELOAD_FEATURE_LEVEL;
+use crate::storage::sections::JsonSections;
+use crate::{AlarmCause, EventKind, Override, OverrideKind, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State, Target};
 use hafen_model::{ConfirmedBy, Digest, Incarnation, ResourceId, Revision, Spec, TargetRole};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// How many rolled-back commits are remembered, so that their manifests can be refused. The oldest is forgotten first.
-const MAX_HELD_REVISIONS: usize = 16;
+const MAX_ROLLED_BACK_REVISIONS: usize = 16;
 
 /// The trial of the target, and the commits that were rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Rollout {
     pub trial: Trial,
     /// The commits that were rolled back, oldest first. Their manifests are refused until an operator releases them.
-    pub held: Vec<HeldRevision>,
+    pub held: Vec<RolledBackRevision>,
     /// The commit to which `main` in git points, if it is not the target.
     #[serde(rename = "tip")]
     pub git_tip: Option<Revision>,
@@ -88,7 +88,7 @@ struct OverdueTrial {
 
 /// A commit that was rolled back. Its manifests are refused until an operator releases them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeldRevision {
+pub struct RolledBackRevision {
     pub revision: Revision,
     /// The [`semantic_digest`] of its manifests. Another commit with the same digest is refused too, because an empty
     /// commit on top of a bad one repairs nothing.
@@ -127,7 +127,7 @@ impl Rollout {
     }
 
     /// The rolled-back commit whose manifests are equivalent to this spec, if there is one.
-    pub fn matching_held_revision(&self, spec: &Spec) -> Option<&HeldRevision> {
+    pub fn matching_rolled_back_revision(&self, spec: &Spec) -> Option<&RolledBackRevision> {
         if self.held.is_empty() {
             return None;
         }
@@ -136,8 +136,8 @@ impl Rollout {
     }
 
     /// Remembers a rolled-back commit. Replaces earlier records of the same commit or of equivalent manifests.
-    fn hold(&mut self, held: HeldRevision) {
-        if self.held.len() >= MAX_HELD_REVISIONS {
+    fn hold(&mut self, held: RolledBackRevision) {
+        if self.held.len() >= MAX_ROLLED_BACK_REVISIONS {
             self.held.remove(0);
         }
         self.held.retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
@@ -145,7 +145,7 @@ impl Rollout {
     }
 
     /// Whether the current target may serve as the destination of a later rollback.
-    fn is_good(&self) -> bool {
+    fn is_valid_rollback_destination(&self) -> bool {
         if self.untried.is_some() {
             return false;
         }
@@ -161,7 +161,7 @@ impl Rollout {
 pub fn semantic_digest(spec: &Spec) -> Digest {
     let without_origins = Spec { origins: BTreeMap::new(), ..spec.clone() };
     let mut bytes = postcard::to_stdvec(&without_origins).expect("plain data always serialises");
-    let sections = Sections::from_spec(spec);
+    let sections = JsonSections::from_spec(spec);
     if !sections.is_empty() {
         bytes = postcard::to_extend(&sections, bytes).expect("plain data always serialises");
     }
@@ -184,7 +184,7 @@ impl State {
                 unhealthy_names.insert(name.clone());
             }
         }
-        for files in self.unsettled_files() {
+        for files in self.out_of_date_file_sets() {
             if files.is_behind() && !files.is_under_way() {
                 unhealthy_names.insert(files.file_set.name().into());
             }
@@ -194,7 +194,7 @@ impl State {
 
     /// Removes the current target before a new one is set, and stores it as `last_good` if it was good. Returns the
     /// resources that are unhealthy at this moment, with the digests of their definitions.
-    pub(crate) fn retire_target(&mut self) -> BTreeMap<ResourceId, Digest> {
+    pub(crate) fn take_previous_target(&mut self) -> BTreeMap<ResourceId, Digest> {
         let mut unhealthy_definitions = BTreeMap::new();
         for name in self.unhealthy_resources() {
             if let Some(digest) = self.current_definitions.get(&name) {
@@ -202,7 +202,7 @@ impl State {
             }
         }
         if let Some(target) = self.target.take()
-            && self.rollout.is_good()
+            && self.rollout.is_valid_rollback_destination()
         {
             self.last_good = Some(target);
             self.rollout.taken_over.clear();
@@ -225,11 +225,11 @@ impl State {
                 excused_resources.insert(name);
             }
         }
-        let is_strict = self.feature_level >= STRICT_LEVEL;
+        let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
         self.rollout.untried = if is_strict && !is_rollback { Some(excused_resources.clone()) } else { None };
         // Older hafen versions cannot store a trial, so a trial begins only once all nodes are upgraded.
         if let Some(confirmation) = spec.cluster.confirmation
-            && self.feature_level >= RELOAD_LEVEL
+            && self.feature_level >= RELOAD_FEATURE_LEVEL
         {
             self.rollout.trial = Trial::On {
                 until_ms: self.proposal_time_ms(ctx).saturating_add(confirmation.deadline.as_millis() as u64),
@@ -257,7 +257,7 @@ impl State {
 
     /// Restarts the timer of the trial when a maintenance or stop override ends. That override may have kept the target
     /// from taking effect.
-    pub(crate) fn extend_trial_after(&mut self, ended_override: &Override) {
+    pub(crate) fn extend_trial_after_override(&mut self, ended_override: &Override) {
         let may_have_delayed_target = matches!(ended_override.kind, OverrideKind::Maintenance | OverrideKind::Stop);
         if may_have_delayed_target && self.rollout.untried.is_some() && self.rollout.until_ms().is_some() {
             self.rollout.deadline_pending = true;
@@ -265,9 +265,9 @@ impl State {
     }
 
     /// Records a resource that a probe found running and healthy. A rollback must not stop what ran before the commit.
-    pub(crate) fn record_found_resource(&mut self, resource: &ResourceId) {
+    pub(crate) fn record_resource_found_running(&mut self, resource: &ResourceId) {
         let is_new = self.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(resource));
-        if self.feature_level >= STRICT_LEVEL && is_new {
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && is_new {
             self.rollout.taken_over.insert(resource.clone());
         }
     }
@@ -277,14 +277,18 @@ impl State {
         self.specs.get(&self.last_good.as_ref()?.spec)
     }
 
-    pub(crate) fn apply_target_ran(&mut self, leader: &Incarnation, revision: &Revision) -> Result<(), Refusal> {
+    pub(crate) fn apply_target_took_effect(
+        &mut self,
+        leader: &Incarnation,
+        revision: &Revision,
+    ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        self.check_target(revision)?;
+        self.check_revision_is_target(revision)?;
         self.rollout.untried.take().ok_or(Refusal::NothingToDo)?;
         Ok(())
     }
 
-    pub(crate) fn apply_confirm(
+    pub(crate) fn apply_confirm_target(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: Option<&Incarnation>,
@@ -294,7 +298,7 @@ impl State {
         if let Some(leader) = leader {
             self.check_leader(leader)?;
         }
-        self.check_target(revision)?;
+        self.check_revision_is_target(revision)?;
         match self.rollout.trial {
             Trial::On { .. } | Trial::Failed { .. } => {}
             Trial::Off | Trial::Passed { .. } => return Err(Refusal::NothingToDo),
@@ -305,14 +309,14 @@ impl State {
     }
 
     /// Ends a trial whose deadline has passed: the cluster rolls back if it can, and raises an alarm otherwise.
-    pub(crate) fn apply_overdue(
+    pub(crate) fn apply_trial_overdue(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         revision: &Revision,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let OverdueTrial { excused, is_rollback } = self.check_overdue(leader, revision)?;
+        let OverdueTrial { excused, is_rollback } = self.check_trial_overdue(leader, revision)?;
         if is_rollback {
             let text = format!("the cluster returned to {}, which is not healthy either: {reason}", revision.short());
             self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
@@ -325,7 +329,7 @@ impl State {
             self.rollout.trial = Trial::Failed { reason: reason.to_owned(), excused };
             return Ok(());
         };
-        if self.feature_level >= STRICT_LEVEL {
+        if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
             self.check_acceptable_as_target(last_good)?;
         }
         self.roll_back(ctx, reason, "hafen")
@@ -340,7 +344,7 @@ impl State {
         reason: &str,
         refusal: &str,
     ) -> Result<(), Refusal> {
-        let excused = self.check_overdue(leader, revision)?.excused;
+        let excused = self.check_trial_overdue(leader, revision)?.excused;
         let reason = format!("{reason}; the automatic rollback is refused: {refusal}");
         self.raise_alarm_with_cause(
             ctx,
@@ -352,9 +356,9 @@ impl State {
     }
 
     /// Refuses a command unless the target is on trial and its deadline has passed.
-    fn check_overdue(&self, leader: &Incarnation, revision: &Revision) -> Result<OverdueTrial, Refusal> {
+    fn check_trial_overdue(&self, leader: &Incarnation, revision: &Revision) -> Result<OverdueTrial, Refusal> {
         self.check_leader(leader)?;
-        self.check_target(revision)?;
+        self.check_revision_is_target(revision)?;
         let Trial::On { until_ms, excused, is_rollback, .. } = &self.rollout.trial else {
             return Err(Refusal::NothingToDo);
         };
@@ -372,7 +376,7 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        self.check_target(from)?;
+        self.check_revision_is_target(from)?;
         if let Some(last_good) = self.last_good_spec() {
             self.check_acceptable_as_target(last_good)?;
         }
@@ -381,12 +385,12 @@ impl State {
 
     /// Rolls back to the last good target. The manifests of the current target are refused from then on.
     fn roll_back(&mut self, ctx: &mut ApplyContext<'_>, reason: &str, actor: &str) -> Result<(), Refusal> {
-        let bad_revision = self.target.as_ref().ok_or_else(no_good_target)?.revision.clone();
-        let last_good = self.last_good.clone().ok_or_else(no_good_target)?;
-        let spec = self.last_good_spec().cloned().ok_or_else(no_good_target)?;
-        let semantic_digest = semantic_digest(self.spec().ok_or_else(no_good_target)?);
+        let bad_revision = self.target.as_ref().ok_or_else(no_rollback_target_refusal)?.revision.clone();
+        let last_good = self.last_good.clone().ok_or_else(no_rollback_target_refusal)?;
+        let spec = self.last_good_spec().cloned().ok_or_else(no_rollback_target_refusal)?;
+        let semantic_digest = semantic_digest(self.spec().ok_or_else(no_rollback_target_refusal)?);
         let git_tip = self.git_tip().cloned();
-        self.rollout.hold(HeldRevision {
+        self.rollout.hold(RolledBackRevision {
             revision: bad_revision.clone(),
             semantic_digest,
             at_ms: ctx.at_ms,
@@ -403,7 +407,7 @@ impl State {
         self.switch_target(ctx, accepted_target, spec);
         // No further rollback is possible: the replaced target was bad, and the state has no older one.
         self.last_good = None;
-        self.prune_unreferenced();
+        self.prune_unreferenced_records();
         self.rollout.git_tip = git_tip;
         ctx.emit_event(EventKind::Target, None, None, text);
         self.update_commit_statuses(ctx, Some(&bad_revision));
@@ -411,7 +415,7 @@ impl State {
     }
 
     /// Allows the manifests of a rolled-back commit to be pushed again.
-    pub(crate) fn apply_release_hold(
+    pub(crate) fn apply_allow_rolled_back_commit(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         revision: &Revision,
@@ -427,7 +431,7 @@ impl State {
     }
 
     /// Refuses a command that is about another revision than the target.
-    fn check_target(&self, revision: &Revision) -> Result<(), Refusal> {
+    fn check_revision_is_target(&self, revision: &Revision) -> Result<(), Refusal> {
         match &self.target {
             Some(Target { revision: current, .. }) if current == revision => Ok(()),
             other => Err(Refusal::TargetMoved { current: other.as_ref().map(|target| target.revision.clone()) }),
@@ -435,6 +439,6 @@ impl State {
     }
 }
 
-fn no_good_target() -> Refusal {
+fn no_rollback_target_refusal() -> Refusal {
     Refusal::not_allowed("there is no earlier target that was good")
 }

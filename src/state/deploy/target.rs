@@ -1,12 +1,15 @@
 //! The target: the commit that the cluster follows, and what a change of it means for the rest of the state.
 
-pub use super::upload::{CHUNK_BYTES, spec_to_chunks};
+pub use super::upload::{SPEC_CHUNK_BYTES, spec_to_chunks};
 
 use crate::apply::ApplyContext;
-use crate::claims::limits::is_same_kind;
+use crate::claims::limits::has_same_clone_mode;
 use crate::overrides::reason_suffix;
 use crate::query::definition_of;
-use crate::{ClaimKey, EventKind, OverrideKind, Phase, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State, Target};
+use crate::{
+    ClaimKey, EventKind, OverrideKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL,
+    State, Target,
+};
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
@@ -40,11 +43,11 @@ impl State {
         if current != parent {
             return Err(Refusal::TargetMoved { current: current.cloned() });
         }
-        if let Some(reason) = self.suspension_reason() {
+        if let Some(reason) = self.deploy_suspension_reason() {
             return Err(Refusal::NotAllowed { reason });
         }
         let spec = self.uploaded_spec(digest)?;
-        if let Some(held) = self.rollout.matching_held_revision(&spec) {
+        if let Some(held) = self.rollout.matching_rolled_back_revision(&spec) {
             return Err(Refusal::Held { revision: held.revision.clone(), reason: held.reason.clone() });
         }
         self.check_acceptable_as_target(&spec)?;
@@ -52,14 +55,14 @@ impl State {
         let previous_revision = self.target.as_ref().map(|target| target.revision.clone());
         let accepted = AcceptedTarget { revision: revision.clone(), digest, by: actor.to_owned(), is_rollback: false };
         self.switch_target(ctx, accepted, spec);
-        ctx.emit_event(EventKind::Target, None, None, compat::new_target_event(revision, actor));
+        ctx.emit_event(EventKind::Target, None, None, compat::new_target_event_text(revision, actor));
         self.update_commit_statuses(ctx, previous_revision.as_ref());
         Ok(())
     }
 
     /// Refuses a spec that would harm a guest, or would lose a record of a renamed resource.
     pub fn check_acceptable_as_target(&self, next_spec: &Spec) -> Result<(), Refusal> {
-        if let Some(error) = self.guest_change_refusal(next_spec) {
+        if let Some(error) = self.guest_change_error(next_spec) {
             return Err(Refusal::not_allowed(error));
         }
         self.detect_renames(next_spec).map_err(Refusal::not_allowed)?;
@@ -67,7 +70,7 @@ impl State {
     }
 
     /// Why no new target is accepted. None: changes are not suspended.
-    pub fn suspension_reason(&self) -> Option<String> {
+    pub fn deploy_suspension_reason(&self) -> Option<String> {
         let suspension = self.overrides.values().find(|override_| matches!(override_.kind, OverrideKind::Suspend))?;
         let reason_suffix = reason_suffix(&suspension.reason);
         Some(format!("{} has suspended changes{reason_suffix}; `hafen resume` ends that", suspension.by))
@@ -78,23 +81,23 @@ impl State {
         let AcceptedTarget { revision, digest, by, is_rollback } = accepted;
         self.reprobe_newly_managed(&spec);
         self.apply_renames(&spec);
-        self.record_file_users(&spec);
-        self.abandon_unmanaged_claims(ctx, &spec);
-        let unhealthy_definitions = self.retire_target();
+        self.record_owners_of_removed_files(&spec);
+        self.drop_removed_unmanaged_claims(ctx, &spec);
+        let unhealthy_definitions = self.take_previous_target();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
-        self.adopt_spec(&spec);
+        self.update_definitions_from_spec(&spec);
         self.reconcile_disks(ctx, &spec);
-        self.refuse_earlier_claims(ctx.index);
+        self.invalidate_pending_claim_requests(ctx.index);
         self.begin_trial(ctx, &spec, unhealthy_definitions, is_rollback);
         self.specs.insert(digest, spec);
-        self.prune_unreferenced();
+        self.prune_unreferenced_records();
     }
 
     /// Invalidates the claim requests that nodes proposed under the previous target, because the new target may have
     /// other ordering constraints. A request is granted only if it repeats the log index stored in its assignment. So
     /// this function changes the index of every assignment that has no claim yet.
-    fn refuse_earlier_claims(&mut self, index: LogIndex) {
-        if self.feature_level < STRICT_LEVEL {
+    fn invalidate_pending_claim_requests(&mut self, index: LogIndex) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         for (instance, assignment) in &mut self.assignment {
@@ -106,15 +109,15 @@ impl State {
 
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such
     /// a resource returns to git, every node must probe it before it can start anywhere.
-    fn abandon_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_if_feature_level(SECTIONS_LEVEL).cloned() else { return };
-        let is_strict = self.feature_level >= STRICT_LEVEL;
-        for key in self.abandoned_claims(next_spec) {
+    fn drop_removed_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
+        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL).cloned() else { return };
+        let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
+        for key in self.removed_unmanaged_claims(next_spec) {
             self.claims.remove(&key);
             // The resource keeps running unmanaged, and people may promote any of its replicas. So forget which replica
             // has the newest data.
             if is_strict && let Some(primary) = self.primaries.get_mut(&key.instance.resource) {
-                primary.distrust();
+                primary.forget_current_replicas();
             }
             let mut used_file_sets = BTreeSet::new();
             for id in self.file_reports.keys() {
@@ -133,8 +136,8 @@ impl State {
     }
 
     /// The running claims on unmanaged resources that the next spec does not have.
-    fn abandoned_claims(&self, next_spec: &Spec) -> Vec<ClaimKey> {
-        let Some(current_spec) = self.spec_if_feature_level(SECTIONS_LEVEL) else {
+    fn removed_unmanaged_claims(&self, next_spec: &Spec) -> Vec<ClaimKey> {
+        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else {
             return Vec::new();
         };
         let mut abandoned_keys = Vec::new();
@@ -149,14 +152,14 @@ impl State {
     }
 
     /// Updates the resource definitions and the `Node` manifests in the state from the spec of a new target.
-    fn adopt_spec(&mut self, spec: &Spec) {
+    fn update_definitions_from_spec(&mut self, spec: &Spec) {
         let previous_digests = std::mem::take(&mut self.current_definitions);
         self.store_target_definitions(spec);
-        self.reset_changed_resources(&previous_digests);
-        self.apply_live_settings();
-        self.reconcile_primaries(spec);
+        self.clear_failures_of_changed_resources(&previous_digests);
+        self.apply_settings_without_restart();
+        self.reconcile_primary_records(spec);
         for (name, node) in &mut self.nodes {
-            node.adopt_document(spec, name);
+            node.update_node_manifest(spec, name);
         }
     }
 
@@ -171,8 +174,8 @@ impl State {
     }
 
     /// Forgets the failures of resources whose definition changes: they say nothing about the new definition.
-    fn reset_changed_resources(&mut self, previous_digests: &BTreeMap<ResourceId, Digest>) {
-        if self.feature_level < SECTIONS_LEVEL || planted(Planted::FailuresOutliveChange) {
+    fn clear_failures_of_changed_resources(&mut self, previous_digests: &BTreeMap<ResourceId, Digest>) {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::FailuresOutliveChange) {
             return;
         }
         let mut changed_resources = BTreeSet::new();
@@ -191,15 +194,16 @@ impl State {
     /// the state, to predict the effect of a commit.
     pub fn preview_target_change(&mut self, next_spec: &Spec) {
         self.apply_renames(next_spec);
-        for key in self.abandoned_claims(next_spec) {
+        for key in self.removed_unmanaged_claims(next_spec) {
             self.claims.remove(&key);
         }
-        let Some(current_spec) = self.spec_if_feature_level(SECTIONS_LEVEL) else { return };
+        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else { return };
         let mut changed_resources = BTreeSet::new();
         for name in self.failed_resources() {
             if let Some(old_resource) = current_spec.resources.get(name)
                 && let Some(new_resource) = next_spec.resources.get(name)
-                && (!old_resource.has_same_run_settings(new_resource) || !current_spec.has_same_extras(next_spec, name))
+                && (!old_resource.has_same_run_settings(new_resource)
+                    || !current_spec.has_same_extension_settings(next_spec, name))
             {
                 changed_resources.insert(name.clone());
             }
@@ -221,8 +225,8 @@ impl State {
 
     /// Lets settings that do not concern the agent, such as time-outs and `onFail`, take effect on running instances.
     /// Changed parameters wait for a restart or a reload.
-    fn apply_live_settings(&mut self) {
-        if self.feature_level < SECTIONS_LEVEL {
+    fn apply_settings_without_restart(&mut self) {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         for (key, claim) in &mut self.claims {
@@ -236,7 +240,7 @@ impl State {
                 continue;
             }
             if old_definition.resource.has_same_agent_and_params(&new_definition.resource)
-                && is_same_kind(old_definition, new_definition)
+                && has_same_clone_mode(old_definition, new_definition)
                 && is_globally_unique(old_definition) == is_globally_unique(new_definition)
             {
                 claim.definition = *current_digest;
@@ -245,7 +249,7 @@ impl State {
     }
 
     /// Drops definitions, specs, probes and history that nothing refers to any more.
-    pub(crate) fn prune_unreferenced(&mut self) {
+    pub(crate) fn prune_unreferenced_records(&mut self) {
         let needed_specs: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
         self.specs.retain(|digest, _| needed_specs.contains(digest));
         let claim_digests = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());

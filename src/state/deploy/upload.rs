@@ -2,8 +2,8 @@
 //! limit.
 
 use crate::apply::ApplyContext;
-use crate::storage::sections::Sections;
-use crate::{RELOAD_LEVEL, Refusal, State};
+use crate::storage::sections::JsonSections;
+use crate::{RELOAD_FEATURE_LEVEL, Refusal, State};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
@@ -26,10 +26,10 @@ pub struct SpecUpload {
 }
 
 /// The maximum size of one chunk of a compressed spec. It keeps entries small.
-pub const CHUNK_BYTES: usize = 64 * 1024;
+pub const SPEC_CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum number of chunks of one spec. It allows 16 MiB of compressed data, a hundred times the manifests of a
 /// large cluster.
-const MAX_CHUNKS: u32 = 256;
+const MAX_SPEC_CHUNKS: u32 = 256;
 /// The maximum number of unfinished uploads. A further upload replaces the one that has been idle for longest.
 const MAX_UPLOADS: usize = 4;
 /// The maximum size of a decompressed spec. Protects against decompression bombs.
@@ -38,7 +38,7 @@ const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
     let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
     // Agent metadata and newer fields are appended after the encoded spec, where older hafen versions ignore them.
-    let sections = Sections::from_spec(spec);
+    let sections = JsonSections::from_spec(spec);
     if !spec.agents.is_empty() || !sections.is_empty() {
         uncompressed = postcard::to_extend(&spec.agents, uncompressed).expect("plain data always serialises");
     }
@@ -48,7 +48,7 @@ pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(&uncompressed).expect("writing to memory cannot fail");
     let compressed = encoder.finish().expect("writing to memory cannot fail");
-    (Digest::of(&uncompressed), compressed.chunks(CHUNK_BYTES).map(<[u8]>::to_vec).collect())
+    (Digest::of(&uncompressed), compressed.chunks(SPEC_CHUNK_BYTES).map(<[u8]>::to_vec).collect())
 }
 
 /// Reads the spec of a complete upload.
@@ -66,7 +66,7 @@ fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal
     let (agents, rest) = postcard::take_from_bytes(rest).map_err(bad_spec)?;
     spec.agents = agents;
     if !rest.is_empty() {
-        let sections: Sections = postcard::from_bytes(rest).map_err(bad_spec)?;
+        let sections: JsonSections = postcard::from_bytes(rest).map_err(bad_spec)?;
         sections.restore_into_spec(&mut spec).map_err(bad_spec)?;
     }
     Ok(spec)
@@ -85,7 +85,7 @@ impl State {
         total: u32,
         bytes: &[u8],
     ) -> Result<(), Refusal> {
-        if total == 0 || total > MAX_CHUNKS || chunk_number >= total || bytes.len() > CHUNK_BYTES {
+        if total == 0 || total > MAX_SPEC_CHUNKS || chunk_number >= total || bytes.len() > SPEC_CHUNK_BYTES {
             return Err(Refusal::TooLarge { subject: format!("chunk {chunk_number} of {total} of a spec") });
         }
         if self.specs.contains_key(&digest) {
@@ -120,7 +120,7 @@ impl State {
         };
         let mut spec = spec_from_chunks(digest, upload)?;
         // Nodes with older versions ignore the agents' metadata. Nothing may depend on it before all nodes can read it.
-        if self.feature_level < RELOAD_LEVEL {
+        if self.feature_level < RELOAD_FEATURE_LEVEL {
             spec.agents.clear();
         }
         Ok(Arc::new(spec))

@@ -1,7 +1,7 @@
 //! Tokens, and the admission of machines under the name of a node.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, Membership, Refusal, SECTIONS_LEVEL, State};
+use crate::{EventKind, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub enum StoredTokenRole {
 const MAX_TOKENS: usize = 1_000;
 
 impl State {
-    pub(crate) fn apply_put_token(&mut self, id: u64, token: &StoredToken) -> Result<(), Refusal> {
+    pub(crate) fn apply_store_token(&mut self, id: u64, token: &StoredToken) -> Result<(), Refusal> {
         let now_ms = self.now_ms;
         if self.tokens.values().filter(|stored_token| stored_token.expires_ms > now_ms).count() >= MAX_TOKENS {
             return Err(Refusal::TooLarge { subject: "the number of valid tokens".into() });
@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Uses a join token for a node. Each token admits one node.
-    pub(crate) fn apply_admit(
+    pub(crate) fn apply_admit_node(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         id: u64,
@@ -64,7 +64,9 @@ impl State {
             Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted) => return Ok(()),
             // An earlier join of the same machine did not finish.
             Some(used_by)
-                if used_by == name && !self.admitted.contains_key(name) && self.feature_level >= SECTIONS_LEVEL => {}
+                if used_by == name
+                    && !self.admitted.contains_key(name)
+                    && self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL => {}
             Some(_) => return Err(Refusal::NotAllowed { reason: "the token was used before".into() }),
             None => {}
         }
@@ -93,7 +95,7 @@ impl State {
     /// Withdraws the admission of a node, so that another machine can take its name. The list of the node's ended boots
     /// stays, so that none of them can join again. The new machine has an empty disk, so the old one must be removed
     /// from the Raft voters before it joins.
-    pub(crate) fn apply_vacate(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
+    pub(crate) fn apply_free_node_name(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
         if !self.is_node_name_vacant(name) {
             return Err(Refusal::NotAllowed { reason: format!("nothing proves that the machine of {name} is off") });
         }

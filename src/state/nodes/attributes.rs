@@ -1,6 +1,6 @@
 //! Values that agents use: node and cluster attributes, and the numeric ids of nodes.
 
-use crate::{Refusal, SECTIONS_LEVEL, State};
+use crate::{Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ impl State {
             return set_attribute(&mut node_state.permanent_attributes, node.as_str(), name, value);
         };
         // Refuse an attribute for a boot that was fenced. Otherwise the node's next boot would inherit it.
-        let is_fenced = self.feature_level >= SECTIONS_LEVEL && node_state.fenced_boots.contains(boot);
+        let is_fenced = self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && node_state.fenced_boots.contains(boot);
         if *boot != node_state.incarnation.boot || is_fenced {
             return Err(Refusal::StaleIncarnation { node: node.clone() });
         }
@@ -38,14 +38,14 @@ impl State {
         name: &str,
         value: Option<&str>,
     ) -> Result<(), Refusal> {
-        self.check_cluster_attributes()?;
-        self.check_boot(node, boot)?;
+        self.check_cluster_attributes_supported()?;
+        self.check_boot_is_live(node, boot)?;
         set_attribute(&mut self.cluster_attributes, "the cluster", name, value)
     }
 
     /// Fails unless every node of the cluster supports cluster-wide attributes.
-    pub fn check_cluster_attributes(&self) -> Result<(), Refusal> {
-        if self.feature_level < SECTIONS_LEVEL {
+    pub fn check_cluster_attributes_supported(&self) -> Result<(), Refusal> {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return Err(Refusal::not_allowed(
                 "attributes of the whole cluster need this version of hafen on every node",
             ));
@@ -66,7 +66,7 @@ impl State {
     /// node's id is its position in the sorted list of names, as in release 0.1. The id of a removed node is never
     /// given to another name.
     pub(crate) fn store_node_numbers(&mut self, changed_node: &NodeId) {
-        if self.feature_level < SECTIONS_LEVEL {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         for name in self.nodes.keys().chain([changed_node]) {

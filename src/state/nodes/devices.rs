@@ -3,8 +3,8 @@
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{
-    DeviceVerdict, EventKind, FenceAttempt, FenceOutcome, FencingLevelTrust, FencingLevelTrustKey, Membership, Refusal,
-    SECTIONS_LEVEL, State, UnusableDevice,
+    EventKind, FenceAttempt, FenceDeviceCheckVerdict, FenceOutcome, FencingLevelVerification,
+    FencingLevelVerificationKey, Membership, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State, UnusableDevice,
 };
 use hafen_model::{BootId, DeviceId, Digest, Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ impl State {
         device: &DeviceId,
         error: Option<&str>,
     ) -> Result<(), Refusal> {
-        let was_unusable = self.check_incarnation(node_name, incarnation)?.bad_devices.contains_key(device);
+        let was_unusable = self.check_current_daemon_run(node_name, incarnation)?.bad_devices.contains_key(device);
         if error.is_some() == was_unusable {
             return Err(Refusal::NothingToDo);
         }
@@ -44,33 +44,33 @@ impl State {
 
     /// Records the verdict of a node's check of a fencing device. Unlike [`State::apply_device_checked`], it can also
     /// record that the device wrongly reports "off", or that it reports correctly again.
-    pub(crate) fn apply_judge_device(
+    pub(crate) fn apply_device_check_verdict(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         node_name: &NodeId,
         incarnation: &Incarnation,
         device: &DeviceId,
-        verdict: &DeviceVerdict,
+        verdict: &FenceDeviceCheckVerdict,
     ) -> Result<(), Refusal> {
-        self.check_incarnation(node_name, incarnation)?;
+        self.check_current_daemon_run(node_name, incarnation)?;
         let is_distrusted = self.distrusted_devices.get(node_name).is_some_and(|devices| devices.contains_key(device));
         let text = match verdict {
-            DeviceVerdict::Usable => {
-                if !is_distrusted && self.absent_distrusting_nodes(device).next().is_none() {
+            FenceDeviceCheckVerdict::Usable => {
+                if !is_distrusted && self.absent_false_off_reporters(device).next().is_none() {
                     return self.apply_device_checked(ctx, node_name, incarnation, device, None);
                 }
-                self.end_distrust(node_name, device);
+                self.clear_false_off_mark(node_name, device);
                 format!("fencing device {device} is trusted by {node_name} again")
             }
             // The device is already recorded as having wrongly reported "off". That record stays, even if the device
             // now stops answering.
-            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) if is_distrusted => {
+            FenceDeviceCheckVerdict::Unusable(_) | FenceDeviceCheckVerdict::Distrusted(_) if is_distrusted => {
                 return Err(Refusal::NothingToDo);
             }
-            DeviceVerdict::Unusable(reason) => {
+            FenceDeviceCheckVerdict::Unusable(reason) => {
                 return self.apply_device_checked(ctx, node_name, incarnation, device, Some(reason));
             }
-            DeviceVerdict::Distrusted(reason) => {
+            FenceDeviceCheckVerdict::Distrusted(reason) => {
                 let reason = self.mark_device_unusable(ctx, node_name, device, reason)?;
                 self.distrusted_devices.entry(node_name.clone()).or_default().insert(device.clone(), reason.clone());
                 format!("fencing device {device} is not trusted by {node_name}: {reason}")
@@ -99,8 +99,8 @@ impl State {
 
     /// Removes the record of node `name` that a fencing device wrongly reported "off". Also removes such records of
     /// nodes that are fenced or have left, because those nodes cannot check the device again themselves.
-    fn end_distrust(&mut self, name: &NodeId, device: &DeviceId) {
-        let absent_nodes: Vec<NodeId> = self.absent_distrusting_nodes(device).cloned().collect();
+    fn clear_false_off_mark(&mut self, name: &NodeId, device: &DeviceId) {
+        let absent_nodes: Vec<NodeId> = self.absent_false_off_reporters(device).cloned().collect();
         for node in absent_nodes.iter().chain([name]) {
             if let Some(devices) = self.distrusted_devices.get_mut(node) {
                 devices.remove(device);
@@ -118,14 +118,14 @@ impl State {
 
     /// Records that these fencing devices wrongly reported "off", so that their readings no longer count as evidence.
     /// The record is stored under the leader's node. It is removed when a device reports "on" in a check by that node.
-    pub(crate) fn distrust_devices(
+    pub(crate) fn mark_devices_false_off(
         &mut self,
         ctx: &ApplyContext<'_>,
         leader: &Incarnation,
         devices: &[DeviceId],
         reason: &str,
     ) {
-        if self.feature_level < SECTIONS_LEVEL || devices.is_empty() {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || devices.is_empty() {
             return;
         }
         let Some((name, node)) = self.nodes.iter_mut().find(|(_, node)| node.incarnation == *leader) else { return };
@@ -138,15 +138,15 @@ impl State {
 
     /// The nodes that saw this fencing device wrongly report "off", and that have since been fenced, left or been
     /// removed. These nodes cannot check the device again to clear their report.
-    pub fn absent_distrusting_nodes(&self, device: &DeviceId) -> impl Iterator<Item = &NodeId> {
+    pub fn absent_false_off_reporters(&self, device: &DeviceId) -> impl Iterator<Item = &NodeId> {
         self.distrusted_devices
             .iter()
-            .filter(move |(name, devices)| devices.contains_key(device) && self.is_absent(name))
+            .filter(move |(name, devices)| devices.contains_key(device) && self.is_fenced_or_left(name))
             .map(|(name, _)| name)
     }
 
     /// Whether a node is fenced, has left or was dropped.
-    fn is_absent(&self, node_name: &NodeId) -> bool {
+    fn is_fenced_or_left(&self, node_name: &NodeId) -> bool {
         self.nodes.get(node_name).is_none_or(|node| matches!(node.membership, Membership::Fenced | Membership::Left))
     }
 
@@ -162,20 +162,20 @@ impl State {
     /// The fencing devices whose "off" proves nothing, each with the reason. There are three possible reasons. The
     /// device's settings are unsafe, or it reported "off" for an online node, or a node that it had fenced sent
     /// heartbeats again without a reboot.
-    pub fn untrusted_devices(&self) -> BTreeMap<DeviceId, String> {
+    pub fn unreliable_fence_devices(&self) -> BTreeMap<DeviceId, String> {
         // Nodes with older versions trust all devices, and all nodes must compute the same state.
-        if self.feature_level < SECTIONS_LEVEL {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return BTreeMap::new();
         }
-        let mut reasons_by_device = self.spec().map(|spec| spec.unproven_devices()).unwrap_or_default();
+        let mut reasons_by_device = self.spec().map(|spec| spec.devices_with_unreliable_off()).unwrap_or_default();
         for (node, devices) in &self.distrusted_devices {
             for (device, reason) in devices {
                 reasons_by_device.insert(device.clone(), format!("{reason} (seen by {node})"));
             }
         }
-        for attempt in self.attempts.values().filter(|attempt| self.was_contradicted(attempt)) {
+        for attempt in self.attempts.values().filter(|attempt| self.was_off_result_disproved(attempt)) {
             for device in &attempt.devices {
-                reasons_by_device.insert(device.clone(), false_off_reason(&attempt.node, &attempt.boot));
+                reasons_by_device.insert(device.clone(), false_power_off_message(&attempt.node, &attempt.boot));
             }
         }
         reasons_by_device
@@ -183,7 +183,7 @@ impl State {
 
     /// Whether this fencing attempt reported "off" for the node's current boot, but that boot sent heartbeats
     /// afterwards.
-    pub(super) fn was_contradicted(&self, attempt: &FenceAttempt) -> bool {
+    pub(super) fn was_off_result_disproved(&self, attempt: &FenceAttempt) -> bool {
         let node = self.nodes.get(&attempt.node);
         let is_alive = node.is_some_and(|node| {
             node.incarnation.boot == attempt.boot && node.contradicted_boots.contains(&attempt.boot)
@@ -193,17 +193,21 @@ impl State {
 
     /// Whether the fencing level of this attempt may provide evidence. With `fencing.requireTested`, the level must
     /// have been tested, or an operator must have vouched for it.
-    pub(super) fn is_fencing_level_trusted(&self, attempt: &FenceAttempt) -> bool {
+    pub(super) fn is_fencing_level_verified(&self, attempt: &FenceAttempt) -> bool {
         if !self.spec().is_some_and(|spec| spec.cluster.fencing.require_tested) {
             return true;
         }
         let Some(node) = self.nodes.get(&attempt.node) else { return false };
         Self::fencing_level_digest(node, attempt.level).is_some_and(|digest| {
-            self.trust.contains_key(&FencingLevelTrustKey { node: attempt.node.clone(), level: attempt.level, digest })
+            self.trust.contains_key(&FencingLevelVerificationKey {
+                node: attempt.node.clone(),
+                level: attempt.level,
+                digest,
+            })
         })
     }
 
-    pub(crate) fn apply_trust(
+    pub(crate) fn apply_vouch_for_fencing_level(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         node_name: &NodeId,
@@ -222,8 +226,8 @@ impl State {
         self.trust.retain(|key, _| !(&key.node == node_name && key.level == level));
         let reason = truncate(reason, MAX_REASON_CHARS);
         let text = format!("{actor} vouches for level {} of the fencing of {node_name}: {reason}", level + 1);
-        let trust = FencingLevelTrust { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
-        self.trust.insert(FencingLevelTrustKey { node: node_name.clone(), level, digest }, trust);
+        let trust = FencingLevelVerification { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
+        self.trust.insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
         ctx.emit_event(EventKind::FenceCheck, Some(node_name), None, text);
         Ok(())
     }
@@ -231,25 +235,33 @@ impl State {
     /// Records that the fencing levels which reported "off" for `previous_boot` work, now that the node has really
     /// rebooted. Does nothing if that boot sent heartbeats after it was reported off. In that case it is unknown
     /// whether any fencing level worked.
-    pub(super) fn trust_proven_levels(&mut self, ctx: &ApplyContext<'_>, node_name: &NodeId, previous_boot: &BootId) {
+    pub(super) fn mark_fencing_levels_verified(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        node_name: &NodeId,
+        previous_boot: &BootId,
+    ) {
         if self.nodes.get(node_name).is_some_and(|node| node.contradicted_boots.contains(previous_boot)) {
             return;
         }
         let proven_levels: Vec<u32> =
-            self.attempts_that_read_off(node_name, previous_boot).map(|attempt| attempt.level).collect();
+            self.attempts_that_reported_off(node_name, previous_boot).map(|attempt| attempt.level).collect();
         for level in proven_levels {
             let Some(digest) = self.nodes.get(node_name).and_then(|node| Self::fencing_level_digest(node, level))
             else {
                 continue;
             };
-            let trust =
-                FencingLevelTrust { by: "a fencing that worked".into(), reason: String::new(), at_ms: ctx.at_ms };
-            self.trust.insert(FencingLevelTrustKey { node: node_name.clone(), level, digest }, trust);
+            let trust = FencingLevelVerification {
+                by: "a fencing that worked".into(),
+                reason: String::new(),
+                at_ms: ctx.at_ms,
+            };
+            self.trust.insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
         }
     }
 
     /// The attempts that read "off" for this boot, oldest first.
-    pub(super) fn attempts_that_read_off(
+    pub(super) fn attempts_that_reported_off(
         &self,
         node_name: &NodeId,
         boot: &BootId,
@@ -262,6 +274,6 @@ impl State {
 
 /// The message that is stored for a fencing device that reported "off" for a node which then sent heartbeats from the
 /// same boot.
-pub(super) fn false_off_reason(node: &NodeId, boot: &BootId) -> String {
+pub(super) fn false_power_off_message(node: &NodeId, boot: &BootId) -> String {
     format!("it read off, but boot {boot} of {node} lived on")
 }

@@ -1,11 +1,14 @@
 //! Lost nodes: suspicion, and the evidence that ends the claims of a boot.
 //!
-//! Invariant: a claim is normally released by the node that holds it. Only [`State::end_boot`], and a commit that
-//! removes an unmanaged resource, end claims without that node.
+//! Invariant: a claim is normally released by the node that holds it. Only [`State::mark_boot_ended`], and a commit
+//! that removes an unmanaged resource, end claims without that node.
 
-use super::devices::false_off_reason;
+use super::devices::false_power_off_message;
 use crate::apply::ApplyContext;
-use crate::{AlarmCause, CondemnedBoot, EventKind, Membership, OverrideKind, Refusal, SECTIONS_LEVEL, State};
+use crate::{
+    AlarmCause, BootWithDiskRollback, EventKind, Membership, OverrideKind, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL,
+    State,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 
@@ -55,7 +58,7 @@ impl State {
     }
 
     /// Ends a suspicion, because the node's heartbeats resumed before an attempt to fence it began.
-    pub(crate) fn apply_clear(
+    pub(crate) fn apply_clear_suspicion(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
@@ -64,7 +67,7 @@ impl State {
         suspicion_number: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        if let Some((attempt, _)) = self.open_attempt(name)
+        if let Some((attempt, _)) = self.open_fence_attempt(name)
             && !planted(Planted::ClearedInFence)
         {
             return Err(Refusal::AttemptOpen { attempt });
@@ -100,7 +103,7 @@ impl State {
             Membership::Online | Membership::Joining | Membership::Suspect | Membership::Left => {}
             Membership::Fenced => return Err(Refusal::NothingToDo),
         }
-        self.end_boot(ctx, name, boot, &BootEndEvidence::Rebooted);
+        self.mark_boot_ended(ctx, name, boot, &BootEndEvidence::Rebooted);
         Ok(())
     }
 
@@ -128,8 +131,8 @@ impl State {
         if reason.trim().is_empty() || actor.trim().is_empty() {
             return Err(Refusal::NotAllowed { reason: "a name and a reason are needed".into() });
         }
-        self.cancel_attempts_against(name, "an operator confirmed it off meanwhile");
-        self.end_boot(ctx, name, boot, &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") });
+        self.cancel_fence_attempts_against(name, "an operator confirmed it off meanwhile");
+        self.mark_boot_ended(ctx, name, boot, &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") });
         Ok(())
     }
 
@@ -155,21 +158,26 @@ impl State {
         self.admitted.retain(|name, _| name == surviving_node);
         // Drop any request to fence the surviving node. The operator wants it to continue, and no other node is left
         // that could fence it.
-        if self.feature_level >= SECTIONS_LEVEL {
+        if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
             self.clear_fence_requests(surviving_node);
         }
         let text = format!("{actor} made {surviving_node} go on alone, in generation {generation}: {reason}");
         ctx.emit_event(EventKind::Override, Some(surviving_node), None, text.clone());
         self.raise_alarm(ctx, text);
-        self.distrust_replicas_after_recover(ctx, surviving_node);
+        self.reset_replica_sync_after_recover(ctx, surviving_node);
         for name in nodes_off {
             let Some(node) = self.nodes.get(name) else { continue };
             if self.is_node_name_vacant(name) {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            self.cancel_attempts_against(name, "an operator stated that it is off");
-            self.end_boot(ctx, name, &boot, &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") });
+            self.cancel_fence_attempts_against(name, "an operator stated that it is off");
+            self.mark_boot_ended(
+                ctx,
+                name,
+                &boot,
+                &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") },
+            );
         }
         Ok(())
     }
@@ -177,7 +185,7 @@ impl State {
     /// Handles a boot that was proven off but is alive. Claims that were granted because of the false proof cannot be
     /// taken back. The node becomes suspect, so the cluster assumes that it may run any service. The fencing level that
     /// wrongly reported "off" no longer provides evidence, and the next level must be tried.
-    pub(crate) fn apply_contradiction(
+    pub(crate) fn apply_fenced_boot_alive(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
@@ -194,11 +202,11 @@ impl State {
         let is_first_contradiction = node.contradicted_boots.insert(boot.clone());
         let mut devices = Vec::new();
         let mut contradicted_levels = Vec::new();
-        for attempt in self.attempts_that_read_off(name, boot) {
+        for attempt in self.attempts_that_reported_off(name, boot) {
             devices.extend_from_slice(&attempt.devices);
             contradicted_levels.push(attempt.level);
         }
-        self.distrust_devices(ctx, leader, &devices, &false_off_reason(name, boot));
+        self.mark_devices_false_off(ctx, leader, &devices, &false_power_off_message(name, boot));
         self.trust.retain(|key, _| !(&key.node == name && contradicted_levels.contains(&key.level)));
         let explanation = match contradicted_levels.last() {
             Some(level) => format!("level {} of its fencing lied and is not trusted any more", level + 1),
@@ -215,7 +223,7 @@ impl State {
 
     /// Marks a node for fencing because its disk lost data or was restored from a backup. A restored virtual machine
     /// may still run services from the time of the backup, so the claims in the log do not show what runs there.
-    pub(crate) fn apply_condemn(
+    pub(crate) fn apply_node_disk_rollback(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
@@ -224,8 +232,8 @@ impl State {
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        self.check_boot(name, boot)?;
-        if self.is_condemned(name, boot) {
+        self.check_boot_is_live(name, boot)?;
+        if self.has_disk_rolled_back(name, boot) {
             return Err(Refusal::NothingToDo);
         }
         let node = self.known_node_mut(name)?;
@@ -233,18 +241,18 @@ impl State {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
         self.probes.retain(|key, _| &key.node != name);
-        self.condemned.insert(name.clone(), CondemnedBoot { boot: boot.clone(), reason: reason.to_owned() });
+        self.condemned.insert(name.clone(), BootWithDiskRollback { boot: boot.clone(), reason: reason.to_owned() });
         let cause = AlarmCause::Boot { node: name.clone(), boot: boot.clone() };
         self.raise_alarm_with_cause(ctx, cause, format!("{name} must be fenced: {reason}"));
         Ok(())
     }
 
-    pub(crate) fn is_condemned(&self, name: &NodeId, boot: &BootId) -> bool {
+    pub(crate) fn has_disk_rolled_back(&self, name: &NodeId, boot: &BootId) -> bool {
         self.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot)
     }
 
     /// Ends the claims of a boot that is proven to be over. The boot can never join the cluster again.
-    pub(crate) fn end_boot(
+    pub(crate) fn mark_boot_ended(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         name: &NodeId,
@@ -256,7 +264,7 @@ impl State {
         self.history.retain(|key, _| &key.node != name);
         let current_daemon = self.check_current_boot(name, boot).ok().map(|node| node.incarnation.clone());
         if let Some(executor) = &current_daemon {
-            self.end_attempts_run_by(ctx, executor);
+            self.end_fence_attempts_run_by(ctx, executor);
         }
         if let Some(node) = self.nodes.get_mut(name) {
             node.fenced_boots.insert(boot.clone());
@@ -270,13 +278,13 @@ impl State {
                 self.forget_unusable_devices(name);
             }
         }
-        if self.is_condemned(name, boot) {
+        if self.has_disk_rolled_back(name, boot) {
             self.condemned.remove(name);
         }
         // A request to fence is meant for one boot only. This boot is over, so the request must not hit the next one.
         self.remove_node_overrides(name, OverrideKind::is_fence);
-        self.end_shutdown(name);
-        self.prune_unreferenced();
+        self.clear_shutdown_override(name);
+        self.prune_unreferenced_records();
         let text = format!("{name} boot {boot} is over: {evidence}; {ended_count} claims ended");
         ctx.emit_event(EventKind::Evidence, Some(name), None, text);
     }
@@ -289,8 +297,8 @@ impl State {
                 ended_claims.push(key.clone());
             }
         }
-        self.announce_loss(&ended_claims);
-        self.record_fenced_for_stop(name);
+        self.notify_replicas_of_lost_claims(&ended_claims);
+        self.record_fencing_for_failed_stop(name);
         for key in &ended_claims {
             let Some(claim) = self.claims.remove(key) else { continue };
             if claim.phase.is_migrating() {
@@ -298,7 +306,7 @@ impl State {
             }
             // Somebody may have migrated the service by hand just before the node was lost, so all nodes must probe it
             // again.
-            if self.feature_level >= SECTIONS_LEVEL && self.may_be_on_other_node(&claim) {
+            if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL && self.is_manually_migratable(&claim) {
                 self.require_reprobe(&key.instance.resource);
             }
         }

@@ -6,20 +6,20 @@
 //!   up;
 //! - a failed operation never fences a node without which the others have no quorum.
 
-use crate::{ClaimFailure, ClaimKey, STRICT_LEVEL, State};
+use crate::{ClaimFailure, ClaimKey, STRICT_CHECKS_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, NodeId};
 
 impl State {
     /// Blocks a claim whose failed stop would fence a second node for the same resource.
-    pub(crate) fn limit_fencing_for_stop(&mut self, key: &ClaimKey) {
-        if self.feature_level < STRICT_LEVEL || planted(Planted::FailedStopFencesAgain) {
+    pub(crate) fn limit_fencing_for_failed_stop(&mut self, key: &ClaimKey) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL || planted(Planted::FailedStopFencesAgain) {
             return;
         }
-        let Some(fenced_node) = self.node_fenced_for_stop(key).cloned() else { return };
+        let Some(fenced_node) = self.node_fenced_for_failed_stop(key).cloned() else { return };
         if let Some(claim) = self.claims.get_mut(key)
             && let Some(failure) = &mut claim.failure
-            && is_fencing_stop_failure(failure)
+            && is_failed_stop_requiring_fence(failure)
         {
             failure.fence = false;
             failure.blocked = true;
@@ -30,9 +30,9 @@ impl State {
 
     /// The node that is already fenced, or about to be fenced, for a failed stop of this claim's resource. A pending
     /// fencing of the claim's own node does not count.
-    fn node_fenced_for_stop<'a>(&'a self, key: &'a ClaimKey) -> Option<&'a NodeId> {
+    fn node_fenced_for_failed_stop<'a>(&'a self, key: &'a ClaimKey) -> Option<&'a NodeId> {
         for (other_key, claim) in self.claims_of(&key.instance.resource) {
-            if other_key.node != key.node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
+            if other_key.node != key.node && claim.failure.as_ref().is_some_and(is_failed_stop_requiring_fence) {
                 return Some(&other_key.node);
             }
         }
@@ -40,12 +40,12 @@ impl State {
     }
 
     /// Records for which failed stops this node was fenced. Call it before the node's claims are removed.
-    pub(crate) fn record_fenced_for_stop(&mut self, node: &NodeId) {
-        if self.feature_level < STRICT_LEVEL {
+    pub(crate) fn record_fencing_for_failed_stop(&mut self, node: &NodeId) {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
         for (key, claim) in &self.claims {
-            if key.node == *node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
+            if key.node == *node && claim.failure.as_ref().is_some_and(is_failed_stop_requiring_fence) {
                 self.fenced_for_stop.insert(key.instance.resource.clone(), node.clone());
             }
         }
@@ -56,7 +56,9 @@ impl State {
     pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
         // Skip the quorum check for a state that was read from a JSON document for offline planning. Such a plan should
         // match Pacemaker's, which fences the node even if the quorum is lost.
-        if self.feature_level < STRICT_LEVEL || !self.is_from_live_cluster() || planted(Planted::FailedStopLosesQuorum)
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL
+            || !self.is_from_live_cluster()
+            || planted(Planted::FailedStopLosesQuorum)
         {
             return true;
         }
@@ -80,6 +82,6 @@ impl State {
     }
 }
 
-fn is_fencing_stop_failure(failure: &ClaimFailure) -> bool {
+fn is_failed_stop_requiring_fence(failure: &ClaimFailure) -> bool {
     failure.fence && failure.action == ActionKind::Stop
 }

@@ -3,7 +3,8 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::{
-    AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, Refusal, State, SwitchOnState,
+    AlarmCause, Command, EventKind, FenceAttempt, FenceOutcome, Membership, OverrideKind, PowerOnAfterFenceState,
+    Refusal, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, FencingAction, FencingPolicy, Incarnation, NodeId};
@@ -11,17 +12,17 @@ use hafen_model::{AttemptId, FencingAction, FencingPolicy, Incarnation, NodeId};
 /// How many fencing attempts the state stores, for `hafen status` and for the choice of the next fencing level. Open
 /// attempts are never dropped. Neither are attempts that wrongly reported "off" for a node's current boot, because they
 /// keep the faulty fencing level from being tried again.
-const MAX_ATTEMPTS: usize = 32;
+const MAX_STORED_FENCE_ATTEMPTS: usize = 32;
 /// The pause after all fencing levels of a node have failed, before they are tried again. It is long enough for a BMC
 /// to recover, and short compared with the outage that it prolongs.
-pub const PAUSE_BETWEEN_CYCLES_MS: u64 = 10_000;
+pub const FENCING_RETRY_PAUSE_MS: u64 = 10_000;
 /// The longest time that a fencing attempt may take, whatever the manifest says. A hanging attempt must not block the
 /// cluster for ever.
-const MAX_ATTEMPT_MS: u64 = 30 * 60_000;
+const MAX_FENCE_ATTEMPT_MS: u64 = 30 * 60_000;
 
 /// The stored reasons for an unknown outcome of an attempt.
-const EXECUTOR_LOST: &str = "its executor was lost";
-const DEADLINE_PASSED: &str = "its deadline passed";
+const FENCE_EXECUTOR_LOST_REASON: &str = "its executor was lost";
+const FENCE_DEADLINE_PASSED_REASON: &str = "its deadline passed";
 
 impl State {
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
@@ -50,7 +51,7 @@ impl State {
                 return Err(Refusal::NotAllowed { reason: format!("{name} is not suspect") });
             }
         }
-        self.check_executor(executor, executor_incarnation)?;
+        self.check_fence_executor_online(executor, executor_incarnation)?;
         if executor == name {
             return Err(Refusal::NotOnline { node: executor.clone() });
         }
@@ -58,7 +59,7 @@ impl State {
         if levels.and_then(|levels| levels.get(*level as usize)) != Some(devices) || devices.is_empty() {
             return Err(Refusal::NotAllowed { reason: format!("level {level} of {name} has other devices by now") });
         }
-        self.end_abandoned_attempt(ctx, name)?;
+        self.end_stale_fence_attempt(ctx, name)?;
         self.last_attempt.0 += 1;
         let attempt_id = self.last_attempt;
         self.attempts.insert(
@@ -72,11 +73,11 @@ impl State {
                 executor_node: executor.clone(),
                 action: *action,
                 started_ms: ctx.at_ms,
-                deadline_ms: self.now_ms.saturating_add((*timeout_ms).min(MAX_ATTEMPT_MS)),
+                deadline_ms: self.now_ms.saturating_add((*timeout_ms).min(MAX_FENCE_ATTEMPT_MS)),
                 reason: reason.clone(),
                 outcome: None,
                 ended_ms: 0,
-                switch_on: SwitchOnState::NotWanted,
+                switch_on: PowerOnAfterFenceState::NotWanted,
             },
         );
         if let Some(node) = self.nodes.get_mut(name)
@@ -93,12 +94,12 @@ impl State {
 
     /// Ends the open attempt against a node, so that another one can start. Refuses that while the open attempt may
     /// still report a result.
-    fn end_abandoned_attempt(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
-        let Some((attempt_id, attempt)) = self.open_attempt(name) else { return Ok(()) };
-        let reason = if self.check_executor(&attempt.executor_node, &attempt.executor).is_err() {
-            EXECUTOR_LOST
+    fn end_stale_fence_attempt(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
+        let Some((attempt_id, attempt)) = self.open_fence_attempt(name) else { return Ok(()) };
+        let reason = if self.check_fence_executor_online(&attempt.executor_node, &attempt.executor).is_err() {
+            FENCE_EXECUTOR_LOST_REASON
         } else if self.now_ms >= attempt.deadline_ms {
-            DEADLINE_PASSED
+            FENCE_DEADLINE_PASSED_REASON
         } else {
             return Err(Refusal::AttemptOpen { attempt: attempt_id });
         };
@@ -107,7 +108,7 @@ impl State {
     }
 
     /// Refuses a daemon that cannot run a fence agent, because it is gone or its node is not online.
-    fn check_executor(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
+    fn check_fence_executor_online(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
         let node = self.known_node(name)?;
         if node.membership != Membership::Online || node.incarnation != *incarnation {
             return Err(Refusal::NotOnline { node: name.clone() });
@@ -165,19 +166,19 @@ impl State {
             self.end_attempt(ctx, attempt_id, outcome.clone());
             return Ok(());
         }
-        if let Some(reason) = self.untrusted_reading_reason(&attempt) {
+        if let Some(reason) = self.power_off_rejection_reason(&attempt) {
             self.end_attempt(ctx, attempt_id, FenceOutcome::Failed(reason));
             return Ok(());
         }
         self.end_attempt(ctx, attempt_id, FenceOutcome::Off);
-        let exceeded_max_fences = self.count_fencing(&attempt.node);
+        let exceeded_max_fences = self.record_fencing_and_check_limit(&attempt.node);
         if let Some(stored_attempt) = self.attempts.get_mut(&attempt_id)
             && attempt.action == FencingAction::Reboot
             && exceeded_max_fences.is_none()
         {
-            stored_attempt.switch_on = SwitchOnState::Wanted;
+            stored_attempt.switch_on = PowerOnAfterFenceState::Wanted;
         }
-        self.end_boot(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
+        self.mark_boot_ended(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
         if let Some(max_fences) = exceeded_max_fences {
             let text = format!("{} was fenced more than {max_fences} times within an hour: it stays off", attempt.node);
             self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: attempt.node, boot: attempt.boot }, text);
@@ -186,16 +187,16 @@ impl State {
     }
 
     /// Why the "off" that this attempt read is no evidence. None: it is evidence.
-    fn untrusted_reading_reason(&self, attempt: &FenceAttempt) -> Option<String> {
-        if !self.is_fencing_level_trusted(attempt) {
+    fn power_off_rejection_reason(&self, attempt: &FenceAttempt) -> Option<String> {
+        if !self.is_fencing_level_verified(attempt) {
             return Some("it reads off, but the level was never tested and `fencing.requireTested` is set".into());
         }
         if planted(Planted::DistrustedProves) {
             return None;
         }
-        let untrusted_devices = self.untrusted_devices();
+        let unreliable_fence_devices = self.unreliable_fence_devices();
         for device in &attempt.devices {
-            if let Some(reason) = untrusted_devices.get(device) {
+            if let Some(reason) = unreliable_fence_devices.get(device) {
                 return Some(format!(
                     "it reads off, but {device} is not trusted: {reason}; look yourself, then say so: hafen fence \
                      confirm {} --reason 'I saw that it is off'",
@@ -207,19 +208,19 @@ impl State {
     }
 
     /// Counts a successful fencing of this node. Returns `maxFences` if the node has now exceeded it and must stay off.
-    fn count_fencing(&mut self, name: &NodeId) -> Option<u32> {
+    fn record_fencing_and_check_limit(&mut self, name: &NodeId) -> Option<u32> {
         let now_ms = self.now_ms;
         let node = self.nodes.get_mut(name)?;
         node.fence_times_ms.retain(|fenced_at_ms| FencingPolicy::is_recent_fence(*fenced_at_ms, now_ms));
         node.fence_times_ms.push(now_ms);
         let recent_fences = node.recent_fences(now_ms);
         let policy = &self.spec()?.cluster.fencing;
-        if policy.quarantines_after(recent_fences) { Some(policy.max_fences) } else { None }
+        if policy.leaves_node_off_after(recent_fences) { Some(policy.max_fences) } else { None }
     }
 
     /// Closes the open attempts against a node that other evidence has proven off, because their results no longer
     /// matter.
-    pub(super) fn cancel_attempts_against(&mut self, name: &NodeId, reason: &str) {
+    pub(super) fn cancel_fence_attempts_against(&mut self, name: &NodeId, reason: &str) {
         for attempt in self.attempts.values_mut() {
             if attempt.is_open_against(name) {
                 attempt.outcome = Some(FenceOutcome::Unknown(reason.to_owned()));
@@ -229,22 +230,22 @@ impl State {
 
     /// Ends open fencing attempts whose deadline has passed, with an unknown outcome. Another attempt may start then. A
     /// rebooted node that was waiting for the attempt to end becomes online.
-    pub(crate) fn end_overdue_attempts(&mut self, ctx: &mut ApplyContext<'_>) {
+    pub(crate) fn end_overdue_fence_attempts(&mut self, ctx: &mut ApplyContext<'_>) {
         let now_ms = self.now_ms;
         if planted(Planted::OverdueIsOff) {
             let overdue =
                 self.attempts.iter().find(|(_, attempt)| attempt.outcome.is_none() && now_ms >= attempt.deadline_ms);
             if let Some((id, attempt)) = overdue.map(|(id, attempt)| (*id, attempt.clone())) {
                 self.end_attempt(ctx, id, FenceOutcome::Off);
-                self.end_boot(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
+                self.mark_boot_ended(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
             }
         }
-        self.end_attempts(ctx, DEADLINE_PASSED, |attempt| now_ms >= attempt.deadline_ms);
+        self.end_attempts(ctx, FENCE_DEADLINE_PASSED_REASON, |attempt| now_ms >= attempt.deadline_ms);
     }
 
     /// Ends the open attempts of a daemon that is gone: it cannot report their results.
-    pub(crate) fn end_attempts_run_by(&mut self, ctx: &mut ApplyContext<'_>, executor: &Incarnation) {
-        self.end_attempts(ctx, EXECUTOR_LOST, |attempt| attempt.executor == *executor);
+    pub(crate) fn end_fence_attempts_run_by(&mut self, ctx: &mut ApplyContext<'_>, executor: &Incarnation) {
+        self.end_attempts(ctx, FENCE_EXECUTOR_LOST_REASON, |attempt| attempt.executor == *executor);
     }
 
     /// Ends the selected open attempts with an unknown outcome.
@@ -309,13 +310,13 @@ impl State {
         let is_leader = self.leader.as_ref().is_some_and(|leader| leader.incarnation == *executor);
         let is_successor = self.nodes.get(&attempt.executor_node).is_some_and(|node| node.incarnation == *executor);
         let may_report = attempt.executor == *executor || is_leader || is_successor;
-        if attempt.switch_on != SwitchOnState::Wanted || !may_report {
+        if attempt.switch_on != PowerOnAfterFenceState::Wanted || !may_report {
             return Err(Refusal::NoAttempt { attempt: attempt_id });
         }
         match error {
-            None => attempt.switch_on = SwitchOnState::Done,
+            None => attempt.switch_on = PowerOnAfterFenceState::Done,
             Some(reason) => {
-                attempt.switch_on = SwitchOnState::Failed(reason.to_owned());
+                attempt.switch_on = PowerOnAfterFenceState::Failed(reason.to_owned());
                 let text = format!("{} could not be switched on again: {reason}", attempt.node);
                 ctx.emit_event(EventKind::FenceFailed, Some(&attempt.node), None, text);
             }
@@ -323,9 +324,9 @@ impl State {
         Ok(())
     }
 
-    /// Drops the oldest attempts that are no longer needed, until at most [`MAX_ATTEMPTS`] are left.
+    /// Drops the oldest attempts that are no longer needed, until at most [`MAX_STORED_FENCE_ATTEMPTS`] are left.
     fn prune_attempts(&mut self) {
-        while self.attempts.len() > MAX_ATTEMPTS {
+        while self.attempts.len() > MAX_STORED_FENCE_ATTEMPTS {
             let Some((&oldest_id, _)) = self.attempts.iter().find(|(_, attempt)| self.is_prunable(attempt)) else {
                 return;
             };
@@ -334,6 +335,8 @@ impl State {
     }
 
     fn is_prunable(&self, attempt: &FenceAttempt) -> bool {
-        attempt.outcome.is_some() && attempt.switch_on != SwitchOnState::Wanted && !self.was_contradicted(attempt)
+        attempt.outcome.is_some()
+            && attempt.switch_on != PowerOnAfterFenceState::Wanted
+            && !self.was_off_result_disproved(attempt)
     }
 }

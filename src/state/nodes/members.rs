@@ -3,8 +3,8 @@
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
 use crate::{
-    AdmittedNode, EventKind, FEATURE_LEVEL, JoinInfo, Leader, Membership, NodeState, OverrideKind, Refusal,
-    STRICT_LEVEL, State,
+    AdmittedNode, EventKind, FEATURE_LEVEL, Leader, Membership, NodeJoinInfo, NodeState, OverrideKind, Refusal,
+    STRICT_CHECKS_FEATURE_LEVEL, State,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
@@ -31,7 +31,7 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         name: &NodeId,
         incarnation: &Incarnation,
-        join_info: &JoinInfo,
+        join_info: &NodeJoinInfo,
     ) -> Result<(), Refusal> {
         if join_info.feature_level < self.feature_level {
             let reason = format!("{name} runs hafen {}, which is too old for this cluster", join_info.version);
@@ -54,10 +54,10 @@ impl State {
             if node.incarnation == *incarnation && node.membership != Membership::Left {
                 return Ok(());
             }
-            self.check_may_replace_incarnation(name, node, incarnation)?;
-            self.end_previous_incarnation(ctx, name, incarnation);
+            self.check_node_may_rejoin(name, node, incarnation)?;
+            self.clean_up_previous_daemon_run(ctx, name, incarnation);
         }
-        let has_open_attempt = self.open_attempt(name).is_some();
+        let has_open_attempt = self.open_fence_attempt(name).is_some();
         let membership = if has_open_attempt { Membership::Joining } else { Membership::Online };
         let spec = self.spec().cloned();
         if !self.nodes.contains_key(name) {
@@ -77,7 +77,7 @@ impl State {
         node.restarting = false;
         node.listed = false;
         if let Some(spec) = &spec {
-            node.adopt_document(spec, name);
+            node.update_node_manifest(spec, name);
         }
         let admitted = AdmittedNode { addresses: join_info.addresses.clone(), port: join_info.port };
         self.admitted.insert(name.clone(), admitted);
@@ -94,7 +94,7 @@ impl State {
             }
         }
         self.probes.retain(|key, _| &key.node != name);
-        self.end_shutdown(name);
+        self.clear_shutdown_override(name);
         let text = format!("{name} joined (boot {}, daemon start {})", incarnation.boot, incarnation.counter);
         ctx.emit_event(EventKind::Joined, Some(name), None, text);
         Ok(())
@@ -102,12 +102,7 @@ impl State {
 
     /// Refuses a join of a known node, unless it comes from a later daemon start in the same boot, or the node's old
     /// boot is over.
-    fn check_may_replace_incarnation(
-        &self,
-        name: &NodeId,
-        node: &NodeState,
-        incarnation: &Incarnation,
-    ) -> Result<(), Refusal> {
+    fn check_node_may_rejoin(&self, name: &NodeId, node: &NodeState, incarnation: &Incarnation) -> Result<(), Refusal> {
         if node.incarnation.boot == incarnation.boot {
             if incarnation.counter <= node.incarnation.counter {
                 return Err(Refusal::StaleIncarnation { node: name.clone() });
@@ -122,20 +117,20 @@ impl State {
 
     /// Cleans up when a known node joins again. Ends the fencing attempts that its previous daemon ran. If the node has
     /// rebooted, also closes the records of its previous boot.
-    fn end_previous_incarnation(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId, incarnation: &Incarnation) {
+    fn clean_up_previous_daemon_run(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId, incarnation: &Incarnation) {
         let Some(node) = self.nodes.get(name) else { return };
         let previous_incarnation = node.incarnation.clone();
         let had_left = node.membership == Membership::Left;
-        self.end_attempts_run_by(ctx, &previous_incarnation);
+        self.end_fence_attempts_run_by(ctx, &previous_incarnation);
         // Do not compare with `==`: a `BootId` also contains a machine number, which changes when the machine is
         // admitted again, even without a reboot.
         if previous_incarnation.boot.is_same_boot(&incarnation.boot) {
             return;
         }
         if had_left {
-            self.end_boot(ctx, name, &previous_incarnation.boot, &BootEndEvidence::Rebooted);
+            self.mark_boot_ended(ctx, name, &previous_incarnation.boot, &BootEndEvidence::Rebooted);
         }
-        self.trust_proven_levels(ctx, name, &previous_incarnation.boot);
+        self.mark_fencing_levels_verified(ctx, name, &previous_incarnation.boot);
     }
 
     pub(crate) fn apply_leave(
@@ -144,7 +139,7 @@ impl State {
         name: &NodeId,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        self.check_incarnation(name, incarnation)?;
+        self.check_current_daemon_run(name, incarnation)?;
         self.check_no_claims_on(name)?;
         if let Some(node) = self.nodes.get_mut(name) {
             node.membership = Membership::Left;
@@ -160,13 +155,13 @@ impl State {
 
     /// A planned restart of a daemon. The node keeps its claims, and the leader waits longer before it suspects the
     /// node.
-    pub(crate) fn apply_restarting(
+    pub(crate) fn apply_daemon_restarting(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         name: &NodeId,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        self.check_incarnation(name, incarnation)?;
+        self.check_current_daemon_run(name, incarnation)?;
         let node = self.known_node_mut(name)?;
         if node.restarting {
             return Err(Refusal::NothingToDo);
@@ -177,7 +172,7 @@ impl State {
     }
 
     /// Refuses a command that names an earlier boot of a node, or a boot that is proven off.
-    pub(crate) fn check_boot(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
+    pub(crate) fn check_boot_is_live(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
         let node = self.check_current_boot(name, boot)?;
         if node.fenced_boots.contains(boot) {
             return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
@@ -195,16 +190,20 @@ impl State {
     }
 
     /// Refuses a command from an earlier daemon of a node, or from a boot that is proven off.
-    pub(crate) fn check_incarnation(&self, name: &NodeId, incarnation: &Incarnation) -> Result<&NodeState, Refusal> {
+    pub(crate) fn check_current_daemon_run(
+        &self,
+        name: &NodeId,
+        incarnation: &Incarnation,
+    ) -> Result<&NodeState, Refusal> {
         if self.known_node(name)?.incarnation != *incarnation {
             return Err(Refusal::StaleIncarnation { node: name.clone() });
         }
-        self.check_boot(name, &incarnation.boot)
+        self.check_boot_is_live(name, &incarnation.boot)
     }
 
     /// Refuses a command unless it comes from the current daemon of a node, and the node is online.
     pub(crate) fn check_online(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
-        match self.check_incarnation(name, incarnation)?.membership {
+        match self.check_current_daemon_run(name, incarnation)?.membership {
             Membership::Online => Ok(()),
             Membership::Joining | Membership::Suspect | Membership::Fenced | Membership::Left => {
                 Err(Refusal::NotOnline { node: name.clone() })
@@ -228,13 +227,13 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn apply_drop(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
+    pub(crate) fn apply_remove_node(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
         let node = self.known_node(name)?;
         if node.listed {
             return Err(Refusal::NotAllowed { reason: format!("{name} still has a Node document") });
         }
         self.check_no_claims_on(name)?;
-        if let Some((attempt, _)) = self.open_attempt(name) {
+        if let Some((attempt, _)) = self.open_fence_attempt(name) {
             return Err(Refusal::AttemptOpen { attempt });
         }
         match node.membership {
@@ -254,7 +253,7 @@ impl State {
     }
 
     /// Removes the override that a node set when it began to shut down.
-    pub(super) fn end_shutdown(&mut self, name: &NodeId) {
+    pub(super) fn clear_shutdown_override(&mut self, name: &NodeId) {
         self.remove_node_overrides(name, |kind| *kind == OverrideKind::Shutdown);
     }
 
@@ -272,10 +271,10 @@ impl State {
             });
         }
         self.feature_level = new_level;
-        if new_level >= STRICT_LEVEL
+        if new_level >= STRICT_CHECKS_FEATURE_LEVEL
             && let Some(spec) = self.spec().cloned()
         {
-            self.reconcile_primaries(&spec);
+            self.reconcile_primary_records(&spec);
         }
         Ok(())
     }

@@ -42,7 +42,7 @@ pub struct NodeState {
     pub last_suspicion: u64,
     /// The node's newest `Node` manifest, with its fencing devices. It stays here after it was removed from git, so
     /// that the node can still be fenced.
-    pub document: Option<Arc<NodeDocument>>,
+    pub document: Option<Arc<StoredNodeManifest>>,
     /// Whether the target has a `Node` manifest for this node.
     pub listed: bool,
     /// When this node was fenced within the last hour.
@@ -82,7 +82,7 @@ pub struct Suspicion {
 /// A boot of a node whose disk lost data or was restored from a backup. The cluster ignores its reports and fences the
 /// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CondemnedBoot {
+pub struct BootWithDiskRollback {
     pub boot: BootId,
     #[serde(rename = "why")]
     pub reason: String,
@@ -98,7 +98,7 @@ pub struct Leader {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeDocument {
+pub struct StoredNodeManifest {
     pub node: NodeDefinition,
     pub devices: BTreeMap<DeviceId, FencingDevice>,
 }
@@ -140,7 +140,7 @@ pub struct FenceAttempt {
     pub ended_ms: u64,
     /// Whether the node must be switched on again after this attempt, and the result of that.
     #[serde(rename = "on")]
-    pub switch_on: SwitchOnState,
+    pub switch_on: PowerOnAfterFenceState,
 }
 
 impl FenceAttempt {
@@ -151,7 +151,7 @@ impl FenceAttempt {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SwitchOnState {
+pub enum PowerOnAfterFenceState {
     NotWanted,
     /// The node is switched on as soon as the result of the attempt is committed.
     Wanted,
@@ -160,7 +160,7 @@ pub enum SwitchOnState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct FencingLevelTrustKey {
+pub struct FencingLevelVerificationKey {
     pub node: NodeId,
     pub level: u32,
     /// The digest of the agents and non-secret parameters of the fencing level's devices.
@@ -168,7 +168,7 @@ pub struct FencingLevelTrustKey {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FencingLevelTrust {
+pub struct FencingLevelVerification {
     pub by: String,
     /// How the operator knows that the fencing level works. Empty if a successful fencing proved it.
     pub reason: String,
@@ -218,9 +218,9 @@ impl NodeState {
 
     /// Updates the stored `Node` manifest from a spec. If the spec has none, the old manifest stays, so that the node
     /// can still be fenced.
-    pub(crate) fn adopt_document(&mut self, spec: &Spec, name: &NodeId) {
+    pub(crate) fn update_node_manifest(&mut self, spec: &Spec, name: &NodeId) {
         self.listed = spec.nodes.contains_key(name);
-        if let Some(document) = NodeDocument::from_spec(spec, name) {
+        if let Some(document) = StoredNodeManifest::from_spec(spec, name) {
             self.document = Some(document);
         }
     }
@@ -244,7 +244,7 @@ impl NodeState {
     }
 }
 
-impl NodeDocument {
+impl StoredNodeManifest {
     /// Looks up a node in a spec, together with the devices of its fencing levels. None if the spec has no such node.
     pub fn from_spec(spec: &Spec, name: &NodeId) -> Option<Arc<Self>> {
         let node = spec.nodes.get(name)?;

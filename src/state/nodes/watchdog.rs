@@ -17,8 +17,10 @@
 
 use super::evidence::BootEndEvidence;
 use crate::apply::ApplyContext;
-use crate::storage::sections::SECTIONS_LEVEL;
-use crate::{EventKind, Membership, NodeDocument, OverrideKind, OverrideScope, Phase, Refusal, State, WatchdogReport};
+use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
+use crate::{
+    EventKind, Membership, OverrideKind, OverrideScope, Phase, Refusal, State, StoredNodeManifest, WatchdogReport,
+};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::watchdog::{LeaseInequality, MIN_WATCHDOG_VOTERS};
 use hafen_model::{
@@ -29,9 +31,9 @@ use std::time::Duration;
 
 /// Why an expired watchdog lease does not prove that a node is off. The error message appears in events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum LeaseEvidenceError {
+pub enum WatchdogEvidenceError {
     #[error("{node} has no level of fencing that is its watchdog alone")]
-    NoWatchdogLevel { node: NodeId },
+    NoWatchdogFencingLevel { node: NodeId },
     #[error("{voters} voters are too few: without {node} no majority is left")]
     TooFewVoters { node: NodeId, voters: usize },
     #[error("the watchdog of {node} is disarmed")]
@@ -39,7 +41,7 @@ pub enum LeaseEvidenceError {
     #[error("{node} is in maintenance, where nobody has to be off after a time")]
     InMaintenance { node: NodeId },
     #[error("{instance} may still arrive on {node}")]
-    MigrationTarget { node: NodeId, instance: InstanceId },
+    MigrationDestination { node: NodeId, instance: InstanceId },
     #[error("{node} has not reported an armed watchdog")]
     NotReported { node: NodeId },
     #[error("the watchdog of {node} ({identity}) is a timer of a guest, which stands still with it")]
@@ -51,33 +53,36 @@ pub enum LeaseEvidenceError {
 impl State {
     /// How long the leader must wait after the node's last acknowledged heartbeat until the node's boot counts as over.
     /// Fails if waiting proves nothing for this node.
-    pub fn lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, LeaseEvidenceError> {
+    pub fn watchdog_lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, WatchdogEvidenceError> {
         if self.watchdog_of(name).is_none() {
-            return Err(LeaseEvidenceError::NoWatchdogLevel { node: name.clone() });
+            return Err(WatchdogEvidenceError::NoWatchdogFencingLevel { node: name.clone() });
         }
         let voter_count = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
         if voter_count < MIN_WATCHDOG_VOTERS {
-            return Err(LeaseEvidenceError::TooFewVoters { node: name.clone(), voters: voter_count });
+            return Err(WatchdogEvidenceError::TooFewVoters { node: name.clone(), voters: voter_count });
         }
-        if self.is_disarmed(name) {
-            return Err(LeaseEvidenceError::Disarmed { node: name.clone() });
+        if self.is_watchdog_disarmed(name) {
+            return Err(WatchdogEvidenceError::Disarmed { node: name.clone() });
         }
-        if self.is_lease_evidence_paused(name) {
-            return Err(LeaseEvidenceError::InMaintenance { node: name.clone() });
+        if self.is_watchdog_evidence_paused(name) {
+            return Err(WatchdogEvidenceError::InMaintenance { node: name.clone() });
         }
         if let Some((key, _)) = self.claims_on(name).find(|(_, claim)| claim.phase == Phase::MigratingFrom) {
-            return Err(LeaseEvidenceError::MigrationTarget { node: name.clone(), instance: key.instance.clone() });
+            return Err(WatchdogEvidenceError::MigrationDestination {
+                node: name.clone(),
+                instance: key.instance.clone(),
+            });
         }
         let Some(report) = self.nodes.get(name).and_then(|node| node.watchdog.as_ref()) else {
-            return Err(LeaseEvidenceError::NotReported { node: name.clone() });
+            return Err(WatchdogEvidenceError::NotReported { node: name.clone() });
         };
         if report.facts.kind == WatchdogKind::SoftwareInGuest {
             let identity = report.facts.identity.clone();
-            return Err(LeaseEvidenceError::SoftwareInGuest { node: name.clone(), identity });
+            return Err(WatchdogEvidenceError::SoftwareInGuest { node: name.clone(), identity });
         }
         let inequality = report.timing.inequality(report.facts.timeout);
         if !inequality.holds() {
-            return Err(LeaseEvidenceError::LeaseTooShort { node: name.clone(), inequality: Box::new(inequality) });
+            return Err(WatchdogEvidenceError::LeaseTooShort { node: name.clone(), inequality: Box::new(inequality) });
         }
         Ok(report.timing.lease_ttl.max(self.lease_timing().lease_ttl))
     }
@@ -114,11 +119,11 @@ impl State {
 
     /// Whether fencing this node can succeed at all. If the node has only a watchdog and that is not armed, no attempt
     /// can succeed, and a suspect node cannot arm it.
-    pub fn may_be_proven_off(&self, name: &NodeId) -> bool {
-        self.node_document(name).is_some_and(has_power_device) || self.lease_expiry_wait(name).is_ok()
+    pub fn can_fencing_succeed(&self, name: &NodeId) -> bool {
+        self.node_document(name).is_some_and(has_power_device) || self.watchdog_lease_expiry_wait(name).is_ok()
     }
 
-    pub fn is_disarmed(&self, name: &NodeId) -> bool {
+    pub fn is_watchdog_disarmed(&self, name: &NodeId) -> bool {
         self.node_overrides(name).any(|override_| override_.kind == OverrideKind::Disarm)
     }
 
@@ -141,8 +146,8 @@ impl State {
 
     /// Whether an expired lease is no evidence because the node is in maintenance. Older hafen versions do not have
     /// this rule.
-    fn is_lease_evidence_paused(&self, name: &NodeId) -> bool {
-        self.feature_level >= SECTIONS_LEVEL
+    fn is_watchdog_evidence_paused(&self, name: &NodeId) -> bool {
+        self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
             && self.is_node_in_maintenance(name)
             && !planted(Planted::MaintenanceElapses)
     }
@@ -153,7 +158,9 @@ impl State {
     pub(crate) fn clear_watchdog_reports(&mut self) {
         let mut paused_nodes = Vec::new();
         for (name, node) in &self.nodes {
-            if node.watchdog.is_some() && node.membership != Membership::Suspect && self.is_lease_evidence_paused(name)
+            if node.watchdog.is_some()
+                && node.membership != Membership::Suspect
+                && self.is_watchdog_evidence_paused(name)
             {
                 paused_nodes.push(name.clone());
             }
@@ -167,15 +174,15 @@ impl State {
 
     /// Records the watchdog that a node has armed, with its lease timing. `report` is None if the node could not arm
     /// one.
-    pub(crate) fn apply_watchdog(
+    pub(crate) fn apply_watchdog_report(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         name: &NodeId,
         incarnation: &Incarnation,
         report: Option<&WatchdogReport>,
     ) -> Result<(), Refusal> {
-        self.check_incarnation(name, incarnation)?;
-        if report.is_some() && self.is_lease_evidence_paused(name) {
+        self.check_current_daemon_run(name, incarnation)?;
+        if report.is_some() && self.is_watchdog_evidence_paused(name) {
             return Err(Refusal::NotAllowed {
                 reason: format!("{name} is in maintenance: its watchdog proves nothing"),
             });
@@ -185,7 +192,7 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         node.watchdog = report.cloned();
-        let caveat = match self.lease_expiry_wait(name) {
+        let caveat = match self.watchdog_lease_expiry_wait(name) {
             Ok(_) => String::new(),
             Err(error) => format!("; it proves nothing: {error}"),
         };
@@ -213,7 +220,7 @@ impl State {
         waited_ms: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.check_boot(name, boot)?;
+        let node = self.check_boot_is_live(name, boot)?;
         // If the node came back and was lost again, there is a new suspicion. The time that the leader waited during
         // the old one proves nothing.
         let is_same_suspicion = node.suspicion.as_ref().is_some_and(|current_suspicion| {
@@ -222,13 +229,13 @@ impl State {
         if node.membership != Membership::Suspect || !is_same_suspicion {
             return Err(Refusal::NotAllowed { reason: format!("{name} was heard meanwhile") });
         }
-        let required_wait = self.lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
+        let required_wait = self.watchdog_lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
         if u128::from(waited_ms) < required_wait.as_millis() {
             let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", required_wait.as_millis());
             return Err(Refusal::NotAllowed { reason });
         }
-        self.cancel_attempts_against(name, "its watchdog was faster");
-        self.end_boot(ctx, name, boot, &BootEndEvidence::WatchdogElapsed { waited_ms });
+        self.cancel_fence_attempts_against(name, "its watchdog was faster");
+        self.mark_boot_ended(ctx, name, boot, &BootEndEvidence::WatchdogElapsed { waited_ms });
         if let Some(node) = self.nodes.get_mut(name) {
             node.lease_expired_boot = Some(boot.clone());
         }
@@ -237,13 +244,13 @@ impl State {
 }
 
 /// Whether a fencing device is a watchdog. Its definition in the node's stored document takes precedence.
-fn is_watchdog(spec: &Spec, document: Option<&NodeDocument>, device: &DeviceId) -> bool {
+fn is_watchdog(spec: &Spec, document: Option<&StoredNodeManifest>, device: &DeviceId) -> bool {
     let stored_device = document.and_then(|document| document.devices.get(device));
     stored_device.or(spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
 }
 
 /// Whether a fencing level of this node has a device that is not a watchdog.
-fn has_power_device(document: &NodeDocument) -> bool {
+fn has_power_device(document: &StoredNodeManifest) -> bool {
     let mut device_names = document.node.fencing.iter().flatten();
     device_names.any(|name| document.devices.get(name).is_some_and(|device| !device.is_watchdog()))
 }

@@ -14,11 +14,11 @@
 //! This module does not read or write files. A state that was read from a document is no evidence, and no cluster
 //! accepts one.
 
-use super::export::TargetEntry;
+use super::export::ExportedTarget;
 use crate::{
     AssignedPlacement, Assignment, Claim, ClaimFailure, ClaimKey, Durations, FenceAttempt, Leader, Membership,
-    NodeDocument, NodeState, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State, Suspicion,
-    TicketState, UnusableDevice, WatchdogReport,
+    NodeState, OperationHistory, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, State,
+    StoredNodeManifest, Suspicion, TicketState, UnusableDevice, WatchdogReport,
 };
 use hafen_model::{
     ActionKind, AttemptId, BootId, DeviceId, Digest, Epoch, ExecStatus, Incarnation, InstanceDefinition, InstanceId,
@@ -34,14 +34,14 @@ const KIND: &str = "State";
 const DEFAULT_INDEX: LogIndex = LogIndex(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DocumentError {
+pub enum StateDocumentError {
     #[error("{0}")]
     Json(String),
     #[error("this is not a State document of hafen/v1alpha1, but `{kind}` of `{api_version}`")]
     Kind { api_version: String, kind: String },
 }
 
-impl From<serde_json::Error> for DocumentError {
+impl From<serde_json::Error> for StateDocumentError {
     fn from(error: serde_json::Error) -> Self {
         Self::Json(error.to_string())
     }
@@ -123,7 +123,7 @@ documents! {
         durations: Durations,
         /// The target of the cluster, with its manifests. None: the manifests come from the caller.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        target: Option<TargetEntry>,
+        target: Option<ExportedTarget>,
     }
 
     struct NodeEntry {
@@ -168,7 +168,7 @@ documents! {
         listed: bool,
         /// The last `Node` document of a node that is no longer in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        document: Option<NodeDocument>,
+        document: Option<StoredNodeManifest>,
         /// When the node was fenced within the last hour.
         #[serde(default, skip_serializing_if = "is_default")]
         fenced_ms: Vec<u64>,
@@ -280,7 +280,7 @@ documents! {
 
 impl StateDocument {
     /// Parses the JSON text of a document.
-    pub fn parse(text: &str) -> Result<Self, DocumentError> {
+    pub fn parse(text: &str) -> Result<Self, StateDocumentError> {
         #[derive(Default, Deserialize)]
         #[serde(rename_all = "camelCase", default)]
         struct StateDocumentHeader {
@@ -289,7 +289,7 @@ impl StateDocument {
         }
         let StateDocumentHeader { api_version, kind } = serde_json::from_str(text)?;
         if api_version != API_VERSION || kind != KIND {
-            return Err(DocumentError::Kind { api_version, kind });
+            return Err(StateDocumentError::Kind { api_version, kind });
         }
         Ok(serde_json::from_str(text)?)
     }
@@ -452,7 +452,7 @@ impl NodeEntry {
             restarting: entry.restarting,
             suspicion: entry.suspicion,
             last_suspicion: entry.last_suspicion,
-            document: entry.document.map(Arc::new).or_else(|| NodeDocument::from_spec(spec, name)),
+            document: entry.document.map(Arc::new).or_else(|| StoredNodeManifest::from_spec(spec, name)),
             listed: entry.listed,
             fence_times_ms: entry.fenced_ms,
             bad_devices: entry.bad_devices,
@@ -524,7 +524,7 @@ impl AssignmentEntry {
 }
 
 impl HistoryEntry {
-    fn from_record((key, record): (&ClaimKey, &OpRecord)) -> Self {
+    fn from_record((key, record): (&ClaimKey, &OperationHistory)) -> Self {
         let record = record.clone();
         Self {
             instance: key.instance.clone(),
@@ -545,9 +545,9 @@ impl HistoryEntry {
         }
     }
 
-    fn to_record(&self) -> (ClaimKey, OpRecord) {
+    fn to_record(&self) -> (ClaimKey, OperationHistory) {
         let entry = self.clone();
-        let record = OpRecord {
+        let record = OperationHistory {
             last_action: entry.last_action,
             last_status: entry.last_status,
             at_ms: entry.at_ms,
@@ -569,13 +569,13 @@ impl HistoryEntry {
 impl ProbeEntry {
     fn from_probe(state: &State, key: &ProbeKey, probe: &Probe) -> Self {
         let node_incarnation = state.current_incarnation(&key.node);
-        let current_identity = state.current_identity(&key.resource);
+        let current_identity_digest = state.current_identity_digest(&key.resource);
         Self {
             resource: key.resource.clone(),
             node: key.node.clone(),
             reading: probe.reading,
             incarnation: Some(probe.incarnation.clone()).filter(|incarnation| *incarnation != node_incarnation),
-            identity: Some(probe.identity).filter(|identity| Some(*identity) != current_identity),
+            identity: Some(probe.identity).filter(|identity| Some(*identity) != current_identity_digest),
             at: probe.at,
             text: probe.text.clone(),
         }
@@ -585,7 +585,7 @@ impl ProbeEntry {
         let key = ProbeKey { resource: self.resource.clone(), node: self.node.clone() };
         let probe = Probe {
             incarnation: self.incarnation.clone().unwrap_or_else(|| state.current_incarnation(&self.node)),
-            identity: self.identity.or_else(|| state.current_identity(&self.resource)).unwrap_or_default(),
+            identity: self.identity.or_else(|| state.current_identity_digest(&self.resource)).unwrap_or_default(),
             reading: self.reading,
             at: self.at,
             text: self.text.clone(),

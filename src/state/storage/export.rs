@@ -10,7 +10,7 @@
 //! The export does not detect a secret whose parameter name does not mark it as one.
 
 use crate::deploy::upload::spec_to_chunks;
-use crate::{DiskRecord, DocumentError, FileReports, PrimaryRecord, State, StateDocument, Target};
+use crate::{DiskRecord, FileReports, PrimaryRecord, State, StateDocument, StateDocumentError, Target};
 use hafen_model::spec::guest::{Guest, GuestSpecs};
 use hafen_model::text::redact::{REDACTED, SecretRedactor};
 use hafen_model::{
@@ -38,12 +38,12 @@ const FREE_TEXT_FIELDS: [&str; 12] = [
 ];
 
 /// Names of maps whose keys and values come from people or agents.
-const USER_MAP_FIELDS: [&str; 4] = ["params", "attributes", "permanentAttributes", "permanent_attributes"];
+const USER_DEFINED_MAP_FIELDS: [&str; 4] = ["params", "attributes", "permanentAttributes", "permanent_attributes"];
 
 /// The target that a cluster follows, with its manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct TargetEntry {
+pub struct ExportedTarget {
     pub revision: Revision,
     pub accepted_at: LogIndex,
     pub accepted_ms: u64,
@@ -79,7 +79,7 @@ pub struct TargetEntry {
     pub documents: ManifestListing,
 }
 
-impl TargetEntry {
+impl ExportedTarget {
     /// Makes the exported commit the target of `state`, and restores the records that were exported with it. Returns
     /// its spec.
     pub(crate) fn insert_into(&self, state: &mut State) -> Spec {
@@ -116,9 +116,9 @@ impl StateDocument {
     ///
     /// Fails if redacting a secret has changed a string with a fixed syntax, so that the document cannot be parsed
     /// again.
-    pub fn export(state: &State, documents: &ManifestListing) -> Result<Self, DocumentError> {
+    pub fn export(state: &State, documents: &ManifestListing) -> Result<Self, StateDocumentError> {
         let mut document = Self::from_state(state);
-        document.target = state.target.as_ref().zip(state.spec()).map(|(target, spec)| TargetEntry {
+        document.target = state.target.as_ref().zip(state.spec()).map(|(target, spec)| ExportedTarget {
             revision: target.revision.clone(),
             accepted_at: target.accepted_at,
             accepted_ms: target.accepted_ms,
@@ -213,13 +213,13 @@ enum JsonTextOrigin {
     /// A field of a hafen type.
     Field,
     /// A value in a map such as `params`, whose keys and values come from people or agents.
-    UserMap,
+    UserDefinedMap,
 }
 
 /// Hides the secrets in a JSON value. The recursion is bounded, because hafen's types have a limited depth.
 fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, redactor: &SecretRedactor) {
     match value {
-        Value::String(text) if origin == JsonTextOrigin::UserMap || FREE_TEXT_FIELDS.contains(&name) => {
+        Value::String(text) if origin == JsonTextOrigin::UserDefinedMap || FREE_TEXT_FIELDS.contains(&name) => {
             *text = redactor.redact_field(name, text)
         }
         // The other fields hold names, states and file positions. Only passwords in addresses and settings are hidden
@@ -231,7 +231,11 @@ fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, redactor: 
             }
         }
         Value::Object(fields) => {
-            let origin = if USER_MAP_FIELDS.contains(&name) { JsonTextOrigin::UserMap } else { JsonTextOrigin::Field };
+            let origin = if USER_DEFINED_MAP_FIELDS.contains(&name) {
+                JsonTextOrigin::UserDefinedMap
+            } else {
+                JsonTextOrigin::Field
+            };
             for (key, value) in fields {
                 redact_json(value, key, origin, redactor);
             }

@@ -6,7 +6,8 @@
 
 use super::snapshot::SnapshotError;
 use crate::{
-    AlarmCause, CondemnedBoot, DiskRecord, FEATURE_LEVEL, FileReports, PrimaryRecord, Rollout, STRICT_LEVEL, State,
+    AlarmCause, BootWithDiskRollback, DiskRecord, FEATURE_LEVEL, FileReports, PrimaryRecord, Rollout,
+    STRICT_CHECKS_FEATURE_LEVEL, State,
 };
 use hafen_model::spec::guest::{Guest, GuestSpecs};
 use hafen_model::{DeviceId, Digest, DiskId, LogIndex, MonitorDepths, NodeId, ResourceId, Scoring, Spec};
@@ -16,10 +17,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// From this feature level on, all nodes can read storage format 3, which adds named JSON sections to states and specs.
-pub const SECTIONS_LEVEL: u32 = 3;
+pub const STORAGE_FORMAT_3_FEATURE_LEVEL: u32 = 3;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sections(BTreeMap<String, Section>);
+pub struct JsonSections(BTreeMap<String, Section>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Section {
@@ -32,8 +33,8 @@ struct Section {
 /// "off", and of resources that must be probed again.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct EvidenceSection {
-    condemned: BTreeMap<NodeId, CondemnedBoot>,
+struct FencingEvidenceSection {
+    condemned: BTreeMap<NodeId, BootWithDiskRollback>,
     distrusted: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "asked_anew")]
@@ -45,7 +46,7 @@ struct EvidenceSection {
 /// The stored form of the cluster-wide attributes and the numeric ids of nodes.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-struct AgentsSection {
+struct AgentAttributesSection {
     attributes: BTreeMap<String, String>,
     node_numbers: BTreeMap<NodeId, u32>,
 }
@@ -116,10 +117,10 @@ struct MonitorsSection {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct SpecsSection {
-    sections: BTreeMap<Digest, Sections>,
+    sections: BTreeMap<Digest, JsonSections>,
 }
 
-impl Sections {
+impl JsonSections {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -140,7 +141,7 @@ impl Sections {
     }
 
     /// Refuses sections that only a newer program can read.
-    fn check_levels(&self) -> Result<(), SnapshotError> {
+    fn check_feature_levels(&self) -> Result<(), SnapshotError> {
         match self.0.iter().find(|(_, section)| section.level > FEATURE_LEVEL) {
             Some((name, section)) => Err(SnapshotError::NewerSection { name: name.clone(), level: section.level }),
             None => Ok(()),
@@ -157,16 +158,18 @@ impl Sections {
 
     pub fn from_state(state: &State) -> Self {
         let mut sections = Self::default();
-        let evidence = EvidenceSection {
+        let evidence = FencingEvidenceSection {
             condemned: state.condemned.clone(),
             distrusted: state.distrusted_devices.clone(),
             reprobe_since: state.reprobe_since.clone(),
             once_distrusted: state.previously_distrusted.clone(),
         };
-        sections.put("evidence", SECTIONS_LEVEL, &evidence);
-        let agents =
-            AgentsSection { attributes: state.cluster_attributes.clone(), node_numbers: state.node_numbers.clone() };
-        sections.put("agents", SECTIONS_LEVEL, &agents);
+        sections.put("evidence", STORAGE_FORMAT_3_FEATURE_LEVEL, &evidence);
+        let agents = AgentAttributesSection {
+            attributes: state.cluster_attributes.clone(),
+            node_numbers: state.node_numbers.clone(),
+        };
+        sections.put("agents", STORAGE_FORMAT_3_FEATURE_LEVEL, &agents);
         let mut alarms = AlarmsSection::default();
         for (index, alarm) in state.alarms.iter().enumerate() {
             if let Some(cause) = &alarm.cause {
@@ -176,43 +179,47 @@ impl Sections {
                 alarms.acknowledged.insert(index, actor.clone());
             }
         }
-        sections.put("alarms", SECTIONS_LEVEL, &alarms);
+        sections.put("alarms", STORAGE_FORMAT_3_FEATURE_LEVEL, &alarms);
         // From feature level 4 on, the sections `files` and `guests` have fields that an older hafen version would
         // drop. So they require that level too.
-        let records_level = state.feature_level.clamp(SECTIONS_LEVEL, STRICT_LEVEL);
+        let records_level = state.feature_level.clamp(STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL);
         sections.put(
             "files",
             records_level,
             &FilesSection { file_reports: state.file_reports.clone(), primaries: state.primaries.clone() },
         );
-        sections.put("sessions", SECTIONS_LEVEL, &state.sessions);
+        sections.put("sessions", STORAGE_FORMAT_3_FEATURE_LEVEL, &state.sessions);
         sections.put(
             "guests",
             records_level,
             &GuestsSection { disks: state.disks.clone(), started: state.started_guests.clone() },
         );
         let Rollout { untried, deadline_pending, taken_over, .. } = state.rollout.clone();
-        sections.put("rollout", STRICT_LEVEL, &RolloutSection { untried, deadline_pending, taken_over });
+        sections.put("rollout", STRICT_CHECKS_FEATURE_LEVEL, &RolloutSection { untried, deadline_pending, taken_over });
         sections.put(
             "maintenance",
-            STRICT_LEVEL,
+            STRICT_CHECKS_FEATURE_LEVEL,
             &MaintenanceSection { awaited_monitors: state.awaited_monitors.clone() },
         );
-        sections.put("fencing", STRICT_LEVEL, &FencingSection { fenced_for_stop: state.fenced_for_stop.clone() });
+        sections.put(
+            "fencing",
+            STRICT_CHECKS_FEATURE_LEVEL,
+            &FencingSection { fenced_for_stop: state.fenced_for_stop.clone() },
+        );
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
-        sections.put("specs", SECTIONS_LEVEL, &specs);
+        sections.put("specs", STORAGE_FORMAT_3_FEATURE_LEVEL, &specs);
         sections
     }
 
     pub fn restore_into_state(mut self, state: &mut State) -> Result<(), SnapshotError> {
-        self.check_levels()?;
-        let evidence: EvidenceSection = self.take("evidence")?;
+        self.check_feature_levels()?;
+        let evidence: FencingEvidenceSection = self.take("evidence")?;
         state.condemned = evidence.condemned;
         state.distrusted_devices = evidence.distrusted;
         state.reprobe_since = evidence.reprobe_since;
         state.previously_distrusted = evidence.once_distrusted;
-        let agents: AgentsSection = self.take("agents")?;
+        let agents: AgentAttributesSection = self.take("agents")?;
         state.cluster_attributes = agents.attributes;
         state.node_numbers = agents.node_numbers;
         let mut alarms: AlarmsSection = self.take("alarms")?;
@@ -243,15 +250,15 @@ impl Sections {
     /// The sections of a spec: its fields that format 1 does not have.
     pub fn from_spec(spec: &Spec) -> Self {
         let mut sections = Self::default();
-        sections.put("cluster", SECTIONS_LEVEL, &ClusterSection { scoring: spec.cluster.scoring });
-        sections.put("monitors", SECTIONS_LEVEL, &MonitorsSection { depths: spec.depths.clone() });
-        sections.put("files", SECTIONS_LEVEL, &spec.files);
-        sections.put("guests", SECTIONS_LEVEL, &spec.guests);
+        sections.put("cluster", STORAGE_FORMAT_3_FEATURE_LEVEL, &ClusterSection { scoring: spec.cluster.scoring });
+        sections.put("monitors", STORAGE_FORMAT_3_FEATURE_LEVEL, &MonitorsSection { depths: spec.depths.clone() });
+        sections.put("files", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.files);
+        sections.put("guests", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.guests);
         sections
     }
 
     pub fn restore_into_spec(mut self, spec: &mut Spec) -> Result<(), SnapshotError> {
-        self.check_levels()?;
+        self.check_feature_levels()?;
         let settings: ClusterSection = self.take("cluster")?;
         spec.cluster.scoring = settings.scoring;
         let monitors: MonitorsSection = self.take("monitors")?;
@@ -265,7 +272,7 @@ impl Sections {
 /// Clears the fields of a spec that a cluster of this feature level cannot store. Otherwise nodes with an older version
 /// would refuse the target, while the others accept it.
 pub fn clear_unsupported_fields(spec: &mut Spec, feature_level: u32) {
-    if feature_level < SECTIONS_LEVEL {
+    if feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
         spec.cluster.scoring = Scoring::default();
         spec.depths.clear();
         spec.guests = GuestSpecs::default();
@@ -278,9 +285,9 @@ mod tests {
     use hafen_model::DeepMonitor;
     use std::time::Duration;
 
-    fn evidence_section(level: u32) -> Sections {
+    fn evidence_section(level: u32) -> JsonSections {
         let json = br#"{"condemned":{"n1":{"boot":"b1","why":"old","later":1}}}"#.to_vec();
-        Sections([("evidence".to_owned(), Section { level, json })].into())
+        JsonSections([("evidence".to_owned(), Section { level, json })].into())
     }
 
     #[test]
@@ -296,7 +303,7 @@ mod tests {
     #[test]
     fn fields_that_a_section_lacks_take_their_defaults() {
         let mut state = State::default();
-        evidence_section(SECTIONS_LEVEL).restore_into_state(&mut state).unwrap();
+        evidence_section(STORAGE_FORMAT_3_FEATURE_LEVEL).restore_into_state(&mut state).unwrap();
         assert_eq!(state.condemned["n1"].reason, "old");
         assert!(state.distrusted_devices.is_empty());
     }
@@ -321,30 +328,32 @@ mod tests {
             ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{file_report}}}}},"primaries":{{"db":{primary}}}}}"#)),
         ];
         let section = |(name, json): (&str, String)| (name.to_owned(), Section { level: 3, json: json.into() });
-        let (sections, mut state) = (Sections(stored.map(section).into()), State::default());
+        let (sections, mut state) = (JsonSections(stored.map(section).into()), State::default());
         sections.clone().restore_into_state(&mut state).unwrap();
         assert!(state.sessions.get(&Digest::default(), 8).is_some_and(|session| session.may_act));
-        assert_eq!(Sections::from_state(&state), sections);
+        assert_eq!(JsonSections::from_state(&state), sections);
     }
 
     #[test]
     fn a_spec_keeps_the_fields_of_its_sections() {
         let mut spec = crate::testing::TestCluster::new(&["n1"]).spec;
-        assert!(Sections::from_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
+        assert!(JsonSections::from_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
         spec.cluster.scoring = Scoring::Pacemaker;
         let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
         spec.depths.insert("db".into(), MonitorDepths { monitor: Some(0), monitor_promoted: None, deep: Some(deep) });
         let mut decoded: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
-        Sections::from_spec(&spec).restore_into_spec(&mut decoded).unwrap();
+        JsonSections::from_spec(&spec).restore_into_spec(&mut decoded).unwrap();
         assert_eq!(decoded, spec);
-        clear_unsupported_fields(&mut spec, SECTIONS_LEVEL - 1);
-        assert!(Sections::from_spec(&spec).is_empty());
+        clear_unsupported_fields(&mut spec, STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
+        assert!(JsonSections::from_spec(&spec).is_empty());
     }
 
     #[test]
     fn a_section_with_an_unknown_name_is_rejected() {
-        let unknown = Sections([("other".to_owned(), Section { level: SECTIONS_LEVEL, json: b"{}".to_vec() })].into());
+        let unknown = JsonSections(
+            [("other".to_owned(), Section { level: STORAGE_FORMAT_3_FEATURE_LEVEL, json: b"{}".to_vec() })].into(),
+        );
         assert!(matches!(unknown.restore_into_state(&mut State::default()), Err(SnapshotError::Damaged(_))));
-        assert!(Sections::from_state(&State::default()).is_empty());
+        assert!(JsonSections::from_state(&State::default()).is_empty());
     }
 }

@@ -3,8 +3,11 @@
 //! The first byte is the format version. If a program does not know the version, it returns an error and its node
 //! halts; it never guesses. `tests` keeps bytes of every version that was ever written.
 
-use super::sections::Sections;
-use crate::{ClaimKey, Command, Durations, Entry, FailureKind, Notice, Outbox, Phase, Rollout, State, TicketState};
+use super::sections::JsonSections;
+use crate::{
+    ClaimKey, CloneNotification, Command, CommitStatusOutbox, Durations, Entry, FailureKind, Phase, Rollout, State,
+    TicketState,
+};
 use hafen_model::{AgentRef, AgentTraits, Digest, Epoch, ResourceId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -39,14 +42,14 @@ pub enum SnapshotError {
 /// The fields that storage format 2 adds to a state. They are appended after the bytes of format 1.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Format2Fields {
-    notices: BTreeMap<Epoch, Notice>,
+    notices: BTreeMap<Epoch, CloneNotification>,
     reloads: BTreeMap<ClaimKey, Digest>,
     agents: BTreeMap<Digest, BTreeMap<AgentRef, AgentTraits>>,
     halted: BTreeSet<ResourceId>,
     tickets: BTreeMap<String, TicketState>,
     durations: Durations,
     rollout: Rollout,
-    outbox: Outbox,
+    outbox: CommitStatusOutbox,
 }
 
 /// The bytes of a state, in the lowest format that can hold it.
@@ -62,8 +65,8 @@ pub fn encode(state: &State) -> Vec<u8> {
         rollout: state.rollout.clone(),
         outbox: state.outbox.clone(),
     };
-    let sections = Sections::from_state(state);
-    let mut format = min_format_of_records(state);
+    let sections = JsonSections::from_state(state);
+    let mut format = min_format_for_claims_and_history(state);
     if format2_fields != Format2Fields::default() {
         format = format.max(2);
     }
@@ -81,7 +84,7 @@ pub fn encode(state: &State) -> Vec<u8> {
 }
 
 /// The lowest storage format that can encode all enum variants in the claims and the history of a state.
-fn min_format_of_records(state: &State) -> u8 {
+fn min_format_for_claims_and_history(state: &State) -> u8 {
     let mut format = 1;
     for claim in state.claims.values() {
         if matches!(claim.phase, Phase::Reloading | Phase::Migrated) {
@@ -101,7 +104,7 @@ fn min_format_of_records(state: &State) -> u8 {
 }
 
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
-    let (format, body) = split_format(bytes)?;
+    let (format, body) = split_format_byte(bytes)?;
     let (mut state, rest): (State, _) = decode_prefix(body)?;
     if hafen_model::planted::planted(hafen_model::planted::Planted::SnapshotForgets) {
         state.history.clear();
@@ -127,7 +130,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
         check_fully_read(rest)?;
         return Ok(state);
     }
-    let (sections, rest): (Sections, _) = decode_prefix(rest)?;
+    let (sections, rest): (JsonSections, _) = decode_prefix(rest)?;
     sections.restore_into_state(&mut state)?;
     check_fully_read(rest)?;
     Ok(state)
@@ -138,7 +141,7 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 }
 
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, SnapshotError> {
-    let (_, body) = split_format(bytes)?;
+    let (_, body) = split_format_byte(bytes)?;
     let (entry, rest) = decode_prefix(body)?;
     check_fully_read(rest)?;
     Ok(entry)
@@ -153,7 +156,7 @@ fn append(bytes: Vec<u8>, value: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(value, bytes).expect("plain data always serialises")
 }
 
-fn split_format(bytes: &[u8]) -> Result<(u8, &[u8]), SnapshotError> {
+fn split_format_byte(bytes: &[u8]) -> Result<(u8, &[u8]), SnapshotError> {
     match bytes.split_first() {
         Some((&format @ 1..=FORMAT, body)) => Ok((format, body)),
         Some((&format, _)) => Err(SnapshotError::UnknownFormat { found: format }),

@@ -46,13 +46,13 @@ fn an_acknowledged_alarm_is_over_and_stays_so_in_a_snapshot() {
 #[test]
 fn below_its_feature_level_nothing_new_is_stored() {
     let mut case = quarantined_cluster();
-    case.state.feature_level = SECTIONS_LEVEL - 1;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
     let raised_at = case.state.alarms[0].at;
     let acknowledge = Command::Acknowledge { alarms: vec![raised_at], by: "ann".into(), reason: String::new() };
     assert!(matches!(case.try_apply(acknowledge), Err(Refusal::NotAllowed { .. })));
     let mut old_cluster = StateFixture::new();
     old_cluster.suspect("n3");
-    old_cluster.state.feature_level = SECTIONS_LEVEL - 1;
+    old_cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
     old_cluster.tick(3_600_000);
     assert!(old_cluster.state.alarms.iter().all(|alarm| alarm.cause.is_none()));
 }

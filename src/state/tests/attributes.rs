@@ -13,9 +13,9 @@ fn set_primary_command(node: &str) -> Command {
 #[test]
 fn an_attribute_of_the_cluster_outlives_its_writer_which_cannot_change_it_any_more() {
     let mut case = StateFixture::new();
-    case.state.feature_level = SECTIONS_LEVEL - 1;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
     assert!(matches!(case.try_apply(set_primary_command("n3")), Err(Refusal::NotAllowed { .. })));
-    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     case.apply_ok(set_primary_command("n3"));
     case.suspect("n3");
     let attempt = case.fence("n3", "n1");
@@ -37,7 +37,7 @@ proptest! {
     #[test]
     fn a_node_keeps_its_number_whoever_comes_and_goes(names in prop::collection::vec("[abyz]", 1..10)) {
         let mut case = StateFixture::new();
-        case.state.feature_level = SECTIONS_LEVEL;
+        case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
         let mut numbers: BTreeMap<NodeId, u32> = ["n1", "n2", "n3"].map(NodeId::new).into_iter().zip(1..).collect();
         for name in names {
             let node = NodeId::new(name.as_str());

@@ -71,7 +71,7 @@ fn a_promotion_needs_the_assignment_the_limit_and_its_facts() {
     case.run("drbd:0@n1");
     case.run("drbd:1@n2");
     assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::NotAssigned { .. })));
-    let fact = Precondition { instance: instance_id("db"), node: None, phase: PreconditionPhase::Running };
+    let fact = Precondition { instance: instance_id("db"), node: None, phase: RequiredInstanceState::Running };
     case.assign_after("drbd:0@n1", Role::Promoted, Vec::new(), vec![fact]);
     assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::FactMissing { .. })));
     case.add_assignment("drbd:0@n1", Role::Promoted);
@@ -136,7 +136,7 @@ fn a_probe_with_other_parameters_does_not_count() {
 fn the_preconditions_of_the_assignment_must_hold() {
     let mut case = StateFixture::new();
     let db_on_n1 = |phase| Precondition { instance: instance_id("db"), node: Some("n1".into()), phase };
-    case.assign_after("web@n2", Role::Started, vec![db_on_n1(PreconditionPhase::Running)], Vec::new());
+    case.assign_after("web@n2", Role::Started, vec![db_on_n1(RequiredInstanceState::Running)], Vec::new());
     assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })));
     case.add_assignment("db@n1", Role::Started);
     case.claim("db@n1").unwrap();
@@ -144,11 +144,11 @@ fn the_preconditions_of_the_assignment_must_hold() {
     case.report("db@n1", ActionKind::Start, 0).unwrap();
     case.monitor("db@n1", MonitorResult::Stopped).unwrap();
     assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })), "failed is not running");
-    assert!(!case.state.is_satisfied(&db_on_n1(PreconditionPhase::Gone)));
+    assert!(!case.state.is_satisfied(&db_on_n1(RequiredInstanceState::Gone)));
     case.stop("db@n1");
     assert!(
-        case.state.is_satisfied(&db_on_n1(PreconditionPhase::Gone))
-            && case.state.is_satisfied(&db_on_n1(PreconditionPhase::NotPromoted))
+        case.state.is_satisfied(&db_on_n1(RequiredInstanceState::Gone))
+            && case.state.is_satisfied(&db_on_n1(RequiredInstanceState::NotPromoted))
     );
     case.run("db@n1");
     case.claim("web@n2").unwrap();
@@ -541,7 +541,7 @@ fn durations_of_the_last_actions_are_stored_and_bounded() {
 
 #[test]
 fn a_stop_is_refused_if_a_dependent_was_granted_after_it_was_decided() {
-    let fact = Precondition { instance: instance_id("db"), node: None, phase: PreconditionPhase::Running };
+    let fact = Precondition { instance: instance_id("db"), node: None, phase: RequiredInstanceState::Running };
     for to in [Phase::Stopping, Phase::Demoting, Phase::Reloading] {
         let mut case = StateFixture::new();
         case.run("db@n1");

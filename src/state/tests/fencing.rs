@@ -15,7 +15,7 @@ fn a_confirmed_attempt_ends_the_claims_of_that_boot_only() {
         !case.state.claims.contains_key(&claim_key("db@n3")) && case.state.claims.contains_key(&claim_key("web@n2"))
     );
     assert_eq!(case.membership("n3"), Membership::Fenced);
-    assert_eq!(case.state.attempts[&attempt].switch_on, SwitchOnState::Wanted);
+    assert_eq!(case.state.attempts[&attempt].switch_on, PowerOnAfterFenceState::Wanted);
     assert!(case.try_apply(StateFixture::join_command("n3", 1, 2)).is_err());
     case.apply_ok(StateFixture::join_command("n3", 2, 1));
     assert_eq!(case.membership("n3"), Membership::Online);
@@ -232,7 +232,7 @@ fn only_the_executor_or_the_leader_switches_a_node_on_again() {
     assert!(case.try_apply(switched_on_command(incarnation("n9", 1, 1))).is_err());
     case.apply_ok(StateFixture::join_command("n2", 1, 2));
     case.apply_ok(switched_on_command(incarnation("n2", 1, 2)));
-    assert_eq!(case.state.attempts[&attempt].switch_on, SwitchOnState::Done);
+    assert_eq!(case.state.attempts[&attempt].switch_on, PowerOnAfterFenceState::Done);
     assert!(case.try_apply(switched_on_command(incarnation("n1", 1, 1))).is_err(), "done is done");
 }
 
@@ -245,7 +245,7 @@ fn a_node_that_is_fenced_too_often_stays_off() {
         let attempt = case.fence("n3", "n1");
         case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
         let switch_on = case.state.attempts[&attempt].switch_on.clone();
-        assert_eq!(switch_on == SwitchOnState::Wanted, boot <= max_fences, "{boot}");
+        assert_eq!(switch_on == PowerOnAfterFenceState::Wanted, boot <= max_fences, "{boot}");
         case.apply_ok(StateFixture::join_command("n3", boot + 1, 1));
     }
     assert!(!case.state.alarms.is_empty());
@@ -291,7 +291,7 @@ fn the_reason_for_trusting_a_level_is_stored_and_truncated() {
     let digest = State::fencing_level_digest(&case.state.nodes["n3"], 0).unwrap();
     let (by, reason) = ("ann".to_owned(), "pulled the plug".repeat(100));
     case.apply_ok(Command::Trust { node: "n3".into(), level: 0, digest, by, reason });
-    let key = FencingLevelTrustKey { node: "n3".into(), level: 0, digest };
+    let key = FencingLevelVerificationKey { node: "n3".into(), level: 0, digest };
     assert_eq!(case.state.trust[&key].reason.len(), 300, "bounded");
 }
 
@@ -326,7 +326,7 @@ fn a_contradicted_attempt_is_kept_while_its_boot_is_current() {
 }
 
 /// The verdict of n2 about the only fencing device of n3.
-fn device_verdict_command(case: &StateFixture, verdict: DeviceVerdict) -> Command {
+fn device_verdict_command(case: &StateFixture, verdict: FenceDeviceCheckVerdict) -> Command {
     let device = case.state.spec().unwrap().nodes["n3"].fencing[0][0].clone();
     Command::JudgeDevice { node: "n2".into(), incarnation: incarnation("n2", 1, 1), device, verdict }
 }
@@ -334,9 +334,12 @@ fn device_verdict_command(case: &StateFixture, verdict: DeviceVerdict) -> Comman
 #[test]
 fn a_device_that_read_off_of_a_running_node_proves_nothing() {
     let mut case = StateFixture::new();
-    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     case.run("db@n3");
-    case.apply_ok(device_verdict_command(&case, DeviceVerdict::Distrusted("it reads off, but n3 is running".into())));
+    case.apply_ok(device_verdict_command(
+        &case,
+        FenceDeviceCheckVerdict::Distrusted("it reads off, but n3 is running".into()),
+    ));
     assert_eq!(case.state.nodes["n2"].bad_devices.len(), 1, "`status` says why");
     case.suspect("n3");
     let attempt = case.fence("n3", "n1");
@@ -347,10 +350,10 @@ fn a_device_that_read_off_of_a_running_node_proves_nothing() {
     assert!(matches!(&outcome, Some(FenceOutcome::Failed(reason)) if reason.contains("is not trusted")), "{outcome:?}");
     // A device that does not answer stays distrusted. It is trusted again when it reads "on".
     assert_eq!(
-        case.try_apply(device_verdict_command(&case, DeviceVerdict::Unusable("no answer".into()))),
+        case.try_apply(device_verdict_command(&case, FenceDeviceCheckVerdict::Unusable("no answer".into()))),
         Err(Refusal::NothingToDo)
     );
-    case.apply_ok(device_verdict_command(&case, DeviceVerdict::Usable));
+    case.apply_ok(device_verdict_command(&case, FenceDeviceCheckVerdict::Usable));
     assert!(case.state.distrusted_devices.is_empty() && case.state.nodes["n2"].bad_devices.is_empty());
     let attempt = case.fence("n3", "n1");
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
@@ -360,8 +363,11 @@ fn a_device_that_read_off_of_a_running_node_proves_nothing() {
 #[test]
 fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost() {
     let mut case = StateFixture::new();
-    case.state.feature_level = SECTIONS_LEVEL;
-    case.apply_ok(device_verdict_command(&case, DeviceVerdict::Distrusted("it reads off, but n3 is running".into())));
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    case.apply_ok(device_verdict_command(
+        &case,
+        FenceDeviceCheckVerdict::Distrusted("it reads off, but n3 is running".into()),
+    ));
     case.suspect("n2");
     let attempt = case.fence("n2", "n1");
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
@@ -372,7 +378,8 @@ fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost(
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert_eq!(case.membership("n3"), Membership::Suspect);
     // Another node reads the device correctly.
-    let Command::JudgeDevice { device, verdict, .. } = device_verdict_command(&case, DeviceVerdict::Usable) else {
+    let Command::JudgeDevice { device, verdict, .. } = device_verdict_command(&case, FenceDeviceCheckVerdict::Usable)
+    else {
         panic!()
     };
     case.apply_ok(Command::JudgeDevice { node: "n1".into(), incarnation: incarnation("n1", 1, 1), device, verdict });
@@ -382,11 +389,11 @@ fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost(
 #[test]
 fn a_device_that_failed_and_then_lies_is_distrusted_too() {
     let mut case = StateFixture::new();
-    case.state.feature_level = SECTIONS_LEVEL;
-    case.apply_ok(device_verdict_command(&case, DeviceVerdict::Unusable("no answer".into())));
-    assert!(case.state.untrusted_devices().is_empty(), "it proves what it reads, once it answers");
-    case.apply_ok(device_verdict_command(&case, DeviceVerdict::Distrusted("it reads off".into())));
-    assert_eq!(case.state.untrusted_devices().len(), 1);
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    case.apply_ok(device_verdict_command(&case, FenceDeviceCheckVerdict::Unusable("no answer".into())));
+    assert!(case.state.unreliable_fence_devices().is_empty(), "it proves what it reads, once it answers");
+    case.apply_ok(device_verdict_command(&case, FenceDeviceCheckVerdict::Distrusted("it reads off".into())));
+    assert_eq!(case.state.unreliable_fence_devices().len(), 1);
     let reason = case.state.nodes["n2"].bad_devices.values().next().unwrap().reason.clone();
     assert_eq!(reason, "it reads off");
 }
@@ -394,17 +401,17 @@ fn a_device_that_failed_and_then_lies_is_distrusted_too() {
 #[test]
 fn a_device_is_distrusted_if_a_boot_that_it_read_off_is_alive() {
     let mut case = StateFixture::new();
-    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     case.suspect("n3");
     let attempt = case.fence("n3", "n1");
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
-    assert!(case.state.untrusted_devices().is_empty());
+    assert!(case.state.unreliable_fence_devices().is_empty());
     let (leader, boot) =
         (case.state.leader.clone().unwrap().incarnation, case.state.nodes["n3"].incarnation.boot.clone());
     case.apply_ok(Command::Contradiction { leader, node: "n3".into(), boot });
-    assert_eq!(case.state.untrusted_devices().len(), 1);
+    assert_eq!(case.state.unreliable_fence_devices().len(), 1);
     case.state.nodes.get_mut("n3").unwrap().incarnation = incarnation("n3", 2, 1);
-    assert_eq!(case.state.untrusted_devices().len(), 1, "until it reads on");
+    assert_eq!(case.state.unreliable_fence_devices().len(), 1, "until it reads on");
     case.state.feature_level = 2;
-    assert!(case.state.untrusted_devices().is_empty(), "members of before count otherwise");
+    assert!(case.state.unreliable_fence_devices().is_empty(), "members of before count otherwise");
 }

@@ -55,10 +55,10 @@ fn format2_sample() -> (Entry, State) {
         state: CommitState::Success,
         text: "healthy".into(),
         since_ms: 5,
-        delivery: DeliveryState::Never,
+        delivery: StatusDeliveryState::Never,
     };
-    let failing = Some(OutboxFailure { since_ms: 6, reason: "no route".into() });
-    case.state.outbox = Outbox { last_number: 9, statuses: [("4".into(), status)].into(), failing };
+    let failing = Some(StatusDeliveryFailure { since_ms: 6, reason: "no route".into() });
+    case.state.outbox = CommitStatusOutbox { last_number: 9, statuses: [("4".into(), status)].into(), failing };
     let notice = *case.state.notices.keys().next().unwrap();
     let incarnation = incarnation("n1", 1, 1);
     let commands = vec![
@@ -114,7 +114,7 @@ fn format3_sample() -> (Entry, State) {
             node: node.clone(),
             incarnation: incarnation.clone(),
             device: device.clone(),
-            verdict: DeviceVerdict::Distrusted("it reads off".into()),
+            verdict: FenceDeviceCheckVerdict::Distrusted("it reads off".into()),
         },
         Command::FenceBoot {
             node: "n2".into(),
@@ -128,7 +128,7 @@ fn format3_sample() -> (Entry, State) {
     ];
     commands.iter().for_each(|command| case.apply_ok(command.clone()));
     let not_run = case.notified_command("drbd:1@n2", ExecStatus::NotRun);
-    let verdict = DeviceVerdict::Unusable("no answer".into());
+    let verdict = FenceDeviceCheckVerdict::Unusable("no answer".into());
     entry.commands = commands;
     entry.commands.extend([not_run, Command::JudgeDevice { node, incarnation, device, verdict }]);
     (entry, case.state)

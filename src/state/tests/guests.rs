@@ -42,7 +42,7 @@ pub(super) fn report_disk(case: &mut StateFixture, node: &str, report: DiskRepor
     case.try_apply(Command::Disk(DiskCommand::Report { disk: "root".into(), node: node.into(), boot, report }))
 }
 
-fn decide_disk(case: &mut StateFixture, order: DiskDecision) -> Result<(), Refusal> {
+fn decide_disk(case: &mut StateFixture, order: OperatorDiskDecision) -> Result<(), Refusal> {
     case.try_apply(Command::Disk(DiskCommand::Order { disk: "root".into(), by: "ann".into(), order }))
 }
 
@@ -73,7 +73,7 @@ fn a_partly_synced_replica_is_never_accepted() {
     case.stop("vm@n1");
     for (replica_state, accepted) in [(DiskReplicaState::Partial, false), (DiskReplicaState::Unsure, true)] {
         report_disk(&mut case, "n2", DiskReport::Copy { state: replica_state, error: String::new() }).unwrap();
-        assert_eq!(decide_disk(&mut case, DiskDecision::Accept("n2".into())).is_ok(), accepted);
+        assert_eq!(decide_disk(&mut case, OperatorDiskDecision::Accept("n2".into())).is_ok(), accepted);
     }
     assert_eq!(
         ["n1", "n2"].map(|node| case.state.disks["root"].unusable_reason(&node.into())),
@@ -95,11 +95,11 @@ fn a_disk_is_filled_once_and_outlives_its_document() {
     remove_guest(&mut case.world.spec, "renamed");
     case.push("4");
     assert!(
-        decide_disk(&mut case, DiskDecision::Destroy).is_err()
+        decide_disk(&mut case, OperatorDiskDecision::Destroy).is_err()
             && report_disk(&mut case, "n1", DiskReport::Destroys).is_err()
     );
     case.stop("vm@n1");
-    decide_disk(&mut case, DiskDecision::Destroy).unwrap();
+    decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap();
     for node in ["n1", "n2"] {
         assert!(case.state.disks["root"].created);
         report_disk(&mut case, node, DiskReport::Destroyed).unwrap();
@@ -117,7 +117,7 @@ fn a_commit_changes_the_location_of_a_disk_only_until_it_is_created() {
     assert_eq!((&case.state.disks["root"].place, case.state.disks["root"].size), (&mirrored_volume("vg1"), None));
     report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
     define_guest(&mut case.world.spec, "vm", mirrored_volume("vg2"));
-    assert!(matches!(case.state.guest_change_refusal(&case.world.spec), Some(GuestChangeError::DiskMoved { .. })));
+    assert!(matches!(case.state.guest_change_error(&case.world.spec), Some(GuestChangeError::DiskMoved { .. })));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_commit_that_would_restart_a_guest_is_refused() {
     let refusal_for = |change: &dyn Fn(&mut Spec)| {
         let mut spec = case.world.spec.clone();
         change(&mut spec);
-        case.state.guest_change_refusal(&spec).map(|error| error.to_string()).unwrap_or_default()
+        case.state.guest_change_error(&spec).map(|error| error.to_string()).unwrap_or_default()
     };
     assert_eq!(refusal_for(&|spec| remove_guest(spec, "vm")), "");
     assert!(refusal_for(&|spec| spec.resources.get_mut("vm").unwrap().params.clear()).contains("write `uuid: vm`"));
@@ -149,8 +149,8 @@ fn doubting_one_copy_never_proves_the_other_one_current() {
     case.apply_ok(Command::Recover { node: "n2".into(), generation: 1, nodes_off: off, by, reason: "a fire".into() });
     case.add_assignment("vm@n2", Role::Started);
     assert!(case.claim("vm@n2").is_err());
-    assert!(!case.state.disks["root"].is_peer_behind(&"n2".into()), "n1 must not be overwritten");
-    decide_disk(&mut case, DiskDecision::Accept("n2".into())).unwrap();
+    assert!(!case.state.disks["root"].is_peer_replica_outdated(&"n2".into()), "n1 must not be overwritten");
+    decide_disk(&mut case, OperatorDiskDecision::Accept("n2".into())).unwrap();
     assert_eq!(case.state.disks["root"].unusable_reason(&"n2".into()), None);
 }
 
@@ -162,7 +162,9 @@ fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
     remove_guest(&mut case.world.spec, "vm");
     case.world.resource_mut("db").params.insert("device".into(), mirrored_volume("vg0").source_path(&"root".into()));
     case.push("3");
-    assert!(decide_disk(&mut case, DiskDecision::Destroy).unwrap_err().to_string().starts_with("db uses /dev/"));
+    assert!(
+        decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap_err().to_string().starts_with("db uses /dev/")
+    );
 }
 
 #[test]
@@ -172,7 +174,7 @@ fn destroying_a_disk_is_cancelled_if_it_is_in_use() {
     case.stop("vm@n1");
     remove_guest(&mut case.world.spec, "vm");
     case.push("3");
-    decide_disk(&mut case, DiskDecision::Destroy).unwrap();
+    decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap();
     report_disk(&mut case, "n1", DiskReport::InUse("a backup reads it".into())).unwrap();
     assert!(case.state.disks["root"].created);
     assert_eq!(report_disk(&mut case, "n2", DiskReport::Destroys), Err(Refusal::NothingToDo));

@@ -284,7 +284,7 @@ fn put_token(case: &mut StateFixture, id: u64) {
 fn join_as_machine(node: &str, boot: u64, machine: u64) -> Command {
     let incarnation = incarnation(node, boot, 1);
     let incarnation = Incarnation { boot: incarnation.boot.with_machine_number(machine), ..incarnation };
-    let facts = JoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
+    let facts = NodeJoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
     Command::Join { node: node.into(), incarnation, facts }
 }
 
@@ -322,7 +322,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_never_comes_back() {
 #[test]
 fn a_join_that_did_not_end_is_repeated_with_the_same_token() {
     let mut case = StateFixture::new();
-    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     put_token(&mut case, 1);
     let admit = |node: &str, last_octet: u8| {
         let addresses = vec![std::net::IpAddr::from([192, 0, 2, last_octet])];
@@ -358,7 +358,7 @@ fn feature_levels_rise_once_everybody_supports_them() {
         case.try_apply(Command::RaiseLevel { level: FEATURE_LEVEL + 1 }),
         Err(Refusal::NotAllowed { .. })
     ));
-    let old = JoinInfo { feature_level: 0, ..join_info() };
+    let old = NodeJoinInfo { feature_level: 0, ..join_info() };
     let join = Command::Join { node: "n1".into(), incarnation: incarnation("n1", 1, 2), facts: old };
     assert!(matches!(case.try_apply(join), Err(Refusal::NotAllowed { .. })));
 }

@@ -6,11 +6,11 @@ use super::*;
 fn migrating_cluster() -> StateFixture {
     let mut case = StateFixture::new();
     case.run("db@n1");
-    let mut target_claim = case.claim_at("db@n1").clone();
-    target_claim.incarnation = incarnation("n2", 1, 1);
-    target_claim.epoch = Epoch(target_claim.epoch.0 + 1);
-    target_claim.phase = Phase::MigratingFrom;
-    case.state.claims.insert(claim_key("db@n2"), target_claim);
+    let mut destination_claim = case.claim_at("db@n1").clone();
+    destination_claim.incarnation = incarnation("n2", 1, 1);
+    destination_claim.epoch = Epoch(destination_claim.epoch.0 + 1);
+    destination_claim.phase = Phase::MigratingFrom;
+    case.state.claims.insert(claim_key("db@n2"), destination_claim);
     case.state.claims.get_mut(&claim_key("db@n1")).unwrap().phase = Phase::MigratingTo;
     case
 }
@@ -65,11 +65,11 @@ fn operator_move_cluster() -> StateFixture {
     case.run("db@n1");
     case.run("web@n2");
     case.state.feature_level = FEATURE_LEVEL;
-    let mut target_claim = case.claim_at("db@n1").clone();
-    target_claim.incarnation = incarnation("n2", 1, 1);
-    target_claim.epoch = Epoch(target_claim.epoch.0 + 100);
-    target_claim.phase = Phase::MigratingFrom;
-    case.state.claims.insert(claim_key("db@n2"), target_claim);
+    let mut destination_claim = case.claim_at("db@n1").clone();
+    destination_claim.incarnation = incarnation("n2", 1, 1);
+    destination_claim.epoch = Epoch(destination_claim.epoch.0 + 100);
+    destination_claim.phase = Phase::MigratingFrom;
+    case.state.claims.insert(claim_key("db@n2"), destination_claim);
     case.state.claims.get_mut(&claim_key("db@n1")).unwrap().phase = Phase::MigratingTo;
     let (by, reason) = ("ann".into(), String::new());
     let (scope, kind) = (OverrideScope::Resource("db".into()), OverrideKind::Move { to: "n2".into() });
@@ -86,7 +86,7 @@ fn probe_source(case: &mut StateFixture, reading: MonitorResult) {
 fn a_failed_migration_resumes_on_the_source_once_a_probe_finds_it_running() {
     let mut case = operator_move_cluster();
     case.report("db@n1", ActionKind::MigrateTo, 1).unwrap();
-    assert!(case.state.needs_source_probe(&claim_key("db@n1")));
+    assert!(case.state.needs_migration_source_probe(&claim_key("db@n1")));
     assert!(case.state.overrides.is_empty(), "the wish ends with its failure");
     assert_eq!(case.advance("db@n2", Phase::Stopping), Err(Refusal::WrongPhase { key: claim_key("db@n2") }));
     probe_source(&mut case, MonitorResult::Running);
@@ -102,7 +102,7 @@ fn all_nodes_probe_again_if_the_instance_is_gone_from_its_source() {
     let mut case = operator_move_cluster();
     case.report("db@n1", ActionKind::MigrateTo, 1).unwrap();
     probe_source(&mut case, MonitorResult::Stopped);
-    assert!(!case.state.needs_source_probe(&claim_key("db@n1")));
+    assert!(!case.state.needs_migration_source_probe(&claim_key("db@n1")));
     assert_eq!(case.claim_at("db@n1").phase, Phase::MigratingTo);
     assert_eq!(probed_nodes(&case), Vec::<&str>::new());
 }
@@ -113,7 +113,7 @@ fn after_a_lost_target_the_source_runs_on_and_all_nodes_probe_again() {
     let boot = case.state.nodes["n2"].incarnation.boot.clone();
     case.apply_ok(Command::Rebooted { leader: case.leader(), node: "n2".into(), boot });
     case.apply_ok(StateFixture::latest_join_command("n2", 2, 1));
-    assert!(case.state.needs_source_probe(&claim_key("db@n1")));
+    assert!(case.state.needs_migration_source_probe(&claim_key("db@n1")));
     probe_source(&mut case, MonitorResult::Running);
     assert_eq!(case.claim_at("db@n1").phase, Phase::Running);
     assert_eq!(probed_nodes(&case), Vec::<&str>::new());
@@ -171,9 +171,9 @@ fn an_inconclusive_monitor_also_makes_all_nodes_probe_again() {
 #[test]
 fn below_feature_level_3_a_failed_migration_stops_both_ends() {
     let mut case = operator_move_cluster();
-    case.state.feature_level = SECTIONS_LEVEL - 1;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
     case.report("db@n1", ActionKind::MigrateTo, 1).unwrap();
-    assert!(!case.state.needs_source_probe(&claim_key("db@n1")));
+    assert!(!case.state.needs_migration_source_probe(&claim_key("db@n1")));
     assert_eq!(case.state.overrides.len(), 1);
     probe_source(&mut case, MonitorResult::Running);
     assert_eq!(case.claim_at("db@n1").phase, Phase::MigratingTo);
@@ -183,7 +183,7 @@ fn below_feature_level_3_a_failed_migration_stops_both_ends() {
 fn a_migration_that_never_began_resumes_without_a_probe() {
     let mut case = operator_move_cluster();
     let Command::Report(report) = case.report_command("db@n1", ActionKind::MigrateTo, 0, None) else { unreachable!() };
-    case.apply_ok(Command::Report(OpReport { status: ExecStatus::NotRun, ..report }));
+    case.apply_ok(Command::Report(OperationReport { status: ExecStatus::NotRun, ..report }));
     assert_eq!((case.claim_at("db@n1").phase, &case.claim_at("db@n1").failure), (Phase::Running, &None));
     assert!(case.claim_at("db@n2").migration_never_arrived());
 }

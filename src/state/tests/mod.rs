@@ -36,8 +36,8 @@ pub fn incarnation(node: &str, boot: u64, counter: u64) -> Incarnation {
     Incarnation { boot: BootId::new(format!("{node}-b{boot}")), counter }
 }
 
-pub fn join_info() -> JoinInfo {
-    JoinInfo { addresses: Vec::new(), port: 7443, version: "1".into(), feature_level: 1, recipient: None }
+pub fn join_info() -> NodeJoinInfo {
+    NodeJoinInfo { addresses: Vec::new(), port: 7443, version: "1".into(), feature_level: 1, recipient: None }
 }
 
 impl StateFixture {
@@ -97,7 +97,7 @@ impl StateFixture {
 
     /// A `Join` of a program that supports the newest feature level.
     pub fn latest_join_command(node: &str, boot: u64, counter: u64) -> Command {
-        let join_info = JoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
+        let join_info = NodeJoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
         Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts: join_info }
     }
 
@@ -125,7 +125,7 @@ impl StateFixture {
             resource: resource.into(),
             node: node.into(),
             incarnation: self.state.nodes[node].incarnation.clone(),
-            identity: self.state.current_identity(&resource.into()).unwrap(),
+            identity: self.state.current_identity_digest(&resource.into()).unwrap(),
             reading,
             began: self.state.index,
             text: String::new(),
@@ -149,7 +149,7 @@ impl StateFixture {
     ) {
         let key = claim_key(key_text);
         let placement = AssignedPlacement { node: key.node, role, reason: Reason::Placed, after, after_promote };
-        let changes = vec![AssignChange { instance: key.instance, to: Some(placement) }];
+        let changes = vec![AssignmentChange { instance: key.instance, to: Some(placement) }];
         self.apply_ok(Command::Assign { leader: self.leader(), changes });
     }
 
@@ -181,7 +181,7 @@ impl StateFixture {
         reading: Option<MonitorResult>,
     ) -> Command {
         let claim = self.claim_at(key_text);
-        Command::Report(OpReport {
+        Command::Report(OperationReport {
             key: claim_key(key_text),
             epoch: claim.epoch,
             incarnation: claim.incarnation.clone(),

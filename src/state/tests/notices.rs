@@ -20,7 +20,7 @@ pub fn notifying_cluster() -> StateFixture {
 impl StateFixture {
     pub fn announce_command(&self, operation: ActionKind, key_texts: &[&str]) -> Command {
         let keys: Vec<_> = key_texts.iter().map(|key_text| claim_key(key_text)).collect();
-        Command::Announce(Announcement {
+        Command::Announce(CloneNotificationRequest {
             node: keys[0].node.clone(),
             incarnation: self.state.nodes[&keys[0].node].incarnation.clone(),
             resource: keys[0].instance.resource.clone(),
@@ -32,7 +32,7 @@ impl StateFixture {
 
     pub fn notified_command(&self, key_text: &str, status: ExecStatus) -> Command {
         let (claim, (number, notice)) = (self.claim_at(key_text), self.state.notices.iter().next_back().unwrap());
-        Command::Notified(NoticeAnswer {
+        Command::Notified(CloneNotificationResult {
             notice: *number,
             stage: notice.stage,
             key: claim_key(key_text),
@@ -219,7 +219,7 @@ fn a_withdrawn_operation_is_refused_and_a_running_one_is_not_announced_again() {
 #[test]
 fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
     let mut case = notifying_cluster();
-    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     case.state.claims.get_mut(&claim_key("drbd:1@n2")).unwrap().role = Role::Promoted;
     case.suspect("n2");
     let attempt = case.fence("n2", "n1");
@@ -234,7 +234,7 @@ fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
 #[test]
 fn a_maintenance_does_not_stand_in_for_the_notice_before_a_start() {
     let mut case = notifying_cluster();
-    case.state.feature_level = SECTIONS_LEVEL;
+    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     case.stop("drbd:1@n2");
     case.announce(ActionKind::Start, &["drbd:1@n2"]);
     let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "disks".to_owned());
@@ -251,7 +251,7 @@ fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_agai
     };
     for (first, later) in [(start, promotion), (promotion, start)] {
         let mut case = notifying_cluster();
-        case.state.feature_level = SECTIONS_LEVEL;
+        case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
         case.stop("drbd:1@n2");
         case.add_assignment("drbd:0@n1", Role::Promoted);
         for (operation, key_text) in [start, promotion] {
@@ -263,7 +263,7 @@ fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_agai
         assert!(case.try_apply(case.announce_command(later.0, &[later.1])).is_err());
         case.report(first.1, first.0, 0).unwrap();
         case.announce(later.0, &[later.1]);
-        let copies = &case.state.notice_of(later.0, &claim_key(later.1)).unwrap().1.copies;
+        let copies = &case.state.clone_notification_for(later.0, &claim_key(later.1)).unwrap().1.copies;
         assert_eq!((copies.promoted.len(), copies.active.len()), if later == start { (1, 1) } else { (0, 2) });
     }
 }

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 /// A cluster of feature level 2 that sends statuses of commits, and follows commit `2`.
 fn reporting_cluster() -> StateFixture {
     let mut case = StateFixture::new();
-    case.state.feature_level = OUTBOX_LEVEL;
-    let report = ForgeReportTarget {
+    case.state.feature_level = COMMIT_STATUS_FEATURE_LEVEL;
+    let report = ForgeStatusDestination {
         provider: Provider::GitLab,
         url: "https://gitlab.com".into(),
         project: "ops/cluster".into(),
@@ -47,7 +47,7 @@ fn a_new_target_is_pending_and_the_previous_one_gets_a_final_status() {
     assert_eq!(case.state.outbox.statuses.len(), 1, "nothing is said of what came before there was a report");
     assert_eq!(
         (status_of(&case, "2").state, status_of(&case, "2").delivery),
-        (CommitState::Pending, DeliveryState::NotYet)
+        (CommitState::Pending, StatusDeliveryState::NotYet)
     );
     case.world.resource_mut("db").priority = 1;
     case.push("3");
@@ -76,9 +76,9 @@ fn the_delivery_of_an_older_status_changes_nothing_about_a_newer_one() {
     let new = status_of(&case, "2").number;
     case.apply_ok(status_sent_command(&case, "2", old, StatusDelivery::Acknowledged));
     case.apply_ok(status_sent_command(&case, "2", old, StatusDelivery::GivenUp("unknown".into())));
-    assert_eq!(status_of(&case, "2").delivery, DeliveryState::NotYet);
+    assert_eq!(status_of(&case, "2").delivery, StatusDeliveryState::NotYet);
     case.apply_ok(status_sent_command(&case, "2", new, StatusDelivery::Acknowledged));
-    assert_eq!(status_of(&case, "2").delivery, DeliveryState::Yes);
+    assert_eq!(status_of(&case, "2").delivery, StatusDeliveryState::Yes);
     // Results that come late, come twice, or name an unknown status change nothing.
     let before = case.state.outbox.clone();
     for (revision, number) in [("2", old), ("2", new), ("2", 99), ("nobody", 1)] {
@@ -105,7 +105,7 @@ fn an_outage_of_the_forge_and_its_end_each_cause_one_event() {
     let failure = case.state.outbox.failing.clone().unwrap();
     assert_eq!(
         (failure.since_ms, failure.reason.len()),
-        (since, MAX_STATUS_CHARS),
+        (since, MAX_COMMIT_STATUS_CHARS),
         "another reason since the same time, in bounds"
     );
     let recovery_events = case.apply_for_events(status_sent_command(&case, "2", number, StatusDelivery::Acknowledged));
@@ -115,7 +115,7 @@ fn an_outage_of_the_forge_and_its_end_each_cause_one_event() {
     case.apply_ok(status_sent_command(&case, "2", number, failing("no route")));
     case.world.spec.cluster.source = None;
     case.push("5");
-    assert_eq!(case.state.outbox, Outbox { last_number: number, ..Outbox::default() });
+    assert_eq!(case.state.outbox, CommitStatusOutbox { last_number: number, ..CommitStatusOutbox::default() });
     case.apply_ok(note_status_command(&case, "5", CommitState::Success, "healthy"));
     assert!(case.state.outbox.statuses.is_empty());
 }
@@ -147,7 +147,7 @@ proptest! {
             let (outbox, target) = (&case.state.outbox, &case.state.target.as_ref().unwrap().revision);
             prop_assert!(outbox.statuses.len() <= 8 && outbox.statuses.contains_key(target) && outbox.last_number >= before.last_number);
             let is_dropped_unsent = |(revision, status): &(&Revision, &CommitStatusEntry)| {
-                status.delivery == DeliveryState::NotYet && !outbox.statuses.contains_key(*revision)
+                status.delivery == StatusDeliveryState::NotYet && !outbox.statuses.contains_key(*revision)
             };
             let dropped_count = before.statuses.iter().filter(is_dropped_unsent).count();
             prop_assert_eq!(dropped_count, events.iter().filter(|event| event.text.contains("never told")).count());

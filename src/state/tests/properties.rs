@@ -63,7 +63,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
         0..=2 => {
             let promoted = key_text.starts_with("drbd") && variant_roll % 2 == 0;
             let role = if promoted { Role::Promoted } else { Role::Started };
-            let changes = vec![AssignChange {
+            let changes = vec![AssignmentChange {
                 instance: super::claim_key(key_text).instance,
                 to: (variant_roll % 7 != 0).then(|| AssignedPlacement {
                     node: super::claim_key(key_text).node,
@@ -92,7 +92,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             }
         }
         10 => Command::Release { key, epoch, incarnation: owner },
-        11..=13 => Command::Report(OpReport {
+        11..=13 => Command::Report(OperationReport {
             key,
             epoch,
             incarnation: owner,
@@ -108,7 +108,9 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             resource: ["db", "web", "drbd"][variant_roll % 3].into(),
             node: node.into(),
             incarnation: incarnation_of(node),
-            identity: state.current_identity(&["db", "web", "drbd"][variant_roll % 3].into()).unwrap_or_default(),
+            identity: state
+                .current_identity_digest(&["db", "web", "drbd"][variant_roll % 3].into())
+                .unwrap_or_default(),
             reading: if value_roll % 4 == 0 { READINGS[value_roll % READINGS.len()] } else { MonitorResult::Stopped },
             began,
             text: String::new(),
@@ -176,11 +178,11 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             let node = key.node.clone();
             let (incarnation, resource) = (incarnation_of(node.as_str()), key.instance.resource.clone());
             let (keys, planned) = (vec![key.clone(), super::claim_key(key_text)], vec![(operation, key)]);
-            Command::Announce(Announcement { node, incarnation, resource, operation, keys, planned })
+            Command::Announce(CloneNotificationRequest { node, incarnation, resource, operation, keys, planned })
         }
         _ => {
             let notice = state.notices.iter().nth(value_roll % state.notices.len().max(1));
-            let stages = [NoticeStage::Before, NoticeStage::Doing, NoticeStage::After];
+            let stages = [CloneNotificationStage::Before, CloneNotificationStage::Doing, CloneNotificationStage::After];
             let (number, stage) =
                 notice.map_or((Epoch(1), stages[variant_roll % 3]), |(number, notice)| (*number, notice.stage));
             let awaited = notice.and_then(|(_, notice)| notice.awaited_answers.iter().next());
@@ -190,7 +192,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
                 return Command::Withdraw { notice: number, key, incarnation };
             }
             let status = [ExecStatus::Exited(0), ExecStatus::TimedOut][variant_roll % 2];
-            Command::Notified(NoticeAnswer {
+            Command::Notified(CloneNotificationResult {
                 notice: number,
                 stage,
                 key,
@@ -300,13 +302,13 @@ proptest! {
             let mut announced = std::collections::BTreeSet::new();
             for notice in after.notices.values() {
                 prop_assert!(!notice.members.is_empty());
-                prop_assert!((notice.stage == NoticeStage::Doing) == notice.awaited_answers.is_empty(), "{notice:?}");
+                prop_assert!((notice.stage == CloneNotificationStage::Doing) == notice.awaited_answers.is_empty(), "{notice:?}");
                 for (key, epoch) in &notice.awaited_answers {
                     let claim = after.claims.get(key);
                     prop_assert!(claim.is_some_and(|claim| claim.epoch == *epoch && claim.is_running()), "{key} cannot answer");
                     prop_assert_eq!(after.nodes[&key.node].membership, Membership::Online);
                 }
-                for (key, member) in notice.members.iter().filter(|(_, progress)| matches!(progress, NoticeProgress::Pending(_))) {
+                for (key, member) in notice.members.iter().filter(|(_, progress)| matches!(progress, NotifiedOperationProgress::Pending(_))) {
                     prop_assert!(announced.insert((notice.operation, key.clone())), "{key} {member:?} is announced twice");
                 }
             }

@@ -1,7 +1,7 @@
 //! Which replica may be promoted, also after commits that rename or regroup services.
 
 use super::*;
-use crate::deploy::renames::{RenameError, ServiceRecordKind};
+use crate::deploy::renames::{RenameCriticalState, RenameError};
 use std::sync::Arc;
 
 fn give_promote_if(spec: &mut Spec, resource: &str) {
@@ -43,7 +43,7 @@ impl StateFixture {
     }
 
     fn may_promote(&self, resource: &str, node: &str) -> bool {
-        self.state.behind_reason(self.state.spec().unwrap(), &resource.into(), &node.into()).is_none()
+        self.state.replica_behind_reason(self.state.spec().unwrap(), &resource.into(), &node.into()).is_none()
     }
 
     pub(super) fn fence_off(&mut self, node: &str) {
@@ -120,10 +120,11 @@ fn data_loss_is_accepted_only_once_the_primary_is_off_which_then_counts_as_diver
     case.fence_off("n1");
     case.apply_ok(accept_loss_command());
     assert_eq!(case.try_apply(accept_loss_command()), Err(Refusal::NothingToDo));
-    let has_diverged = |case: &StateFixture| case.state.has_diverged(&case.world.spec, &"drbd".into(), &"n1".into());
-    assert!(case.may_promote("drbd", "n2") && has_diverged(&case));
+    let has_replica_diverged =
+        |case: &StateFixture| case.state.has_replica_diverged(&case.world.spec, &"drbd".into(), &"n1".into());
+    assert!(case.may_promote("drbd", "n2") && has_replica_diverged(&case));
     case.apply_ok(Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() });
-    assert!(!has_diverged(&case) && !case.may_promote("drbd", "n1"));
+    assert!(!has_replica_diverged(&case) && !case.may_promote("drbd", "n1"));
 }
 
 #[test]
@@ -135,7 +136,7 @@ fn the_record_follows_a_rename_unless_the_parameters_change_too() {
     other.resources.get_mut("disk").unwrap().params = [("other".into(), "1".into())].into();
     assert!(matches!(
         case.state.detect_renames(&other),
-        Err(RenameError::Uncertain { record: ServiceRecordKind::Replication, .. })
+        Err(RenameError::Uncertain { record: RenameCriticalState::Replication, .. })
     ));
     case.push("3");
     assert!(case.may_promote("disk", "n1") && !case.may_promote("disk", "n2"));
@@ -184,5 +185,8 @@ fn a_primary_that_is_found_after_a_time_outside_git_counts() {
     case.world.spec = spec;
     case.push("4");
     case.apply_ok(case.probe_command("drbd", "n2", MonitorResult::RunningPromoted));
-    assert!(case.may_promote("drbd", "n2") && case.state.has_diverged(&case.world.spec, &"drbd".into(), &"n1".into()));
+    assert!(
+        case.may_promote("drbd", "n2")
+            && case.state.has_replica_diverged(&case.world.spec, &"drbd".into(), &"n1".into())
+    );
 }

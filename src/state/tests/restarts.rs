@@ -7,8 +7,14 @@ fn incarnation(boot: &str, counter: u64) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter }
 }
 
-fn join_info() -> JoinInfo {
-    JoinInfo { addresses: Vec::new(), port: 7470, version: "0".into(), feature_level: FEATURE_LEVEL, recipient: None }
+fn join_info() -> NodeJoinInfo {
+    NodeJoinInfo {
+        addresses: Vec::new(),
+        port: 7470,
+        version: "0".into(),
+        feature_level: FEATURE_LEVEL,
+        recipient: None,
+    }
 }
 
 fn apply(state: &mut State, command: Command) -> Result<(), Refusal> {
@@ -136,12 +142,12 @@ fn the_level_that_lied_is_trusted_no_more() {
         reason: String::new(),
         outcome: Some(FenceOutcome::Off),
         ended_ms: 0,
-        switch_on: SwitchOnState::NotWanted,
+        switch_on: PowerOnAfterFenceState::NotWanted,
     };
     state.attempts.insert(AttemptId(1), attempt);
-    let key = |level| FencingLevelTrustKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
+    let key = |level| FencingLevelVerificationKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
     for level in [0, 1] {
-        state.trust.insert(key(level), FencingLevelTrust { by: "me".into(), reason: String::new(), at_ms: 0 });
+        state.trust.insert(key(level), FencingLevelVerification { by: "me".into(), reason: String::new(), at_ms: 0 });
     }
     contradict(&mut state).unwrap();
     assert!(!state.trust.contains_key(&key(0)));

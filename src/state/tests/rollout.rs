@@ -1,7 +1,7 @@
 //! Commits on trial, the return to an earlier commit, and held revisions.
 
 use super::*;
-use crate::deploy::rollout::{HeldRevision, Trial};
+use crate::deploy::rollout::{RolledBackRevision, Trial};
 use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -67,7 +67,7 @@ fn rolled_back_manifests_are_refused_until_their_hold_is_released() {
     // Another commit with the same manifests, only on other lines.
     let (kind, name) = (Kind::Resource, "db".to_owned());
     let moved_origin = Origin { file: "db.yaml".into(), line: 9, column: 1 };
-    case.world.spec.origins.insert(ObjectRef { kind, name }, moved_origin);
+    case.world.spec.origins.insert(DocumentRef { kind, name }, moved_origin);
     let (digest, chunks) = spec_to_chunks(&case.world.spec);
     for (number, bytes) in chunks.into_iter().enumerate() {
         case.apply_ok(Command::SpecChunk { digest, number: number as u32, total: 1, bytes });
@@ -182,7 +182,7 @@ fn holds_are_bounded_and_the_oldest_goes() {
         let from = revision(&format!("bad-{number}"));
         case.apply_ok(Command::Rollback { from, by: "ann".into(), reason: String::new() });
     }
-    let held: Vec<&HeldRevision> = case.state.rollout.held.iter().collect();
+    let held: Vec<&RolledBackRevision> = case.state.rollout.held.iter().collect();
     assert_eq!(held.len(), 16);
     assert_eq!(held.last().unwrap().revision.as_str(), "bad-39");
 }

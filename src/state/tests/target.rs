@@ -1,7 +1,7 @@
 //! Specs in chunks, and the target.
 
 use super::*;
-use crate::deploy::target::CHUNK_BYTES;
+use crate::deploy::target::SPEC_CHUNK_BYTES;
 
 #[test]
 fn a_target_names_the_parent_it_was_checked_against() {
@@ -51,7 +51,7 @@ fn chunks_and_uploads_are_bounded() {
     let chunk =
         |digest: Digest, number, total, size| Command::SpecChunk { digest, number, total, bytes: vec![0; size] };
     let digest = Digest::of(b"x");
-    for (number, total, size) in [(0, 0, 1), (1, 1, 1), (0, 257, 1), (0, 1, CHUNK_BYTES + 1)] {
+    for (number, total, size) in [(0, 0, 1), (1, 1, 1), (0, 257, 1), (0, 1, SPEC_CHUNK_BYTES + 1)] {
         assert!(matches!(case.try_apply(chunk(digest, number, total, size)), Err(Refusal::TooLarge { .. })));
     }
     for upload in 0..9_u8 {
@@ -66,7 +66,7 @@ fn an_assignment_planned_before_a_node_joined_is_refused() {
     let mut case = StateFixture::new();
     case.run("db@n1");
     let (leader, seen_index) = (case.leader(), case.state.index);
-    let unassign = vec![AssignChange { instance: claim_key("db@n1").instance, to: None }];
+    let unassign = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
     case.suspect("n1");
     case.apply_ok(StateFixture::join_command("n1", 1, 2));
     let stale = Command::AssignSeen { leader: leader.clone(), seen_index, changes: unassign.clone() };

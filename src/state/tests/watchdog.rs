@@ -164,7 +164,10 @@ fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
     case.stop("db@n3");
     case.apply_ok(disarm("n3"));
     assert_eq!(case.state.nodes["n3"].watchdog, None);
-    assert_eq!(case.state.lease_expiry_wait(&"n3".into()), Err(LeaseEvidenceError::Disarmed { node: "n3".into() }));
+    assert_eq!(
+        case.state.watchdog_lease_expiry_wait(&"n3".into()),
+        Err(WatchdogEvidenceError::Disarmed { node: "n3".into() })
+    );
     case.probe_all();
     case.add_assignment("db@n3", Role::Started);
     let claim = case.claim_command("db@n3");
@@ -181,7 +184,7 @@ fn a_report_of_another_daemon_start_is_refused_and_a_restart_keeps_the_last_one(
 
 impl StateFixture {
     fn start_maintenance(&mut self, scope: OverrideScope) {
-        self.start_maintenance_at_level(scope, crate::SECTIONS_LEVEL);
+        self.start_maintenance_at_level(scope, crate::STORAGE_FORMAT_3_FEATURE_LEVEL);
     }
 
     fn start_maintenance_at_level(&mut self, scope: OverrideScope, level: u32) {
@@ -235,7 +238,7 @@ fn maintenance_of_one_service_or_of_another_node_leaves_a_node_its_lease() {
 #[test]
 fn replicas_of_the_last_release_compute_the_same_in_maintenance() {
     let mut case = StateFixture::with_watchdogs();
-    case.start_maintenance_at_level(OverrideScope::Cluster, crate::SECTIONS_LEVEL - 1);
+    case.start_maintenance_at_level(OverrideScope::Cluster, crate::STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
     assert_eq!(case.state.nodes["n3"].watchdog, Some(watchdog_report()));
     case.suspect("n3");
     case.apply_ok(case.elapsed_command(12_000));

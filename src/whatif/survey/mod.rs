@@ -14,10 +14,10 @@
 //!
 //! The caller may run jobs in parallel ([`JobRunner`]). The result does not depend on it.
 
-use crate::blockers::BlockerFinder;
+use crate::blockers::PlacementBlockerFinder;
 use crate::connectivity::{Connectivity, FailedComponents, cluster_nodes, connectivity_after, working_fence_levels};
 use crate::equivalence::{EquivalentNodes, LossEffect};
-use crate::unplaced::{RunningResources, Shortfall, UnplacedResource, unplaced_resources};
+use crate::unplaced::{AvailabilityShortfall, RunningResources, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::{DeviceId, FenceWhen, MonitorResult, NodeId, ResourceId, Spec};
 use hafen_plan as plan;
@@ -82,7 +82,7 @@ impl SurveyOptions {
 /// There would be more combinations than [`MAX_LOSSES`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there are more than {MAX_LOSSES} losses of {losses} among {parts} things")]
-pub struct TooManyLosses {
+pub struct TooManyLossCombinations {
     pub losses: usize,
     pub parts: usize,
 }
@@ -99,10 +99,10 @@ pub fn run_sequentially(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
 /// The result of a survey.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SurvivalReport {
-    /// How many combinations of lost components were examined. Equivalent ones share a plan, so `planned_count` is
-    /// usually lower.
+    /// How many combinations of lost components were examined. Equivalent ones share a plan, so `simulated_loss_count`
+    /// is usually lower.
     pub loss_count: u64,
-    pub planned_count: u64,
+    pub simulated_loss_count: u64,
     /// The resources that are unplaced even without a loss.
     pub already_unplaced: Vec<UnplacedResource>,
     /// The losses after which no majority of the voters remains. Larger losses that contain one of these are left out.
@@ -133,7 +133,7 @@ pub fn survey(
     state: &State,
     options: &SurveyOptions,
     runner: JobRunner<'_>,
-) -> Result<SurvivalReport, TooManyLosses> {
+) -> Result<SurvivalReport, TooManyLossCombinations> {
     let survey = LossSurvey::new(spec, state, options)?;
     let mut report = SurvivalReport {
         already_unplaced: unplaced_resources(spec, state, &connectivity_after(spec, &survey.already_failed)),
@@ -148,7 +148,9 @@ pub fn survey(
         let mut losses_of_size: Vec<Vec<usize>> = Vec::new();
         for loss in combinations(survey.components.len(), size) {
             report.loss_count += 1;
-            if smaller_losses(&loss).any(|smaller| representative_index_by_loss.get(&smaller) == Some(&None)) {
+            if subsets_with_one_component_less(&loss)
+                .any(|smaller| representative_index_by_loss.get(&smaller) == Some(&None))
+            {
                 representative_index_by_loss.insert(loss, None);
                 continue;
             }
@@ -174,26 +176,26 @@ pub fn survey(
         runner(new_representatives.len(), &|index| {
             let _ = new_representatives[index].shortfalls.set(survey.shortfalls_after(&new_representatives[index]));
         });
-        report.harmful_losses.extend(survey.report_losses(
+        report.harmful_losses.extend(survey.collect_harmful_losses(
             &losses_of_size,
             &representatives,
             &representative_index_by_loss,
             runner,
         ));
     }
-    report.planned_count = representatives.len() as u64;
+    report.simulated_loss_count = representatives.len() as u64;
     Ok(report)
 }
 
 /// The index of a [`RepresentativeLoss`], and the unplaced resources to report for it.
-type LossShortfalls<'r> = (usize, Vec<(&'r ResourceId, Shortfall)>);
+type UnplacedAfterLoss<'r> = (usize, Vec<(&'r ResourceId, AvailabilityShortfall)>);
 
 /// One combination of lost components, which is planned in place of all combinations with the same effect.
 struct RepresentativeLoss {
     failed_components: FailedComponents,
     connectivity: Connectivity,
     /// The resources that are unplaced after this loss. Set when the loss has been planned.
-    shortfalls: OnceLock<BTreeMap<ResourceId, Shortfall>>,
+    shortfalls: OnceLock<BTreeMap<ResourceId, AvailabilityShortfall>>,
 }
 
 impl RepresentativeLoss {
@@ -208,7 +210,7 @@ struct LossSurvey<'a> {
     state: &'a State,
     /// A smaller copy of `state` that is cheap to clone. It keeps only the probe results "not installed", because
     /// `assign` needs no others.
-    state_with_few_probes: State,
+    state_without_ordinary_probes: State,
     initially_running: RunningResources,
     components: Vec<ClusterComponent>,
     racks: BTreeMap<String, BTreeSet<NodeId>>,
@@ -219,7 +221,7 @@ struct LossSurvey<'a> {
 }
 
 impl<'a> LossSurvey<'a> {
-    fn new(spec: &'a Spec, state: &'a State, options: &SurveyOptions) -> Result<Self, TooManyLosses> {
+    fn new(spec: &'a Spec, state: &'a State, options: &SurveyOptions) -> Result<Self, TooManyLossCombinations> {
         let offline_nodes =
             cluster_nodes(spec).map(|(name, _)| name).filter(|name| !state.is_online(name)).cloned().collect();
         let racks = nodes_by_rack(spec, options);
@@ -228,20 +230,20 @@ impl<'a> LossSurvey<'a> {
             sum.checked_add(binomial(components.len() as u64, size as u64)?).filter(|sum| *sum <= MAX_LOSSES)
         });
         if loss_count.is_none() {
-            return Err(TooManyLosses { losses: options.max_losses, parts: components.len() });
+            return Err(TooManyLossCombinations { losses: options.max_losses, parts: components.len() });
         }
-        let mut state_with_few_probes = state.clone();
-        state_with_few_probes.probes.retain(|_, probe| probe.reading == MonitorResult::NotInstalled);
+        let mut state_without_ordinary_probes = state.clone();
+        state_without_ordinary_probes.probes.retain(|_, probe| probe.reading == MonitorResult::NotInstalled);
         Ok(Self {
             spec,
             state,
-            state_with_few_probes,
+            state_without_ordinary_probes,
             initially_running: RunningResources::from_state(state),
             components,
             racks,
             already_failed: FailedComponents { nodes: offline_nodes, ..FailedComponents::default() },
             equivalent_nodes: EquivalentNodes::new(spec, state),
-            movable_resources: plan::resources_with_failover(spec, state),
+            movable_resources: plan::resources_that_can_fail_over(spec, state),
         })
     }
 
@@ -271,14 +273,14 @@ impl<'a> LossSurvey<'a> {
     }
 
     /// The resources that are unplaced after a loss.
-    fn shortfalls_after(&self, representative: &RepresentativeLoss) -> BTreeMap<ResourceId, Shortfall> {
+    fn shortfalls_after(&self, representative: &RepresentativeLoss) -> BTreeMap<ResourceId, AvailabilityShortfall> {
         let lost_count =
             representative.connectivity.lost_nodes().filter(|node| !self.already_failed.nodes.contains(*node)).count();
         if lost_count == 0 {
             return BTreeMap::new();
         }
         if representative.connectivity.unfenceable.is_empty() {
-            let state = self.state_after_fencing(&self.state_with_few_probes, &representative.connectivity);
+            let state = self.state_after_fencing(&self.state_without_ordinary_probes, &representative.connectivity);
             let running = RunningResources::from_assignment(&plan::assign(self.spec, &state), &state, &BTreeSet::new());
             let shortfalls = running.shortfalls_since(self.spec, &self.initially_running);
             if shortfalls.is_empty() {
@@ -291,8 +293,9 @@ impl<'a> LossSurvey<'a> {
         let mut state = self.state_after_fencing(self.state, &representative.connectivity);
         let assignment = plan::assign(&spec, &state);
         assignment.commit(&mut state);
-        let stuck = plan::order_without_notices(&spec, &state).stuck();
-        let running = RunningResources::from_assignment(&assignment, &state, &stuck);
+        let instances_with_blocked_start =
+            plan::order_without_notifications(&spec, &state).instances_with_blocked_start();
+        let running = RunningResources::from_assignment(&assignment, &state, &instances_with_blocked_start);
         running.shortfalls_since(self.spec, &self.initially_running)
     }
 
@@ -337,7 +340,7 @@ impl<'a> LossSurvey<'a> {
 
     /// Reports the harmful losses among `losses_of_size`, which all have the same number of components. A resource is
     /// reported only if it stays placed after every smaller subset of the loss.
-    fn report_losses(
+    fn collect_harmful_losses(
         &self,
         losses_of_size: &[Vec<usize>],
         representatives: &[RepresentativeLoss],
@@ -345,10 +348,10 @@ impl<'a> LossSurvey<'a> {
         runner: JobRunner<'_>,
     ) -> Vec<HarmfulLoss> {
         // Losses with the same effect become one entry of the report.
-        let mut groups: BTreeMap<LossShortfalls<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
+        let mut groups: BTreeMap<UnplacedAfterLoss<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
         for loss in losses_of_size {
             let Some(&Some(representative)) = representative_index_by_loss.get(loss) else { continue };
-            let subset_representatives: Vec<&RepresentativeLoss> = smaller_losses(loss)
+            let subset_representatives: Vec<&RepresentativeLoss> = subsets_with_one_component_less(loss)
                 .filter_map(|smaller| Some(&representatives[(*representative_index_by_loss.get(&smaller)?)?]))
                 .collect();
             let mut new_shortfalls = Vec::new();
@@ -386,12 +389,12 @@ impl<'a> LossSurvey<'a> {
     fn explain_unplaced(
         &self,
         representative: &RepresentativeLoss,
-        shortfalls: &[(&ResourceId, Shortfall)],
+        shortfalls: &[(&ResourceId, AvailabilityShortfall)],
     ) -> Vec<UnplacedResource> {
         let spec = self.spec_after_loss(representative);
         let mut state = self.state_after_fencing(self.state, &representative.connectivity);
         plan::assign(&spec, &state).commit(&mut state);
-        let finder = BlockerFinder::new(&spec, &state, &representative.connectivity);
+        let finder = PlacementBlockerFinder::new(&spec, &state, &representative.connectivity);
         shortfalls.iter().map(|(resource, shortfall)| finder.explain_unplaced(resource, *shortfall)).collect()
     }
 }
@@ -457,7 +460,7 @@ fn losable_components(
 }
 
 /// All subsets of `loss` with one component less. The empty set is left out.
-fn smaller_losses(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
+fn subsets_with_one_component_less(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
     let count = if loss.len() > 1 { loss.len() } else { 0 };
     (0..count).map(|left_out| {
         let remaining = loss.iter().enumerate().filter(|(index, _)| *index != left_out);

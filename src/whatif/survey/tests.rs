@@ -92,11 +92,15 @@ fn idle_nodes_are_tried_once() {
     // Only a few effects are different: n10 is lost or not, alone or with another node, and can be proven off or not;
     // or one or two of the other nodes are lost.
     assert_eq!(survival.loss_count, 32 + 32 * 31 / 2);
-    assert!(survival.planned_count < 60, "{}", survival.planned_count);
+    assert!(survival.simulated_loss_count < 60, "{}", survival.simulated_loss_count);
     let mut with_clone = w.clone();
     with_clone.add_clone("everywhere", "a");
     let survival = run_survey(&with_clone, 1);
-    assert_eq!((survival.planned_count, survival.survives()), (2, true), "a copy on every node: no node is special");
+    assert_eq!(
+        (survival.simulated_loss_count, survival.survives()),
+        (2, true),
+        "a copy on every node: no node is special"
+    );
 }
 
 /// Small clusters in which many losses have an effect.
@@ -177,7 +181,8 @@ fn brute_force(w: &TestCluster, losses: usize) -> BTreeSet<String> {
             let mut simulation = FaultSimulation::new(&w.spec, state.clone());
             simulation.step(&devices.chain(links).chain(nodes).collect::<Vec<_>>());
             let result = simulation.result();
-            let smaller: Vec<_> = smaller_losses(&loss).map(|smaller| unplaced_by_loss[&smaller].clone()).collect();
+            let smaller: Vec<_> =
+                subsets_with_one_component_less(&loss).map(|smaller| unplaced_by_loss[&smaller].clone()).collect();
             if !result.connectivity.has_quorum {
                 if smaller.iter().all(Option::is_some) {
                     lines.insert(format!("{}: no quorum", describe_loss(&survey.components_of(&loss))));

@@ -3,7 +3,7 @@
 use hafen_manifest::codes::Code;
 use hafen_manifest::examples::{Example, ExampleKind, find};
 use hafen_manifest::testing::source_tree;
-use hafen_manifest::{SourceFile, agent_snapshot, load_tree, referenced_agents};
+use hafen_manifest::{SourceFile, agent_snapshot, load_source_tree, referenced_agents};
 use hafen_model::{AgentCatalogue, Diagnostic};
 
 /// Three voters with fencing. They have no findings of their own.
@@ -80,8 +80,8 @@ fn findings(example: Example) -> Vec<Diagnostic> {
     let installed = example.option("here").map(str::to_owned).into_iter().collect();
     let installed_agents = AgentCatalogue { installed, ..AgentCatalogue::default() };
     let catalogue = agent_snapshot::complete(installed_agents, &referenced_agents(&files));
-    let mut loaded = load_tree(&source_tree(files), &catalogue);
-    crate::check_promises(&mut loaded, &crate::run_sequentially);
+    let mut loaded = load_source_tree(&source_tree(files), &catalogue);
+    crate::check_availability_requirements(&mut loaded, &crate::run_sequentially);
     loaded.diagnostics
 }
 

@@ -5,7 +5,7 @@ mod emulator;
 
 use std::time::{Duration, Instant};
 
-use hafen::agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport, RunnerConfig};
+use hafen::agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport, RunnerConfig};
 use hafen::model::{FencingDevice, SecretRef};
 
 use emulator::{Emulator, PASSWORD, USER, system};
@@ -35,7 +35,7 @@ impl Fencer {
         self.device.secrets.insert("password".into(), SecretRef::File { file: file.display().to_string() });
     }
 
-    async fn ask(&self, verb: FenceAgentAction, seconds: u64) -> FenceReading {
+    async fn ask(&self, verb: FenceAgentAction, seconds: u64) -> FenceDeviceResult {
         let begin = Instant::now();
         let FenceReport { reading, output, .. } = self
             .runner
@@ -55,7 +55,7 @@ impl Fencer {
 
     /// Switches the machine off and on again, and reads its power state after each step.
     async fn works(&self) {
-        use FenceReading::{Done, PoweredOff, PoweredOn};
+        use FenceDeviceResult::{Done, PoweredOff, PoweredOn};
         assert_eq!(self.ask(FenceAgentAction::Monitor, 30).await, Done);
         assert_eq!(self.ask(FenceAgentAction::Status, 30).await, PoweredOn);
         assert_eq!(self.ask(FenceAgentAction::Off, 60).await, PoweredOff);
@@ -74,8 +74,8 @@ async fn bmc_redfish_is_switched_natively_and_read_back() {
     let id = system(1);
     let with = |more: &[(&str, &str)]| Fencer::new("redfish", &[at.as_slice(), more].concat());
     with(&[("ca", &ca), ("system", &id)]).works().await;
-    let failed = |reading: FenceReading| match reading {
-        FenceReading::Failed(why) => why,
+    let failed = |reading: FenceDeviceResult| match reading {
+        FenceDeviceResult::Failed(why) => why,
         other => panic!("{other:?}"),
     };
     let why = failed(with(&[("ca", &ca)]).ask(FenceAgentAction::Off, 20).await);
@@ -86,7 +86,7 @@ async fn bmc_redfish_is_switched_natively_and_read_back() {
     assert!(why.contains("is not trusted"), "{why}");
     assert_eq!(
         with(&[("insecure", "true"), ("system", "n2")]).ask(FenceAgentAction::Status, 20).await,
-        FenceReading::PoweredOn
+        FenceDeviceResult::PoweredOn
     );
     let mut stranger = with(&[("ca", &ca), ("system", &id)]);
     stranger.password("wrong-password");
@@ -94,7 +94,7 @@ async fn bmc_redfish_is_switched_natively_and_read_back() {
     assert!(why.contains("401") && why.contains(USER), "{why}");
     let known = with(&[("ca", &ca), ("system", &id)]);
     bmc.freeze();
-    assert_eq!(known.ask(FenceAgentAction::Off, 4).await, FenceReading::TimedOut, "a hung BMC proves nothing");
+    assert_eq!(known.ask(FenceAgentAction::Off, 4).await, FenceDeviceResult::TimedOut, "a hung BMC proves nothing");
     bmc.thaw();
 }
 
@@ -109,10 +109,10 @@ async fn bmc_redfish_is_switched_by_its_fence_agent() {
     );
     fencer.works().await;
     fencer.password("wrong-password");
-    assert!(matches!(fencer.ask(FenceAgentAction::Off, 30).await, FenceReading::Failed(_)));
+    assert!(matches!(fencer.ask(FenceAgentAction::Off, 30).await, FenceDeviceResult::Failed(_)));
     fencer.password(PASSWORD);
     bmc.freeze();
-    assert_eq!(fencer.ask(FenceAgentAction::Off, 4).await, FenceReading::TimedOut, "a hung BMC proves nothing");
+    assert_eq!(fencer.ask(FenceAgentAction::Off, 4).await, FenceDeviceResult::TimedOut, "a hung BMC proves nothing");
     bmc.thaw();
 }
 
@@ -123,17 +123,17 @@ async fn bmc_ipmi_ends_the_machine_behind_it() {
     let at = [("ip", "127.0.0.1"), ("ipport", port.as_str()), ("username", USER), ("lanplus", "1"), ("cipher", "3")];
     let mut fencer = Fencer::new("fence_ipmilan", &at);
     let first = bmc.machine().expect("is on");
-    assert_eq!(fencer.ask(FenceAgentAction::Off, 60).await, FenceReading::PoweredOff);
+    assert_eq!(fencer.ask(FenceAgentAction::Off, 60).await, FenceDeviceResult::PoweredOff);
     assert_eq!(bmc.machine(), None, "its process has ended");
-    assert_eq!(fencer.ask(FenceAgentAction::On, 60).await, FenceReading::Done);
+    assert_eq!(fencer.ask(FenceAgentAction::On, 60).await, FenceDeviceResult::Done);
     assert!(bmc.machine().is_some_and(|second| second != first), "another boot");
     fencer.works().await;
     fencer.password("wrong-password");
-    assert!(matches!(fencer.ask(FenceAgentAction::Off, 30).await, FenceReading::Failed(_)));
+    assert!(matches!(fencer.ask(FenceAgentAction::Off, 30).await, FenceDeviceResult::Failed(_)));
     assert!(bmc.machine().is_some(), "nobody switched it off");
     fencer.password(PASSWORD);
     bmc.freeze();
     let reading = fencer.ask(FenceAgentAction::Off, 4).await;
     bmc.thaw();
-    assert_eq!(reading, FenceReading::TimedOut, "a hung BMC proves nothing");
+    assert_eq!(reading, FenceDeviceResult::TimedOut, "a hung BMC proves nothing");
 }

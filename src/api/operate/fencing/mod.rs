@@ -4,19 +4,19 @@
 //! `State::apply` decide whether a fencing attempt is made, and whether its result is evidence. This module only
 //! refuses requests that would have no effect or would do harm, such as losing the quorum. This module does no I/O.
 
-use super::confirm_off::check_boot;
+use super::confirm_off::ensure_boot_is_current;
 use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{FenceKind, FenceRequest};
 use hafen_model::{DeviceId, NodeId};
-use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, SECTIONS_LEVEL, State};
+use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 
 /// The fence agent for a node's own watchdog. Other nodes cannot trigger it.
 const WATCHDOG_AGENT: &str = "watchdog";
 
 /// A validated fencing request, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PreparedFence {
+pub struct PreparedFenceRequest {
     pub commands: Vec<Command>,
     /// The id of the fencing attempt that the commands will start. None if they start no attempt.
     pub attempt: Option<u64>,
@@ -24,44 +24,50 @@ pub struct PreparedFence {
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
-pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<PreparedFence, ApiError> {
+pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<PreparedFenceRequest, ApiError> {
     let name = resolve_node(state, &request.node)?;
     let Some(node) = state.nodes.get(&name) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined: there is nothing to fence")));
     };
-    check_boot(&name, &node.incarnation.boot, request.boot.as_deref())
+    ensure_boot_is_current(&name, &node.incarnation.boot, request.boot.as_deref())
         .map_err(|error| error.hint("look again: `hafen status`"))?;
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
     match request.what {
-        FenceKind::Trust => prepare_trust(state, request, &name, requested_level(request, &name, levels)?, by),
+        FenceKind::Trust => {
+            prepare_marking_fencing_tested(state, request, &name, requested_fencing_level(request, &name, levels)?, by)
+        }
         FenceKind::Fence => {
-            if let Some(summary) = already_off_summary(node, &name)? {
-                return Ok(PreparedFence { commands: Vec::new(), attempt: None, summary });
+            if let Some(summary) = message_if_already_off(node, &name)? {
+                return Ok(PreparedFenceRequest { commands: Vec::new(), attempt: None, summary });
             }
-            requested_level(request, &name, levels)?;
+            requested_fencing_level(request, &name, levels)?;
             refuse_impossible_fencing(state, &name)?;
             let summary = format!("{name} is to be powered off (boot {})", node.incarnation.boot);
             Ok(prepare_power_off(state, &name, node, None, &request.reason, by, summary))
         }
         FenceKind::Test => {
-            let level = requested_level(request, &name, levels)?.unwrap_or(0);
+            let level = requested_fencing_level(request, &name, levels)?.unwrap_or(0);
             refuse_impossible_fencing(state, &name)?;
-            refuse_untestable(state, &name, node)?;
+            ensure_ready_for_fence_test(state, &name, node)?;
             refuse_watchdog_test(node, &name, level)?;
             let devices: Vec<&str> = levels[level as usize].iter().map(DeviceId::as_str).collect();
             let summary =
                 format!("{name} is powered off to test level {} of its fencing ({})", level + 1, devices.join(", "));
             Ok(prepare_power_off(state, &name, node, Some(level), &request.reason, by, summary))
         }
-        FenceKind::Cancel => prepare_cancel(state, &name, by),
-        FenceKind::Disarm => prepare_disarm(state, &name, &request.reason, by),
-        FenceKind::Arm => prepare_arm(state, &name, by),
+        FenceKind::Cancel => prepare_cancel_fencing(state, &name, by),
+        FenceKind::Disarm => prepare_disarm_watchdog(state, &name, &request.reason, by),
+        FenceKind::Arm => prepare_arm_watchdog(state, &name, by),
     }
 }
 
 /// The fencing level that the request names, converted to count from 0. Fails if the node has no fencing devices, or no
 /// such level.
-fn requested_level(request: &FenceRequest, name: &NodeId, levels: &[Vec<DeviceId>]) -> Result<Option<u32>, ApiError> {
+fn requested_fencing_level(
+    request: &FenceRequest,
+    name: &NodeId,
+    levels: &[Vec<DeviceId>],
+) -> Result<Option<u32>, ApiError> {
     if levels.is_empty() {
         let error = ApiError::new(ErrorCode::Unsafe, format!("{name} has no fencing devices"));
         return Err(error.hint("add `fencing:` to its Node document"));
@@ -81,7 +87,7 @@ fn requested_level(request: &FenceRequest, name: &NodeId, levels: &[Vec<DeviceId
 
 /// If the node is already off, returns the text to show instead of powering it off. Fails if the node has left the
 /// cluster.
-fn already_off_summary(node: &NodeState, name: &NodeId) -> Result<Option<String>, ApiError> {
+fn message_if_already_off(node: &NodeState, name: &NodeId) -> Result<Option<String>, ApiError> {
     match node.membership {
         Membership::Joining | Membership::Online | Membership::Suspect => Ok(None),
         Membership::Fenced => {
@@ -98,8 +104,8 @@ fn already_off_summary(node: &NodeState, name: &NodeId) -> Result<Option<String>
 }
 
 /// Builds the command to fence the node's current boot. If the node reboots before the command is committed, the new
-/// boot is not affected. A cluster with a feature level below `SECTIONS_LEVEL` does not know this command, and gets an
-/// override for the node instead.
+/// boot is not affected. A cluster with a feature level below `STORAGE_FORMAT_3_FEATURE_LEVEL` does not know this
+/// command, and gets an override for the node instead.
 fn prepare_power_off(
     state: &State,
     name: &NodeId,
@@ -108,10 +114,10 @@ fn prepare_power_off(
     reason: &str,
     by: &str,
     summary: String,
-) -> PreparedFence {
-    if state.feature_level < SECTIONS_LEVEL {
+) -> PreparedFenceRequest {
+    if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
         let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
-        return request_by_override(state, name, kind, reason, by, summary);
+        return prepare_node_override(state, name, kind, reason, by, summary);
     }
     let command = Command::FenceBoot {
         node: name.clone(),
@@ -121,20 +127,20 @@ fn prepare_power_off(
         reason: reason.to_owned(),
         expires_ms: None,
     };
-    PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
+    PreparedFenceRequest { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
-fn request_by_override(
+fn prepare_node_override(
     state: &State,
     name: &NodeId,
     kind: OverrideKind,
     reason: &str,
     by: &str,
     summary: String,
-) -> PreparedFence {
+) -> PreparedFenceRequest {
     let scope = OverrideScope::Node(name.clone());
     let command = Command::SetOverride { scope, kind, by: by.to_owned(), reason: reason.to_owned(), expires_ms: None };
-    PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
+    PreparedFenceRequest { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
 /// Refuses to fence a node if fencing is disabled or already in progress, if no other node could do it, or if the
@@ -144,7 +150,7 @@ fn refuse_impossible_fencing(state: &State, name: &NodeId) -> Result<(), ApiErro
         return Err(ApiError::new(ErrorCode::Unsafe, "fencing is disabled")
             .hint("set `fencing.enabled: true` in the Cluster document"));
     }
-    if let Some((attempt, _)) = state.open_attempt(name) {
+    if let Some((attempt, _)) = state.open_fence_attempt(name) {
         return Err(ApiError::new(ErrorCode::Unsafe, format!("attempt {attempt} against {name} is going on"))
             .hint("wait for it: `hafen status`"));
     }
@@ -169,7 +175,7 @@ pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), 
 
 /// Refuses a fencing test unless the node is online, drained and runs nothing. The test must interrupt no service, and
 /// it is complete only when the node comes back.
-fn refuse_untestable(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
+fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
         let message = format!("{name} is {:?}, not Online: a test ends with its return", node.membership);
         return Err(ApiError::new(ErrorCode::Unsafe, message).hint("`hafen fence NODE` powers it off all the same"));
@@ -202,13 +208,13 @@ fn refuse_watchdog_test(node: &NodeState, name: &NodeId, level: u32) -> Result<(
 }
 
 /// Records an operator's statement that one fencing level works, or that all of them do.
-fn prepare_trust(
+fn prepare_marking_fencing_tested(
     state: &State,
     request: &FenceRequest,
     name: &NodeId,
     level: Option<u32>,
     by: &str,
-) -> Result<PreparedFence, ApiError> {
+) -> Result<PreparedFenceRequest, ApiError> {
     if request.reason.trim().is_empty() {
         return Err(ApiError::new(ErrorCode::Usage, "an empty reason").hint("say how you know that the devices work"));
     }
@@ -230,23 +236,23 @@ fn prepare_trust(
         (None, 1) => format!("{by} vouches for the fencing of {name}"),
         (None, levels) => format!("{by} vouches for all {levels} fencing levels of {name}"),
     };
-    Ok(PreparedFence { commands, attempt: None, summary })
+    Ok(PreparedFenceRequest { commands, attempt: None, summary })
 }
 
 /// Withdraws a request to fence a node or to test its fencing. A fencing attempt that has already begun continues.
-fn prepare_cancel(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
-    let commands = clear_node_overrides(state, name, by, OverrideKind::is_fence);
+fn prepare_cancel_fencing(state: &State, name: &NodeId, by: &str) -> Result<PreparedFenceRequest, ApiError> {
+    let commands = commands_to_clear_node_overrides(state, name, by, OverrideKind::is_fence);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody asked to fence {name}")));
     }
-    let summary = match state.open_attempt(name) {
+    let summary = match state.open_fence_attempt(name) {
         Some((attempt, _)) => format!("no further attempt is made against {name}; attempt {attempt} is under way"),
         None => format!("{name} is no longer to be fenced"),
     };
-    Ok(PreparedFence { commands, attempt: None, summary })
+    Ok(PreparedFenceRequest { commands, attempt: None, summary })
 }
 
-fn clear_node_overrides(
+fn commands_to_clear_node_overrides(
     state: &State,
     name: &NodeId,
     by: &str,
@@ -261,7 +267,12 @@ fn clear_node_overrides(
 /// Disarms the watchdog of a node for maintenance work, so that it cannot reset the node. The node must hold no claims,
 /// because without the watchdog its services could not be proven down. Nothing is started on the node until the
 /// watchdog is armed again.
-fn prepare_disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<PreparedFence, ApiError> {
+fn prepare_disarm_watchdog(
+    state: &State,
+    name: &NodeId,
+    reason: &str,
+    by: &str,
+) -> Result<PreparedFenceRequest, ApiError> {
     if state.watchdog_of(name).is_none() {
         let message = format!("{name} has no level of fencing that is its watchdog alone");
         return Err(ApiError::new(ErrorCode::NoSuchObject, message));
@@ -273,16 +284,16 @@ fn prepare_disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Resul
     }
     let summary =
         format!("the watchdog of {name} is disarmed; nothing is started there before `hafen fence arm {name}`");
-    let prepared = request_by_override(state, name, OverrideKind::Disarm, reason, by, summary);
-    Ok(PreparedFence { attempt: None, ..prepared })
+    let prepared = prepare_node_override(state, name, OverrideKind::Disarm, reason, by, summary);
+    Ok(PreparedFenceRequest { attempt: None, ..prepared })
 }
 
-fn prepare_arm(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
-    let commands = clear_node_overrides(state, name, by, |kind| *kind == OverrideKind::Disarm);
+fn prepare_arm_watchdog(state: &State, name: &NodeId, by: &str) -> Result<PreparedFenceRequest, ApiError> {
+    let commands = commands_to_clear_node_overrides(state, name, by, |kind| *kind == OverrideKind::Disarm);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody disarmed the watchdog of {name}")));
     }
-    Ok(PreparedFence { commands, attempt: None, summary: format!("{name} arms its watchdog again") })
+    Ok(PreparedFenceRequest { commands, attempt: None, summary: format!("{name} arms its watchdog again") })
 }
 
 #[cfg(test)]

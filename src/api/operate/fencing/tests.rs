@@ -9,7 +9,7 @@ use std::sync::Arc;
 fn three_node_world() -> TestCluster {
     let mut world = TestCluster::new(&["n1", "n2", "n3"]);
     for node in ["n1", "n2", "n3"] {
-        world.sync_document(node);
+        world.sync_node_manifest(node);
     }
     world.add_resources(&["db"]).add_running(&["db@n1"]);
     world
@@ -20,7 +20,7 @@ fn prepare_fence(
     node: &str,
     kind: FenceKind,
     level: Option<u32>,
-) -> Result<PreparedFence, ApiError> {
+) -> Result<PreparedFenceRequest, ApiError> {
     let mut state = world.state.clone();
     state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
     let (revision, by) = (Revision::new("a".repeat(40)), "anna".to_owned());
@@ -29,7 +29,7 @@ fn prepare_fence(
 }
 
 /// The message and the hints of a refusal.
-fn refusal_text(result: Result<PreparedFence, ApiError>) -> String {
+fn refusal_text(result: Result<PreparedFenceRequest, ApiError>) -> String {
     let error = result.expect_err("accepted");
     format!("{} | {}", error.message, error.hints.join(" | "))
 }
@@ -89,7 +89,7 @@ fn a_fence_that_could_not_be_attempted_is_refused() {
 #[test]
 fn a_fence_command_names_the_current_boot() {
     let mut world = three_node_world();
-    world.state.feature_level = SECTIONS_LEVEL;
+    world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     let current_boot = world.state.nodes["n1"].incarnation.boot.clone();
     let prepared = prepare_fence(&world, "n1", FenceKind::Fence, None).expect("is online");
     assert!(
@@ -130,7 +130,7 @@ fn trust_is_given_to_one_level_or_all_and_never_without_a_reason() {
     let mut world = three_node_world();
     let document = world.state.nodes.get_mut("n2").unwrap().document.as_mut().map(Arc::make_mut).unwrap();
     document.node.fencing.push(vec!["pdu-n2".into()]);
-    let levels = |prepared: PreparedFence| -> Vec<u32> {
+    let levels = |prepared: PreparedFenceRequest| -> Vec<u32> {
         let level = |command: &Command| match command {
             Command::Trust { level, reason, .. } if reason == "seen" => *level,
             other => panic!("{other:?}"),

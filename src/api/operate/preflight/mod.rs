@@ -14,7 +14,7 @@
 //! An operation only gets a warning if it stops a resource that may run only on the vacated node, a resource that is
 //! colocated with such a resource, or a resource that depends on a stopped one. This module does no I/O.
 
-use super::{state_after, stopped_by_manifest};
+use super::{find_stopped_by_manifest, state_after_commands};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec, Strength};
@@ -24,15 +24,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The maximum number of reasons in one error message. `hafen why` shows all of them.
-const MAX_REASONS: usize = 5;
+const MAX_REASONS_PER_ERROR: usize = 5;
 
 /// The predicted result of an operation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PreflightResult {
+pub struct PredictedOperationEffects {
     /// For a move: the instances that will be on the node. For a start: the instances that will run again.
     pub instances: Vec<String>,
     /// Services that will run nowhere, and why.
-    pub stop_warnings: Vec<String>,
+    pub stopped_service_warnings: Vec<String>,
 }
 
 /// Predicts what the commands of an operation would do, by running the planner on a copy of the state. Fails if the
@@ -42,16 +42,16 @@ pub fn preflight(
     operation: &Operation,
     commands: &[Command],
     force: bool,
-) -> Result<PreflightResult, ApiError> {
+) -> Result<PredictedOperationEffects, ApiError> {
     // If `State::apply` refuses a command, skip the prediction. The real proposal will be refused too, and reports the
     // error.
-    let Ok(next_state) = state_after(state, commands) else { return Ok(PreflightResult::default()) };
-    let Some(spec) = next_state.spec().cloned() else { return Ok(PreflightResult::default()) };
+    let Ok(next_state) = state_after_commands(state, commands) else { return Ok(PredictedOperationEffects::default()) };
+    let Some(spec) = next_state.spec().cloned() else { return Ok(PredictedOperationEffects::default()) };
     let is_temporary =
         commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
-    let checker = PreflightChecker { current_state: state, next_state: &next_state, spec, force };
+    let checker = OperationPredictor { current_state: state, next_state: &next_state, spec, force };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
-        checker.check_files_usable()?;
+        checker.ensure_destination_files_usable()?;
     }
     match operation {
         Operation::Move { resource, to } => {
@@ -59,7 +59,7 @@ pub fn preflight(
             let to = NodeId::new(to.as_str());
             let result = checker.predict_move(&resource, &to)?;
             if !force && !is_temporary {
-                checker.check_move_persists(&resource, &to)?;
+                checker.ensure_move_is_not_reverted(&resource, &to)?;
             }
             Ok(result)
         }
@@ -84,12 +84,12 @@ pub fn preflight(
         | Operation::Resume
         | Operation::Confirm { .. }
         | Operation::Rollback
-        | Operation::ConfirmOff { .. } => Ok(PreflightResult::default()),
+        | Operation::ConfirmOff { .. } => Ok(PredictedOperationEffects::default()),
     }
 }
 
 /// Compares the assignments before and after the commands of an operation.
-struct PreflightChecker<'a> {
+struct OperationPredictor<'a> {
     current_state: &'a State,
     next_state: &'a State,
     spec: Arc<Spec>,
@@ -97,9 +97,9 @@ struct PreflightChecker<'a> {
     force: bool,
 }
 
-impl PreflightChecker<'_> {
+impl OperationPredictor<'_> {
     /// Refuses to move a running service to a node on which its configuration files have an error.
-    fn check_files_usable(&self) -> Result<(), ApiError> {
+    fn ensure_destination_files_usable(&self) -> Result<(), ApiError> {
         if self.spec.files.is_empty() {
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl PreflightChecker<'_> {
                 && let Some(reason) =
                     file_sets.find_map(|file_set| self.current_state.file_error(&self.spec, file_set, node))
             {
-                return Err(unsafe_error(format!(
+                return Err(unsafe_operation_error(format!(
                     "{resource} would go to {node}, where its files cannot be used: {reason}"
                 ))
                 .hint("`--force` sends it there"));
@@ -123,7 +123,7 @@ impl PreflightChecker<'_> {
 
     /// The instances that will be on the node after a move. Fails if the resource, or a member of the group or clone,
     /// would not arrive there.
-    fn predict_move(&self, resource: &ResourceId, to: &NodeId) -> Result<PreflightResult, ApiError> {
+    fn predict_move(&self, resource: &ResourceId, to: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
         let plan = plan::assign(&self.spec, self.next_state);
         let mut instances = Vec::new();
         let mut misplaced_member: Option<ResourceId> = None;
@@ -137,7 +137,7 @@ impl PreflightChecker<'_> {
         }
         match misplaced_member {
             Some(member) if !self.force => Err(self.explain_refused_move(resource, &member, to, &plan)),
-            Some(_) | None => Ok(PreflightResult { instances, stop_warnings: Vec::new() }),
+            Some(_) | None => Ok(PredictedOperationEffects { instances, stopped_service_warnings: Vec::new() }),
         }
     }
 
@@ -148,13 +148,13 @@ impl PreflightChecker<'_> {
         assignment: &'p ProposedAssignment,
         name: &'p ResourceId,
     ) -> impl Iterator<Item = (String, &'p NodeId)> {
-        let only_promoted = self.spec.files.decides_roles(name);
+        let only_promoted = self.spec.files.hafen_chooses_primary(name);
         placed_instances_in_role(assignment, name, move |role| !only_promoted || role == Role::Promoted)
     }
 
     /// Refuses a move that the manifests would reverse at once. A move override without an expiry is removed as soon as
     /// the resource has arrived.
-    fn check_move_persists(&self, resource: &ResourceId, to: &NodeId) -> Result<(), ApiError> {
+    fn ensure_move_is_not_reverted(&self, resource: &ResourceId, to: &NodeId) -> Result<(), ApiError> {
         let mut dry_run = DryRun::new(&self.spec, self.next_state);
         let has_settled = dry_run.finish();
         let state = &mut dry_run.state;
@@ -177,7 +177,7 @@ impl PreflightChecker<'_> {
             .next()
             .map_or("no node".to_owned(), |(_, node)| node.to_string());
         let message = format!("{resource} would not stay on {to}: the manifests prefer {preferred_node} for {member}");
-        Err(unsafe_error(message)
+        Err(unsafe_operation_error(message)
             .hint(format!("`hafen move {resource} --to {to} --until 2h` keeps it there for that time"))
             .hint(format!("`hafen why {member}` shows what prefers {preferred_node}")))
     }
@@ -192,10 +192,10 @@ impl PreflightChecker<'_> {
     ) -> ApiError {
         let obstacles = plan::obstacles_on_node(&self.spec, self.next_state, resource, to);
         if !obstacles.is_empty() {
-            return obstacle_refusal(format!("{resource} cannot go to {to}"), &obstacles);
+            return error_from_placement_obstacles(format!("{resource} cannot go to {to}"), &obstacles);
         }
-        if let Some(reason) = self.next_state.behind_reason(&self.spec, member, to) {
-            return unsafe_error(format!("{member} cannot be promoted on {to}: {reason}"))
+        if let Some(reason) = self.next_state.replica_behind_reason(&self.spec, member, to) {
+            return unsafe_operation_error(format!("{member} cannot be promoted on {to}: {reason}"))
                 .hint(format!("`hafen why {member}`"));
         }
         let mut instances = assignment.placements.keys().filter(|id| &id.resource == member);
@@ -214,10 +214,10 @@ impl PreflightChecker<'_> {
                 }
             }
         };
-        unsafe_error(format!("{resource} would not go to {to}: {member}: {reason}")).hint(hint)
+        unsafe_operation_error(format!("{resource} would not go to {to}: {member}: {reason}")).hint(hint)
     }
 
-    fn predict_ban(&self, resource: &ResourceId, node: &NodeId) -> Result<PreflightResult, ApiError> {
+    fn predict_ban(&self, resource: &ResourceId, node: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
         let members: Vec<ResourceId> = self.spec.primitives_of(resource).into_iter().cloned().collect();
         let summary = format!("{resource} cannot leave {node}");
         self.predict_evacuation(node, &summary, |name| members.contains(name))
@@ -225,7 +225,7 @@ impl PreflightChecker<'_> {
 
     /// Predicts which other services will stop because they depend on `resource`. Fails if `resource` itself would not
     /// stop.
-    fn predict_stop(&self, resource: &ResourceId) -> Result<PreflightResult, ApiError> {
+    fn predict_stop(&self, resource: &ResourceId) -> Result<PredictedOperationEffects, ApiError> {
         let current_assignment = plan::assign(&self.spec, self.current_state);
         let next_assignment = plan::assign(&self.spec, self.next_state);
         let members = self.spec.primitives_of(resource);
@@ -236,22 +236,22 @@ impl PreflightChecker<'_> {
         if !self.force
             && let Some((id, _)) = still_placed.next()
         {
-            let reason = reason_to_stay(&next_assignment, id, "it is still to run");
-            return Err(unsafe_error(format!("{resource} would not stop: {id}: {reason}"))
+            let reason = reason_instance_stays(&next_assignment, id, "it is still to run");
+            return Err(unsafe_operation_error(format!("{resource} would not stop: {id}: {reason}"))
                 .hint(format!("`hafen why {}`; `--force` stops it as soon as that is over", id.resource)));
         }
-        let mut stop_warnings = Vec::new();
+        let mut stopped_service_warnings = Vec::new();
         for name in self.spec.resources.keys() {
             if !members.contains(&name) && is_placed(&current_assignment, name) && !is_placed(&next_assignment, name) {
-                stop_warnings.push(format!("{name} stops too: it needs {resource}"));
+                stopped_service_warnings.push(format!("{name} stops too: it needs {resource}"));
             }
         }
-        Ok(PreflightResult { instances: Vec::new(), stop_warnings })
+        Ok(PredictedOperationEffects { instances: Vec::new(), stopped_service_warnings })
     }
 
     /// Predicts which instances will run after `hafen start`. Adds a warning for each member of a group or clone that
     /// its manifest keeps stopped.
-    fn predict_start(&self, resource: &ResourceId) -> PreflightResult {
+    fn predict_start(&self, resource: &ResourceId) -> PredictedOperationEffects {
         let current_assignment = plan::assign(&self.spec, self.current_state);
         let next_assignment = plan::assign(&self.spec, self.next_state);
         let mut instances = BTreeSet::new();
@@ -261,10 +261,10 @@ impl PreflightChecker<'_> {
                 instances.insert(id.to_string());
             }
         }
-        let mut stop_warnings = Vec::new();
+        let mut stopped_service_warnings = Vec::new();
         for member in self.spec.primitives_of(resource) {
-            if let Some((_, location)) = stopped_by_manifest(&self.spec, [member]) {
-                stop_warnings
+            if let Some((_, location)) = find_stopped_by_manifest(&self.spec, [member]) {
+                stopped_service_warnings
                     .push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{location}"));
             } else if !is_placed(&next_assignment, member) {
                 // The member gets no node. List it anyway, so that `hafen start` finds it in the status and reports the
@@ -274,10 +274,10 @@ impl PreflightChecker<'_> {
                 instances.extend(placed_instances(&next_assignment, member).map(|(id, _)| id));
             }
         }
-        PreflightResult { instances: instances.into_iter().collect(), stop_warnings }
+        PredictedOperationEffects { instances: instances.into_iter().collect(), stopped_service_warnings }
     }
 
-    fn predict_drain(&self, node: &NodeId) -> Result<PreflightResult, ApiError> {
+    fn predict_drain(&self, node: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
         self.predict_evacuation(node, &format!("{node} cannot be emptied"), |_| true)
     }
 
@@ -288,7 +288,7 @@ impl PreflightChecker<'_> {
         node: &NodeId,
         summary: &str,
         must_leave: impl Fn(&ResourceId) -> bool,
-    ) -> Result<PreflightResult, ApiError> {
+    ) -> Result<PredictedOperationEffects, ApiError> {
         let current_assignment = self.current_state.spec().map(|spec| plan::assign(spec, self.current_state));
         let next_assignment = plan::assign(&self.spec, self.next_state);
         let resources_on_node: BTreeSet<&ResourceId> = self
@@ -298,8 +298,8 @@ impl PreflightChecker<'_> {
             .filter(|name| must_leave(name))
             .collect();
         if !self.force {
-            check_all_leave(&next_assignment, &resources_on_node, node, summary)?;
-            self.check_primaries_replaced(&next_assignment, &resources_on_node, node, summary)?;
+            ensure_resources_leave_node(&next_assignment, &resources_on_node, node, summary)?;
+            self.ensure_other_replica_is_promoted(&next_assignment, &resources_on_node, node, summary)?;
         }
         let mut unplaced = Vec::new();
         for name in resources_on_node {
@@ -308,30 +308,33 @@ impl PreflightChecker<'_> {
                 unplaced.push(name);
             }
         }
-        let pinned_resources = self.pinned_to_node(&unplaced);
+        let pinned_resources = self.resources_pinned_to_node(&unplaced);
         let stranded_resources: Vec<&ResourceId> =
             unplaced.iter().copied().filter(|name| !pinned_resources.contains(name)).collect();
         if !stranded_resources.is_empty() && !self.force {
             let obstacles: Vec<PlacementObstacle> =
-                stranded_resources.iter().flat_map(|name| self.obstacles_elsewhere(name, node)).collect();
+                stranded_resources.iter().flat_map(|name| self.obstacles_on_other_nodes(name, node)).collect();
             let names: Vec<&str> = stranded_resources.iter().map(|name| name.as_str()).collect();
-            let error = obstacle_refusal(format!("{summary}: {} would run nowhere", names.join(", ")), &obstacles);
+            let error = error_from_placement_obstacles(
+                format!("{summary}: {} would run nowhere", names.join(", ")),
+                &obstacles,
+            );
             return Err(error.hint("`--force` stops it"));
         }
-        let mut stop_warnings = Vec::new();
+        let mut stopped_service_warnings = Vec::new();
         for name in unplaced {
             let reason = if pinned_resources.contains(name) {
                 format!("no node but {node} may run it")
             } else {
-                describe_obstacles(&self.obstacles_elsewhere(name, node))
+                describe_obstacles(&self.obstacles_on_other_nodes(name, node))
             };
-            stop_warnings.push(format!("{name} stops: {reason}"));
+            stopped_service_warnings.push(format!("{name} stops: {reason}"));
         }
-        Ok(PreflightResult { instances: Vec::new(), stop_warnings })
+        Ok(PredictedOperationEffects { instances: Vec::new(), stopped_service_warnings })
     }
 
     /// Refuses to move a primary off a node if replicas would keep running, but none of them would be promoted.
-    fn check_primaries_replaced(
+    fn ensure_other_replica_is_promoted(
         &self,
         assignment: &ProposedAssignment,
         resources: &BTreeSet<&ResourceId>,
@@ -339,11 +342,11 @@ impl PreflightChecker<'_> {
         summary: &str,
     ) -> Result<(), ApiError> {
         for name in resources.iter().filter(|name| self.spec.files.has_promote_if(name)) {
-            let is_primary_here = self.current_state.serving_primary(name).is_some_and(|(key, _)| key.node == *node);
+            let is_primary_here = self.current_state.healthy_primary(name).is_some_and(|(key, _)| key.node == *node);
             let gets_primary =
                 placed_instances_in_role(assignment, name, |role| role == Role::Promoted).next().is_some();
             if is_primary_here && is_placed(assignment, name) && !gets_primary {
-                let error = unsafe_error(format!("{summary}: no other replica of {name} could be promoted"));
+                let error = unsafe_operation_error(format!("{summary}: no other replica of {name} could be promoted"));
                 return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
             }
         }
@@ -352,8 +355,8 @@ impl PreflightChecker<'_> {
 
     /// Returns those of the `unplaced` resources that may run on only one node. Either their own Locations restrict
     /// them, or they must run together with a resource that is restricted.
-    fn pinned_to_node<'a>(&self, unplaced: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
-        let movable_resources = plan::resources_with_failover(&self.spec, self.next_state);
+    fn resources_pinned_to_node<'a>(&self, unplaced: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
+        let movable_resources = plan::resources_that_can_fail_over(&self.spec, self.next_state);
         let mut pinned_resources: BTreeSet<&ResourceId> =
             unplaced.iter().copied().filter(|name| !movable_resources.contains(*name)).collect();
         loop {
@@ -372,31 +375,31 @@ impl PreflightChecker<'_> {
     /// Whether resource `name` must run on the same node as one of `others`, because they share a group or a required
     /// Colocation.
     fn is_colocated_with(&self, name: &ResourceId, others: &BTreeSet<&ResourceId>) -> bool {
-        if self.spec.group_of(name).is_some_and(|group| self.contains_any(group, others)) {
+        if self.spec.group_of(name).is_some_and(|group| self.has_member_among(group, others)) {
             return true;
         }
         self.spec.colocations.values().any(|colocation| {
             colocation.strength == Strength::Required
                 && colocation.node_label.is_none()
                 && self.spec.primitives_of(&colocation.resource.resource).contains(&name)
-                && self.contains_any(&colocation.with.resource, others)
+                && self.has_member_among(&colocation.with.resource, others)
         })
     }
 
     /// Whether `parent` is one of `resources`, or is a group or clone with one of them as a member.
-    fn contains_any(&self, parent: &ResourceId, resources: &BTreeSet<&ResourceId>) -> bool {
+    fn has_member_among(&self, parent: &ResourceId, resources: &BTreeSet<&ResourceId>) -> bool {
         self.spec.primitives_of(parent).iter().any(|member| resources.contains(member))
     }
 
     /// The reasons why `resource` cannot run on any node other than `vacated_node`.
-    fn obstacles_elsewhere(&self, resource: &ResourceId, vacated_node: &NodeId) -> Vec<PlacementObstacle> {
+    fn obstacles_on_other_nodes(&self, resource: &ResourceId, vacated_node: &NodeId) -> Vec<PlacementObstacle> {
         let other_nodes = self.spec.resource_nodes().filter(|node| *node != vacated_node);
         other_nodes.flat_map(|node| plan::obstacles_on_node(&self.spec, self.next_state, resource, node)).collect()
     }
 }
 
 /// Refuses a drain or a ban if one of `resources` would stay on the node that it should leave.
-fn check_all_leave(
+fn ensure_resources_leave_node(
     assignment: &ProposedAssignment,
     resources: &BTreeSet<&ResourceId>,
     node: &NodeId,
@@ -404,8 +407,8 @@ fn check_all_leave(
 ) -> Result<(), ApiError> {
     for (id, placement) in &assignment.placements {
         if resources.contains(&id.resource) && placement.as_ref().is_some_and(|placement| &placement.node == node) {
-            let reason = reason_to_stay(assignment, id, "it is still the best node");
-            let error = unsafe_error(format!("{summary}: {id} stays there: {reason}"));
+            let reason = reason_instance_stays(assignment, id, "it is still the best node");
+            let error = unsafe_operation_error(format!("{summary}: {id} stays there: {reason}"));
             return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
         }
     }
@@ -413,7 +416,7 @@ fn check_all_leave(
 }
 
 /// Why the planner leaves an instance where it is. `default` applies if nothing blocks or delays the instance.
-fn reason_to_stay(assignment: &ProposedAssignment, id: &InstanceId, default: &str) -> String {
+fn reason_instance_stays(assignment: &ProposedAssignment, id: &InstanceId, default: &str) -> String {
     match assignment.verdicts.get(id) {
         Some(InstanceVerdict::Blocked(reason) | InstanceVerdict::Wait(reason)) => reason.to_string(),
         Some(InstanceVerdict::Keep | InstanceVerdict::Act) | None => default.to_owned(),
@@ -447,11 +450,12 @@ fn placed_instances_in_role<'a>(
     })
 }
 
-fn obstacle_refusal(summary: String, obstacles: &[PlacementObstacle]) -> ApiError {
-    let mut error = unsafe_error(format!("{summary}: {}", describe_obstacles(obstacles)));
+fn error_from_placement_obstacles(summary: String, obstacles: &[PlacementObstacle]) -> ApiError {
+    let mut error = unsafe_operation_error(format!("{summary}: {}", describe_obstacles(obstacles)));
     let mut seen_texts = BTreeSet::new();
-    for obstacle in
-        root_obstacles(obstacles).filter(|obstacle| seen_texts.insert(obstacle.hint.to_string())).take(MAX_REASONS)
+    for obstacle in root_cause_obstacles(obstacles)
+        .filter(|obstacle| seen_texts.insert(obstacle.hint.to_string()))
+        .take(MAX_REASONS_PER_ERROR)
     {
         error = error.hint(obstacle.hint.to_string());
     }
@@ -460,25 +464,25 @@ fn obstacle_refusal(summary: String, obstacles: &[PlacementObstacle]) -> ApiErro
 
 /// The obstacles to a placement that concern the resource itself. If there are none, returns the obstacles that come
 /// from other resources.
-fn root_obstacles(obstacles: &[PlacementObstacle]) -> impl Iterator<Item = &PlacementObstacle> {
-    let has_own_obstacle = obstacles.iter().any(|obstacle| obstacle.cause == ObstacleCause::Itself);
-    obstacles.iter().filter(move |obstacle| !has_own_obstacle || obstacle.cause == ObstacleCause::Itself)
+fn root_cause_obstacles(obstacles: &[PlacementObstacle]) -> impl Iterator<Item = &PlacementObstacle> {
+    let has_own_obstacle = obstacles.iter().any(|obstacle| obstacle.cause == ObstacleCause::ResourceItself);
+    obstacles.iter().filter(move |obstacle| !has_own_obstacle || obstacle.cause == ObstacleCause::ResourceItself)
 }
 
 fn describe_obstacles(obstacles: &[PlacementObstacle]) -> String {
     let mut seen_texts = BTreeSet::new();
-    let reasons: Vec<String> = root_obstacles(obstacles)
+    let reasons: Vec<String> = root_cause_obstacles(obstacles)
         .map(|obstacle| match &obstacle.origin {
             Some(origin) => format!("{} ({origin})", obstacle.reason),
             None => obstacle.reason.clone(),
         })
         .filter(|reason| seen_texts.insert(reason.clone()))
-        .take(MAX_REASONS)
+        .take(MAX_REASONS_PER_ERROR)
         .collect();
     if reasons.is_empty() { "no other node may run it".to_owned() } else { reasons.join("; ") }
 }
 
-fn unsafe_error(message: String) -> ApiError {
+fn unsafe_operation_error(message: String) -> ApiError {
     ApiError::new(ErrorCode::Unsafe, message)
 }
 

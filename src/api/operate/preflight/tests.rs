@@ -95,7 +95,7 @@ fn a_move_against_a_location_names_its_line() {
     let mut world = group_on_n1();
     world.add_location("g", "n2", Strength::Forbidden, 0);
     let origin = hafen_model::Origin { file: "rules.yaml".into(), line: 4, column: 1 };
-    let object = hafen_model::ObjectRef { kind: hafen_model::Kind::Location, name: "g-n2-0".into() };
+    let object = hafen_model::DocumentRef { kind: hafen_model::Kind::Location, name: "g-n2-0".into() };
     world.spec.origins.insert(object, origin);
     let text = refusal_text(move_to(&world, "g", "n2"));
     assert!(text.contains("Location g-n2-0 keeps ip off n2 (rules.yaml:4:1)"), "{text}");
@@ -162,12 +162,15 @@ fn a_drain_that_would_stop_a_movable_resource_is_refused_with_the_reasons() {
     assert!(text.ends_with("`hafen cleanup db` forgets its failures | `--force` stops it"), "{text}");
     let prepared = prepare_operation(&world, drain(), true).expect("forced");
     assert!(
-        prepared.stop_warnings.iter().any(|stop| stop.contains("db failed 3 times on n2")),
+        prepared.stopped_service_warnings.iter().any(|stop| stop.contains("db failed 3 times on n2")),
         "{:?}",
-        prepared.stop_warnings
+        prepared.stopped_service_warnings
     );
     world.state.history.clear();
-    assert_eq!(prepare_operation(&world, drain(), false).expect("n2 and n3 take over").stop_warnings, [""; 0]);
+    assert_eq!(
+        prepare_operation(&world, drain(), false).expect("n2 and n3 take over").stopped_service_warnings,
+        [""; 0]
+    );
 }
 
 #[test]
@@ -175,7 +178,7 @@ fn a_drain_reports_and_stops_resources_pinned_to_the_node() {
     let mut world = group_on_n1();
     world.add_resources(&["local"]).add_running(&["local@n1"]).add_location("local", "n1", Strength::Required, 0);
     let prepared = prepare_operation(&world, Operation::Drain { node: "n1".into() }, false).expect("not refused");
-    assert_eq!(prepared.stop_warnings, ["local stops: no node but n1 may run it"]);
+    assert_eq!(prepared.stopped_service_warnings, ["local stops: no node but n1 may run it"]);
 }
 
 /// A Location of a group counts for its first member. The others follow that one.
@@ -186,10 +189,10 @@ fn a_group_that_only_this_node_may_run_is_stopped_like_a_single_resource() {
     world.add_resources(&["beside"]).add_running(&["beside@n1"]).colocate("beside", "g", Strength::Required, 0);
     let prepared = prepare_operation(&world, Operation::Drain { node: "n1".into() }, false).expect("not refused");
     let stops = |name: &str| format!("{name} stops: no node but n1 may run it");
-    assert_eq!(prepared.stop_warnings, ["beside", "db", "ip"].map(stops));
+    assert_eq!(prepared.stopped_service_warnings, ["beside", "db", "ip"].map(stops));
     let prepared = prepare_operation(&world, Operation::Ban { resource: "g".into(), node: "n1".into() }, false)
         .expect("not refused");
-    assert_eq!(prepared.stop_warnings, ["db", "ip"].map(stops));
+    assert_eq!(prepared.stopped_service_warnings, ["db", "ip"].map(stops));
 }
 
 #[test]

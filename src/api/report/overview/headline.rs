@@ -1,12 +1,12 @@
 //! The sentence at the top of the overview.
 
 use crate::report::problems;
-use crate::report::text::{format_estimate, names_with_verb, resource_of, timed_actions_with};
+use crate::report::text::{format_estimate, join_names_with_verb, resource_of, timed_actions_with_impact};
 use crate::types::{Health, Impact, PlanView, Problem, StatusView};
 use hafen_model::ActionKind;
 
 /// The maximum length of a problem's title in the headline, in bytes. A longer title is replaced by a generic one.
-const MAX_TITLE_LEN: usize = 90;
+const MAX_PROBLEM_TITLE_LEN: usize = 90;
 
 /// The sentence at the top of the overview. It says what is wrong, and when the cluster will have recovered by itself.
 pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> String {
@@ -20,7 +20,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
             return lost_node_headline(status, node, problem, plan);
         }
         if let Some(instance) = problem.kind.instance() {
-            return instance_headline(instance, problem);
+            return instance_problem_headline(instance, problem);
         }
     }
     if let Some(recovery) = describe_recovery(plan) {
@@ -39,31 +39,31 @@ fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: 
     } else if status.resources.iter().all(|row| row.is_settled()) {
         format!("{node} is lost. No service is down because of it")
     } else {
-        format!("{node} is lost{}", waiting_clause(problem))
+        format!("{node} is lost{}", describe_waiting_resources(problem))
     }
 }
 
-fn instance_headline(instance: &str, problem: &Problem) -> String {
+fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
     let predicate = match problem.kind.failed_action() {
         Some(ActionKind::Start) => "does not start",
         Some(ActionKind::Stop) => "does not stop",
         _ if problem.kind.failed_on().is_some() => "has failed",
         _ => "cannot run",
     };
-    format!("{instance} {predicate}{}", waiting_clause(problem))
+    format!("{instance} {predicate}{}", describe_waiting_resources(problem))
 }
 
 fn warning_headline(problem: &Problem) -> String {
     let title = problems::text::title(&problem.kind);
-    let title = if title.len() <= MAX_TITLE_LEN { &title } else { "something needs attention" };
+    let title = if title.len() <= MAX_PROBLEM_TITLE_LEN { &title } else { "something needs attention" };
     format!("Take care: {title}")
 }
 
 /// A clause such as ", and web waits for it". It names the resources that the problem keeps from running, and is empty
 /// if there are none.
-fn waiting_clause(problem: &Problem) -> String {
+fn describe_waiting_resources(problem: &Problem) -> String {
     let resources = problem.waiting.iter().map(|instance| resource_of(instance));
-    match names_with_verb(resources, "waits for it", "wait for it") {
+    match join_names_with_verb(resources, "waits for it", "wait for it") {
         Some(clause) => format!(", and {clause}"),
         None => String::new(),
     }
@@ -71,11 +71,11 @@ fn waiting_clause(problem: &Problem) -> String {
 
 /// Which resources will run again and when, such as "db runs in about 9 s". None if the plan starts nothing.
 fn describe_recovery(plan: &PlanView) -> Option<String> {
-    let starts = timed_actions_with(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
+    let starts = timed_actions_with_impact(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
     let ready_in = format_estimate(starts.iter().map(|start| start.ends).max()?);
-    let starting_clause = names_with_verb(starts.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
+    let starting_clause = join_names_with_verb(starts.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
     let unplaced = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
-    Some(match names_with_verb(unplaced, "stays off", "stay off") {
+    Some(match join_names_with_verb(unplaced, "stays off", "stay off") {
         Some(staying_off) => format!("{staying_off}; {starting_clause} in {ready_in}"),
         None => format!("{starting_clause} in {ready_in}"),
     })

@@ -1,10 +1,10 @@
 //! Simulates the loss of each single node, rack, link and fencing device, as `hafen simulate` does. The results are
 //! cached until the cluster changes.
 
-use super::map::current_marks;
+use super::map::resource_statuses_by_node;
 use crate::report::planned::estimate_view;
 use crate::report::planned::simulation::unplaced_view;
-use crate::report::text::{names_with_verb, outage_clause};
+use crate::report::text::{describe_downtime, join_names_with_verb};
 use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks, compat};
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::{Digest, MonitorResult, Spec};
@@ -15,32 +15,32 @@ use std::collections::BTreeMap;
 
 /// Caches what would happen if one node, rack, link or fencing device were lost.
 #[derive(Default)]
-pub struct LossCache {
-    key: Option<CacheKey>,
+pub struct FailureSimulationCache {
+    key: Option<SimulationCacheKey>,
     /// The result of each simulation, keyed by the label of the lost component, such as `node n1`.
     results: BTreeMap<String, LossAnswer>,
 }
 
 /// The digests of everything on which the result of a simulation depends.
 #[derive(PartialEq)]
-struct CacheKey {
+struct SimulationCacheKey {
     spec: Digest,
     situation: Digest,
     failover_inputs: Digest,
 }
 
-impl LossCache {
+impl FailureSimulationCache {
     /// Returns the effect of losing each component of the cluster. Results that are not cached are simulated while
-    /// `has_time` returns true. The component `required_part` is always simulated.
-    pub fn simulate_losses(
+    /// `has_time` returns true. The component `required_component` is always simulated.
+    pub fn simulate_component_failures(
         &mut self,
         state: &State,
-        required_part: Option<&str>,
+        required_component: Option<&str>,
         has_time: impl Fn() -> bool,
     ) -> LossesView {
         let mut view = LossesView::default();
         let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return view };
-        let key = Some(CacheKey {
+        let key = Some(SimulationCacheKey {
             spec: target.spec,
             situation: Digest::of(&hafen_plan::situation(state)),
             failover_inputs: failover_inputs_digest(state),
@@ -52,8 +52,8 @@ impl LossCache {
             let part = compat::component_label(&component);
             if let Some(loss) = self.results.get(&part) {
                 view.losses.push(loss.clone());
-            } else if required_part == Some(&part) || has_time() {
-                let loss = simulate_loss(spec, state, part.clone(), &faults);
+            } else if required_component == Some(&part) || has_time() {
+                let loss = simulate_component_failure(spec, state, part.clone(), &faults);
                 self.results.insert(part, loss.clone());
                 view.losses.push(loss);
             } else {
@@ -79,7 +79,7 @@ fn failover_inputs_digest(state: &State) -> Digest {
     Digest::of(format!("{:?}", (nodes, not_installed, primaries, &state.file_reports, &state.durations)).as_bytes())
 }
 
-fn simulate_loss(spec: &Spec, state: &State, part: String, faults: &[ScenarioFault]) -> LossAnswer {
+fn simulate_component_failure(spec: &Spec, state: &State, part: String, faults: &[ScenarioFault]) -> LossAnswer {
     let mut simulation = FaultSimulation::new(spec, state.clone());
     let outages = simulation.clone().outages(faults);
     simulation.step(faults);
@@ -97,34 +97,34 @@ fn simulate_loss(spec: &Spec, state: &State, part: String, faults: &[ScenarioFau
     }
     loss.nodes.extend(result.connectivity.cut_off.iter().map(ToString::to_string));
 
-    let mut marks_after = current_marks(simulation.state());
-    for (resource, before) in current_marks(state) {
-        let after = marks_after.remove(&resource).unwrap_or_default();
+    let mut statuses_after_failure = resource_statuses_by_node(simulation.state());
+    for (resource, before) in resource_statuses_by_node(state) {
+        let after = statuses_after_failure.remove(&resource).unwrap_or_default();
         let resource_outages: Vec<&PredictedOutage> =
             outages.iter().filter(|outage| outage.instance.resource.as_str() == resource).collect();
-        if is_interrupted(&before, &after, &resource_outages) {
+        if is_service_interrupted(&before, &after, &resource_outages) {
             loss.outages.insert(resource.clone(), outage_duration(spec, &resource_outages));
         }
         if after != before {
-            loss.marks.insert(resource, with_vacated_nodes(before, after));
+            loss.marks.insert(resource, mark_vacated_nodes_gone(before, after));
         }
     }
-    loss.answer = describe_loss(&loss);
+    loss.answer = describe_worst_consequence(&loss);
     loss
 }
 
 /// Whether a simulated failure interrupts a resource temporarily: the resource runs afterwards, but no node runs it
 /// without a break. For a promotable resource only the promoted instance counts. `before` and `after` are the
 /// resource's status on each node before and after the failure.
-fn is_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -> bool {
-    let serving_mark = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
+fn is_service_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -> bool {
+    let active_status = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
     for (node, mark) in before {
         let restarts = outages.iter().any(|outage| outage.node.as_str() == node);
-        if *mark == serving_mark && after.get(node) == Some(&serving_mark) && !restarts {
+        if *mark == active_status && after.get(node) == Some(&active_status) && !restarts {
             return false;
         }
     }
-    after.values().any(|mark| *mark == serving_mark)
+    after.values().any(|mark| *mark == active_status)
 }
 
 /// The longest of the outages, plus the time that the cluster needs to detect a failed node. None if no outage has a
@@ -137,7 +137,7 @@ fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<Estimate
 
 /// Returns the status per node after a loss (`after`), with `Mark::Gone` added for each node on which the resource ran
 /// only before the loss.
-fn with_vacated_nodes(before: Marks, mut after: Marks) -> Marks {
+fn mark_vacated_nodes_gone(before: Marks, mut after: Marks) -> Marks {
     for (node, mark) in before {
         if mark.serves() {
             after.entry(node).or_insert(Mark::Gone);
@@ -147,7 +147,7 @@ fn with_vacated_nodes(before: Marks, mut after: Marks) -> Marks {
 }
 
 /// The worst consequence of losing a node, rack, link or fencing device, in a few words.
-fn describe_loss(loss: &LossAnswer) -> String {
+fn describe_worst_consequence(loss: &LossAnswer) -> String {
     if !loss.keeps_quorum {
         return "there is no quorum".to_owned();
     }
@@ -157,9 +157,11 @@ fn describe_loss(loss: &LossAnswer) -> String {
         (LackView::TooFewCopies, "has too few copies", "have too few copies"),
     ] {
         let affected_resources = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
-        if let Some(clause) = names_with_verb(affected_resources.map(|unplaced| &unplaced.resource), singular, plural) {
+        if let Some(clause) =
+            join_names_with_verb(affected_resources.map(|unplaced| &unplaced.resource), singular, plural)
+        {
             return clause;
         }
     }
-    outage_clause(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "nothing stops".to_owned())
+    describe_downtime(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "nothing stops".to_owned())
 }

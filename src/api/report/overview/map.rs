@@ -11,31 +11,36 @@ use petgraph::visit::DfsPostOrder;
 use std::collections::BTreeMap;
 
 /// Agent parameters whose value describes a resource to people, such as its IP address. They are never secret.
-const DESCRIPTIVE_PARAMS: [&str; 3] = ["ip", "directory", "drbd_resource"];
+const AGENT_PARAMS_SHOWN_AS_LABEL: [&str; 3] = ["ip", "directory", "drbd_resource"];
 
 /// The current status of each resource on each node, keyed by resource name. Resources that are on no node are left
 /// out.
-pub fn current_marks(state: &State) -> BTreeMap<String, Marks> {
+pub fn resource_statuses_by_node(state: &State) -> BTreeMap<String, Marks> {
     let mut marks = BTreeMap::new();
     // Each loop overwrites the statuses that the loop before it has set. So a claim wins over a past failure, which
     // wins over an assignment.
     for (instance, assignment) in &state.assignment {
-        set_mark(&mut marks, &instance.resource, &assignment.to.node, Mark::Waits);
+        set_resource_status(&mut marks, &instance.resource, &assignment.to.node, Mark::Waits);
     }
     for (key, _) in state.history.iter().filter(|(_, record)| record.fail_count > 0) {
-        set_mark(&mut marks, &key.instance.resource, &key.node, Mark::Failed);
+        set_resource_status(&mut marks, &key.instance.resource, &key.node, Mark::Failed);
     }
     for (key, claim) in &state.claims {
-        set_mark(&mut marks, &key.instance.resource, &key.node, claim_mark(state, &key.node, claim));
+        set_resource_status(
+            &mut marks,
+            &key.instance.resource,
+            &key.node,
+            display_status_of_claim(state, &key.node, claim),
+        );
     }
     marks
 }
 
-fn set_mark(marks: &mut BTreeMap<String, Marks>, resource: &ResourceId, node: &NodeId, mark: Mark) {
+fn set_resource_status(marks: &mut BTreeMap<String, Marks>, resource: &ResourceId, node: &NodeId, mark: Mark) {
     marks.entry(resource.to_string()).or_default().insert(node.to_string(), mark);
 }
 
-fn claim_mark(state: &State, node: &NodeId, claim: &Claim) -> Mark {
+fn display_status_of_claim(state: &State, node: &NodeId, claim: &Claim) -> Mark {
     if state.nodes.get(node).is_none_or(|member| member.membership == Membership::Suspect) {
         Mark::Gone
     } else if claim.failure.is_some() {
@@ -50,7 +55,7 @@ fn claim_mark(state: &State, node: &NodeId, claim: &Claim) -> Mark {
 }
 
 /// The table of resources and nodes that shows what runs where now. Empty before the first push.
-pub fn map_view(state: &State, status: &StatusView) -> MapView {
+pub fn placement_table_view(state: &State, status: &StatusView) -> MapView {
     let Some(spec) = state.spec() else { return MapView::default() };
     let mut nodes = Vec::new();
     for name in spec.resource_nodes() {
@@ -58,10 +63,10 @@ pub fn map_view(state: &State, status: &StatusView) -> MapView {
             name: name.to_string(),
             lost: status.nodes.iter().any(|node| node.name == name.as_str() && is_lost(node)),
             rack: spec.nodes[name].labels.get("rack").cloned(),
-            capacity: scarcest_capacity(spec, state, name),
+            capacity: most_utilized_capacity(spec, state, name),
         });
     }
-    let mut map = MapView { nodes, rows: ordered_rows(spec) }.with(current_marks(state));
+    let mut map = MapView { nodes, rows: resource_rows_in_start_order(spec) }.with(resource_statuses_by_node(state));
 
     // The status lists the most urgent instance of a resource first.
     let mut most_urgent_instances: BTreeMap<&str, &ResourceView> = BTreeMap::new();
@@ -73,14 +78,14 @@ pub fn map_view(state: &State, status: &StatusView) -> MapView {
         if instance.verdict.held_up == HeldUp::NoQuorum {
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
-        row.note = row_note(instance, &row.marks);
+        row.note = resource_status_note(instance, &row.marks);
     }
     map
 }
 
 /// A short note for the row of a resource that is not in its desired state, such as "has failed". None if the resource
 /// runs as desired.
-fn row_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
+fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (Verdict::Keep, _) | (_, HeldUp::NoQuorum) => "is stopped".to_owned(),
@@ -94,7 +99,7 @@ fn row_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
 }
 
 /// Of the node's capacities (such as CPU or memory), the one with the highest utilization.
-fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
+fn most_utilized_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
     let mut capacities = Vec::new();
     for (name, &total) in spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0) {
         let mut used: i64 = 0;
@@ -112,17 +117,17 @@ fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<Capaci
 
 /// One row of the placement table for each resource, in start order and with empty cells. The members of a group stay
 /// together.
-fn ordered_rows(spec: &Spec) -> Vec<MapRow> {
+fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
     let orderings = start_orderings(spec);
     let mut predecessors: BTreeMap<&ResourceId, Vec<String>> = BTreeMap::new();
     for ordering in &orderings {
         predecessors.entry(ordering.then).or_default().push(ordering.first.to_string());
     }
-    let facts = hafen_files::template_facts(spec, &BTreeMap::new());
+    let facts = hafen_files::template_nodes_and_services(spec, &BTreeMap::new());
     let node_count = spec.resource_nodes().count();
 
     let mut rows = Vec::new();
-    for top_level in top_level_in_start_order(spec, &orderings) {
+    for top_level in top_level_resources_in_start_order(spec, &orderings) {
         for name in spec.primitives_of(top_level) {
             let mut row = MapRow {
                 name: name.to_string(),
@@ -169,7 +174,7 @@ fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
 
 /// The top-level objects: clones, and the groups and resources that are not part of a clone or group. They are in
 /// manifest order, except that each comes after the objects that must start before it.
-fn top_level_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>]) -> Vec<&'a ResourceId> {
+fn top_level_resources_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>]) -> Vec<&'a ResourceId> {
     let mut top_level_of: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
     for top_level in spec.groups.keys().chain(spec.clones.keys()) {
         for member in spec.primitives_of(top_level) {
@@ -205,9 +210,9 @@ fn top_level_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>])
     start_order
 }
 
-/// A short description of a resource: the value of one of `DESCRIPTIVE_PARAMS`, or else the name of its agent.
+/// A short description of a resource: the value of one of `AGENT_PARAMS_SHOWN_AS_LABEL`, or else the name of its agent.
 fn describe_resource(resource: &Resource) -> String {
-    if let Some(value) = DESCRIPTIVE_PARAMS.iter().find_map(|param| resource.params.get(*param)) {
+    if let Some(value) = AGENT_PARAMS_SHOWN_AS_LABEL.iter().find_map(|param| resource.params.get(*param)) {
         return value.clone();
     }
     match &resource.agent {

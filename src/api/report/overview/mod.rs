@@ -6,22 +6,22 @@ pub(crate) mod losses;
 pub mod map;
 mod steps;
 
-pub use steps::{OperationCommands, operation_to_end};
+pub use steps::{OperationToCommandsFn, operation_that_ends_override};
 
 use super::planned::plan_view;
 use super::problems;
-use super::text::{resource_of, timed_actions};
+use super::text::{actions_with_time_estimates, resource_of};
 use crate::types::{MapView, OverviewView, PlanView, Problem, ProblemKind, StatusView};
 use hafen_model::ActionKind;
 use hafen_model::compat::FailureText;
-use hafen_state::{ClaimKey, OpRecord, State};
+use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::BTreeSet;
-use steps::StepAdviser;
+use steps::RemedyAdviser;
 
 /// Builds the overview. `status` must have been computed from `state` by this daemon, because the overview needs fields
 /// that are not serialized.
-pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationCommands<'_>) -> OverviewView {
-    let mut map = map::map_view(state, status);
+pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationToCommandsFn<'_>) -> OverviewView {
+    let mut map = map::placement_table_view(state, status);
     let mut problems = status.detected_problems.clone();
     if problems.iter().all(|problem| problem.kind.failed_on().is_none())
         && let Some(problem) = retried_start_problem(state, &map)
@@ -41,7 +41,9 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationC
         plan.actions.clear();
     }
     let steps = match status.leader {
-        Some(_) => StepAdviser { state, status, prepare_commands }.steps(problems.first().map(|problem| &problem.kind)),
+        Some(_) => {
+            RemedyAdviser { state, status, prepare_commands }.steps(problems.first().map(|problem| &problem.kind))
+        }
         None => Vec::new(),
     };
     OverviewView {
@@ -50,7 +52,7 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationC
         verdict: headline::headline(status, problems.first(), &plan),
         problems: problems.iter().map(problems::text::view).collect(),
         steps,
-        under_way: timed_actions(&plan),
+        under_way: actions_with_time_estimates(&plan),
         map,
         ..Default::default()
     }
@@ -70,7 +72,8 @@ fn pending_plan(state: &State, status: &StatusView) -> PlanView {
 /// The latest failed start that is being retried, as a problem. The status does not list it, because the instance is
 /// neither blocked nor waiting.
 fn retried_start_problem(state: &State, map: &MapView) -> Option<Problem> {
-    let failed_starts = state.history.iter().filter(|(key, record)| record.start_failed && is_retried(state, key));
+    let failed_starts =
+        state.history.iter().filter(|(key, record)| record.start_failed && is_start_being_retried(state, key));
     let (key, record) = failed_starts.max_by_key(|(_, record)| record.last_failure_ms)?;
     Some(Problem {
         kind: ProblemKind::StartRetried {
@@ -85,14 +88,14 @@ fn retried_start_problem(state: &State, map: &MapView) -> Option<Problem> {
 }
 
 /// Whether the instance is to be started, and its resource does not run anywhere yet.
-fn is_retried(state: &State, key: &ClaimKey) -> bool {
+fn is_start_being_retried(state: &State, key: &ClaimKey) -> bool {
     let is_placed = state.assignment.contains_key(&key.instance) || state.claims.contains_key(key);
     is_placed && !state.claims_of(&key.instance.resource).any(|(_, claim)| claim.is_running())
 }
 
 /// The agent action that failed, parsed from the failure text in `record`. The text names a node. After a failed
 /// migration that is the source node and not the node of `key`, so all nodes are tried.
-fn failed_action(state: &State, key: &ClaimKey, record: &OpRecord) -> Option<ActionKind> {
+fn failed_action(state: &State, key: &ClaimKey, record: &OperationHistory) -> Option<ActionKind> {
     for node in std::iter::once(&key.node).chain(state.nodes.keys()) {
         let key = ClaimKey { instance: key.instance.clone(), node: node.clone() };
         if let Some(failure) = FailureText::parse(&record.last_failure, &key) {

@@ -1,20 +1,20 @@
 //! Suggests what an operator can do about a problem. Each operation is tried with the planner before it is suggested.
 
 use crate::report::planned::predict;
-use crate::report::text::{describe_impact, label_and_command, resource_of};
+use crate::report::text::{button_label_and_cli_command, describe_impact, resource_of};
 use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView};
 use hafen_model::Kind;
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
 
 /// The maximum number of overrides that are tested as the possible cause of a problem. Each test runs the planner.
-const MAX_OVERRIDES_TRIED: usize = 3;
+const MAX_OVERRIDES_TESTED_AS_CAUSE: usize = 3;
 
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
 /// reports do not depend on `operate`.
-pub type OperationCommands<'a> = &'a dyn Fn(&OperateRequest) -> Option<Vec<Command>>;
+pub type OperationToCommandsFn<'a> = &'a dyn Fn(&OperateRequest) -> Option<Vec<Command>>;
 
 /// The operation that ends an override. None if there is no such operation.
-pub fn operation_to_end(override_: &Override) -> Option<Operation> {
+pub fn operation_that_ends_override(override_: &Override) -> Option<Operation> {
     let mut node = None;
     let mut resource = None;
     match &override_.scope {
@@ -33,21 +33,21 @@ pub fn operation_to_end(override_: &Override) -> Option<Operation> {
 }
 
 /// Suggests steps with which an operator can solve a problem.
-pub(super) struct StepAdviser<'a> {
+pub(super) struct RemedyAdviser<'a> {
     pub state: &'a State,
     pub status: &'a StatusView,
-    pub prepare_commands: OperationCommands<'a>,
+    pub prepare_commands: OperationToCommandsFn<'a>,
 }
 
-impl StepAdviser<'_> {
+impl RemedyAdviser<'_> {
     /// The suggested steps for `problem`, or else for a commit on trial. The best step comes first.
     pub fn steps(&self, problem: Option<&ProblemKind>) -> Vec<StepView> {
         if let Some(problem) = problem
             && let Some(instance) = problem.instance()
         {
             return match problem.failed_on() {
-                Some(_) => self.steps_after_failure(resource_of(instance)),
-                None => self.steps_to_unblock(resource_of(instance)),
+                Some(_) => self.remedies_for_failed_resource(resource_of(instance)),
+                None => self.remedies_for_blocked_resource(resource_of(instance)),
             };
         }
         let mut steps = Vec::new();
@@ -55,26 +55,26 @@ impl StepAdviser<'_> {
             && problem.needs_fence_confirmation()
         {
             let confirm_off = Operation::ConfirmOff { node: node.clone(), boot: None };
-            steps.extend(self.operation_step(confirm_off, "Only if you have seen that it is off: "));
+            steps.extend(self.suggest_operation(confirm_off, "Only if you have seen that it is off: "));
         } else if self.status.rollout.trial == TrialView::On {
             let revision = self.status.target.as_ref().map(|target| target.revision.clone());
-            steps.extend(self.operation_step(Operation::Confirm { revision }, "It is on trial. "));
-            steps.extend(self.operation_step(Operation::Rollback, ""));
+            steps.extend(self.suggest_operation(Operation::Confirm { revision }, "It is on trial. "));
+            steps.extend(self.suggest_operation(Operation::Rollback, ""));
         } else if let Some(ProblemKind::Alarm { .. }) = problem {
-            steps.extend(self.operation_step(Operation::Acknowledge { about: None }, ""));
+            steps.extend(self.suggest_operation(Operation::Acknowledge { about: None }, ""));
         }
         steps
     }
 
     /// Suggests what an operator can do about a failed resource: roll back, edit its manifest, or retry.
-    fn steps_after_failure(&self, resource: &str) -> Vec<StepView> {
+    fn remedies_for_failed_resource(&self, resource: &str) -> Vec<StepView> {
         let cleanup = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
-        let retry_step = self.operation_step(cleanup, "If you have mended the cause on the node: ");
+        let retry_step = self.suggest_operation(cleanup, "If you have mended the cause on the node: ");
         let edit_step = self.edit_step(resource);
         // Suggest a rollback only if this resource has changed since the last good commit. It is not enough that the
         // rollback's plan starts the resource: if a retry of the start is pending, every plan does that.
-        if self.changed_since_last_good(resource)
-            && let Some(rollback) = self.step_that_starts(Operation::Rollback, resource)
+        if self.changed_since_last_good_commit(resource)
+            && let Some(rollback) = self.suggest_if_it_starts_resource(Operation::Rollback, resource)
         {
             return [Some(rollback), edit_step, retry_step].into_iter().flatten().collect();
         }
@@ -82,24 +82,26 @@ impl StepAdviser<'_> {
     }
 
     /// Suggests what an operator can do about a resource that cannot run although it has not failed.
-    fn steps_to_unblock(&self, resource: &str) -> Vec<StepView> {
+    fn remedies_for_blocked_resource(&self, resource: &str) -> Vec<StepView> {
         let mut steps = Vec::new();
-        for operation in self.state.overrides.values().filter_map(operation_to_end).take(MAX_OVERRIDES_TRIED) {
-            steps.extend(self.step_that_starts(operation, resource));
+        for operation in
+            self.state.overrides.values().filter_map(operation_that_ends_override).take(MAX_OVERRIDES_TESTED_AS_CAUSE)
+        {
+            steps.extend(self.suggest_if_it_starts_resource(operation, resource));
         }
-        steps.extend(self.step_that_starts(Operation::Rollback, resource));
+        steps.extend(self.suggest_if_it_starts_resource(Operation::Rollback, resource));
         steps.extend(self.edit_step(resource));
         steps
     }
 
     /// Whether the settings of the resource differ between the target and the last good commit.
-    fn changed_since_last_good(&self, resource: &str) -> bool {
+    fn changed_since_last_good_commit(&self, resource: &str) -> bool {
         let Some(current_spec) = self.state.spec() else { return false };
         let Some(last_good) = self.state.last_good_spec() else { return false };
         let (Some(new), Some(old)) = (current_spec.resources.get(resource), last_good.resources.get(resource)) else {
             return true;
         };
-        !new.has_same_run_settings(old) || !current_spec.has_same_extras(last_good, &resource.into())
+        !new.has_same_run_settings(old) || !current_spec.has_same_extension_settings(last_good, &resource.into())
     }
 
     /// Suggests editing the manifest of a resource. None if no manifest defines the resource.
@@ -116,18 +118,18 @@ impl StepAdviser<'_> {
 
     /// Suggests an operation to the operator, with `preface` before its predicted result. None if the operation would
     /// be refused.
-    fn operation_step(&self, operation: Operation, preface: &str) -> Option<StepView> {
+    fn suggest_operation(&self, operation: Operation, preface: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
-        Some(step_view(operation, preface, &plan))
+        Some(suggestion_view(operation, preface, &plan))
     }
 
     /// Suggests an operation to the operator. None if the operation would be refused, or would not start `resource`.
-    fn step_that_starts(&self, operation: Operation, resource: &str) -> Option<StepView> {
+    fn suggest_if_it_starts_resource(&self, operation: Operation, resource: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
         if !plan.actions.iter().any(|action| resource_of(&action.object) == resource && action.impact != Impact::Stop) {
             return None;
         }
-        Some(step_view(operation, "", &plan))
+        Some(suggestion_view(operation, "", &plan))
     }
 
     /// The plan that would follow from an operation. None if it would be refused.
@@ -145,8 +147,8 @@ impl StepAdviser<'_> {
     }
 }
 
-fn step_view(operation: Operation, preface: &str, plan: &PlanView) -> StepView {
-    let (label, command) = label_and_command(&operation);
+fn suggestion_view(operation: Operation, preface: &str, plan: &PlanView) -> StepView {
+    let (label, command) = button_label_and_cli_command(&operation);
     let result = format!("{preface}{}", describe_impact(plan));
     StepView { label, result, command, operation: Some(operation), at: None }
 }

@@ -9,7 +9,7 @@
 
 use crate::types::{Change, ChangeKind, DiffView, FieldChange};
 use hafen_model::text::redact::REDACTED;
-use hafen_model::{ListedField, ListedObject, ManifestListing};
+use hafen_model::{ListedDocument, ListedField, ManifestListing};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The changes from `old` to `new`. The caller must fill in the revisions `from` and `to` of the result.
@@ -22,8 +22,8 @@ pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
         let names: BTreeSet<&String> = objects_of_both.flat_map(BTreeMap::keys).collect();
         for name in names {
             let object = format!("{kind}/{name}");
-            let old = DiffSide { object: old.get(kind, name), redacted: old_redacted.get(kind, name) };
-            let new = DiffSide { object: new.get(kind, name), redacted: new_redacted.get(kind, name) };
+            let old = ManifestDiffSide { object: old.get(kind, name), redacted: old_redacted.get(kind, name) };
+            let new = ManifestDiffSide { object: new.get(kind, name), redacted: new_redacted.get(kind, name) };
             let fields = field_changes(old, new, &object, &mut view.not_compared);
             let change = ChangeKind::between(old.object, new.object);
             if change != ChangeKind::Changed || !fields.is_empty() {
@@ -37,12 +37,12 @@ pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
 /// One side (old or new) of the comparison of a manifest: the document itself, and the document with its secrets
 /// hidden.
 #[derive(Clone, Copy)]
-struct DiffSide<'a> {
-    object: Option<&'a ListedObject>,
-    redacted: Option<&'a ListedObject>,
+struct ManifestDiffSide<'a> {
+    object: Option<&'a ListedDocument>,
+    redacted: Option<&'a ListedDocument>,
 }
 
-impl<'a> DiffSide<'a> {
+impl<'a> ManifestDiffSide<'a> {
     fn location(self) -> Option<String> {
         self.object.map(|object| object.at.to_string())
     }
@@ -62,8 +62,8 @@ impl<'a> DiffSide<'a> {
 
 /// The fields of a document that differ. Those that cannot be compared are added to `not_compared` instead.
 fn field_changes(
-    old: DiffSide<'_>,
-    new: DiffSide<'_>,
+    old: ManifestDiffSide<'_>,
+    new: ManifestDiffSide<'_>,
     object: &str,
     not_compared: &mut Vec<String>,
 ) -> Vec<FieldChange> {

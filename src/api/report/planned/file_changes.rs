@@ -2,7 +2,8 @@
 
 use crate::types::{ChangeKind, FileChange};
 use hafen_files::{
-    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, sample_placements, secret_placeholders,
+    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, placements_for_test_rendering,
+    secret_placeholders,
 };
 use hafen_model::text::redact::SecretRedactor;
 use hafen_model::{FileSet, FileSetId, FileSets, NodeId, Role, ServicePlacements, Spec};
@@ -27,7 +28,7 @@ pub fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
 pub struct FilePreview<'a> {
     file_sets: &'a FileSets,
     renderer: Renderer,
-    sample_placements: Arc<ServicePlacements>,
+    placements_for_test_rendering: Arc<ServicePlacements>,
     placements: ServicePlacements,
 }
 
@@ -36,7 +37,7 @@ impl<'a> FilePreview<'a> {
         Self {
             file_sets,
             renderer: Renderer::new(file_sets),
-            sample_placements: sample_placements(file_sets, placements.clone()),
+            placements_for_test_rendering: placements_for_test_rendering(file_sets, placements.clone()),
             placements,
         }
     }
@@ -48,12 +49,12 @@ impl<'a> FilePreview<'a> {
         let primary = id.resource().and_then(|resource| self.placements.get(resource)?.node.as_ref());
         let role = if file_set.promotable && primary == Some(node) { Role::Promoted } else { file_set.roles()[0] };
         let secrets = secret_placeholders(file_set);
-        let context = RenderContext { node, role, placements: &self.sample_placements, secrets: &secrets };
+        let context = RenderContext { node, role, placements: &self.placements_for_test_rendering, secrets: &secrets };
         Some((role, self.renderer.render(id, context)))
     }
 
     /// Renders a file set for a node. Empty if the node does not get the file set.
-    fn files_on(&self, id: &FileSetId, node: &NodeId) -> Result<RenderedFiles, TemplateError> {
+    fn render_files_for_node(&self, id: &FileSetId, node: &NodeId) -> Result<RenderedFiles, TemplateError> {
         match self.render(id, node) {
             Some((_, files)) => files,
             None => Ok(RenderedFiles::new()),
@@ -121,7 +122,7 @@ impl FileSetComparison<'_> {
     /// render adds to `warnings`.
     fn changes(&self, warnings: &mut BTreeSet<String>) -> Vec<FileChange> {
         let nodes_by_versions = self.differing_files(warnings);
-        let redactor = self.take_redactor();
+        let redactor = self.take_secret_redactor();
         let mut changes: Vec<FileChange> = Vec::new();
         for (FileVersions { path, old, new }, nodes) in nodes_by_versions {
             let change = ChangeKind::between(old.as_ref(), new.as_ref());
@@ -156,13 +157,14 @@ impl FileSetComparison<'_> {
         let nodes: BTreeSet<&NodeId> = self.versions().flat_map(|file_set| file_set.eligible_nodes.keys()).collect();
         let mut nodes_by_versions: BTreeMap<FileVersions, Vec<String>> = BTreeMap::new();
         for node in nodes {
-            let (old_files, new_files) = match (self.old.files_on(self.id, node), self.new.files_on(self.id, node)) {
-                (Ok(old_files), Ok(new_files)) => (old_files, new_files),
-                (_, Err(error)) | (Err(error), _) => {
-                    warnings.insert(error.to_string());
-                    continue;
-                }
-            };
+            let (old_files, new_files) =
+                match (self.old.render_files_for_node(self.id, node), self.new.render_files_for_node(self.id, node)) {
+                    (Ok(old_files), Ok(new_files)) => (old_files, new_files),
+                    (_, Err(error)) | (Err(error), _) => {
+                        warnings.insert(error.to_string());
+                        continue;
+                    }
+                };
             let paths: BTreeSet<&String> = old_files.keys().chain(new_files.keys()).collect();
             for path in paths {
                 let old = old_files.get(path);
@@ -178,13 +180,13 @@ impl FileSetComparison<'_> {
 
     /// Builds a redactor that hides the secret parameters of the file set, and of the services that its templates have
     /// read. Call it after rendering. It clears the renderers' lists of services that were read.
-    fn take_redactor(&self) -> SecretRedactor {
+    fn take_secret_redactor(&self) -> SecretRedactor {
         let mut params = Vec::new();
         for part in self.versions().flat_map(|file_set| &file_set.parts) {
             params.extend(&part.params);
         }
         for preview in [self.old, self.new] {
-            for name in preview.renderer.take_reads().services {
+            for name in preview.renderer.take_variable_reads().services {
                 if let Some(service) = preview.file_sets.services.get(&name) {
                     params.extend(&service.params);
                 }

@@ -26,7 +26,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let files = file_changes::file_changes(spec, &state);
     let mut view = PlanView {
         files: files.changes,
-        warnings: files.warnings.into_iter().chain(super::guests::change_notes(spec, &state)).collect(),
+        warnings: files.warnings.into_iter().chain(super::guests::describe_guest_changes(spec, &state)).collect(),
         id: Some(id.to_string()),
         from: state.target.as_ref().map(|target| target.revision.to_string()),
         actions: actions.iter().map(|action| builder.action_view(action)).collect(),
@@ -126,20 +126,22 @@ impl PlanViewBuilder<'_> {
         for (name, new) in self.spec.resources.iter().filter(|(name, _)| !resources_with_actions.contains(name)) {
             let Some(old) = old_spec.resources.get(name) else { continue };
             // `rank` is the position of the document among the others. A new position is not a change of the resource.
-            if old_spec.has_same_extras(self.spec, name) && (Resource { rank: new.rank, ..old.clone() }) == *new {
+            if old_spec.has_same_extension_settings(self.spec, name)
+                && (Resource { rank: new.rank, ..old.clone() }) == *new
+            {
                 view.unchanged += 1;
                 continue;
             }
             view.untouched.push(Untouched {
                 resource: name.to_string(),
-                reason: self.reason_for_no_action(name, old, new).to_owned(),
+                reason: self.reason_change_needs_no_action(name, old, new).to_owned(),
                 at: self.location(Kind::Resource, name.as_str()),
             });
         }
     }
 
     /// Why a resource needs no action although its manifest has changed.
-    fn reason_for_no_action(&self, name: &ResourceId, old: &Resource, new: &Resource) -> &'static str {
+    fn reason_change_needs_no_action(&self, name: &ResourceId, old: &Resource, new: &Resource) -> &'static str {
         let state = self.state;
         if state.claims_of(name).next().is_none() {
             "it does not run"

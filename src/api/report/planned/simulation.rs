@@ -5,7 +5,7 @@ use hafen_model::{Kind, Spec};
 use hafen_plan::StepKind;
 use hafen_state::ClaimKey;
 use hafen_whatif::{
-    PlacementBlocker, RunningResources, Shortfall, SimulationEvent, SimulationEventKind, SimulationResult,
+    AvailabilityShortfall, PlacementBlocker, RunningResources, SimulationEvent, SimulationEventKind, SimulationResult,
     UnplacedResource,
 };
 use std::fmt::Display;
@@ -19,7 +19,7 @@ pub fn simulation_view(
 ) -> SimulationView {
     let mut story = Vec::new();
     for (step, events) in (1..).zip(steps) {
-        story.extend(events.iter().map(|event| story_line(spec, step, event)));
+        story.extend(events.iter().map(|event| simulation_event_view(spec, step, event)));
     }
     let mut placements = Vec::new();
     for (resource, nodes) in &result.running.0 {
@@ -41,12 +41,16 @@ pub fn simulation_view(
         homes: placements,
         homeless: result.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
         homeless_before: result.never_placed.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
-        notes: result.unset_attributes.iter().map(|(name, location)| unset_attribute_note(name, location)).collect(),
+        notes: result
+            .unset_attributes
+            .iter()
+            .map(|(name, location)| unset_node_attribute_note(name, location))
+            .collect(),
         ..SimulationView::default()
     }
 }
 
-fn unset_attribute_note(name: &str, location: &str) -> String {
+fn unset_node_attribute_note(name: &str, location: &str) -> String {
     format!("no label or agent sets `{name}`, which Location {location} asks for: `--attribute {name}=VALUE@NODE` does")
 }
 
@@ -55,16 +59,16 @@ pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
     HomelessView {
         resource: unplaced.resource.to_string(),
         lack: match unplaced.shortfall {
-            Shortfall::NotRunning => LackView::Nowhere,
-            Shortfall::TooFewInstances(_, _) => LackView::TooFewCopies,
-            Shortfall::NotPromoted => LackView::NotPromoted,
+            AvailabilityShortfall::NotRunning => LackView::Nowhere,
+            AvailabilityShortfall::TooFewInstances(_, _) => LackView::TooFewCopies,
+            AvailabilityShortfall::NotPromoted => LackView::NotPromoted,
         },
         at: spec.origin(Kind::Resource, unplaced.resource.as_str()).map(ToString::to_string),
-        bars: unplaced.blockers.iter().map(blocker_view).collect(),
+        bars: unplaced.blockers.iter().map(placement_blocker_view).collect(),
     }
 }
 
-fn blocker_view(blocker: &PlacementBlocker) -> BarView {
+fn placement_blocker_view(blocker: &PlacementBlocker) -> BarView {
     BarView {
         node: blocker.node.as_ref().map(ToString::to_string),
         why: blocker.reason.clone(),
@@ -73,7 +77,7 @@ fn blocker_view(blocker: &PlacementBlocker) -> BarView {
     }
 }
 
-fn story_line(spec: &Spec, step: u32, event: &SimulationEvent) -> StoryLine {
+fn simulation_event_view(spec: &Spec, step: u32, event: &SimulationEvent) -> StoryLine {
     StoryLine { step, round: event.round, ..describe_event(spec, &event.kind) }
 }
 
@@ -100,10 +104,10 @@ fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
             line(StoryWord::RunOut, node, "its watchdog has reset it, and its lease is over")
         }
         SimulationEventKind::StepDone { kind, key, reason } => {
-            instance_line(spec, story_word_for_step(kind), key, reason)
+            instance_event_view(spec, event_keyword_for_step(kind), key, reason)
         }
         SimulationEventKind::StepFailed { operation, key } => {
-            instance_line(spec, StoryWord::Fail, key, format!("its {operation} fails"))
+            instance_event_view(spec, StoryWord::Fail, key, format!("its {operation} fails"))
         }
         SimulationEventKind::NeverSettles => line(StoryWord::NoEnd, "the cluster", "does not come to rest"),
     }
@@ -114,7 +118,7 @@ fn line(what: StoryWord, object: impl Display, reason: impl Display) -> StoryLin
 }
 
 /// Describes a simulated event that concerns an instance on a node.
-fn instance_line(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: impl Display) -> StoryLine {
+fn instance_event_view(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: impl Display) -> StoryLine {
     StoryLine {
         node: Some(key.node.to_string()),
         at: spec.origin(Kind::Resource, key.instance.resource.as_str()).map(ToString::to_string),
@@ -122,7 +126,7 @@ fn instance_line(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: impl Disp
     }
 }
 
-fn story_word_for_step(kind: &StepKind) -> StoryWord {
+fn event_keyword_for_step(kind: &StepKind) -> StoryWord {
     match kind {
         StepKind::Start => StoryWord::Start,
         StepKind::Stop => StoryWord::Stop,

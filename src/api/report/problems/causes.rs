@@ -13,19 +13,20 @@ use crate::types::{
 };
 use hafen_model::InstanceId;
 use hafen_model::compat::FailureText;
-use hafen_state::{ClaimKey, OpRecord};
+use hafen_state::{ClaimKey, OperationHistory};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The root causes, the worst first.
 pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
-    let mut finder = CauseFinder { detector, lost_nodes: BTreeMap::new(), held_up_rows: BTreeMap::new() };
+    let mut finder =
+        RootCauseFinder { detector, lost_nodes: BTreeMap::new(), blocked_or_waiting_rows: BTreeMap::new() };
     for node in detector.nodes.iter().filter(|node| is_lost(node)) {
         finder.lost_nodes.insert(&node.name, node);
     }
-    let rows: Vec<&ResourceView> = detector.resources.iter().filter(|row| finder.is_held_up(row)).collect();
+    let rows: Vec<&ResourceView> = detector.resources.iter().filter(|row| finder.is_blocked_or_waiting(row)).collect();
     for &row in &rows {
-        finder.held_up_rows.entry(&row.instance).or_insert(row);
-        finder.held_up_rows.entry(row.resource()).or_insert(row);
+        finder.blocked_or_waiting_rows.entry(&row.instance).or_insert(row);
+        finder.blocked_or_waiting_rows.entry(row.resource()).or_insert(row);
     }
 
     // The status rows are sorted by urgency. So a root cause comes first if it blocks the most urgent instance.
@@ -55,7 +56,7 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
 pub fn is_lost(node: &NodeView) -> bool {
     match node.membership {
         MembershipView::Suspect | MembershipView::Fenced => true,
-        MembershipView::Online => is_silent(node),
+        MembershipView::Online => are_all_links_down(node),
         // A node that has not joined yet is not a failure.
         MembershipView::Absent | MembershipView::Joining | MembershipView::Left => false,
     }
@@ -63,34 +64,34 @@ pub fn is_lost(node: &NodeView) -> bool {
 
 /// Whether all links to a node are down. This is never true for the local node, which has no links to itself. It is
 /// always true for a node that `hafen recover` excluded.
-pub fn is_silent(node: &NodeView) -> bool {
+pub fn are_all_links_down(node: &NodeView) -> bool {
     node.left_behind || (!node.links.is_empty() && node.links.iter().all(|link| !link.up))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RootCause<'a> {
-    /// A lost node, by its name in [`CauseFinder::lost_nodes`].
+    /// A lost node, by its name in [`RootCauseFinder::lost_nodes`].
     Node(&'a str),
-    /// An instance that is blocked or waits, by its name in [`CauseFinder::held_up_rows`].
+    /// An instance that is blocked or waits, by its name in [`RootCauseFinder::blocked_or_waiting_rows`].
     Instance(&'a str),
 }
 
-struct CauseFinder<'a> {
+struct RootCauseFinder<'a> {
     detector: &'a ProblemDetector<'a>,
     lost_nodes: BTreeMap<&'a str, &'a NodeView>,
     /// The status rows of blocked or waiting instances. Each is stored under its instance name and its resource name;
     /// the most urgent row wins.
-    held_up_rows: BTreeMap<&'a str, &'a ResourceView>,
+    blocked_or_waiting_rows: BTreeMap<&'a str, &'a ResourceView>,
 }
 
 /// The latest failure of an instance on one node.
 struct RecordedFailure<'a> {
     key: ClaimKey,
-    record: &'a OpRecord,
+    record: &'a OperationHistory,
 }
 
-impl<'a> CauseFinder<'a> {
-    fn is_held_up(&self, row: &ResourceView) -> bool {
+impl<'a> RootCauseFinder<'a> {
+    fn is_blocked_or_waiting(&self, row: &ResourceView) -> bool {
         match row.verdict.verdict {
             Verdict::Blocked => true,
             Verdict::Wait => match &row.verdict.held_up {
@@ -110,7 +111,7 @@ impl<'a> CauseFinder<'a> {
         // Instances may wait for each other in a cycle.
         let mut visited = BTreeSet::new();
         while let HeldUp::Dependency(name) = &current_row.verdict.held_up
-            && let Some(blocker) = self.held_up_rows.get(name.as_str()).copied()
+            && let Some(blocker) = self.blocked_or_waiting_rows.get(name.as_str()).copied()
             && visited.insert(current_row.instance.as_str())
         {
             current_row = blocker;
@@ -130,21 +131,21 @@ impl<'a> CauseFinder<'a> {
     fn problem(&self, cause: RootCause<'a>, rows: &[&ResourceView]) -> Problem {
         let mut waiting_instances: BTreeSet<String> = rows.iter().map(|row| row.instance.clone()).collect();
         let problem = match cause {
-            RootCause::Node(name) => self.node_problem(self.lost_nodes[name], rows),
+            RootCause::Node(name) => self.lost_node_problem(self.lost_nodes[name], rows),
             RootCause::Instance(name) => {
                 waiting_instances.remove(name);
-                self.instance_problem(name, self.held_up_rows[name])
+                self.instance_problem(name, self.blocked_or_waiting_rows[name])
             }
         };
         Problem { waiting: waiting_instances.into_iter().collect(), ..problem }
     }
 
-    fn node_problem(&self, node: &NodeView, rows: &[&ResourceView]) -> Problem {
-        let kind = ProblemKind::NodeLost { node: node.name.clone(), loss: self.node_loss(node, rows) };
+    fn lost_node_problem(&self, node: &NodeView, rows: &[&ResourceView]) -> Problem {
+        let kind = ProblemKind::NodeLost { node: node.name.clone(), loss: self.classify_node_loss(node, rows) };
         Problem { since_ms: node.last_known_ms.or(node.since_ms), ..kind.into() }
     }
 
-    fn node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {
+    fn classify_node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {
         let input = self.detector.input;
         if node.membership == MembershipView::Fenced {
             return NodeLoss::Fenced;

@@ -6,23 +6,23 @@
 use super::text;
 use crate::types::ProblemKind;
 use hafen_model::{NodeId, ResourceId, Spec};
-use hafen_state::{FencingLevelTrustKey, Membership, PrimaryRecord, State};
+use hafen_state::{FencingLevelVerificationKey, Membership, PrimaryRecord, State};
 
 /// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
-const CATCH_UP_GRACE_MS: u64 = 15_000;
+const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
 
 /// Messages about everything that degrades the cluster although its services run: configuration files, replicas,
 /// fencing, and reports to the git server. `now_ms` is the current time by the clock in the Raft log.
-pub fn degrading_conditions(state: &State, now_ms: u64) -> Vec<String> {
+pub fn degraded_health_messages(state: &State, now_ms: u64) -> Vec<String> {
     let mut problems = Vec::new();
-    for files in state.unsettled_files().iter().filter(|files| !files.is_under_way()) {
+    for files in state.out_of_date_file_sets().iter().filter(|files| !files.is_under_way()) {
         problems.push(ProblemKind::Condition { message: files.to_string() });
     }
     if let Some(spec) = state.spec() {
         problems.extend(replica_problems(spec, state, now_ms));
-        problems.extend(unproven_fencing(spec, state));
+        problems.extend(disabled_or_untested_fencing(spec, state));
     }
-    problems.extend(unreachable_forge(state));
+    problems.extend(unreachable_git_server_problem(state));
     problems.into_iter().map(|kind| text::line(&kind.into())).collect()
 }
 
@@ -35,11 +35,12 @@ fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind>
                 problems.push(ProblemKind::ReplicaDiverged { resource: resource.clone(), node: node.clone() });
             }
         }
-        let is_catching_up = state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + CATCH_UP_GRACE_MS);
-        match state.serving_primary(resource) {
+        let is_catching_up =
+            state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + REPLICA_CATCH_UP_GRACE_MS);
+        match state.healthy_primary(resource) {
             Some(_) if is_catching_up => {}
-            Some((key, _)) => problems.extend(standby_problems(spec, state, resource, &key.node)),
-            None => problems.extend(missing_primary(spec, state, resource, primary)),
+            Some((key, _)) => problems.extend(standby_replica_problems(spec, state, resource, &key.node)),
+            None => problems.extend(missing_primary_problem(spec, state, resource, primary)),
         }
     }
     problems
@@ -47,7 +48,7 @@ fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind>
 
 /// Returns one problem for each running replica that could not take over from the primary. If the clone should have
 /// several replicas but only the primary runs, returns one problem that says so.
-fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
+fn standby_replica_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
     let standby_claims = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
     let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
     let wants_replicas = state.limits(resource).is_some_and(|limits| limits.total > 1);
@@ -56,7 +57,7 @@ fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: 
     }
     let mut problems = Vec::new();
     for node in standby_nodes {
-        if let Some(reason) = state.behind_reason(spec, resource, node) {
+        if let Some(reason) = state.replica_behind_reason(spec, resource, node) {
             problems.push(ProblemKind::ReplicaBehind { resource: resource.clone(), node: node.clone(), reason });
         }
     }
@@ -65,9 +66,14 @@ fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: 
 
 /// The problem that no replica can be promoted, because none is known to have all writes. None if an online node has
 /// all writes, or if no eligible node is online.
-fn missing_primary(spec: &Spec, state: &State, resource: &ResourceId, primary: &PrimaryRecord) -> Option<ProblemKind> {
+fn missing_primary_problem(
+    spec: &Spec,
+    state: &State,
+    resource: &ResourceId,
+    primary: &PrimaryRecord,
+) -> Option<ProblemKind> {
     let online_nodes = spec.files.of_resource(resource)?.eligible_nodes.keys().filter(|node| state.is_online(node));
-    if online_nodes.clone().any(|node| state.behind_reason(spec, resource, node).is_none()) {
+    if online_nodes.clone().any(|node| state.replica_behind_reason(spec, resource, node).is_none()) {
         return None;
     }
     let most_current_node = online_nodes.max_by_key(|node| primary.current_until_ms.get(*node))?;
@@ -80,7 +86,7 @@ fn missing_primary(spec: &Spec, state: &State, resource: &ResourceId, primary: &
 
 /// The problem that fencing is disabled although several nodes run services, or that some fencing levels were never
 /// tested.
-fn unproven_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
+fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     if !spec.cluster.fencing.enabled {
         return (spec.resource_nodes().count() > 1).then_some(ProblemKind::FencingDisabled);
     }
@@ -89,7 +95,7 @@ fn unproven_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
         let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
         for level in 0..level_count {
             let Some(digest) = State::fencing_level_digest(node, level) else { continue };
-            if !state.trust.contains_key(&FencingLevelTrustKey { node: name.clone(), level, digest }) {
+            if !state.trust.contains_key(&FencingLevelVerificationKey { node: name.clone(), level, digest }) {
                 untested_levels.push((name.clone(), level + 1));
             }
         }
@@ -97,8 +103,8 @@ fn unproven_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     if untested_levels.is_empty() { None } else { Some(ProblemKind::FencingUntested { levels: untested_levels }) }
 }
 
-fn unreachable_forge(state: &State) -> Option<ProblemKind> {
+fn unreachable_git_server_problem(state: &State) -> Option<ProblemKind> {
     let failure = state.outbox.failing.as_ref()?;
-    let provider = state.forge_config()?.provider;
+    let provider = state.git_hosting_config()?.provider;
     Some(ProblemKind::ForgeUnreachable { provider, since_ms: failure.since_ms, reason: failure.reason.clone() })
 }

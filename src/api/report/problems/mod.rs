@@ -8,19 +8,19 @@ pub(crate) mod causes;
 mod conditions;
 pub(crate) mod text;
 
-pub use conditions::degrading_conditions;
+pub use conditions::degraded_health_messages;
 
 use super::status::StatusInput;
 use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
 use hafen_model::{ResourceId, Role};
 use hafen_plan as plan;
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{SECTIONS_LEVEL, State};
+use hafen_state::{STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
 /// How long an open alarm keeps the cluster's health `Degraded`. It is a day, so that an operator who looks once a day
 /// sees the alarm.
-pub(crate) const ALARM_DEGRADES_MS: u64 = 24 * 3600 * 1000;
+pub(crate) const ALARM_DEGRADES_HEALTH_FOR_MS: u64 = 24 * 3600 * 1000;
 
 /// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
 /// allow a promotion.
@@ -45,12 +45,12 @@ impl ProblemDetector<'_> {
         problem_kinds.extend(self.rebooted_nodes());
         problem_kinds.extend(self.unpromoted_resources());
         problem_kinds.extend(self.missing_agents());
-        problem_kinds.extend(self.failed_fencing());
+        problem_kinds.extend(self.failed_fencing_problem());
         problem_kinds.extend(self.unusable_devices());
         problem_kinds.extend(self.down_links());
         problem_kinds.extend(self.open_alarms());
-        problem_kinds.extend(self.failed_rollout());
-        problem_kinds.extend(self.daemon_conditions());
+        problem_kinds.extend(self.failed_trial_problem());
+        problem_kinds.extend(self.daemon_warning_problems());
         problem_kinds.extend(self.faulty_disks());
 
         let mut problems = causes::root_causes(self);
@@ -105,7 +105,7 @@ impl ProblemDetector<'_> {
         self.resources.iter().any(|row| row.resource() == resource.as_str() && row.phase.is_none() && !row.is_settled())
     }
 
-    fn failed_fencing(&self) -> Option<ProblemKind> {
+    fn failed_fencing_problem(&self) -> Option<ProblemKind> {
         let last_attempt = self.fencing.first()?;
         if !last_attempt.outcome.is_unsuccessful() || self.is_lost(&last_attempt.node) {
             return None;
@@ -117,7 +117,7 @@ impl ProblemDetector<'_> {
         let mut problems = Vec::new();
         for device in self.devices {
             if let Some(first_fault) = device.failing.first()
-                && self.is_device_needed(device)
+                && self.fences_any_live_node(device)
             {
                 problems.push(ProblemKind::DeviceUnusable {
                     device: device.name.clone(),
@@ -130,7 +130,7 @@ impl ProblemDetector<'_> {
     }
 
     /// Whether the device fences any node that is not lost.
-    fn is_device_needed(&self, device: &DeviceView) -> bool {
+    fn fences_any_live_node(&self, device: &DeviceView) -> bool {
         let Some(spec) = self.input.spec() else { return false };
         spec.nodes.iter().any(|(name, node)| {
             node.fencing.iter().flatten().any(|id| id.as_str() == device.name) && !self.is_lost(name.as_str())
@@ -155,17 +155,17 @@ impl ProblemDetector<'_> {
         let state = self.input.state;
         let mut problems = Vec::new();
         for alarm in state.alarms.iter().rev() {
-            let is_recent = self.input.now_ms().saturating_sub(alarm.at_ms) < ALARM_DEGRADES_MS;
+            let is_recent = self.input.now_ms().saturating_sub(alarm.at_ms) < ALARM_DEGRADES_HEALTH_FOR_MS;
             if is_recent && state.alarm_end_reason(alarm).is_none() {
                 // An alarm with a known cause ends by itself.
-                let needs_ack = alarm.cause.is_none() && state.feature_level >= SECTIONS_LEVEL;
+                let needs_ack = alarm.cause.is_none() && state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
                 problems.push(ProblemKind::Alarm { message: alarm.text.clone(), needs_ack });
             }
         }
         problems
     }
 
-    fn failed_rollout(&self) -> Option<ProblemKind> {
+    fn failed_trial_problem(&self) -> Option<ProblemKind> {
         let state = self.input.state;
         if let Trial::Failed { reason, .. } = &state.rollout.trial {
             return Some(match state.last_good {
@@ -179,7 +179,7 @@ impl ProblemDetector<'_> {
         Some(ProblemKind::RolledBack { revision: tip.clone(), reason })
     }
 
-    fn daemon_conditions(&self) -> Vec<ProblemKind> {
+    fn daemon_warning_problems(&self) -> Vec<ProblemKind> {
         self.input.conditions.iter().map(|message| ProblemKind::Condition { message: message.clone() }).collect()
     }
 

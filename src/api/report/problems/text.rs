@@ -4,16 +4,16 @@
 //! that it produces.
 
 use crate::format::format_timestamp;
-use crate::report::text::{join_names, names_with_verb};
+use crate::report::text::{join_names, join_names_with_verb};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
-use hafen_model::compat::{self, Advice};
+use hafen_model::compat::{self, ProblemWithFix};
 use hafen_model::{NodeId, ResourceId, duration};
 
 /// The line of a problem in `hafen status`, such as "n2 is not heard; db waits for it. Next: `hafen events`".
 pub fn line(problem: &Problem) -> String {
     let ProblemView { what: mut line, next, .. } = view(problem);
-    if let Some(waiting) = names_with_verb(&problem.waiting, "waits for it", "wait for it") {
+    if let Some(waiting) = join_names_with_verb(&problem.waiting, "waits for it", "wait for it") {
         line += &format!("; {waiting}");
     }
     if let Some(next_step) = next {
@@ -49,7 +49,7 @@ pub fn title(kind: &ProblemKind) -> String {
 }
 
 /// The advice to run `hafen cleanup`, for a resource that a failure keeps from running.
-pub fn cleanup_step(resource: &ResourceId) -> String {
+pub fn cleanup_command_hint(resource: &ResourceId) -> String {
     format!("`hafen cleanup {resource}` after mending it")
 }
 
@@ -101,12 +101,12 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
             Description::new(format!("{instance} is blocked"))
                 .detail(without_full_stop(reason))
-                .next_step(suggestion.clone().unwrap_or_else(|| why_step(instance)))
+                .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
         ProblemKind::InstanceWaiting { instance, reason, suggestion } => {
             Description::new(format!("{instance} does not run"))
                 .detail(without_full_stop(reason))
-                .next_step(suggestion.clone().unwrap_or_else(|| why_step(instance)))
+                .next_step(suggestion.clone().unwrap_or_else(|| why_command_hint(instance)))
         }
         ProblemKind::StartRetried { message, .. } => {
             Description::new(format!("{}. It is being tried again", message.trim_end_matches([' ', ':', '.'])))
@@ -114,7 +114,7 @@ fn describe(kind: &ProblemKind) -> Description {
         ProblemKind::NotPromoted { resource, reason } => {
             Description::new(format!("{resource} runs, but is promoted nowhere"))
                 .detail(reason)
-                .next_step(why_step(resource.as_str()))
+                .next_step(why_command_hint(resource.as_str()))
         }
         ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
 
@@ -203,19 +203,19 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
 }
 
 fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str) -> Description {
-    let advice = Advice::parse(probe_text);
+    let advice = ProblemWithFix::parse(probe_text);
     let detail =
         if advice.problem.is_empty() { "it lacks what the agent needs" } else { without_full_stop(advice.problem) };
     let next_step = match advice.command {
         Some(command) => format!("`{command}` on {node}"),
-        None => cleanup_step(resource),
+        None => cleanup_command_hint(resource),
     };
     Description::new(format!("{node} could not take over {resource}"))
         .detail(compat::with_node_name(detail, node))
         .next_step(next_step)
 }
 
-fn why_step(instance: &str) -> String {
+fn why_command_hint(instance: &str) -> String {
     format!("`hafen why {}`", resource_of(instance))
 }
 

@@ -11,7 +11,7 @@ use hafen_state::{OverrideKind, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Classifies the planner's reason why an instance waits or is blocked.
-pub fn held_up_by(reason: &Reason) -> HeldUp {
+pub fn classify_blocking_reason(reason: &Reason) -> HeldUp {
     if let Some(dependency) = reason.prerequisite() {
         return HeldUp::Dependency(dependency.to_string());
     }
@@ -22,7 +22,7 @@ pub fn held_up_by(reason: &Reason) -> HeldUp {
         | Reason::NotProvenOff { node, .. }
         | Reason::NotProbed { node }
         | Reason::Draining { node } => {
-            HeldUp::Node { name: node.to_string(), unproven_reason: reason.unproven_off_message() }
+            HeldUp::Node { name: node.to_string(), unproven_reason: reason.missing_off_proof_message() }
         }
         Reason::NoNode { .. } => HeldUp::NoNode,
         Reason::FailedBlocked { what: description } => HeldUp::Failure(description.clone()),
@@ -76,10 +76,10 @@ pub fn remedies(
     if unplaced.is_empty() {
         return remedies;
     }
-    for instance in placed_after_cleanup(spec, state, &unplaced) {
+    for instance in instances_placeable_after_cleanup(spec, state, &unplaced) {
         remedies.insert(instance.clone(), Remedy::Cleanup);
     }
-    for (instance, node) in placed_on_drained_nodes(spec, state) {
+    for (instance, node) in placements_if_drains_ended(spec, state) {
         if unplaced.contains(&instance) {
             remedies.entry(instance).or_insert(Remedy::Undrain(node));
         }
@@ -88,7 +88,11 @@ pub fn remedies(
 }
 
 /// The instances in `unplaced` that have failed, and that would get a node if `hafen cleanup` cleared all failures.
-fn placed_after_cleanup<'a>(spec: &Spec, state: &'a State, unplaced: &BTreeSet<&InstanceId>) -> Vec<&'a InstanceId> {
+fn instances_placeable_after_cleanup<'a>(
+    spec: &Spec,
+    state: &'a State,
+    unplaced: &BTreeSet<&InstanceId>,
+) -> Vec<&'a InstanceId> {
     let mut failed_instances = Vec::new();
     for (key, record) in &state.history {
         if record.fail_count > 0 && unplaced.contains(&key.instance) {
@@ -105,7 +109,7 @@ fn placed_after_cleanup<'a>(spec: &Spec, state: &'a State, unplaced: &BTreeSet<&
 }
 
 /// The instances that would be placed on a drained node if all drains ended, each with that node.
-fn placed_on_drained_nodes(spec: &Spec, state: &State) -> BTreeMap<InstanceId, NodeId> {
+fn placements_if_drains_ended(spec: &Spec, state: &State) -> BTreeMap<InstanceId, NodeId> {
     let drains = state.overrides.values().filter(|override_| override_.kind == OverrideKind::Drain);
     let drained_scopes: Vec<&OverrideScope> = drains.map(|drain| &drain.scope).collect();
     let mut placements_on_drained = BTreeMap::new();

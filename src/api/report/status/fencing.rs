@@ -3,18 +3,24 @@
 use super::StatusInput;
 use crate::types::{AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, TrustView};
 use hafen_model::{AttemptId, DeviceId, NodeId};
-use hafen_state::{FenceAttempt, FenceOutcome, FencingLevelTrustKey, NodeState, State};
+use hafen_state::{FenceAttempt, FenceOutcome, FencingLevelVerificationKey, NodeState, State};
 use std::collections::BTreeSet;
 
 /// How many fencing attempts are shown. `hafen events` lists older ones.
-const MAX_ATTEMPTS_SHOWN: usize = 10;
+const MAX_FENCE_ATTEMPTS_SHOWN: usize = 10;
 
 /// The latest fencing attempts, the newest first.
-pub(super) fn attempt_views(state: &State) -> Vec<FencingView> {
-    state.attempts.iter().rev().take(MAX_ATTEMPTS_SHOWN).map(|(id, attempt)| attempt_view(*id, attempt)).collect()
+pub(super) fn fence_attempt_views(state: &State) -> Vec<FencingView> {
+    state
+        .attempts
+        .iter()
+        .rev()
+        .take(MAX_FENCE_ATTEMPTS_SHOWN)
+        .map(|(id, attempt)| fence_attempt_view(*id, attempt))
+        .collect()
 }
 
-fn attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
+fn fence_attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
     let (outcome, error) = match &attempt.outcome {
         None => (AttemptOutcome::Open, None),
         Some(FenceOutcome::Off) => (AttemptOutcome::Off, None),
@@ -68,21 +74,21 @@ fn device_faults(state: &State, device: &DeviceId) -> Vec<DeviceFault> {
 }
 
 /// The fencing levels of a node, each with the test or the operator's statement that shows that it works.
-pub(super) fn level_views(state: &State, name: &NodeId, member: &NodeState) -> Vec<LevelView> {
+pub(super) fn fencing_level_views(state: &State, name: &NodeId, member: &NodeState) -> Vec<LevelView> {
     let Some(document) = &member.document else { return Vec::new() };
     let mut views = Vec::new();
     for (level, devices) in (0..).zip(&document.node.fencing) {
         views.push(LevelView {
             level: level + 1,
             devices: devices.iter().map(ToString::to_string).collect(),
-            trust: trust_view(state, name, member, level),
+            trust: fencing_level_verification_view(state, name, member, level),
         });
     }
     views
 }
 
-fn trust_view(state: &State, name: &NodeId, member: &NodeState, level: u32) -> Option<TrustView> {
+fn fencing_level_verification_view(state: &State, name: &NodeId, member: &NodeState, level: u32) -> Option<TrustView> {
     let digest = State::fencing_level_digest(member, level)?;
-    let trust = state.trust.get(&FencingLevelTrustKey { node: name.clone(), level, digest })?;
+    let trust = state.trust.get(&FencingLevelVerificationKey { node: name.clone(), level, digest })?;
     Some(TrustView { by: trust.by.clone(), reason: trust.reason.clone(), at_ms: trust.at_ms })
 }

@@ -15,13 +15,13 @@ mod summary;
 
 use super::guests;
 use super::problems::{self, ProblemDetector};
-use crate::clock::agreed_now;
+use crate::clock::estimate_log_clock_ms;
 use crate::types::{
     AlarmView, ApiVersion, GroupView, LinkView, OverrideView, SignatureView, StatusKind, StatusView, TargetView,
     VerdictView, compat,
 };
 use hafen_model::{BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
-use hafen_state::node_local::{DeviceCheckResult, UncommittedPhase};
+use hafen_state::node_local::{DeviceCheckResult, UncommittedInstancePhase};
 use hafen_state::port::Leadership;
 use hafen_state::{ClaimKey, Membership, State, Target};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,11 +31,11 @@ const MAX_ALARMS_SHOWN: usize = 10;
 
 /// What the local node knows that is not in the Raft log. The log receives no entries while there is no quorum.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LocalKnowledge {
+pub struct UnreplicatedLocalState {
     /// Since when this node has received no Raft log entries, in ms since 1970. None if its log is up to date.
-    pub log_silent_since_ms: Option<u64>,
+    pub log_stalled_since_ms: Option<u64>,
     /// The phase changes of local instances that this node could not commit to the log.
-    pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
+    pub uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
 }
 
 /// The data from which a status is made.
@@ -54,7 +54,7 @@ pub struct StatusInput<'a> {
     pub conditions: &'a [String],
     /// The results of this node's last checks of fencing devices.
     pub device_checks: &'a BTreeMap<DeviceId, DeviceCheckResult>,
-    pub local_knowledge: &'a LocalKnowledge,
+    pub unreplicated_state: &'a UnreplicatedLocalState,
     pub wall_ms: u64,
     /// The signature of the target, if this node knows it.
     pub signature: Option<&'a SignatureView>,
@@ -89,7 +89,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let state = input.state;
     let nodes = nodes::node_views(input);
     let resources = resources::resource_views(input, &nodes);
-    let fencing = fencing::attempt_views(state);
+    let fencing = fencing::fence_attempt_views(state);
     let devices = fencing::device_views(input);
     let disks = guests::disk_views(state);
     let detector = ProblemDetector {
@@ -103,7 +103,7 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let problems = detector.detect();
     let causes =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
-    let pending_files = state.unsettled_files().into_iter().filter(|files| files.is_behind());
+    let pending_files = state.out_of_date_file_sets().into_iter().filter(|files| files.is_behind());
     let mut status = StatusView {
         api_version: ApiVersion::default(),
         kind: StatusKind::default(),
@@ -161,7 +161,7 @@ fn group_views(spec: &Spec) -> Vec<GroupView> {
 /// The active overrides. Their expiry is stored by the clock in the Raft log, and is converted here to the clock of
 /// `StatusView::now_ms`.
 fn override_views(input: &StatusInput<'_>) -> Vec<OverrideView> {
-    let clock_offset_ms = input.now_ms().saturating_sub(agreed_now(input.state.now_ms, input.wall_ms));
+    let clock_offset_ms = input.now_ms().saturating_sub(estimate_log_clock_ms(input.state.now_ms, input.wall_ms));
     let mut views = Vec::new();
     for (id, override_) in &input.state.overrides {
         views.push(OverrideView {

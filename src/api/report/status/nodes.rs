@@ -20,7 +20,7 @@ fn node_view(input: &StatusInput<'_>, name: &NodeId) -> NodeView {
     let member = input.state.nodes.get(name);
     let mut view = NodeView {
         name: name.to_string(),
-        fencing: member.map(|member| fencing::level_views(input.state, name, member)).unwrap_or_default(),
+        fencing: member.map(|member| fencing::fencing_level_views(input.state, name, member)).unwrap_or_default(),
         role: input.spec().and_then(|spec| spec.nodes.get(name)).map(|node| node.role),
         membership: member.map_or(MembershipView::Absent, |member| membership_view(member.membership)),
         since_ms: member.map(|member| member.since_ms),
@@ -30,7 +30,7 @@ fn node_view(input: &StatusInput<'_>, name: &NodeId) -> NodeView {
         recipient: member.and_then(|member| member.recipient.clone()),
         links: input.links.iter().filter(|link| link.node == name.as_str()).cloned().collect(),
         last_known_ms: None,
-        left_behind: is_left_behind(input, name),
+        left_behind: is_excluded_by_recovery(input, name),
         notes: node_notes(input, name),
     };
     view.last_known_ms = last_known_ms(input, &view);
@@ -48,7 +48,7 @@ fn membership_view(membership: Membership) -> MembershipView {
 }
 
 /// Whether a node may be running services.
-fn may_be_active(membership: MembershipView) -> bool {
+fn may_be_running_services(membership: MembershipView) -> bool {
     match membership {
         MembershipView::Joining | MembershipView::Online | MembershipView::Suspect => true,
         MembershipView::Absent | MembershipView::Fenced | MembershipView::Left => false,
@@ -61,7 +61,7 @@ fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
     if input.has_rebooted(&node.name) {
         return node.since_ms;
     }
-    if !may_be_active(node.membership) || node.is_heard(input.node.as_str()) {
+    if !may_be_running_services(node.membership) || node.is_heard(input.node.as_str()) {
         return None;
     }
     match node.links.iter().filter_map(|link| link.last_heard_ms).min() {
@@ -72,11 +72,11 @@ fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
 
 /// Whether `hafen recover` excluded the node while it may still run services. The log counts such a node as online
 /// until the leader has missed its heartbeats for long enough.
-fn is_left_behind(input: &StatusInput<'_>, name: &NodeId) -> bool {
+fn is_excluded_by_recovery(input: &StatusInput<'_>, name: &NodeId) -> bool {
     let state = input.state;
     let Some(member) = state.nodes.get(name) else { return false };
     state.generation > 0
-        && may_be_active(membership_view(member.membership))
+        && may_be_running_services(membership_view(member.membership))
         && name != input.node
         && !state.admitted.contains_key(name)
 }
@@ -97,14 +97,14 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
     for override_ in input.state.overrides.values().filter(|override_| override_.scope == scope) {
         notes.push(override_note(&override_.kind));
     }
-    if let Some(note) = manifest_mismatch_note(input, name) {
+    if let Some(note) = unlisted_or_unjoined_note(input, name) {
         notes.push(note.into());
     }
-    if is_left_behind(input, name) {
+    if is_excluded_by_recovery(input, name) {
         notes.push("left behind by `hafen recover`, not heard since".into());
     }
     if let Some(member) = member {
-        notes.extend(quarantine_note(input, member));
+        notes.extend(fenced_too_often_note(input, member));
     }
     notes
 }
@@ -125,7 +125,7 @@ fn override_note(kind: &OverrideKind) -> String {
 }
 
 /// A note if a node has joined but is not in the manifests, or the other way round.
-fn manifest_mismatch_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'static str> {
+fn unlisted_or_unjoined_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'static str> {
     let is_listed = input.spec()?.nodes.contains_key(name);
     match input.state.nodes.get(name) {
         None => Some("never joined: `hafen token` here, `hafen join` there"),
@@ -136,9 +136,9 @@ fn manifest_mismatch_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'st
 }
 
 /// A note if a node stays off because it was fenced too often.
-fn quarantine_note(input: &StatusInput<'_>, member: &NodeState) -> Option<String> {
+fn fenced_too_often_note(input: &StatusInput<'_>, member: &NodeState) -> Option<String> {
     let fence_count = member.recent_fences(input.state.now_ms);
-    if member.membership != Membership::Fenced || !input.spec()?.cluster.fencing.quarantines_after(fence_count) {
+    if member.membership != Membership::Fenced || !input.spec()?.cluster.fencing.leaves_node_off_after(fence_count) {
         return None;
     }
     Some(format!("quarantined: fenced {fence_count} times within an hour, it stays off until you switch it on"))

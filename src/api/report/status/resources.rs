@@ -1,10 +1,10 @@
 //! Builds the resource table of the status. It has one row for each instance on each of its nodes.
 
 use super::StatusInput;
-use crate::report::problems::text::cleanup_step;
+use crate::report::problems::text::cleanup_command_hint;
 use crate::types::{HeldUp, InstancePhase, NodeView, ResourceView, Verdict, VerdictView};
 use hafen_model::{AgentRef, InstanceId, ResourceId};
-use hafen_state::node_local::UncommittedPhase;
+use hafen_state::node_local::UncommittedInstancePhase;
 use hafen_state::{Claim, ClaimKey, Phase};
 use std::collections::BTreeSet;
 
@@ -12,15 +12,15 @@ use std::collections::BTreeSet;
 /// rows come first.
 pub(super) fn resource_views(input: &StatusInput<'_>, nodes: &[NodeView]) -> Vec<ResourceView> {
     let state = input.state;
-    let mut rows: Vec<ResourceView> = state.claims.keys().map(|key| placed_row(input, key)).collect();
+    let mut rows: Vec<ResourceView> = state.claims.keys().map(|key| placed_instance_row(input, key)).collect();
     for (instance, assignment) in &state.assignment {
         let key = ClaimKey { instance: instance.clone(), node: assignment.to.node.clone() };
         if !state.claims.contains_key(&key) {
-            rows.push(placed_row(input, &key));
+            rows.push(placed_instance_row(input, &key));
         }
     }
     for instance in unplaced_instances(input) {
-        rows.push(unplaced_row(input, &instance));
+        rows.push(unplaced_instance_row(input, &instance));
     }
     for row in rows.iter_mut().filter(|row| row.phase.is_some()) {
         row.last_known_ms = last_known_ms(input, nodes, row);
@@ -57,7 +57,7 @@ fn unplaced_instances(input: &StatusInput<'_>) -> Vec<InstanceId> {
     unplaced
 }
 
-fn unplaced_row(input: &StatusInput<'_>, instance: &InstanceId) -> ResourceView {
+fn unplaced_instance_row(input: &StatusInput<'_>, instance: &InstanceId) -> ResourceView {
     let verdict = input.verdicts.get(instance).cloned();
     ResourceView {
         instance: instance.to_string(),
@@ -75,7 +75,7 @@ fn unplaced_row(input: &StatusInput<'_>, instance: &InstanceId) -> ResourceView 
 }
 
 /// The row of an instance on a node where it has a claim, or to which it is assigned.
-fn placed_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
+fn placed_instance_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
     let state = input.state;
     let claim = state.claims.get(key);
     let assignment = state.assignment.get(&key.instance).filter(|assignment| assignment.to.node == key.node);
@@ -87,11 +87,11 @@ fn placed_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
         agent: agent_of(input, &key.instance, claim).map(ToString::to_string),
         node: Some(key.node.to_string()),
         role: claim.map(|claim| claim.role).or(assignment.map(|assignment| assignment.to.role)),
-        phase: claim.map(|claim| committed_phase(claim).as_str().to_owned()),
+        phase: claim.map(|claim| instance_phase_from_log(claim).as_str().to_owned()),
         since_ms: claim.map(|claim| claim.since_ms).or(assignment.map(|assignment| assignment.since_ms)),
         last_known_ms: None,
-        verdict: committed_verdict(input, key, claim),
-        blocked_by: claim.and_then(blocking_failure),
+        verdict: instance_verdict_from_log(input, key, claim),
+        blocked_by: claim.and_then(describe_blocking_failure),
         fail_count: failure_record.map_or(0, |record| record.fail_count),
         last_failure: last_failure.cloned(),
     };
@@ -99,11 +99,11 @@ fn placed_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
     // node, show the locally known phase instead of the phase in the log.
     if claim.is_some()
         && key.node == *input.node
-        && let Some(&uncommitted) = input.local_knowledge.uncommitted.get(key)
+        && let Some(&uncommitted) = input.unreplicated_state.uncommitted.get(key)
     {
         row.phase = uncommitted_phase(uncommitted).map(|phase| phase.as_str().to_owned());
         row.since_ms = None;
-        row.verdict = uncommitted_verdict(input, uncommitted);
+        row.verdict = verdict_for_uncommitted_phase(input, uncommitted);
     }
     row
 }
@@ -119,7 +119,7 @@ fn agent_of<'a>(input: &'a StatusInput<'_>, instance: &InstanceId, claim: Option
 }
 
 /// Describes the failure of a claim, if an operator must resolve it.
-fn blocking_failure(claim: &Claim) -> Option<String> {
+fn describe_blocking_failure(claim: &Claim) -> Option<String> {
     let failure = claim.failure.as_ref().filter(|failure| failure.blocked)?;
     Some(format!("{} failed: {}", failure.action, failure.text))
 }
@@ -131,7 +131,7 @@ fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView
     // Without a leader nothing is committed. So even a node that still sends heartbeats may have stopped its services
     // without an entry in the log.
     if !input.has_leader() && !row.is_active_on(input.node.as_str()) {
-        times_ms.extend(input.local_knowledge.log_silent_since_ms);
+        times_ms.extend(input.unreplicated_state.log_stalled_since_ms);
     }
     let earliest_ms = times_ms.into_iter().min()?;
     // The instance was certainly in this phase when the log recorded the phase, which may be later than the node's last
@@ -139,7 +139,7 @@ fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView
     Some(earliest_ms.max(row.since_ms.unwrap_or(0)))
 }
 
-fn committed_phase(claim: &Claim) -> InstancePhase {
+fn instance_phase_from_log(claim: &Claim) -> InstancePhase {
     if claim.phase == Phase::Running && claim.failure.is_some() {
         InstancePhase::Failed
     } else {
@@ -150,19 +150,19 @@ fn committed_phase(claim: &Claim) -> InstancePhase {
 /// The verdict for an instance (as desired, in progress, waiting or blocked) according to the log. A reboot of its node
 /// or a blocking failure takes precedence over the planner's verdict. If the planner has none, it is derived from the
 /// phase of the claim.
-fn committed_verdict(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Claim>) -> VerdictView {
+fn instance_verdict_from_log(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Claim>) -> VerdictView {
     if input.has_rebooted(key.node.as_str()) {
         return VerdictView::new(Verdict::Act, format!("{} has booted anew", key.node));
     }
-    if let Some(failure) = claim.and_then(blocking_failure) {
-        let next_step = cleanup_step(&key.instance.resource);
+    if let Some(failure) = claim.and_then(describe_blocking_failure) {
+        let next_step = cleanup_command_hint(&key.instance.resource);
         let verdict = VerdictView::new(Verdict::Blocked, format!("{failure}; {next_step}"));
         return VerdictView { next: Some(next_step), held_up: HeldUp::Failure(failure), ..verdict };
     }
     if let Some(verdict) = input.verdicts.get(&key.instance) {
         return verdict.clone();
     }
-    match claim.map(committed_phase) {
+    match claim.map(instance_phase_from_log) {
         None => VerdictView::new(Verdict::Act, "to be started"),
         Some(InstancePhase::Claimed(Phase::Running)) => VerdictView::new(Verdict::Keep, "running"),
         Some(_) => VerdictView::new(Verdict::Act, "on its way"),
@@ -170,28 +170,30 @@ fn committed_verdict(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Cla
 }
 
 /// The phase of an instance that its node changed without a quorum. None if it is stopped.
-fn uncommitted_phase(uncommitted: UncommittedPhase) -> Option<InstancePhase> {
+fn uncommitted_phase(uncommitted: UncommittedInstancePhase) -> Option<InstancePhase> {
     match uncommitted {
-        UncommittedPhase::Stopped => None,
-        UncommittedPhase::Stopping => Some(InstancePhase::Claimed(Phase::Stopping)),
-        UncommittedPhase::Starting => Some(InstancePhase::Claimed(Phase::Starting)),
-        UncommittedPhase::StopFailed | UncommittedPhase::Failed => Some(InstancePhase::Failed),
+        UncommittedInstancePhase::Stopped => None,
+        UncommittedInstancePhase::Stopping => Some(InstancePhase::Claimed(Phase::Stopping)),
+        UncommittedInstancePhase::Starting => Some(InstancePhase::Claimed(Phase::Starting)),
+        UncommittedInstancePhase::StopFailed | UncommittedInstancePhase::Failed => Some(InstancePhase::Failed),
     }
 }
 
-fn uncommitted_verdict(input: &StatusInput<'_>, uncommitted: UncommittedPhase) -> VerdictView {
+fn verdict_for_uncommitted_phase(input: &StatusInput<'_>, uncommitted: UncommittedInstancePhase) -> VerdictView {
     let (verdict, reason) = match uncommitted {
-        UncommittedPhase::Stopped if input.has_leader() => (Verdict::Act, "was stopped here without a quorum"),
-        UncommittedPhase::Stopped => (Verdict::Wait, "stopped here, because there is no quorum"),
-        UncommittedPhase::Stopping => (Verdict::Act, "is stopped without a quorum"),
-        UncommittedPhase::Starting => (Verdict::Act, "is restarted in place, without a quorum"),
-        UncommittedPhase::StopFailed => (Verdict::Blocked, "its stop failed, and there is no quorum"),
-        UncommittedPhase::Failed => (Verdict::Wait, "failed, and there is no quorum"),
+        UncommittedInstancePhase::Stopped if input.has_leader() => (Verdict::Act, "was stopped here without a quorum"),
+        UncommittedInstancePhase::Stopped => (Verdict::Wait, "stopped here, because there is no quorum"),
+        UncommittedInstancePhase::Stopping => (Verdict::Act, "is stopped without a quorum"),
+        UncommittedInstancePhase::Starting => (Verdict::Act, "is restarted in place, without a quorum"),
+        UncommittedInstancePhase::StopFailed => (Verdict::Blocked, "its stop failed, and there is no quorum"),
+        UncommittedInstancePhase::Failed => (Verdict::Wait, "failed, and there is no quorum"),
     };
     let held_up = match uncommitted {
-        UncommittedPhase::Stopped if !input.has_leader() => HeldUp::NoQuorum,
-        UncommittedPhase::StopFailed | UncommittedPhase::Failed => HeldUp::Failure(reason.to_owned()),
-        UncommittedPhase::Stopped | UncommittedPhase::Stopping | UncommittedPhase::Starting => HeldUp::Unrelated,
+        UncommittedInstancePhase::Stopped if !input.has_leader() => HeldUp::NoQuorum,
+        UncommittedInstancePhase::StopFailed | UncommittedInstancePhase::Failed => HeldUp::Failure(reason.to_owned()),
+        UncommittedInstancePhase::Stopped | UncommittedInstancePhase::Stopping | UncommittedInstancePhase::Starting => {
+            HeldUp::Unrelated
+        }
     };
     VerdictView { held_up, ..VerdictView::new(verdict, reason) }
 }

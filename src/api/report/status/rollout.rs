@@ -2,7 +2,7 @@
 
 use crate::types::{HeldView, RolloutView, TrialView, compat};
 use hafen_state::State;
-use hafen_state::deploy::rollout::{HeldRevision, Trial};
+use hafen_state::deploy::rollout::{RolledBackRevision, Trial};
 
 pub(super) fn rollout_view(state: &State) -> RolloutView {
     let rollout = &state.rollout;
@@ -21,10 +21,10 @@ pub(super) fn rollout_view(state: &State) -> RolloutView {
             Trial::Off | Trial::Failed { .. } => None,
         },
         tip: rollout.git_tip.as_ref().map(ToString::to_string),
-        held: rollout.held.iter().rev().map(held_view).collect(),
+        held: rollout.held.iter().rev().map(rolled_back_commit_view).collect(),
     }
 }
 
-fn held_view(held: &HeldRevision) -> HeldView {
+fn rolled_back_commit_view(held: &RolledBackRevision) -> HeldView {
     HeldView { revision: held.revision.to_string(), at_ms: held.at_ms, why: held.reason.clone() }
 }

@@ -1,7 +1,7 @@
 //! The overall health of a cluster, and the first line of its status.
 
 use super::StatusInput;
-use crate::report::problems::causes::{is_lost, is_silent};
+use crate::report::problems::causes::{are_all_links_down, is_lost};
 use crate::report::text::join_names;
 use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
 
@@ -58,7 +58,7 @@ pub(super) fn summary_line(status: &StatusView) -> String {
 /// Names the nodes whose silence may explain the loss of the quorum.
 fn no_quorum_reason(nodes: &[NodeView]) -> String {
     let silent_nodes: Vec<&str> =
-        nodes.iter().filter(|node| is_lost(node) && is_silent(node)).map(|node| node.name.as_str()).collect();
+        nodes.iter().filter(|node| is_lost(node) && are_all_links_down(node)).map(|node| node.name.as_str()).collect();
     let verb = match silent_nodes.len() {
         0 => return "no leader is known, nothing can be decided".to_owned(),
         1 => "is",

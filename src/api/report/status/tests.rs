@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::report::overview::overview;
-use crate::report::problems::ALARM_DEGRADES_MS;
+use crate::report::problems::ALARM_DEGRADES_HEALTH_FOR_MS;
 use crate::report::verdicts;
 use crate::types::{Health, LevelView, NodeLoss, ProblemKind, TrustView, Verdict};
 use hafen_model::{
@@ -13,8 +13,8 @@ use hafen_plan as plan;
 use hafen_plan::InstanceVerdict::{Act, Blocked, Keep, Wait};
 use hafen_state::testing::TestCluster;
 use hafen_state::{
-    Alarm, Claim, ClaimFailure, FailureKind, FenceAttempt, FenceOutcome, FencingLevelTrustKey, NodeState, Override,
-    OverrideKind, OverrideScope, Phase, SwitchOnState,
+    Alarm, Claim, ClaimFailure, FailureKind, FenceAttempt, FenceOutcome, FencingLevelVerificationKey, NodeState,
+    Override, OverrideKind, OverrideScope, Phase, PowerOnAfterFenceState,
 };
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ struct StatusContext {
     boots: BTreeMap<NodeId, BootId>,
     conditions: Vec<String>,
     device_checks: BTreeMap<DeviceId, DeviceCheckResult>,
-    local_knowledge: LocalKnowledge,
+    unreplicated_state: UnreplicatedLocalState,
 }
 
 const DEFAULT_CONTEXT: StatusContext = StatusContext {
@@ -88,7 +88,7 @@ const DEFAULT_CONTEXT: StatusContext = StatusContext {
     conditions: vec![],
     boots: BTreeMap::new(),
     device_checks: BTreeMap::new(),
-    local_knowledge: LocalKnowledge { log_silent_since_ms: None, uncommitted: BTreeMap::new() },
+    unreplicated_state: UnreplicatedLocalState { log_stalled_since_ms: None, uncommitted: BTreeMap::new() },
 };
 
 fn status_of(state: &State, context: StatusContext) -> StatusView {
@@ -122,7 +122,7 @@ fn status_with_verdicts(
         verdicts,
         conditions: &context.conditions,
         device_checks: &context.device_checks,
-        local_knowledge: &context.local_knowledge,
+        unreplicated_state: &context.unreplicated_state,
         wall_ms: 0,
         signature: None,
     })
@@ -163,13 +163,16 @@ fn without_a_leader_local_phases_are_current_and_remote_ones_are_marked_stale() 
         lost.claims.insert(key(instance, node), claim(Phase::Running));
     }
     let uncommitted =
-        [(key("db", "n1"), UncommittedPhase::Stopped), (key("web", "n1"), UncommittedPhase::Stopping)].into();
-    let local_knowledge =
-        || LocalKnowledge { log_silent_since_ms: Some(NOW_MS - 12_000), uncommitted: BTreeMap::clone(&uncommitted) };
+        [(key("db", "n1"), UncommittedInstancePhase::Stopped), (key("web", "n1"), UncommittedInstancePhase::Stopping)]
+            .into();
+    let unreplicated_state = || UnreplicatedLocalState {
+        log_stalled_since_ms: Some(NOW_MS - 12_000),
+        uncommitted: BTreeMap::clone(&uncommitted),
+    };
     let heard = LinkView { node: "n2".into(), link: 0, address: "192.0.2.2".into(), up: true, last_heard_ms: Some(9) };
     let actual = status_of(
         &lost,
-        StatusContext { leader: None, links: vec![heard], local_knowledge: local_knowledge(), ..DEFAULT_CONTEXT },
+        StatusContext { leader: None, links: vec![heard], unreplicated_state: unreplicated_state(), ..DEFAULT_CONTEXT },
     );
     let row = |name: &str| actual.resources.iter().find(|row| row.instance == name).unwrap();
     let phases = ["db", "web", "log", "mail"].map(|name| (row(name).phase.as_deref(), row(name).last_known_ms));
@@ -270,7 +273,7 @@ fn the_stored_text_of_a_failure_is_understood() {
     let mut world = TestCluster::new(&["n1"]);
     world.add_resources(&["db"]).add_claim("db@n1", Phase::Starting, Role::Started);
     let claim = &world.state.claims[&key("db", "n1")];
-    let report = hafen_state::OpReport {
+    let report = hafen_state::OperationReport {
         key: key("db", "n1"),
         epoch: claim.epoch,
         incarnation: claim.incarnation.clone(),
@@ -418,9 +421,9 @@ fn a_left_node_is_no_problem() {
 fn an_alarm_degrades_for_a_day() {
     let mut alarmed = state();
     let alarm = |at_ms| Alarm::new(LogIndex(1), at_ms, "a burnt boot is heard".into());
-    alarmed.alarms = vec![alarm(NOW_MS - ALARM_DEGRADES_MS)];
+    alarmed.alarms = vec![alarm(NOW_MS - ALARM_DEGRADES_HEALTH_FOR_MS)];
     assert_eq!(status_of(&alarmed, DEFAULT_CONTEXT).health, Health::Healthy);
-    alarmed.alarms.push(alarm(NOW_MS - ALARM_DEGRADES_MS + 1));
+    alarmed.alarms.push(alarm(NOW_MS - ALARM_DEGRADES_HEALTH_FOR_MS + 1));
     let actual = status_of(&alarmed, DEFAULT_CONTEXT);
     assert_eq!((actual.health, actual.alarms.len()), (Health::Degraded, 2));
     alarmed.alarms[1].acknowledged_by = Some("ann".into());
@@ -445,7 +448,7 @@ fn a_failed_attempt_degrades_until_one_succeeds() {
         reason: "not heard".into(),
         outcome,
         ended_ms: 2,
-        switch_on: SwitchOnState::NotWanted,
+        switch_on: PowerOnAfterFenceState::NotWanted,
     };
     fenced.attempts.insert(AttemptId(1), attempt(Some(FenceOutcome::Failed("timeout".into()))));
     let actual = status_of(&fenced, DEFAULT_CONTEXT);
@@ -500,7 +503,7 @@ fn override_expiry_is_shown_by_the_clock_of_the_answering_node() {
             verdicts: &verdicts,
             conditions: &[],
             device_checks: &device_checks,
-            local_knowledge: &LocalKnowledge::default(),
+            unreplicated_state: &UnreplicatedLocalState::default(),
             wall_ms,
             signature: None,
         });
@@ -567,7 +570,7 @@ fn an_unusable_device_degrades_and_shows_its_last_check() {
 #[test]
 fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     let mut world = hafen_state::testing::TestCluster::new(&["n1", "n2"]);
-    world.sync_document("n2");
+    world.sync_node_manifest("n2");
     let mut state = world.state.clone();
     let spec = Digest::default();
     state.specs.insert(spec, Arc::new(world.spec.clone()));
@@ -577,8 +580,8 @@ fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     let untested = LevelView { level: 1, devices: vec!["pdu-n2".into()], trust: None };
     assert_eq!(level(&state), [untested]);
     let digest = State::fencing_level_digest(&state.nodes["n2"], 0).unwrap();
-    let trust = hafen_state::FencingLevelTrust { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
-    state.trust.insert(FencingLevelTrustKey { node: "n2".into(), level: 0, digest }, trust);
+    let trust = hafen_state::FencingLevelVerification { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
+    state.trust.insert(FencingLevelVerificationKey { node: "n2".into(), level: 0, digest }, trust);
     let expected = TrustView { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
     assert_eq!(level(&state)[0].trust, Some(expected));
 

@@ -4,7 +4,7 @@ use crate::types::{FileOwner, FileWhyView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::text::suggest;
 use hafen_model::{FileSetId, FileStatus, Kind, NodeId, Spec};
-use hafen_state::{Membership, State, UnsettledFiles};
+use hafen_state::{Membership, OutOfDateFileSet, State};
 
 /// Explains a rendered file: which file sets contain `path`, and its status on each node.
 ///
@@ -20,12 +20,12 @@ pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
         let Some((_, source)) = file_set.files().find(|(file_path, _)| *file_path == path) else { continue };
         let kind = if id.resource().is_some() { Kind::Resource } else { Kind::Files };
         let nodes = file_set.eligible_nodes.keys();
-        as_desired &= nodes.clone().all(|node| is_up_to_date(spec, state, id, node));
+        as_desired &= nodes.clone().all(|node| is_file_set_up_to_date(spec, state, id, node));
         owners.push(FileOwner {
             of: id.to_string(),
             at: spec.origin(kind, id.name()).map(ToString::to_string),
             template: template_file(&source.template).to_owned(),
-            nodes: nodes.map(|node| describe_status(spec, state, id, node)).collect(),
+            nodes: nodes.map(|node| describe_file_set_status(spec, state, id, node)).collect(),
         });
     }
     if owners.is_empty() {
@@ -54,20 +54,20 @@ fn is_online(state: &State, node: &NodeId) -> bool {
     state.nodes.get(node).is_some_and(|member| member.membership == Membership::Online)
 }
 
-fn is_up_to_date(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> bool {
+fn is_file_set_up_to_date(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> bool {
     is_online(state, node)
         && matches!(state.file_status(spec, id, node), Some(FileStatus::Ready | FileStatus::Deferred))
 }
 
 /// The status of a file set on a node, as a sentence.
-fn describe_status(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> String {
+fn describe_file_set_status(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> String {
     if !is_online(state, node) {
         return format!("{node} is away");
     }
     if state.are_files_unmanaged(spec, id, node) {
         return format!("a maintenance keeps them as they are on {node}");
     }
-    let files = UnsettledFiles { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
+    let files = OutOfDateFileSet { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
     match state.claim_using_files(id, node) {
         Some((_, claim)) => format!("{files} (it is {} there)", claim.role),
         None => files.to_string(),

@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 
 /// All reasons for the placement of a resource, group or clone.
 ///
-/// With `not_on_node`, the answer explains why the resource is not on that node. It compares only that node with the
+/// With `why_not_node`, the answer explains why the resource is not on that node. It compares only that node with the
 /// chosen one, and lists changes that would move the resource there. The search for such changes continues while
 /// `has_time` returns true.
 ///
@@ -23,7 +23,7 @@ pub fn why_view(
     state: &State,
     graph: &Graph,
     resource: &ResourceId,
-    not_on_node: Option<&NodeId>,
+    why_not_node: Option<&NodeId>,
     has_time: &dyn Fn() -> bool,
 ) -> Result<WhyView, ApiError> {
     let mut view = WhyView {
@@ -35,13 +35,13 @@ pub fn why_view(
         otherwise_cut_short: false,
         commits: Vec::new(),
     };
-    if let Some(node) = not_on_node {
+    if let Some(node) = why_not_node {
         if !spec.nodes.contains_key(node) && !state.nodes.contains_key(node) {
             return Err(ApiError::new(ErrorCode::NoSuchObject, format!("no node `{node}`")));
         }
         let (alternatives, coverage) = plan::changes_to_run_on(spec, state, resource, node, has_time);
         for changes in alternatives {
-            let changes = changes.into_iter().map(change_view).collect();
+            let changes = changes.into_iter().map(suggested_change_view).collect();
             view.otherwise.push(Otherwise { node: node.to_string(), changes });
         }
         view.otherwise_cut_short = coverage == SearchCoverage::Truncated;
@@ -52,12 +52,12 @@ pub fn why_view(
     };
 
     let verdicts = verdict_views(spec, state, graph);
-    let contributions = node_contributions(&explanation, not_on_node);
+    let contributions = score_rows_of_nodes(&explanation, why_not_node);
     for instance in &explanation.instances {
         let id = &instance.instance;
         let mut promotion_scores = Vec::new();
         for candidate in explanation.promotion.iter().filter(|candidate| candidate.instance == *id) {
-            promotion_scores.extend(contribution_rows(&candidate.node, &candidate.contributions));
+            promotion_scores.extend(score_contribution_rows(&candidate.node, &candidate.contributions));
         }
         view.instances.push(WhyInstance {
             instance: id.to_string(),
@@ -82,41 +82,41 @@ fn unknown_resource_error(spec: &Spec, resource: &ResourceId) -> ApiError {
     }
 }
 
-fn change_view(change: SuggestedChange) -> OtherwiseChange {
+fn suggested_change_view(change: SuggestedChange) -> OtherwiseChange {
     OtherwiseChange { what: change.description, at: change.origin.as_ref().map(ToString::to_string) }
 }
 
-/// The scores of the nodes, the best node first. With `not_on_node`, only that node and the chosen one are compared.
-fn node_contributions(explanation: &Explanation, not_on_node: Option<&NodeId>) -> Vec<Contribution> {
+/// The scores of the nodes, the best node first. With `why_not_node`, only that node and the chosen one are compared.
+fn score_rows_of_nodes(explanation: &Explanation, why_not_node: Option<&NodeId>) -> Vec<Contribution> {
     let mut nodes: Vec<_> = explanation.nodes.iter().collect();
-    if let Some(requested_node) = not_on_node {
+    if let Some(requested_node) = why_not_node {
         nodes.retain(|(name, node)| *name == requested_node || node.chosen);
     }
     nodes.sort_by_key(|(name, node)| (Reverse(node.score), *name));
     let mut rows = Vec::new();
     for (name, node) in nodes {
-        if node.contributions.is_empty() && not_on_node == Some(name) {
+        if node.contributions.is_empty() && why_not_node == Some(name) {
             let reason = "could run it; nothing speaks for or against it".to_owned();
             rows.push(Contribution { node: name.to_string(), score: 0, reason, at: None });
         }
-        rows.extend(contribution_rows(name, &node.contributions));
+        rows.extend(score_contribution_rows(name, &node.contributions));
     }
     rows
 }
 
 /// One output row for each part of a node's score, followed by indented rows that explain the part.
-fn contribution_rows(node: &NodeId, contributions: &[ScoreContribution]) -> Vec<Contribution> {
+fn score_contribution_rows(node: &NodeId, contributions: &[ScoreContribution]) -> Vec<Contribution> {
     let mut rows = Vec::new();
     for contribution in contributions {
-        rows.push(contribution_row(node, contribution, ""));
+        rows.push(score_contribution_row(node, contribution, ""));
         for cause in &contribution.because {
-            rows.push(contribution_row(node, cause, "  "));
+            rows.push(score_contribution_row(node, cause, "  "));
         }
     }
     rows
 }
 
-fn contribution_row(node: &NodeId, contribution: &ScoreContribution, indent: &str) -> Contribution {
+fn score_contribution_row(node: &NodeId, contribution: &ScoreContribution, indent: &str) -> Contribution {
     Contribution {
         node: node.to_string(),
         score: contribution.score.value(),

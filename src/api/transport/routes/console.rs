@@ -13,27 +13,27 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use hafen_net::EndlessResponse;
+use hafen_net::EndlessStreamMarker;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long one request may spend on simulating failures. It must be well below the client's time-out of 10 s.
-const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(3);
+const FAILURE_SIMULATION_TIME_BUDGET: Duration = Duration::from_secs(3);
 /// The maximum number of lines for which one response includes `git blame` information.
-const MAX_BLAMED_LINES: usize = 100;
+const MAX_GIT_BLAME_LINES: usize = 100;
 
 type JsonResult<T> = Result<Json<T>, ApiError>;
 
 /// The query parameter `at`. It is a log index for `/v1/overview`, and a line number for `/v1/text`.
 #[derive(Deserialize)]
-pub struct PositionQuery {
+pub struct LogIndexOrLineQuery {
     at: Option<u64>,
 }
 
 pub async fn overview<B: StatusBackend>(
     State(backend): State<Arc<B>>,
-    Query(PositionQuery { at }): Query<PositionQuery>,
+    Query(LogIndexOrLineQuery { at }): Query<LogIndexOrLineQuery>,
 ) -> JsonResult<OverviewView> {
     let current_overview = cache::present(&backend).await?.overview.clone();
     match at {
@@ -43,30 +43,30 @@ pub async fn overview<B: StatusBackend>(
 }
 
 /// Sends the status as a line of JSON, and again after each change.
-pub async fn follow_status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Response {
+pub async fn stream_status_updates<B: StatusBackend>(State(backend): State<Arc<B>>) -> Response {
     let changes = backend.cache().subscribe();
     let stream = futures_util::stream::unfold((backend, changes), |(backend, mut changes)| async move {
         changes.changed().await.ok()?;
         let line = serde_json::to_string(&cache::present(&backend).await.ok()?.status).map(|line| line + "\n");
         Some((line, (backend, changes)))
     });
-    (Extension(EndlessResponse), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
+    (Extension(EndlessStreamMarker), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
         .into_response()
 }
 
 pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonResult<LossesView> {
-    cache::losses(&backend, None, LOSSES_TIME_BUDGET).await.map(Json)
+    cache::losses(&backend, None, FAILURE_SIMULATION_TIME_BUDGET).await.map(Json)
 }
 
 /// Returns a file of the target, and the commits that last changed its lines, starting at line `at`.
 pub async fn file_text<B: DeployBackend + InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,
-    Query(PositionQuery { at }): Query<PositionQuery>,
+    Query(LogIndexOrLineQuery { at }): Query<LogIndexOrLineQuery>,
 ) -> JsonResult<TextView> {
     let target = backend.state().target.clone().ok_or_else(ApiError::no_manifests)?;
     let view = backend.read_file(target.revision, path).await?;
-    let lines = (at.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_BLAMED_LINES);
+    let lines = (at.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_GIT_BLAME_LINES);
     let locations = lines.map(|line| format!("{}:{line}:1", view.path)).collect();
     Ok(Json(TextView { commits: backend.blame_lines(locations).await, ..view }))
 }

@@ -13,7 +13,7 @@ use super::socket;
 use super::webhook::{self, WebhookRefusal};
 use crate::error::{ApiError, ErrorCode};
 use crate::operate;
-use crate::operate::confirm_off::refuse_if_heard;
+use crate::operate::confirm_off::ensure_node_is_silent;
 use crate::report::status;
 use crate::types::{
     ApiVersion, CheckRequest, CheckView, DiffView, EventView, EventWhyView, EventsKind, EventsView, FenceCheckRequest,
@@ -31,7 +31,7 @@ use axum::{Json, Router};
 use futures_util::StreamExt;
 use hafen_model::git::files::MAX_TOTAL_BYTES;
 use hafen_model::{FailureDetection, InstanceId, LogIndex, NodeId, ResourceId};
-use hafen_net::EndlessResponse;
+use hafen_net::EndlessStreamMarker;
 use hafen_state::Command;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -43,13 +43,13 @@ const BODY_LIMIT: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
 /// The largest request from a caller without a token. A join request has about 2 KiB. Webhooks have their own limit.
 const ANONYMOUS_BODY_LIMIT: usize = 64 * 1024;
 /// The largest number of events in one answer. The client requests more with `after`.
-const MAX_EVENTS: usize = 10_000;
+const MAX_EVENTS_PER_RESPONSE: usize = 10_000;
 /// The number of events if the request sets no limit.
 const DEFAULT_EVENT_COUNT: usize = 100;
 /// The number of commits in a history if the request sets no limit.
-const DEFAULT_HISTORY_COUNT: usize = 20;
+const DEFAULT_HISTORY_COMMIT_COUNT: usize = 20;
 /// How often a streaming response checks that the caller's token is still valid.
-const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const TOKEN_REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Builds the API's router for the local socket or for the network port. `listener` decides how callers are
 /// authenticated.
@@ -90,7 +90,7 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
         Route::Join => post(join::<B>),
         Route::Webhook => post(receive_webhook::<B>),
         Route::Overview => get(console::overview::<B>),
-        Route::FollowStatus => get(console::follow_status::<B>),
+        Route::FollowStatus => get(console::stream_status_updates::<B>),
         Route::Losses => get(console::losses::<B>),
         Route::Text => get(console::file_text::<B>),
         Route::Edit => post(console::edit::<B>),
@@ -139,18 +139,18 @@ async fn check_access<B: AuthBackend>(
     request.extensions_mut().insert(caller);
     let response = next.run(request).await;
     if let Some(token) = token
-        && response.extensions().get::<EndlessResponse>().is_some()
+        && response.extensions().get::<EndlessStreamMarker>().is_some()
     {
-        let token_expired = wait_until_invalid(guard.backend, token);
+        let token_expired = wait_until_token_invalid(guard.backend, token);
         return response.map(|body| Body::from_stream(body.into_data_stream().take_until(token_expired)));
     }
     response
 }
 
 /// Returns when a token has expired, so that a stream does not outlive it.
-async fn wait_until_invalid<B: AuthBackend>(backend: Arc<B>, token: String) {
+async fn wait_until_token_invalid<B: AuthBackend>(backend: Arc<B>, token: String) {
     while backend.authenticate_bearer(&token).await.is_ok() {
-        tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
+        tokio::time::sleep(TOKEN_REVALIDATION_INTERVAL).await;
     }
 }
 
@@ -172,7 +172,7 @@ pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
         verdicts: &backend.verdicts(),
         conditions: &backend.conditions(),
         device_checks: &backend.device_checks(),
-        local_knowledge: &backend.local_knowledge(),
+        unreplicated_state: &backend.unreplicated_state(),
         wall_ms: backend.wall_ms(),
         signature: signature.as_ref(),
     });
@@ -193,7 +193,7 @@ async fn events<B: ClusterBackend>(
     State(backend): State<Arc<B>>,
     Query(query): Query<EventsQuery>,
 ) -> Json<EventsView> {
-    let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS);
+    let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS_PER_RESPONSE);
     let events = match query.after {
         Some(after) => backend.events().after(LogIndex(after), limit),
         None => backend.events().newest(limit),
@@ -215,8 +215,8 @@ async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(q
             .collect();
         Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last_index)))
     });
-    // This stream may send nothing for hours. `EndlessResponse` keeps the listener's time-out from closing it.
-    (Extension(EndlessResponse), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
+    // This stream may send nothing for hours. `EndlessStreamMarker` keeps the listener's time-out from closing it.
+    (Extension(EndlessStreamMarker), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
         .into_response()
 }
 
@@ -260,7 +260,7 @@ async fn history<B: DeployBackend>(
     State(backend): State<Arc<B>>,
     Query(query): Query<HistoryQuery>,
 ) -> Result<Json<HistoryView>, ApiError> {
-    backend.history(query.limit.unwrap_or(DEFAULT_HISTORY_COUNT)).await.map(Json)
+    backend.history(query.limit.unwrap_or(DEFAULT_HISTORY_COMMIT_COUNT)).await.map(Json)
 }
 
 async fn plan<B: DeployBackend>(
@@ -324,7 +324,7 @@ pub async fn execute_operation(
         if let Command::ConfirmOff { node, boot, .. } = command {
             let detection = state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection);
             let leader = backend.leadership().leader;
-            refuse_if_heard(&backend.contacts(), leader.as_ref(), node, boot, detection.suspect_after)?;
+            ensure_node_is_silent(&backend.contacts(), leader.as_ref(), node, boot, detection.suspect_after)?;
         }
     }
     let mut view = OperationView {
@@ -333,7 +333,7 @@ pub async fn execute_operation(
         index: None,
         summary: prepared.summary,
         wait_for: prepared.wait_for,
-        stops: prepared.stop_warnings,
+        stops: prepared.stopped_service_warnings,
         plan: None,
     };
     if request.dry_run {
@@ -419,12 +419,12 @@ async fn receive_webhook<B: WebhookBackend>(State(backend): State<Arc<B>>, reque
     backend.webhooks().record_outcome(outcome, Instant::now(), backend.wall_ms());
     match outcome {
         Ok(()) => {
-            backend.source_changed();
+            backend.notify_git_source_changed();
             StatusCode::ACCEPTED.into_response()
         }
         Err(refusal) => {
             let mut response = (refusal.status(), format!("refused: {refusal}\n")).into_response();
-            if refusal == WebhookRefusal::TooMany {
+            if refusal == WebhookRefusal::RateLimited {
                 response.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
             }
             response
@@ -436,13 +436,14 @@ async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Res
     backend.webhooks().check_rate_limit(Instant::now())?;
     let secret = backend.webhook_secret().await.map_err(|error| {
         tracing::error!("webhooks are refused: {error}");
-        WebhookRefusal::NoSecret
+        WebhookRefusal::SecretUnreadable
     })?;
     let Some(secret) = secret else { return Ok(()) };
-    let _permit = backend.webhooks().body_permits.try_acquire().map_err(|_| WebhookRefusal::TooMany)?;
+    let _permit = backend.webhooks().body_read_permits.try_acquire().map_err(|_| WebhookRefusal::RateLimited)?;
     let (head, body) = request.into_parts();
     let body_future = axum::body::to_bytes(body, webhook::BODY_LIMIT);
-    let body = tokio::time::timeout(webhook::BODY_TIMEOUT, body_future).await.map_err(|_| WebhookRefusal::TooSlow)?;
+    let body =
+        tokio::time::timeout(webhook::BODY_TIMEOUT, body_future).await.map_err(|_| WebhookRefusal::BodyTimedOut)?;
     webhook::verify(&secret, &head.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
 }
 

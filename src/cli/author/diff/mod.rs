@@ -16,7 +16,7 @@ use hafen_api::types::{CheckRequest, DiffView, FileText};
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::git::files::is_manifest;
 use hafen_model::{ManifestListing, Revision};
-use hafen_source::RepoLocation;
+use hafen_source::PathInWorkingTree;
 use std::path::{Path, PathBuf};
 
 /// Show how these manifests differ from those that the cluster follows
@@ -73,7 +73,7 @@ pub async fn run(args: &DiffArgs, context: &CliContext) -> Result<Exit, CliError
         DiffFormat::Json => term::print_json(&diff_view)?,
         DiffFormat::Md => term::print(&format_markdown(&diff_view))?,
     }
-    Ok(Exit::from_answer(diff_view.changes.is_empty()))
+    Ok(Exit::from_yes_or_no(diff_view.changes.is_empty()))
 }
 
 /// Compares the old and the new manifests that the command-line options select.
@@ -82,13 +82,16 @@ async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliE
         return compare_with_commit(&args.path, from, args.to.as_deref());
     }
     if let Some(file) = &args.state {
-        let (from, old_listing) = read_exported_target(file)?;
-        return Ok(DiffView { from: Some(from), ..differences(&old_listing, &working_tree_listing(&args.path)?) });
+        let (from, old_listing) = read_target_from_state_file(file)?;
+        return Ok(DiffView {
+            from: Some(from),
+            ..differences(&old_listing, &list_working_tree_manifests(&args.path)?)
+        });
     }
     let mut files = Vec::new();
-    for file in read_valid_files(&args.path)? {
+    for file in read_validated_manifests(&args.path)? {
         let Some(text) = file.text() else {
-            return Err(CliError::could_not_tell(format!("`{}` is no text", file.path)));
+            return Err(CliError::result_unknown(format!("`{}` is no text", file.path)));
         };
         files.push(FileText { path: file.path, text });
     }
@@ -100,16 +103,16 @@ async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliE
 /// Paths from a commit are relative to the root of the repository, and those of the working tree to the working
 /// directory.
 fn compare_with_commit(path: &Path, from: &str, to: Option<&str>) -> Result<DiffView, CliError> {
-    let location = RepoLocation::discover(path).map_err(source_error)?;
+    let location = PathInWorkingTree::discover(path).map_err(git_error_to_cli_error)?;
     let (old_revision, old_tree) = manifests_at_commit(&location, from)?;
     let from = Some(old_revision.to_string());
     let old_listing = manifest::listing(&old_tree.files);
     let Some(to) = to else {
-        return Ok(DiffView { from, to: None, ..differences(&old_listing, &working_tree_listing(path)?) });
+        return Ok(DiffView { from, to: None, ..differences(&old_listing, &list_working_tree_manifests(path)?) });
     };
     let (new_revision, new_tree) = manifests_at_commit(&location, to)?;
     for diagnostic in manifest::skipped_file_diagnostics(&new_tree.skipped) {
-        diagnostics::print_brief(&diagnostic);
+        diagnostics::print_without_source_line(&diagnostic);
     }
     Ok(DiffView {
         from,
@@ -118,25 +121,28 @@ fn compare_with_commit(path: &Path, from: &str, to: Option<&str>) -> Result<Diff
     })
 }
 
-fn source_error(error: hafen_source::SourceError) -> CliError {
-    CliError::could_not_tell(hafen_model::text::error::error_chain(&error))
+fn git_error_to_cli_error(error: hafen_source::SourceError) -> CliError {
+    CliError::result_unknown(hafen_model::text::error::error_chain(&error))
 }
 
 /// The manifests in the working tree. Fails if one cannot be read, because the diff would show its documents as
 /// removed.
-fn working_tree_listing(path: &Path) -> Result<ManifestListing, CliError> {
-    Ok(manifest::listing(&read_valid_files(path)?))
+fn list_working_tree_manifests(path: &Path) -> Result<ManifestListing, CliError> {
+    Ok(manifest::listing(&read_validated_manifests(path)?))
 }
 
-fn read_valid_files(path: &Path) -> Result<Vec<SourceFile>, CliError> {
-    let files = manifest_dir::read_relative_to_cwd(path).map_err(CliError::could_not_tell)?;
+fn read_validated_manifests(path: &Path) -> Result<Vec<SourceFile>, CliError> {
+    let files = manifest_dir::read_with_cwd_relative_paths(path).map_err(CliError::result_unknown)?;
     crate::input::offline::load_valid_spec(&files, path, "there is nothing to compare")?;
     Ok(files)
 }
 
 /// The manifests of a commit.
-fn manifests_at_commit(repo_location: &RepoLocation, revision_name: &str) -> Result<(Revision, SourceTree), CliError> {
-    let revision = repo_location.repo.resolve(revision_name).map_err(source_error)?;
+fn manifests_at_commit(
+    repo_location: &PathInWorkingTree,
+    revision_name: &str,
+) -> Result<(Revision, SourceTree), CliError> {
+    let revision = repo_location.repo.resolve(revision_name).map_err(git_error_to_cli_error)?;
     let is_single_file = is_manifest(repo_location.path.as_bytes());
     let dir = if is_single_file {
         Path::new(&repo_location.path).parent().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default()
@@ -144,7 +150,7 @@ fn manifests_at_commit(repo_location: &RepoLocation, revision_name: &str) -> Res
         repo_location.path.clone()
     };
     let mut tree = hafen_daemon::read_manifests(&repo_location.repo, &revision, &dir)
-        .map_err(|error| source_error(repo_location.repo.explain_missing_object(error)))?;
+        .map_err(|error| git_error_to_cli_error(repo_location.repo.explain_partial_clone_error(error)))?;
     if is_single_file {
         // The user named a single file, so drop the other files of its directory. Keep files outside the directory,
         // because an overlay in the named file may use them as its base.
@@ -156,17 +162,17 @@ fn manifests_at_commit(repo_location: &RepoLocation, revision_name: &str) -> Res
 }
 
 /// Reads the target from a State document (`hafen status --export`): its revision and its manifests.
-fn read_exported_target(file: &Path) -> Result<(String, ManifestListing), CliError> {
+fn read_target_from_state_file(file: &Path) -> Result<(String, ManifestListing), CliError> {
     match crate::input::offline::read_state_document(file)?.target {
         Some(target) => Ok((target.revision.to_string(), target.documents)),
-        None => Err(CliError::could_not_tell(format!("`{}` does not say what its cluster follows", file.display()))
+        None => Err(CliError::result_unknown(format!("`{}` does not say what its cluster follows", file.display()))
             .hint("`hafen status --export FILE` writes one that does")),
     }
 }
 
 /// The differences as text for people.
 fn format_text(diff_view: &DiffView, detail: Detail) -> String {
-    let (from, to) = side_labels(diff_view);
+    let (from, to) = old_and_new_labels(diff_view);
     if diff_view.changes.is_empty() {
         return format!("no differences between {from} and {to}\n");
     }
@@ -174,13 +180,13 @@ fn format_text(diff_view: &DiffView, detail: Detail) -> String {
     format!("from {from} to {to}: {}\n\n{changes}", changes::format_summary(&diff_view.changes))
 }
 
-fn side_labels(diff_view: &DiffView) -> (&str, &str) {
+fn old_and_new_labels(diff_view: &DiffView) -> (&str, &str) {
     let from = diff_view.from.as_deref().map_or("nothing", crate::inspect::status::short_revision);
     (from, diff_view.to.as_deref().map_or("the files here", crate::inspect::status::short_revision))
 }
 
 fn format_markdown(diff_view: &DiffView) -> String {
-    let (from, to) = side_labels(diff_view);
+    let (from, to) = old_and_new_labels(diff_view);
     if diff_view.changes.is_empty() {
         return format!("**hafen diff** from {} to {to}: no differences\n", changes::markdown_code(from));
     }

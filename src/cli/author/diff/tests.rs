@@ -106,12 +106,14 @@ fn an_unreadable_side_is_an_error_not_a_difference() {
     let repo = DiffTestRepo::new(OLD_MANIFESTS);
     let error_message = |argv: &[&str]| {
         let error = repo.compare(argv).unwrap_err();
-        assert_eq!(error.exit(), Exit::CouldNotTell);
+        assert_eq!(error.exit(), Exit::ResultUnknown);
         error.message
     };
     assert_eq!(error_message(&["--from", "nowhere"]), "`nowhere` names no commit of this repository");
     repo.write("apiVersion: hafen/v1alpha1\nkind: Resorce\n");
     assert_eq!(error_message(&["--from", "main"]), "the manifests are not valid, so there is nothing to compare");
     let outside_repo = tempfile::tempdir().unwrap();
-    assert!(RepoLocation::discover(outside_repo.path()).unwrap_err().to_string().ends_with("is in no git repository"));
+    assert!(
+        PathInWorkingTree::discover(outside_repo.path()).unwrap_err().to_string().ends_with("is in no git repository")
+    );
 }

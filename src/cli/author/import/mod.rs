@@ -8,9 +8,9 @@ use crate::error::{CliError, Exit};
 use crate::input::cib;
 use crate::print::{diagnostics, term};
 use hafen_manifest::codes::Code;
-use hafen_manifest::{self as manifest, Loaded, Purpose, SourceFile};
+use hafen_manifest::{self as manifest, LoadedManifests, Purpose, SourceFile};
 use hafen_pacemaker::CibImport;
-use hafen_pacemaker::manifests::{self, ReadDomainError, UnconvertedGuest};
+use hafen_pacemaker::manifests::{self, ReadDomainXmlError, UnconvertedGuest};
 use hafen_state::StateDocument;
 use std::borrow::Cow;
 use std::path::{Path, PathBuf};
@@ -53,8 +53,8 @@ pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let ImportSource::Pacemaker(args) = &args.from;
     let import = cib::read(&args.cib, args.now)?;
     let generated = match args.out {
-        Some(_) => generate_manifests(&import, &read_domain),
-        None => generate_manifests(&import, &|_| Err(ReadDomainError::NoOutputDirectory)),
+        Some(_) => generate_manifests(&import, &read_libvirt_domain_xml),
+        None => generate_manifests(&import, &|_| Err(ReadDomainXmlError::NoOutputDirectory)),
     };
     if let Some(path) = &args.state {
         let text = StateDocument::from_state(&import.state_with_overrides()).to_json();
@@ -64,24 +64,24 @@ pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
         Some(dir) => write_files(dir, &generated.files)?,
         None => print_files(&generated.files)?,
     }
-    cib::print_losses(&import);
+    cib::print_import_losses(&import);
     for guest in &generated.unconverted_guests {
         term::print_stderr(&guest.to_string());
     }
     // Print the findings in the generated manifests that the user must fix by hand.
-    let odd_character_code = Code::OddCharacter.to_string();
+    let odd_character_code = Code::ConfusableCharacter.to_string();
     for diagnostic in &generated.loaded.diagnostics {
         if diagnostics::is_error(diagnostic) || diagnostic.code == odd_character_code {
-            diagnostics::print_brief(diagnostic);
+            diagnostics::print_without_source_line(diagnostic);
         }
     }
-    Ok(Exit::from_answer(!import.is_lossy() && generated.loaded.spec.is_some()))
+    Ok(Exit::from_yes_or_no(!import.has_plan_changing_omission() && generated.loaded.spec.is_some()))
 }
 
 /// Reads the libvirt domain XML of a guest from a local file.
-fn read_domain(path: &str) -> Result<String, ReadDomainError> {
+fn read_libvirt_domain_xml(path: &str) -> Result<String, ReadDomainXmlError> {
     std::fs::read_to_string(path)
-        .map_err(|error| ReadDomainError::Unreadable { path: path.to_owned(), error: error.into() })
+        .map_err(|error| ReadDomainXmlError::Unreadable { path: path.to_owned(), error: error.into() })
 }
 
 fn write_files(dir: &Path, files: &[SourceFile]) -> Result<(), CliError> {
@@ -102,12 +102,19 @@ fn print_files(files: &[SourceFile]) -> Result<(), CliError> {
 struct GeneratedManifests {
     files: Vec<SourceFile>,
     /// The result of loading `files`.
-    loaded: Loaded,
+    loaded: LoadedManifests,
     unconverted_guests: Vec<UnconvertedGuest>,
 }
 
-fn generate_manifests(import: &CibImport, read_domain: manifests::ReadDomain<'_>) -> GeneratedManifests {
-    let (documents, guests) = manifests::to_manifests_with_guests(&import.permanent_spec(), &import.sets, read_domain);
+fn generate_manifests(
+    import: &CibImport,
+    read_libvirt_domain_xml: manifests::DomainXmlReader<'_>,
+) -> GeneratedManifests {
+    let (documents, guests) = manifests::to_manifests_with_guests(
+        &import.spec_without_temporary_constraints(),
+        &import.sets,
+        read_libvirt_domain_xml,
+    );
     let mut files = Vec::new();
     for (path, text) in documents {
         files.push(SourceFile { path: path.to_owned(), bytes: text.into_bytes() });
@@ -115,7 +122,7 @@ fn generate_manifests(import: &CibImport, read_domain: manifests::ReadDomain<'_>
     for (path, text) in guests.templates {
         files.push(SourceFile { path, bytes: text.into_bytes() });
     }
-    let loaded = manifest::load_for(Purpose::Plan, &files, &Default::default());
+    let loaded = manifest::load_for_purpose(Purpose::Plan, &files, &Default::default());
     GeneratedManifests { files, loaded, unconverted_guests: guests.unconverted }
 }
 

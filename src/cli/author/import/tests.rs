@@ -16,7 +16,7 @@ fn import_cib(text: &str) -> CibImport {
 /// The spec of an import, after it was written as manifests and loaded again.
 fn round_trip_spec(import: &CibImport) -> Spec {
     let super::GeneratedManifests { loaded, .. } =
-        super::generate_manifests(import, &|_| Err(manifests::ReadDomainError::NoOutputDirectory));
+        super::generate_manifests(import, &|_| Err(manifests::ReadDomainXmlError::NoOutputDirectory));
     let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
     Spec { origins: BTreeMap::new(), ..spec }
 }
@@ -71,8 +71,8 @@ fn written_manifests_load_as_the_imported_spec() {
 fn line_numbers_are_those_of_the_written_manifests() {
     let import = import_cib(CIB);
     let super::GeneratedManifests { loaded, .. } =
-        super::generate_manifests(&import, &|_| Err(manifests::ReadDomainError::NoOutputDirectory));
-    assert_eq!(super::cib::spec_with_origins(&import), loaded.spec.unwrap());
+        super::generate_manifests(&import, &|_| Err(manifests::ReadDomainXmlError::NoOutputDirectory));
+    assert_eq!(super::cib::spec_with_manifest_positions(&import), loaded.spec.unwrap());
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
         <expression id="drbd-expr" attribute="#uname" operation="ne" value="alfa"/></rule></rsc_location>"##;
     let import = import_cib(&CIB.replace("</constraints>", &format!("{manual_constraints}</constraints>")));
     assert_eq!(round_trip_spec(&import).locations, import_cib(CIB).spec.locations);
-    assert_eq!(super::cib::spec_with_origins(&import).locations, import.spec.locations);
+    assert_eq!(super::cib::spec_with_manifest_positions(&import).locations, import.spec.locations);
     let (before, after) = (import.state.overrides.len(), import.state_with_overrides().overrides);
     let expiry_times: Vec<Option<u64>> = after.values().skip(before).map(|override_| override_.expires_ms).collect();
     assert_eq!(expiry_times, [None, Some(1_893_456_000_000)]);

@@ -11,7 +11,7 @@ use hafen_model::{Role, duration};
 use std::time::Duration;
 
 /// The maximum number of rows in one table of a merge request comment. GitHub accepts 65,536 characters per comment.
-const MAX_ROWS: usize = 100;
+const MAX_MARKDOWN_TABLE_ROWS: usize = 100;
 
 fn has_nothing_to_show(plan: &PlanView) -> bool {
     plan.is_empty() && plan.warnings.is_empty() && plan.dangers.is_empty() && plan.unplaced.is_empty()
@@ -63,7 +63,7 @@ fn action_row(index: usize, action: &PlannedAction, detail: Detail) -> Vec<Strin
         (index + 1).to_string(),
         impact_label(action.impact),
         action.object.clone(),
-        describe_nodes(action),
+        describe_action_nodes(action),
         action.takes.map(format_estimate).unwrap_or_default(),
         action.reason.clone(),
         predecessors,
@@ -74,7 +74,7 @@ fn action_row(index: usize, action: &PlannedAction, detail: Detail) -> Vec<Strin
     row
 }
 
-fn describe_nodes(action: &PlannedAction) -> String {
+fn describe_action_nodes(action: &PlannedAction) -> String {
     match (&action.from, &action.node) {
         (Some(from), Some(to)) => format!("{from} -> {to}"),
         (None, Some(node)) => format!("on {node}"),
@@ -99,7 +99,7 @@ fn impact_label(impact: Impact) -> String {
 
 /// Formats an estimated duration: `about 1.2s` if the duration was measured, `up to 40s` if only time-outs are known.
 fn format_estimate(estimate: EstimateView) -> String {
-    let time = format_rounded(estimate.ms);
+    let time = format_rounded_duration(estimate.ms);
     match estimate.basis {
         EstimateBasis::Measured => format!("about {time}"),
         EstimateBasis::TimeOut => format!("up to {time}"),
@@ -107,7 +107,7 @@ fn format_estimate(estimate: EstimateView) -> String {
 }
 
 /// Formats a duration, rounded up to about two significant digits. Estimates are not more precise than that.
-fn format_rounded(ms: u64) -> String {
+fn format_rounded_duration(ms: u64) -> String {
     let step_ms = match ms {
         0..100 => 1,
         100..1_000 => 10,
@@ -126,10 +126,15 @@ fn outage_row(outage: &OutageView) -> Vec<String> {
     let (duration_text, basis) = describe_outage(outage);
     let styled_duration =
         if outage.returns { term::style_warning(&duration_text) } else { term::style_error(&duration_text) };
-    vec![outage_subject(outage), styled_duration, term::dim(basis), term::dim(outage.at.as_deref().unwrap_or_default())]
+    vec![
+        outage_resource_label(outage),
+        styled_duration,
+        term::dim(basis),
+        term::dim(outage.at.as_deref().unwrap_or_default()),
+    ]
 }
 
-fn outage_subject(outage: &OutageView) -> String {
+fn outage_resource_label(outage: &OutageView) -> String {
     match outage.role {
         Some(Role::Promoted) => format!("{}, promoted", outage.object),
         Some(Role::Started | Role::Unpromoted) | None => outage.object.clone(),
@@ -172,32 +177,32 @@ pub fn format_markdown(plan: &PlanView) -> String {
     if has_nothing_to_show(plan) {
         return format!("**hafen plan** against {base_revision}: nothing to do\n");
     }
-    let mut text = format!("**hafen plan** against {base_revision}: {}\n", headline(plan));
+    let mut text = format!("**hafen plan** against {base_revision}: {}\n", format_plan_summary(plan));
     if !plan.outages.is_empty() {
         let rows = plan.outages.iter().map(markdown_outage_row).collect();
-        push_markdown_table(&mut text, &["down", "for", "", "at"], rows);
+        append_markdown_table(&mut text, &["down", "for", "", "at"], rows);
     }
     text += &changes::format_files_markdown(&plan.files);
     if !plan.actions.is_empty() {
         let rows = plan.actions.iter().enumerate().map(|(index, action)| markdown_action_row(index, action)).collect();
-        push_markdown_table(&mut text, &["#", "action", "object", "where", "takes", "why"], rows);
+        append_markdown_table(&mut text, &["#", "action", "object", "where", "takes", "why"], rows);
     }
     if !plan.changes.is_empty() {
         text += &format!("\n<details><summary>changes: {}</summary>\n\n", changes::format_summary(&plan.changes));
-        let (shown, omitted) = plan.changes.split_at(plan.changes.len().min(MAX_ROWS));
+        let (shown, omitted) = plan.changes.split_at(plan.changes.len().min(MAX_MARKDOWN_TABLE_ROWS));
         text += &changes::format_markdown(shown);
-        push_omitted_count(&mut text, omitted.len());
+        append_omitted_rows_note(&mut text, omitted.len());
         text += "\n</details>\n";
     }
-    let notes = markdown_notes(plan);
+    let notes = markdown_bullet_points(plan);
     if !notes.is_empty() {
         text.push('\n');
     }
-    let (shown, omitted) = notes.split_at(notes.len().min(MAX_ROWS));
+    let (shown, omitted) = notes.split_at(notes.len().min(MAX_MARKDOWN_TABLE_ROWS));
     for note in shown {
-        text += &format!("- {}\n", escape_cell(note));
+        text += &format!("- {}\n", escape_markdown_cell(note));
     }
-    push_omitted_count(&mut text, omitted.len());
+    append_omitted_rows_note(&mut text, omitted.len());
     if let Some(id) = &plan.id {
         text += &format!("\nplan `{id}`\n");
     }
@@ -207,10 +212,10 @@ pub fn format_markdown(plan: &PlanView) -> String {
 fn markdown_outage_row(outage: &OutageView) -> Vec<String> {
     let (duration_text, basis) = describe_outage(outage);
     vec![
-        changes::markdown_code(&outage_subject(outage)),
+        changes::markdown_code(&outage_resource_label(outage)),
         duration_text,
         basis.to_owned(),
-        location_cell(outage.at.as_deref()),
+        manifest_position_cell(outage.at.as_deref()),
     ]
 }
 
@@ -219,14 +224,14 @@ fn markdown_action_row(index: usize, action: &PlannedAction) -> Vec<String> {
         (index + 1).to_string(),
         anstream::adapter::strip_str(&impact_label(action.impact)).to_string(),
         changes::markdown_code(&action.object),
-        describe_nodes(action),
+        describe_action_nodes(action),
         action.takes.map(format_estimate).unwrap_or_default(),
-        escape_cell(&action.reason),
+        escape_markdown_cell(&action.reason),
     ]
 }
 
 /// The bullet points that end a merge request comment, the most important first.
-fn markdown_notes(plan: &PlanView) -> Vec<String> {
+fn markdown_bullet_points(plan: &PlanView) -> Vec<String> {
     let mut notes = Vec::new();
     for danger in &plan.dangers {
         notes.push(format!("**unsafe**: {danger}"));
@@ -244,7 +249,7 @@ fn markdown_notes(plan: &PlanView) -> Vec<String> {
 }
 
 /// The summary of a plan: `3 actions, 2 outages, the longest up to 40s`.
-fn headline(plan: &PlanView) -> String {
+fn format_plan_summary(plan: &PlanView) -> String {
     let mut parts = vec![term::pluralize(plan.actions.len(), "action", "actions")];
     if !plan.outages.is_empty() {
         parts.push(term::pluralize(plan.outages.len(), "outage", "outages"));
@@ -259,24 +264,24 @@ fn headline(plan: &PlanView) -> String {
     parts.join(", ")
 }
 
-fn location_cell(location: Option<&str>) -> String {
+fn manifest_position_cell(location: Option<&str>) -> String {
     location.map(changes::markdown_code).unwrap_or_default()
 }
 
-fn escape_cell(text: &str) -> String {
+fn escape_markdown_cell(text: &str) -> String {
     text.replace('|', "\\|").replace(['\n', '\r'], " ").replace('<', "&lt;")
 }
 
-fn push_markdown_table(text: &mut String, titles: &[&str], rows: Vec<Vec<String>>) {
+fn append_markdown_table(text: &mut String, titles: &[&str], rows: Vec<Vec<String>>) {
     *text += &format!("\n| {} |\n|{}\n", titles.join(" | "), "---|".repeat(titles.len()));
-    let (shown, omitted) = rows.split_at(rows.len().min(MAX_ROWS));
+    let (shown, omitted) = rows.split_at(rows.len().min(MAX_MARKDOWN_TABLE_ROWS));
     for row in shown {
         *text += &format!("| {} |\n", row.join(" | "));
     }
-    push_omitted_count(text, omitted.len());
+    append_omitted_rows_note(text, omitted.len());
 }
 
-fn push_omitted_count(text: &mut String, count: usize) {
+fn append_omitted_rows_note(text: &mut String, count: usize) {
     if count > 0 {
         *text += &format!("\n… and {count} more\n");
     }

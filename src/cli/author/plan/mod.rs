@@ -77,13 +77,13 @@ impl PlanArgs {
 
 pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError> {
     let line_numbers = if args.output == PlanFormat::Transition { LineNumbers::Skipped } else { LineNumbers::Needed };
-    if let Some(cluster) = args.elsewhere.read_with_diff(&args.path, line_numbers)? {
+    if let Some(cluster) = args.elsewhere.read_cluster_with_diff(&args.path, line_numbers)? {
         // Skip the destructor: the process exits next, and freeing a large state would add 5 % to the run time.
         let cluster = std::mem::ManuallyDrop::new(cluster);
         return match args.output {
-            PlanFormat::Transition => offline::print_transition(&cluster.spec, &cluster.state),
+            PlanFormat::Transition => offline::print_transition_json(&cluster.spec, &cluster.state),
             PlanFormat::Text | PlanFormat::Json | PlanFormat::Md => {
-                finish_offline_plan(args, &offline::plan_offline(&cluster))
+                report_offline_plan(args, &offline::plan_without_daemon(&cluster))
             }
         };
     }
@@ -95,7 +95,7 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
         None => context.client()?.post("/v1/plan", &CheckRequest { files: read_manifests(&args.path)? }).await?,
     };
     for diagnostic in &check_result.diagnostics {
-        diagnostics::print_brief(diagnostic);
+        diagnostics::print_without_source_line(diagnostic);
     }
     let Some(plan) = &check_result.plan else {
         if args.output == PlanFormat::Json {
@@ -104,11 +104,11 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
         return Err(CliError::invalid_manifests("there is no plan"));
     };
     write_plan(args, plan)?;
-    exit_code_for_check(&check_result, plan, &args.fail_on)
+    exit_code_for_daemon_plan(&check_result, plan, &args.fail_on)
 }
 
 /// Prints a plan that was made without a daemon, and returns its exit code.
-fn finish_offline_plan(args: &PlanArgs, plan: &PlanView) -> Result<Exit, CliError> {
+fn report_offline_plan(args: &PlanArgs, plan: &PlanView) -> Result<Exit, CliError> {
     write_plan(args, plan)?;
     exit_code_for_plan(plan, &args.fail_on)
 }
@@ -134,7 +134,7 @@ fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
     Ok(())
 }
 
-fn exit_code_for_check(check_result: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+fn exit_code_for_daemon_plan(check_result: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(refusal) = &check_result.refusal {
         return Err(CliError::new(CliErrorKind::Unsafe, format!("a push of this would be refused: {refusal}")));
     }
@@ -149,16 +149,16 @@ fn exit_code_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliEr
     if let Some(unplaced) = plan.unplaced.first() {
         return Err(CliError::new(CliErrorKind::NotPlaced, unplaced.words()));
     }
-    Ok(if fail_on.iter().any(|condition| plan.does(*condition)) { Exit::No } else { Exit::Ok })
+    Ok(if fail_on.iter().any(|condition| plan.does(*condition)) { Exit::NegativeResult } else { Exit::Ok })
 }
 
 /// Reads the manifests below a path. It selects the same files as `hafen validate`.
 fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
-    let files = crate::input::manifest_dir::read_relative_to_cwd(path).map_err(CliError::could_not_tell)?;
+    let files = crate::input::manifest_dir::read_with_cwd_relative_paths(path).map_err(CliError::result_unknown)?;
     let mut texts = Vec::new();
     for file in files {
         let Some(text) = file.text() else {
-            return Err(CliError::could_not_tell(format!("`{}` is no text", file.path))
+            return Err(CliError::result_unknown(format!("`{}` is no text", file.path))
                 .hint(format!("`hafen validate {}` shows where", path.display())));
         };
         texts.push(FileText { path: file.path, text });

@@ -9,14 +9,14 @@ use crate::compat;
 use crate::error::CliError;
 use crate::print::term;
 use hafen_api::types::CheckView;
-use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_READY, PLAN_REF};
+use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_QUERY_SUPPORTED_ANSWER, PLAN_REF};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Requests the plan for `HEAD` of the git repository in `dir`. `remote` is the git remote that points to the cluster.
 pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
     let handshake = git_push(dir, remote, &format!(":{PLAN_REF}"))?;
-    if handshake.cluster_answer() != Some(PLAN_READY) {
+    if handshake.cluster_answer() != Some(PLAN_QUERY_SUPPORTED_ANSWER) {
         return Err(handshake.handshake_error(remote));
     }
     if has_uncommitted_changes(dir) {
@@ -24,10 +24,10 @@ pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
     }
     let push_output = git_push(dir, remote, &format!("HEAD:{PLAN_REF}"))?;
     let Some(answer) = push_output.cluster_answer() else {
-        return Err(CliError::could_not_tell(format!("`{remote}` made no plan: {}", push_output.error_message())));
+        return Err(CliError::result_unknown(format!("`{remote}` made no plan: {}", push_output.error_message())));
     };
     serde_json::from_str(answer).map_err(|error| {
-        CliError::could_not_tell(format!("the plan of `{remote}` cannot be read: {error}"))
+        CliError::result_unknown(format!("the plan of `{remote}` cannot be read: {error}"))
             .hint(format!("is it of another version than {}? Use the same here", env!("CARGO_PKG_VERSION")))
     })
 }
@@ -59,17 +59,17 @@ impl GitPushOutput {
     }
 
     fn handshake_error(&self, remote: &str) -> CliError {
-        if compat::is_refusal_of_unknown_ref(&self.stderr) {
+        if compat::is_plan_ref_unsupported(&self.stderr) {
             let message = format!("the cluster behind `{remote}` is of an older release, which has no answer to this");
-            return CliError::could_not_tell(message)
+            return CliError::result_unknown(message)
                 .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
         }
         // The server accepted or rejected the ref, so it is reachable, but it is an ordinary git server.
         if self.accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
-            return CliError::could_not_tell(format!("`{remote}` is no hafen cluster; nothing was pushed"))
+            return CliError::result_unknown(format!("`{remote}` is no hafen cluster; nothing was pushed"))
                 .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
         }
-        CliError::could_not_tell(format!("`{remote}` cannot be asked: {}", self.error_message()))
+        CliError::result_unknown(format!("`{remote}` cannot be asked: {}", self.error_message()))
     }
 }
 
@@ -81,7 +81,7 @@ fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, Cl
         .env("LC_ALL", "C")
         .stdin(Stdio::inherit())
         .output()
-        .map_err(|error| CliError::could_not_tell(format!("git cannot be run: {error}")))?;
+        .map_err(|error| CliError::result_unknown(format!("git cannot be run: {error}")))?;
     Ok(GitPushOutput {
         accepted: output.status.success(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
@@ -134,7 +134,7 @@ mod tests {
         let view = CheckView { refusal: Some("it stops 7 resources: ä\u{7f}".into()), ..CheckView::default() };
         let json = serde_json::to_string(&view).unwrap();
         let hook = format!(
-            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_READY}' ;; *) cat <<'END'\n{PLAN_ANSWER_PREFIX}{json}\nEND\n;; esac"
+            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_QUERY_SUPPORTED_ANSWER}' ;; *) cat <<'END'\n{PLAN_ANSWER_PREFIX}{json}\nEND\n;; esac"
         );
         assert_eq!(request_from_origin(&repo_with_remote(Some(&hook))).unwrap(), view);
     }
@@ -155,8 +155,9 @@ mod tests {
             "echo 'error: push refused: only the branch `main` is accepted, not `x`'",
         )));
         assert!(old_release_result.unwrap_err().hints[0].contains("git push -o dry-run origin HEAD:main"));
-        let broken_hook =
-            format!("case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_READY}' ;; *) echo no daemon ;; esac");
+        let broken_hook = format!(
+            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_QUERY_SUPPORTED_ANSWER}' ;; *) echo no daemon ;; esac"
+        );
         let error = request_from_origin(&repo_with_remote(Some(&broken_hook))).unwrap_err();
         assert_eq!(error.message, "`origin` made no plan: no daemon");
         let dir = repo_with_remote(None);

@@ -107,7 +107,7 @@ fn unsafe_and_unplaceable_come_before_fail_on() {
     let exit_code_with = |modify: &dyn Fn(&mut CheckView, &mut PlanView), fail_on: &[FailOn]| {
         let (mut check, mut plan) = (CheckView::default(), example_plan());
         modify(&mut check, &mut plan);
-        match exit_code_for_check(&check, &plan, fail_on) {
+        match exit_code_for_daemon_plan(&check, &plan, fail_on) {
             Ok(exit) => exit as u8,
             Err(error) => error.exit() as u8,
         }

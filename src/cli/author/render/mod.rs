@@ -5,7 +5,7 @@
 
 mod node;
 
-use crate::error::{CliError, EXPLAIN_HINT, Exit};
+use crate::error::{CliError, EXPLAIN_COMMAND_HINT, Exit};
 use crate::input::manifest_dir;
 use crate::print::{diagnostics, term};
 use crate::{OutputFormat, OutputFormatArgs};
@@ -47,7 +47,7 @@ pub struct RenderArgs {
 }
 
 pub fn run(args: &RenderArgs) -> Result<Exit, CliError> {
-    let files = manifest_dir::read_relative_to_cwd(&args.path).map_err(CliError::could_not_tell)?;
+    let files = manifest_dir::read_with_cwd_relative_paths(&args.path).map_err(CliError::result_unknown)?;
     match &args.node {
         Some(node_name) => print_files_of_node(args, &files, node_name)?,
         None => print_documents(args, &files)?,
@@ -57,11 +57,13 @@ pub fn run(args: &RenderArgs) -> Result<Exit, CliError> {
 
 fn print_files_of_node(args: &RenderArgs, sources: &[SourceFile], node_name: &str) -> Result<(), CliError> {
     let spec = crate::input::offline::load_valid_spec(sources, &args.path, "no files can be rendered")?;
-    let files = node::files_of_node(&spec, node_name, &args.lost, args.of.as_deref())?;
+    let files = node::render_node_files(&spec, node_name, &args.lost, args.of.as_deref())?;
     match args.format.output {
         OutputFormat::Text if files.is_empty() => term::print_stderr(&format!("{node_name} gets no such files")),
         OutputFormat::Text => term::print(&node::format_text(&files))?,
-        OutputFormat::Json => term::print_json(&RenderedView { files, ..rendered_view(Vec::new(), false) })?,
+        OutputFormat::Json => {
+            term::print_json(&RenderedView { files, ..documents_to_rendered_view(Vec::new(), false) })?
+        }
     }
     Ok(())
 }
@@ -70,19 +72,19 @@ fn print_documents(args: &RenderArgs, sources: &[SourceFile]) -> Result<(), CliE
     let mut rendered = manifest::render_manifests(sources);
     if rendered.diagnostics.iter().any(diagnostics::is_error) {
         diagnostics::print_errors(&rendered.diagnostics);
-        return Err(CliError::could_not_tell("the manifests cannot be put together").hint(EXPLAIN_HINT));
+        return Err(CliError::result_unknown("the manifests cannot be put together").hint(EXPLAIN_COMMAND_HINT));
     }
     if let Some(name) = &args.of {
-        retain_expansion_of(&mut rendered.documents, name)?;
+        retain_documents_generated_from(&mut rendered.documents, name)?;
     }
     match args.format.output {
         OutputFormat::Text => term::print(&format_text(&rendered.documents, args.show_origin)),
-        OutputFormat::Json => term::print_json(&rendered_view(rendered.documents, args.show_origin)),
+        OutputFormat::Json => term::print_json(&documents_to_rendered_view(rendered.documents, args.show_origin)),
     }
 }
 
 /// Keeps only the documents called `name`, the documents generated from them, and the document `NAME-address`.
-fn retain_expansion_of(documents: &mut Vec<RenderedDocument>, name: &str) -> Result<(), CliError> {
+fn retain_documents_generated_from(documents: &mut Vec<RenderedDocument>, name: &str) -> Result<(), CliError> {
     let named_documents = documents.iter().filter(|document| has_name(document, name));
     let origins: Vec<_> = named_documents.map(|document| document.origin.clone()).collect();
     if origins.is_empty() {
@@ -100,14 +102,14 @@ fn has_name(document: &RenderedDocument, name: &str) -> bool {
 fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
     /// `--show-origin` appends a comment to each line, and aligns these comments in one column. Lines longer than this
     /// are ignored when that column is chosen.
-    const MAX_ALIGNED_WIDTH: usize = 60;
+    const MAX_ORIGIN_COMMENT_COLUMN: usize = 60;
     let mut text = String::new();
     for (index, document) in documents.iter().enumerate() {
         if index > 0 {
             text += "---\n";
         }
         let widths = document.lines.iter().map(|line| line.text.chars().count());
-        let max_width = widths.filter(|width| *width <= MAX_ALIGNED_WIDTH).max().unwrap_or(0);
+        let max_width = widths.filter(|width| *width <= MAX_ORIGIN_COMMENT_COLUMN).max().unwrap_or(0);
         for line in &document.lines {
             text += &line.text;
             if show_origins && let Some(field) = &line.field {
@@ -120,7 +122,7 @@ fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
     text
 }
 
-fn rendered_view(documents: Vec<RenderedDocument>, show_origins: bool) -> RenderedView {
+fn documents_to_rendered_view(documents: Vec<RenderedDocument>, show_origins: bool) -> RenderedView {
     let mut views = Vec::new();
     for rendered in documents {
         let fields =

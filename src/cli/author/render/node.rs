@@ -11,7 +11,7 @@ use hafen_whatif as whatif;
 
 /// Renders the files of a node. If `owner` is the name of a Resource or Files document, renders only the files of that
 /// document.
-pub fn files_of_node(
+pub fn render_node_files(
     spec: &Spec,
     node: &str,
     lost_nodes: &[String],
@@ -19,12 +19,12 @@ pub fn files_of_node(
 ) -> Result<Vec<RenderedFileView>, CliError> {
     let node_names: Vec<&str> = spec.nodes.keys().map(NodeId::as_str).collect();
     for name in lost_nodes {
-        ensure_known("node", name, &node_names)?;
+        ensure_name_is_known("node", name, &node_names)?;
     }
-    ensure_known("node", node, &node_names)?;
+    ensure_name_is_known("node", node, &node_names)?;
     if let Some(name) = owner {
         let owner_names: Vec<&str> = spec.files.sets.keys().map(|id| id.name()).collect();
-        ensure_known("owner of files", name, &owner_names)?;
+        ensure_name_is_known("owner of files", name, &owner_names)?;
     }
     let mut state = whatif::healthy_state(spec);
     for name in lost_nodes {
@@ -38,7 +38,7 @@ pub fn files_of_node(
     for id in spec.files.sets.keys().filter(|id| owner.is_none_or(|name| id.name() == name)) {
         let Some((role, files)) = preview.render(id, &node.into()) else { continue };
         let role = spec.files.sets[id].promotable.then_some(role);
-        for (path, file) in files.map_err(CliError::could_not_tell)? {
+        for (path, file) in files.map_err(CliError::result_unknown)? {
             views.push(RenderedFileView {
                 path,
                 of: id.to_string(),
@@ -51,7 +51,7 @@ pub fn files_of_node(
     Ok(views)
 }
 
-fn ensure_known(noun: &str, name: &str, known_names: &[&str]) -> Result<(), CliError> {
+fn ensure_name_is_known(noun: &str, name: &str, known_names: &[&str]) -> Result<(), CliError> {
     if known_names.contains(&name) {
         return Ok(());
     }

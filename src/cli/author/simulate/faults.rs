@@ -9,7 +9,7 @@ use hafen_model::text::suggest;
 use hafen_model::{NodeRole, OpName, Spec};
 
 /// The maximum number of known names that an error hint lists.
-const MAX_LISTED_NAMES: usize = 20;
+const MAX_NAMES_IN_HINT: usize = 20;
 
 /// The operations that `--fail` accepts.
 const FAILABLE_OPERATIONS: [OpName; 5] =
@@ -22,11 +22,11 @@ pub enum ParseFaultError {
     MalformedAttribute,
     #[error("write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`")]
     MalformedOperation,
-    #[error("`{0}` is no operation that can fail here: {names}", names = failing_operation_names())]
+    #[error("`{0}` is no operation that can fail here: {names}", names = failable_operation_names())]
     UnknownOperation(String),
 }
 
-fn failing_operation_names() -> String {
+fn failable_operation_names() -> String {
     FAILABLE_OPERATIONS.map(|operation| operation.to_string()).join(", ")
 }
 
@@ -99,7 +99,7 @@ impl FaultArgs {
     pub fn to_faults(&self, spec: &Spec) -> Result<Vec<ScenarioFault>, CliError> {
         let mut faults = Vec::new();
         for device in &self.device_down {
-            ensure_known("fencing device", device, spec.devices.keys().map(|name| name.as_str()))?;
+            ensure_name_in_manifests("fencing device", device, spec.devices.keys().map(|name| name.as_str()))?;
             faults.push(ScenarioFault::DeviceDown(device.as_str().into()));
         }
         for &link in &self.link_down {
@@ -119,7 +119,7 @@ impl FaultArgs {
             faults.push(ScenarioFault::NodeDown(node.as_str().into()));
         }
         for failing_operation in &self.fail {
-            ensure_single_resource(spec, &failing_operation.resource)?;
+            ensure_not_group_or_clone(spec, &failing_operation.resource)?;
             ensure_cluster_member(spec, &failing_operation.node)?;
             faults.push(ScenarioFault::Fail(FailedOperation {
                 resource: failing_operation.resource.as_str().into(),
@@ -147,8 +147,8 @@ fn ensure_link_exists(spec: &Spec, link: usize) -> Result<(), CliError> {
 
 /// Checks that `name` is a single resource, not a group or a clone. For a group or a clone, the error hint lists its
 /// members.
-fn ensure_single_resource(spec: &Spec, name: &str) -> Result<(), CliError> {
-    let Err(error) = ensure_known("resource", name, spec.resources.keys().map(|id| id.as_str())) else {
+fn ensure_not_group_or_clone(spec: &Spec, name: &str) -> Result<(), CliError> {
+    let Err(error) = ensure_name_in_manifests("resource", name, spec.resources.keys().map(|id| id.as_str())) else {
         return Ok(());
     };
     let id = name.into();
@@ -163,10 +163,10 @@ fn ensure_single_resource(spec: &Spec, name: &str) -> Result<(), CliError> {
 /// Checks that a node exists and is a member of the cluster, not a remote node.
 fn ensure_cluster_member(spec: &Spec, name: &str) -> Result<(), CliError> {
     let members = spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
-    ensure_known("node", name, members.map(|(name, _)| name.as_str()))
+    ensure_name_in_manifests("node", name, members.map(|(name, _)| name.as_str()))
 }
 
-fn ensure_known<'a>(noun: &str, name: &str, names: impl Iterator<Item = &'a str>) -> Result<(), CliError> {
+fn ensure_name_in_manifests<'a>(noun: &str, name: &str, names: impl Iterator<Item = &'a str>) -> Result<(), CliError> {
     let names: Vec<&str> = names.collect();
     if names.contains(&name) {
         return Ok(());
@@ -175,6 +175,6 @@ fn ensure_known<'a>(noun: &str, name: &str, names: impl Iterator<Item = &'a str>
     Err(match suggest::closest_match(name, names.iter().copied()) {
         Some(suggestion) => error.hint(format!("did you mean `{suggestion}`?")),
         None if names.is_empty() => error,
-        None => error.hint(format!("there are {}", names[..names.len().min(MAX_LISTED_NAMES)].join(", "))),
+        None => error.hint(format!("there are {}", names[..names.len().min(MAX_NAMES_IN_HINT)].join(", "))),
     })
 }

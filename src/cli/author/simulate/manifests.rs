@@ -11,7 +11,7 @@ use hafen_model::scenario::Scenario;
 use std::path::Path;
 
 pub fn read_spec(path: &Path) -> Result<Spec, CliError> {
-    let files = manifest_dir::read_tree(path).map_err(CliError::could_not_tell)?;
+    let files = manifest_dir::read_tree(path).map_err(CliError::result_unknown)?;
     let (spec, _) = load(&files, path)?;
     Ok(spec)
 }

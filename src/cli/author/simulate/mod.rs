@@ -81,16 +81,16 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
         return Err(CliError::usage("`-o junit` needs `--suite`"));
     }
     if let Some(dir) = &args.suite {
-        return run_suite(args, dir);
+        return run_scenario_suite(args, dir);
     }
     if args.outages {
-        return run_outages(args);
+        return report_worst_case_outages(args);
     }
     let (spec, state) = read_spec_and_state(args)?;
-    if let Some(options) = args.survive.survey_options() {
+    if let Some(options) = args.survive.failure_survey_options() {
         let view = survive::survey(&spec, &state, &options)?;
-        print_view(args, &view, || survive::format_text(&view))?;
-        return Ok(Exit::from_answer(view.survives && view.homeless_before.is_empty()));
+        print_as_json_or_text(args, &view, || survive::format_text(&view))?;
+        return Ok(Exit::from_yes_or_no(view.survives && view.homeless_before.is_empty()));
     }
     let faults = args.faults.to_faults(&spec)?;
     if faults.is_empty() {
@@ -102,12 +102,12 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     let mut simulation = FaultSimulation::new(&spec, state);
     let step_events = simulation.step(&faults);
     let view = view::simulation_view(&spec, &[step_events], &placement_before, &simulation.result());
-    print_view(args, &view, || text::format_simulation(&view))?;
-    Ok(Exit::from_answer(text::can_everything_run(&view)))
+    print_as_json_or_text(args, &view, || text::format_simulation(&view))?;
+    Ok(Exit::from_yes_or_no(text::can_everything_run(&view)))
 }
 
-fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
-    let (spec, scenarios) = suite::read_suite(&args.path, dir)?;
+fn run_scenario_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
+    let (spec, scenarios) = suite::read_spec_and_scenarios(&args.path, dir)?;
     let (spec, state) = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
         Some(spec_and_state) => spec_and_state,
         None => {
@@ -118,22 +118,24 @@ fn run_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
     let view = suite::run_scenarios(&spec, &state, &scenarios);
     match args.output {
         SimulateFormat::Junit => term::print(&suite::format_junit(&scenarios, &view))?,
-        SimulateFormat::Text | SimulateFormat::Json => print_view(args, &view, || suite::format_text(&view))?,
+        SimulateFormat::Text | SimulateFormat::Json => {
+            print_as_json_or_text(args, &view, || suite::format_text(&view))?
+        }
     }
-    Ok(Exit::from_answer(view.failed == 0))
+    Ok(Exit::from_yes_or_no(view.failed == 0))
 }
 
-fn run_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
+fn report_worst_case_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
     let spec = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
         Some((spec, _)) => spec,
         None => manifests::read_spec(&args.path)?,
     };
     let view = outages::outages_view(&spec);
-    print_view(args, &view, || outages::format_text(&view))?;
-    Ok(Exit::from_answer(view.outages.iter().all(|outage| outage.allowed)))
+    print_as_json_or_text(args, &view, || outages::format_text(&view))?;
+    Ok(Exit::from_yes_or_no(view.outages.iter().all(|outage| outage.allowed)))
 }
 
-fn print_view(
+fn print_as_json_or_text(
     args: &SimulateArgs,
     view: &impl serde::Serialize,
     format_text: impl FnOnce() -> String,

@@ -11,10 +11,11 @@ pub fn outages_view(spec: &Spec) -> OutagesView {
     let mut outages = Vec::new();
     for outage in whatif::worst_case_outages(spec) {
         let max_outage = spec.resources.get(&outage.resource).and_then(|resource| resource.max_outage);
-        let node_lost = worst_case_view(&outage.after_node_loss);
-        let on_failure = worst_case_view(&outage.after_failure);
-        let is_within_max_outage =
-            max_outage.is_none_or(|limit| is_within_limit(&node_lost, limit) && is_within_limit(&on_failure, limit));
+        let node_lost = worst_case_outage_view(&outage.after_node_loss);
+        let on_failure = worst_case_outage_view(&outage.after_failure);
+        let is_within_max_outage = max_outage.is_none_or(|limit| {
+            is_outage_within_limit(&node_lost, limit) && is_outage_within_limit(&on_failure, limit)
+        });
         outages.push(WorstOutageView {
             at: spec.origin(Kind::Resource, outage.resource.as_str()).map(ToString::to_string),
             resource: outage.resource.to_string(),
@@ -27,7 +28,7 @@ pub fn outages_view(spec: &Spec) -> OutagesView {
     OutagesView { outages, ..OutagesView::default() }
 }
 
-fn worst_case_view(bound: &OutageBound) -> WorstView {
+fn worst_case_outage_view(bound: &OutageBound) -> WorstView {
     let total_ms = match bound {
         OutageBound::Bounded(outage_terms) => Some(outage_terms.total().as_millis() as u64),
         OutageBound::Unbounded(_) => None,
@@ -35,7 +36,7 @@ fn worst_case_view(bound: &OutageBound) -> WorstView {
     WorstView { total_ms, sum: bound.to_string() }
 }
 
-fn is_within_limit(worst_case: &WorstView, limit: Duration) -> bool {
+fn is_outage_within_limit(worst_case: &WorstView, limit: Duration) -> bool {
     worst_case.total_ms.is_some_and(|total| u128::from(total) <= limit.as_millis())
 }
 

@@ -16,33 +16,33 @@ use hafen_whatif::{self as whatif, RunningResources};
 use std::path::{Path, PathBuf};
 
 /// Reads the manifests below `manifests_dir` and the scenarios below `suite_dir`, which may be inside `manifests_dir`.
-pub fn read_suite(manifests_dir: &Path, suite_dir: &Path) -> Result<(Spec, Vec<Scenario>), CliError> {
-    let mut files = manifest_dir::read_tree(manifests_dir).map_err(CliError::could_not_tell)?;
+pub fn read_spec_and_scenarios(manifests_dir: &Path, suite_dir: &Path) -> Result<(Spec, Vec<Scenario>), CliError> {
+    let mut files = manifest_dir::read_tree(manifests_dir).map_err(CliError::result_unknown)?;
     let suite_prefix = match canonicalize(suite_dir)?.strip_prefix(canonicalize(manifests_dir)?) {
         Ok(relative) => relative.to_string_lossy().into_owned(),
         Err(_) => {
             let root = manifest_dir::containing_dir(suite_dir);
-            for file in manifest_dir::read_tree(suite_dir).map_err(CliError::could_not_tell)? {
+            for file in manifest_dir::read_tree(suite_dir).map_err(CliError::result_unknown)? {
                 files.push(SourceFile { path: root.join(&file.path).to_string_lossy().into_owned(), ..file });
             }
             suite_dir.to_string_lossy().trim_end_matches('/').to_owned()
         }
     };
     let (spec, mut scenarios) = manifests::load(&files, manifests_dir)?;
-    scenarios.retain(|scenario| is_at_or_below(&scenario.origin.file, &suite_prefix));
+    scenarios.retain(|scenario| is_path_at_or_below(&scenario.origin.file, &suite_prefix));
     if scenarios.is_empty() {
         let message = format!("there is no document of kind Scenario below `{}`", suite_dir.display());
-        return Err(CliError::could_not_tell(message).hint("manifests/mariadb/scenarios.yaml is an example"));
+        return Err(CliError::result_unknown(message).hint("manifests/mariadb/scenarios.yaml is an example"));
     }
     Ok((spec, scenarios))
 }
 
 fn canonicalize(path: &Path) -> Result<PathBuf, CliError> {
-    std::fs::canonicalize(path).map_err(|error| CliError::could_not_tell(manifest_dir::read_error(path, error)))
+    std::fs::canonicalize(path).map_err(|error| CliError::result_unknown(manifest_dir::read_error(path, error)))
 }
 
 /// Whether a file is `prefix` itself or lies below it. Every file lies below the empty prefix.
-fn is_at_or_below(file: &str, prefix: &str) -> bool {
+fn is_path_at_or_below(file: &str, prefix: &str) -> bool {
     let Some(rest) = file.strip_prefix(prefix) else { return false };
     prefix.is_empty() || rest.is_empty() || rest.starts_with('/')
 }
@@ -101,13 +101,13 @@ pub fn format_junit(scenarios: &[Scenario], suite_view: &SuiteView) -> String {
         let Origin { file, line, .. } = &definition.origin;
         text += &format!(
             "    <testcase classname=\"hafen.scenario\" name=\"{}\" file=\"{}\" line=\"{line}\"",
-            escape_attribute(&scenario.name),
-            escape_attribute(file)
+            escape_xml_attribute(&scenario.name),
+            escape_xml_attribute(file)
         );
         if scenario.passed {
             text += "/>\n";
         } else {
-            let message = escape_attribute(&scenario.differences.join("\n"));
+            let message = escape_xml_attribute(&scenario.differences.join("\n"));
             text += &format!(">\n      <failure message=\"{message}\"/>\n    </testcase>\n");
         }
     }
@@ -115,6 +115,6 @@ pub fn format_junit(scenarios: &[Scenario], suite_view: &SuiteView) -> String {
 }
 
 /// Escapes a string as the value of an XML attribute.
-fn escape_attribute(text: &str) -> String {
+fn escape_xml_attribute(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\n', "&#10;")
 }

@@ -22,7 +22,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_BAR_WIDTH: usize = 30;
 /// Combinations of lost components that have the same effect are reported together. The text output lists at most this
 /// many combinations per effect.
-const MAX_LISTED_LOSSES: usize = 8;
+const MAX_LISTED_FAILURE_COMBINATIONS: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SurviveArgs {
@@ -32,14 +32,14 @@ pub struct SurviveArgs {
     pub survive: Option<u8>,
     /// With `--survive`: only losses of these kinds
     #[arg(long, value_enum, value_delimiter = ',', requires = "survive", value_name = "KIND")]
-    pub among: Vec<LossKindArg>,
+    pub among: Vec<ComponentKindArg>,
     /// With `--survive`: the node label that names the node's rack
     #[arg(long, default_value = "rack", value_name = "LABEL")]
     pub rack_label: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum LossKindArg {
+pub enum ComponentKindArg {
     Nodes,
     /// All nodes with the same value of the rack label
     Racks,
@@ -48,20 +48,20 @@ pub enum LossKindArg {
     Devices,
 }
 
-impl From<LossKindArg> for ComponentKind {
-    fn from(kind: LossKindArg) -> Self {
+impl From<ComponentKindArg> for ComponentKind {
+    fn from(kind: ComponentKindArg) -> Self {
         match kind {
-            LossKindArg::Nodes => Self::Nodes,
-            LossKindArg::Racks => Self::Racks,
-            LossKindArg::Links => Self::Links,
-            LossKindArg::Devices => Self::Devices,
+            ComponentKindArg::Nodes => Self::Nodes,
+            ComponentKindArg::Racks => Self::Racks,
+            ComponentKindArg::Links => Self::Links,
+            ComponentKindArg::Devices => Self::Devices,
         }
     }
 }
 
 impl SurviveArgs {
     /// The options that select which losses to simulate. `None` if `--survive` was not given.
-    pub fn survey_options(&self) -> Option<SurveyOptions> {
+    pub fn failure_survey_options(&self) -> Option<SurveyOptions> {
         let mut options = SurveyOptions::all_kinds(usize::from(self.survive?));
         options.rack_label.clone_from(&self.rack_label);
         if !self.among.is_empty() {
@@ -74,7 +74,7 @@ impl SurviveArgs {
 /// Simulates every combination of lost components, and returns the combinations that the cluster does not survive.
 pub fn survey(spec: &Spec, state: &State, options: &SurveyOptions) -> Result<SurvivalView, CliError> {
     let survival = whatif::survey(spec, state, options, &run_on_all_cores).map_err(|error| {
-        CliError::could_not_tell(error).hint("take fewer at once, or only some kinds: `--among nodes`")
+        CliError::result_unknown(error).hint("take fewer at once, or only some kinds: `--among nodes`")
     })?;
     Ok(survival_view(spec, options, &survival))
 }
@@ -134,15 +134,15 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
         found.push(LossView {
             lost: component_names(&loss.lost_components),
             same: loss.equivalent_losses.iter().map(|components| component_names(components)).collect(),
-            homeless: unplaced_views(spec, &loss.unplaced),
+            homeless: unplaced_resource_views(spec, &loss.unplaced),
         });
     }
     SurvivalView {
         survive: options.max_losses as u32,
         survives: survival.survives(),
         losses: survival.loss_count,
-        tried: survival.planned_count,
-        homeless_before: unplaced_views(spec, &survival.already_unplaced),
+        tried: survival.simulated_loss_count,
+        homeless_before: unplaced_resource_views(spec, &survival.already_unplaced),
         without_quorum,
         found,
         ..SurvivalView::default()
@@ -153,7 +153,7 @@ fn component_names(components: &[ClusterComponent]) -> Vec<String> {
     components.iter().map(ToString::to_string).collect()
 }
 
-fn unplaced_views(spec: &Spec, resources: &[whatif::UnplacedResource]) -> Vec<HomelessView> {
+fn unplaced_resource_views(spec: &Spec, resources: &[whatif::UnplacedResource]) -> Vec<HomelessView> {
     resources.iter().map(|unplaced| view::unplaced_view(spec, unplaced)).collect()
 }
 
@@ -163,8 +163,8 @@ pub fn format_text(survival: &SurvivalView) -> String {
     if !survival.homeless_before.is_empty() {
         text += &format!(
             "{}\n{}\n",
-            term::style_error(text::NEVER_PLACED_TITLE),
-            text::format_unplaced(&survival.homeless_before, "  ")
+            term::style_error(text::UNPLACED_BEFORE_FAULTS_HEADING),
+            text::format_unplaced_resources(&survival.homeless_before, "  ")
         );
     }
     if !survival.without_quorum.is_empty() {
@@ -177,14 +177,18 @@ pub fn format_text(survival: &SurvivalView) -> String {
     for loss in &survival.found {
         text += &format!("{} {}\n", term::style_error("no home without"), term::bold(&loss.lost.join(", ")));
         if !loss.same.is_empty() {
-            let listed_losses: Vec<String> =
-                loss.same.iter().take(MAX_LISTED_LOSSES).map(|lost_parts| lost_parts.join(", ")).collect();
-            let omitted_count = loss.same.len().saturating_sub(MAX_LISTED_LOSSES);
+            let listed_losses: Vec<String> = loss
+                .same
+                .iter()
+                .take(MAX_LISTED_FAILURE_COMBINATIONS)
+                .map(|lost_parts| lost_parts.join(", "))
+                .collect();
+            let omitted_count = loss.same.len().saturating_sub(MAX_LISTED_FAILURE_COMBINATIONS);
             let omitted_note = if omitted_count > 0 { format!("; and {omitted_count} more") } else { String::new() };
             text +=
                 &format!("  {}\n", term::dim(&format!("the same without: {}{omitted_note}", listed_losses.join("; "))));
         }
-        text += &text::format_unplaced(&loss.homeless, "  ");
+        text += &text::format_unplaced_resources(&loss.homeless, "  ");
         text.push('\n');
     }
     let quantifier = if survival.survives { "any" } else { "every" };

@@ -145,26 +145,26 @@ fn losses_are_reported_with_the_lines_that_block_placement() {
 
 #[test]
 fn promises_that_do_not_hold_are_findings() {
-    let diagnostics = whatif::find_broken_promises(&load_spec(OVERPROMISING), &whatif::run_sequentially);
+    let diagnostics = whatif::find_availability_violations(&load_spec(OVERPROMISING), &whatif::run_sequentially);
     let file = SourceFile { path: "cluster.yaml".into(), bytes: OVERPROMISING.into() };
     expect_golden(
         "simulate-findings.txt",
         &crate::print::diagnostics::render(Default::default(), &diagnostics, &[], &[file], false),
     );
     let realistic = OVERPROMISING.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
-    assert_eq!(whatif::find_broken_promises(&load_spec(&realistic), &whatif::run_sequentially), []);
+    assert_eq!(whatif::find_availability_violations(&load_spec(&realistic), &whatif::run_sequentially), []);
 }
 
 #[test]
 fn scenarios_that_end_unexpectedly_are_reported() {
     let root = hafen_model::testing::repository_path("manifests/mariadb");
-    let (mariadb, scenarios) = suite::read_suite(&root, &root.join("scenarios.yaml")).unwrap();
+    let (mariadb, scenarios) = suite::read_spec_and_scenarios(&root, &root.join("scenarios.yaml")).unwrap();
     let view = suite::run_scenarios(&mariadb, &whatif::healthy_state(&mariadb), &scenarios);
     assert_eq!((view.passed, view.failed), (5, 0), "{}", suite::format_text(&view));
 
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING).unwrap();
-    let (lab, scenarios) = suite::read_suite(dir.path(), dir.path()).unwrap();
+    let (lab, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
     let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
     assert_eq!((view.passed, view.failed), (1, 1), "{}", suite::format_text(&view));
     expect_golden("simulate-suite.txt", &suite::format_text(&view));
@@ -176,9 +176,14 @@ fn scenarios_that_end_unexpectedly_are_reported() {
     let suite_dir = tempfile::tempdir().unwrap();
     std::fs::write(suite_dir.path().join("s.yaml"), OVERPROMISING.split("---\n").last().unwrap()).unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING.rsplitn(3, "---\n").last().unwrap()).unwrap();
-    let (_, scenarios) = suite::read_suite(dir.path(), suite_dir.path()).unwrap();
+    let (_, scenarios) = suite::read_spec_and_scenarios(dir.path(), suite_dir.path()).unwrap();
     assert_eq!(scenarios.iter().map(|scenario| scenario.name.as_str()).collect::<Vec<_>>(), ["sober"]);
-    assert!(suite::read_suite(dir.path(), dir.path()).unwrap_err().message.contains("no document of kind Scenario"));
+    assert!(
+        suite::read_spec_and_scenarios(dir.path(), dir.path())
+            .unwrap_err()
+            .message
+            .contains("no document of kind Scenario")
+    );
 }
 
 #[test]
@@ -194,16 +199,19 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
     let never_placed: Vec<&str> = view.homeless_before.iter().map(|unplaced| unplaced.resource.as_str()).collect();
     assert_eq!((never_placed, view.homeless.len()), (vec!["backup", "tape"], 0), "the backup starts after the tape");
     let output = text::format_simulation(&view);
-    assert!(output.contains(text::NEVER_PLACED_TITLE) && !output.contains("everything has a home"), "{output}");
+    assert!(
+        output.contains(text::UNPLACED_BEFORE_FAULTS_HEADING) && !output.contains("everything has a home"),
+        "{output}"
+    );
     let outages = outages::outages_view(&lab).outages;
     assert!(outages.iter().all(|outage| !outage.allowed && outage.fails.total_ms.is_none()), "{outages:#?}");
-    let diagnostics = whatif::find_broken_promises(&lab, &whatif::run_sequentially);
+    let diagnostics = whatif::find_availability_violations(&lab, &whatif::run_sequentially);
     let message = "tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1";
     assert!(diagnostics.iter().any(|diagnostic| diagnostic.message.contains(message)), "{diagnostics:#?}");
 
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
-    let (lab, scenarios) = suite::read_suite(dir.path(), dir.path()).unwrap();
+    let (lab, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
     let suite = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
     assert!(
         suite.scenarios.iter().all(|scenario| scenario.differences.contains(&"tape has no home".to_owned())),
@@ -225,7 +233,7 @@ fn an_attribute_is_set_on_the_command_line_and_in_a_scenario() {
     assert_eq!(node, Some("n2"));
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
-    let (lab, scenarios) = suite::read_suite(dir.path(), dir.path()).unwrap();
+    let (lab, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
     let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
     let hopeful_scenario = view.scenarios.iter().find(|scenario| scenario.name == "hopeful").unwrap();
     assert!(

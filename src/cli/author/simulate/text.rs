@@ -5,7 +5,7 @@ use hafen_api::types::{HomelessView, LackView, SimulationView, StoryLine, StoryW
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The heading above the resources that have no node to run on even before any fault.
-pub const NEVER_PLACED_TITLE: &str = "no home, although nothing is lost";
+pub const UNPLACED_BEFORE_FAULTS_HEADING: &str = "no home, although nothing is lost";
 
 /// Formats a simulation as text: the events, where each resource runs at the end, and which resources have no node.
 pub fn format_simulation(view: &SimulationView) -> String {
@@ -54,7 +54,7 @@ pub fn can_everything_run(view: &SimulationView) -> bool {
 }
 
 /// Formats a table of the resources that moved, with their final nodes. A last line counts the resources that stayed.
-fn format_placements(view: &SimulationView) -> String {
+fn format_moved_resources(view: &SimulationView) -> String {
     let mut text = String::new();
     let mut nodes_by_resource: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut moved_resources: BTreeSet<&str> = BTreeSet::new();
@@ -88,7 +88,7 @@ fn format_placements(view: &SimulationView) -> String {
 }
 
 fn format_end_state(view: &SimulationView) -> String {
-    let mut text = format_placements(view);
+    let mut text = format_moved_resources(view);
     if !view.quorum.kept {
         let votes = view.quorum.votes;
         let voters = view.quorum.of;
@@ -99,11 +99,14 @@ fn format_end_state(view: &SimulationView) -> String {
         );
     }
     if !view.homeless.is_empty() {
-        text += &format!("\n{}\n{}", term::style_error("no home"), format_unplaced(&view.homeless, "  "));
+        text += &format!("\n{}\n{}", term::style_error("no home"), format_unplaced_resources(&view.homeless, "  "));
     }
     if !view.homeless_before.is_empty() {
-        text +=
-            &format!("\n{}\n{}", term::style_error(NEVER_PLACED_TITLE), format_unplaced(&view.homeless_before, "  "));
+        text += &format!(
+            "\n{}\n{}",
+            term::style_error(UNPLACED_BEFORE_FAULTS_HEADING),
+            format_unplaced_resources(&view.homeless_before, "  ")
+        );
     }
     for note in &view.notes {
         text += &format!("\n{}: {note}\n", term::style_warning("unknown"));
@@ -115,7 +118,7 @@ fn format_end_state(view: &SimulationView) -> String {
 }
 
 /// Formats the resources that cannot be placed as requested, each with the reasons.
-pub fn format_unplaced(resources: &[HomelessView], indent: &str) -> String {
+pub fn format_unplaced_resources(resources: &[HomelessView], indent: &str) -> String {
     let mut text = String::new();
     for unplaced in resources {
         let shortfall = match unplaced.lack {

@@ -2,7 +2,7 @@
 
 mod text;
 
-pub use text::{format_text, verdict_label};
+pub use text::{format_text, planner_verdict_label};
 
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The time between two updates of `--watch`.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum length of an abbreviated commit id.
-const MIN_REVISION_DIGITS: usize = 4;
+const MIN_COMMIT_PREFIX_LENGTH: usize = 4;
 
 /// Show the status of the cluster
 ///
@@ -47,7 +47,7 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
     if let Some(file) = &args.export {
         let bytes = client.bytes("/v1/export").await?;
         std::fs::write(file, bytes).map_err(|error| {
-            CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", file.display()))
+            CliError::new(CliErrorKind::ResultUnknown, format!("failed to write `{}`: {error}", file.display()))
         })?;
         return Ok(Exit::Ok);
     }
@@ -56,7 +56,7 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
     }
     let status: StatusView = client.get("/v1/status", &[]).await?;
     if let Some(revision) = &args.revision {
-        return report_revision(&status, revision);
+        return report_if_revision_is_target(&status, revision);
     }
     print_status(&status, args.format.output)?;
     Ok(exit_code_for_health(status.health))
@@ -85,12 +85,12 @@ async fn watch(client: &Client, format: OutputFormat) -> Result<Exit, CliError> 
 }
 
 /// Prints whether a revision is the target.
-fn report_revision(status: &StatusView, revision: &str) -> Result<Exit, CliError> {
+fn report_if_revision_is_target(status: &StatusView, revision: &str) -> Result<Exit, CliError> {
     let Some(target) = &status.target else {
         term::print("no: no revision was accepted yet\n")?;
-        return Ok(Exit::No);
+        return Ok(Exit::NegativeResult);
     };
-    if is_abbreviation(revision, &target.revision) {
+    if is_commit_id_prefix(revision, &target.revision) {
         term::print(&format!(
             "yes: {} is the target, accepted {} from {}\n",
             short_revision(&target.revision),
@@ -99,27 +99,27 @@ fn report_revision(status: &StatusView, revision: &str) -> Result<Exit, CliError
         ))?;
         return Ok(Exit::Ok);
     }
-    if let Some(held) = status.rollout.held.iter().find(|held| is_abbreviation(revision, &held.revision)) {
+    if let Some(held) = status.rollout.held.iter().find(|held| is_commit_id_prefix(revision, &held.revision)) {
         let time = term::format_time(held.at_ms);
         term::print(&format!(
             "no: the cluster returned from {} {time}: {}\n",
             short_revision(&held.revision),
             held.why
         ))?;
-        return Ok(Exit::No);
+        return Ok(Exit::NegativeResult);
     }
     term::print(&format!("no: the target is {}\n", short_revision(&target.revision)))?;
-    Ok(Exit::No)
+    Ok(Exit::NegativeResult)
 }
 
-fn is_abbreviation(abbreviation: &str, revision: &str) -> bool {
-    abbreviation.len() >= MIN_REVISION_DIGITS && revision.starts_with(abbreviation)
+fn is_commit_id_prefix(abbreviation: &str, revision: &str) -> bool {
+    abbreviation.len() >= MIN_COMMIT_PREFIX_LENGTH && revision.starts_with(abbreviation)
 }
 
 fn exit_code_for_health(health: Health) -> Exit {
     match health {
         Health::Healthy | Health::Converging | Health::Unconfigured => Exit::Ok,
-        Health::Degraded => Exit::No,
+        Health::Degraded => Exit::NegativeResult,
         Health::NoQuorum => Exit::NoQuorum,
     }
 }

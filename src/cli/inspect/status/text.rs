@@ -13,7 +13,7 @@ type Row = Vec<String>;
 
 /// The complete status as styled text.
 pub fn format_text(status: &StatusView) -> String {
-    let last_fencing = status.fencing.first().map(|attempt| fencing_row(attempt, status.now_ms));
+    let last_fencing = status.fencing.first().map(|attempt| fencing_attempt_row(attempt, status.now_ms));
     let sections: [(&str, Vec<Row>); 10] = [
         ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
         ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
@@ -23,10 +23,10 @@ pub fn format_text(status: &StatusView) -> String {
         ("guests", guest_rows(status)),
         ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
         ("alarms", alarm_rows(status)),
-        ("webhooks", Vec::from_iter(webhook_row(status))),
-        ("also wrong", other_problem_rows(status)),
+        ("webhooks", Vec::from_iter(refused_webhooks_row(status))),
+        ("also wrong", rows_for_remaining_problems(status)),
     ];
-    let mut text = summary_line(status) + &target_line(status);
+    let mut text = summary_line(status) + &target_commit_line(status);
     for (title, rows) in sections {
         if !rows.is_empty() {
             text += &format!("\n{}\n{}", term::bold(title), term::format_table(&rows));
@@ -47,7 +47,7 @@ fn summary_line(status: &StatusView) -> String {
 }
 
 /// The second line of the status: the target commit, and the node that reports this status.
-fn target_line(status: &StatusView) -> String {
+fn target_commit_line(status: &StatusView) -> String {
     let mut reporter_text =
         format!("as {} sees it, leader {}", status.node, status.leader.as_deref().unwrap_or("none"));
     if status.generation > 0 {
@@ -59,12 +59,12 @@ fn target_line(status: &StatusView) -> String {
         parts.push(signature.words());
     }
     parts.push(format!("accepted {} ago", term::format_age(status.now_ms, target.accepted_ms)));
-    parts.extend(describe_trial(status));
+    parts.extend(describe_commit_trial(status));
     format!("{}; {}\n", parts.join(", "), term::dim(&reporter_text))
 }
 
 /// How long the target is still on trial, or how its trial ended. `None` if the target needs no confirmation.
-fn describe_trial(status: &StatusView) -> Option<String> {
+fn describe_commit_trial(status: &StatusView) -> Option<String> {
     let rollout = &status.rollout;
     match rollout.trial {
         TrialView::Off => None,
@@ -117,7 +117,7 @@ fn describe_link(link: &LinkView) -> String {
 }
 
 /// The coloured label for the planner's verdict on an instance: ok, acting, waiting or blocked.
-pub fn verdict_label(verdict: Verdict) -> String {
+pub fn planner_verdict_label(verdict: Verdict) -> String {
     match verdict {
         Verdict::Keep => term::style_success("ok"),
         Verdict::Act => term::style_progress("acting"),
@@ -132,12 +132,15 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
         Some(since_ms) if row.phase.is_some() && !is_stale => term::format_age(status.now_ms, since_ms),
         _ => String::new(),
     };
-    let verdict =
-        if is_stale && row.is_settled() { term::style_warning("unknown") } else { verdict_label(row.verdict.verdict) };
+    let verdict = if is_stale && row.is_settled() {
+        term::style_warning("unknown")
+    } else {
+        planner_verdict_label(row.verdict.verdict)
+    };
     vec![
         row.instance.clone(),
         row.node.clone().unwrap_or_else(|| "-".to_owned()),
-        describe_phase(row, status),
+        describe_phase_or_role(row, status),
         age,
         verdict,
         resource_remarks(row),
@@ -145,7 +148,7 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
 }
 
 /// The phase of an instance, or its role if it is running.
-fn describe_phase(row: &ResourceView, status: &StatusView) -> String {
+fn describe_phase_or_role(row: &ResourceView, status: &StatusView) -> String {
     let Some(phase) = &row.phase else { return "-".to_owned() };
     // The node's heartbeats are missing, so it is unknown whether the resource still runs there.
     if let Some(last_known_ms) = row.last_known_ms {
@@ -184,7 +187,7 @@ fn resource_remarks(row: &ResourceView) -> String {
     remarks.join("; ")
 }
 
-fn fencing_row(attempt: &FencingView, now_ms: u64) -> Row {
+fn fencing_attempt_row(attempt: &FencingView, now_ms: u64) -> Row {
     let outcome = match attempt.outcome {
         AttemptOutcome::Open => term::style_progress("going on"),
         AttemptOutcome::Off => term::style_success("proven off"),
@@ -295,7 +298,7 @@ fn alarm_rows(status: &StatusView) -> Vec<Row> {
 }
 
 /// The row about refused webhook requests. `None` if none was refused, because accepted requests need no attention.
-fn webhook_row(status: &StatusView) -> Option<Row> {
+fn refused_webhooks_row(status: &StatusView) -> Option<Row> {
     let webhook = status.webhook.as_ref()?;
     let last_refusal = webhook.last_refusal.as_ref()?;
     let count = format!("{} of {} to {}", webhook.refused, webhook.refused + webhook.accepted, status.node);
@@ -305,7 +308,7 @@ fn webhook_row(status: &StatusView) -> Option<Row> {
 
 /// One row for each problem that the summary line does not show. The summary line of a degraded cluster shows the first
 /// problem.
-fn other_problem_rows(status: &StatusView) -> Vec<Row> {
+fn rows_for_remaining_problems(status: &StatusView) -> Vec<Row> {
     let count_in_summary = if status.health == Health::Degraded { 1 } else { 0 };
     status.problems.iter().skip(count_in_summary).map(|problem| vec![problem.clone()]).collect()
 }

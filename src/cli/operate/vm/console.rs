@@ -5,7 +5,7 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_api::Client;
 use hafen_api::client::escape;
-use hafen_api::transport::guest_console::CONSOLE_HEADER;
+use hafen_api::transport::guest_console::CONSOLE_ID_HEADER;
 use hafen_api::types::compat::ConsoleId;
 use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, Read, Write};
@@ -58,7 +58,7 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
         return Err(CliError::usage("a terminal cannot show a screen").hint("`hafen login` opens the pages that can"));
     }
     let mut response = client.open(&format!("/v1/guests/{}/console?screen={}", escape(name), args.screen)).await?;
-    let id = response.headers().get(CONSOLE_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
+    let id = response.headers().get(CONSOLE_ID_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
     let node = ConsoleId::parse(&id).map_or("", |id| id.node);
     term::print_stderr(&format!("connected to {name} on {node}; Ctrl-] ends it"));
     let raw_terminal = if args.screen { None } else { RawTerminal::enable() };

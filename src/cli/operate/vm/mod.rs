@@ -2,7 +2,7 @@
 
 mod console;
 
-use super::effect::POLL_INTERVAL;
+use super::effect::STATUS_POLL_INTERVAL;
 use super::request::{OperationOptions, WaitForEffectArgs, run_operation};
 use super::{restart, stop};
 use crate::error::{CliError, CliErrorKind, Exit};
@@ -91,7 +91,7 @@ struct DiskArgs {
 
 pub async fn run(args: &VmArgs, context: &CliContext) -> Result<Exit, CliError> {
     match &args.command {
-        VmSubcommand::List(format) => print_list(context, format, format_guests).await,
+        VmSubcommand::List(format) => print_guests_or_disks(context, format, format_guests).await,
         VmSubcommand::Start(args) => stop::start(args, context).await,
         VmSubcommand::Stop(args) => stop::stop(args, context).await,
         VmSubcommand::Reboot(args) => restart::run(args, context).await,
@@ -102,7 +102,7 @@ pub async fn run(args: &VmArgs, context: &CliContext) -> Result<Exit, CliError> 
 
 async fn run_disk_command(command: &DiskSubcommand, context: &CliContext) -> Result<Exit, CliError> {
     match command {
-        DiskSubcommand::List(format) => print_list(context, format, format_disks).await,
+        DiskSubcommand::List(format) => print_guests_or_disks(context, format, format_disks).await,
         DiskSubcommand::Adopt(disk_args) => {
             run_operation(context, Operation::AdoptDisk { disk: disk_args.disk.clone() }, disk_args.options()).await
         }
@@ -113,13 +113,13 @@ async fn run_disk_command(command: &DiskSubcommand, context: &CliContext) -> Res
         DiskSubcommand::Destroy { disk_args, yes, wait } => {
             let disk = &disk_args.disk;
             if !yes && !disk_args.dry_run {
-                confirm_destroy(context, disk).await?;
+                confirm_disk_destruction(context, disk).await?;
             }
             run_operation(context, Operation::DestroyDisk { disk: disk.clone() }, disk_args.options()).await?;
             if !disk_args.dry_run
                 && let Some(timeout) = wait.timeout()
             {
-                wait_until_destroyed(context, disk, timeout).await?;
+                wait_until_disk_destroyed(context, disk, timeout).await?;
             }
             Ok(Exit::Ok)
         }
@@ -135,7 +135,7 @@ impl DiskArgs {
 /// Gets the operator's confirmation to destroy a disk. On a terminal, the operator must type the name of the disk.
 /// Without a terminal, `--yes` is required only for an adopted disk (one that hafen did not create), so that existing
 /// scripts keep working.
-async fn confirm_destroy(context: &CliContext, name: &str) -> Result<(), CliError> {
+async fn confirm_disk_destruction(context: &CliContext, name: &str) -> Result<(), CliError> {
     let status: StatusView = context.client()?.get("/v1/status", &[]).await?;
     // Only a disk that no manifest names any more can be destroyed. For any other disk, skip the prompt: the daemon
     // refuses the request and says why.
@@ -153,7 +153,7 @@ async fn confirm_destroy(context: &CliContext, name: &str) -> Result<(), CliErro
     Ok(())
 }
 
-async fn wait_until_destroyed(context: &CliContext, name: &str, timeout: Duration) -> Result<(), CliError> {
+async fn wait_until_disk_destroyed(context: &CliContext, name: &str, timeout: Duration) -> Result<(), CliError> {
     let client = context.client()?;
     let deadline = Instant::now() + timeout;
     loop {
@@ -169,12 +169,12 @@ async fn wait_until_destroyed(context: &CliContext, name: &str, timeout: Duratio
             let error = CliError::new(CliErrorKind::TimedOut, format!("{name} is still there: {}", disk.words()));
             return Err(error.hint("its nodes go on trying, also after they were away"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(STATUS_POLL_INTERVAL).await;
     }
 }
 
 /// Prints the guests and disks as JSON, or as the text that `format_text` makes of them.
-async fn print_list(
+async fn print_guests_or_disks(
     context: &CliContext,
     format: &OutputFormatArgs,
     format_text: impl Fn(&GuestsView) -> String,

@@ -6,7 +6,7 @@
 //! Whether two device addresses mean the same machine is decided in `model::spec::power_control`. A machine that has
 //! several host names is not recognised as one machine.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::resolve_device;
 use crate::schema::raw::RawFencingDevice;
@@ -15,27 +15,29 @@ use hafen_model::{AgentCatalogue, DeviceId, FencingDevice, NodeId, SecretRef, no
 use std::collections::BTreeMap;
 
 /// A fence agent for tests, which does not switch any machine off.
-const DUMMY_AGENT: &str = "fence_dummy";
+const DUMMY_FENCE_AGENT: &str = "fence_dummy";
 /// Fence agents that control several machines although they have the parameter `port_as_ip`. Every other agent with
 /// that parameter controls only one machine.
-const MULTI_PLUG_AGENTS: [&str; 2] = ["fence_powerman", "fence_vmware"];
+const MULTI_MACHINE_FENCE_AGENTS: [&str; 2] = ["fence_powerman", "fence_vmware"];
 
 pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut FindingReport) {
     let mut devices: BTreeMap<&str, (DeviceId, FencingDevice)> = BTreeMap::new();
     for (doc, raw) in tree.devices() {
         let device = device_for_comparison(raw);
-        check_missing_as_off(doc, &device, report);
+        check_missing_as_off_param(doc, &device, report);
         // Skip devices that hafen never fences with: `stonith:` agents, the dummy agent, and agents that do not cut
         // power.
-        let is_unsupported = device.agent.starts_with(FencingDevice::STONITH_PREFIX) || device.agent == DUMMY_AGENT;
+        let is_unsupported =
+            device.agent.starts_with(FencingDevice::STONITH_PREFIX) || device.agent == DUMMY_FENCE_AGENT;
         if is_unsupported || non_power_fencing_method(&raw.agent, [].iter()).is_some() {
             continue;
         }
         devices.insert(&doc.name, (DeviceId::new(doc.name.as_str()), device));
     }
-    let nodes: Vec<(NodeId, &Doc)> = tree.nodes().map(|(doc, _)| (NodeId::new(doc.name.as_str()), doc)).collect();
+    let nodes: Vec<(NodeId, &ManifestDoc)> =
+        tree.nodes().map(|(doc, _)| (NodeId::new(doc.name.as_str()), doc)).collect();
     let mut device_uses: Vec<(&NodeId, &DeviceId, &FencingDevice)> = Vec::new();
-    let mut use_locations: Vec<(&Doc, SourceSpan)> = Vec::new();
+    let mut use_locations: Vec<(&ManifestDoc, SourceSpan)> = Vec::new();
     for ((node, doc), (_, raw)) in nodes.iter().zip(tree.nodes()) {
         for (level_index, level) in raw.fencing.iter().flatten().enumerate() {
             for (device_index, name) in level.iter().enumerate() {
@@ -47,7 +49,7 @@ pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut Findi
     }
 
     for (use_index, other_index) in
-        FencingDevice::find_conflicts(&device_uses, |device| is_single_machine(device, catalogue))
+        FencingDevice::find_conflicts(&device_uses, |device| device_controls_one_machine(device, catalogue))
     {
         let (node, name, device) = device_uses[use_index];
         let (other_node, other_name, _) = device_uses[other_index];
@@ -63,16 +65,16 @@ pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut Findi
         };
         let help = if name != other_name {
             format!("correct the address or plug of `{name}` or `{other_name}`: one was copied")
-        } else if is_single_machine(device, catalogue) {
+        } else if device_controls_one_machine(device, catalogue) {
             format!("`{}` knows one machine: give `{node}` a device of its own", device.agent)
         } else {
             format!("say what the device calls each of them in `targets`, as in `{node}: …`, and nowhere else")
         };
-        report.add(Code::SharedMachine, doc.file, span, message, Some(help));
+        report.add(Code::NodesFenceSameMachine, doc.file, span, message, Some(help));
     }
 }
 
-fn check_missing_as_off(doc: &Doc, device: &FencingDevice, report: &mut FindingReport) {
+fn check_missing_as_off_param(doc: &ManifestDoc, device: &FencingDevice, report: &mut FindingReport) {
     if !device.reports_missing_as_off() {
         return;
     }
@@ -85,18 +87,18 @@ fn check_missing_as_off(doc: &Doc, device: &FencingDevice, report: &mut FindingR
     let message =
         format!("with `{name}` the device reports `off` for a node that it does not know, although the node may run");
     let span = doc.key_span(&[section, name]);
-    report.add(Code::MissingIsOff, doc.file, span, message, Some("remove the line".into()));
+    report.add(Code::UnknownNodeReportedOff, doc.file, span, message, Some("remove the line".into()));
 }
 
 /// Whether a fencing device controls only one machine. According to the agent's metadata, this is so if the agent has
 /// no plug parameter, or if the plug can only be the device's own IP address.
-fn is_single_machine(device: &FencingDevice, catalogue: &AgentCatalogue) -> bool {
+fn device_controls_one_machine(device: &FencingDevice, catalogue: &AgentCatalogue) -> bool {
     let Some(metadata) = catalogue.metadata.get(&device.agent) else {
         return device.controls_one_machine();
     };
     let takes_plug = ["plug", "port", "nodename"].into_iter().any(|name| metadata.parameters.contains_key(name));
     let plug_is_address =
-        metadata.parameters.contains_key("port_as_ip") && !MULTI_PLUG_AGENTS.contains(&device.agent.as_str());
+        metadata.parameters.contains_key("port_as_ip") && !MULTI_MACHINE_FENCE_AGENTS.contains(&device.agent.as_str());
     !takes_plug || plug_is_address
 }
 
@@ -128,9 +130,9 @@ mod tests {
         for agent in catalogue.metadata.keys() {
             let raw = serde_json::from_value(serde_json::json!({ "agent": agent })).unwrap();
             let device = device_for_comparison(&raw);
-            let by_metadata = is_single_machine(&device, &catalogue);
+            let by_metadata = device_controls_one_machine(&device, &catalogue);
             if non_power_fencing_method(agent, [].iter()).is_none()
-                && ![DUMMY_AGENT, "fence_rcd_serial"].contains(&&**agent)
+                && ![DUMMY_FENCE_AGENT, "fence_rcd_serial"].contains(&&**agent)
             {
                 assert_eq!(device.controls_one_machine(), by_metadata, "{agent}");
             }

@@ -7,12 +7,12 @@ pub mod machines;
 pub mod redfish;
 
 use super::eligibility::NodeEligibility;
-use super::nodes::check_not_zero;
-use super::secret_refs::check_params_are_not_secrets;
-use crate::document::{Doc, DocumentTree};
+use super::nodes::check_duration_not_zero;
+use super::secret_refs::check_params_secrets_overlap;
+use crate::document::{DocumentTree, ManifestDoc};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
-use crate::resolve::{SettingsChain, lease_timing};
+use crate::resolve::{InheritedSettingsChain, lease_timing};
 use crate::schema::raw::{RawFencingDevice, RawNode};
 use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
 use hafen_model::{AgentMetadata, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
@@ -23,14 +23,17 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     for (doc, raw) in tree.devices() {
         check_device(doc, raw, report);
     }
-    if tree.is_incomplete || tree.broken_kinds.contains(&Kind::Node) || tree.broken_kinds.contains(&Kind::Cluster) {
+    if tree.has_unreadable_documents
+        || tree.kinds_with_invalid_docs.contains(&Kind::Node)
+        || tree.kinds_with_invalid_docs.contains(&Kind::Cluster)
+    {
         return;
     }
     check_unused_devices(tree, report);
     let is_fencing_enabled = check_fencing_policy(tree, report);
-    check_delays(tree, report);
+    check_fencing_device_delays(tree, report);
     if is_fencing_enabled {
-        check_unfenced_nodes(tree, topology, report);
+        check_nodes_without_fencing(tree, topology, report);
         check_watchdogs(tree, topology, report);
     }
 }
@@ -56,36 +59,41 @@ fn check_fencing_levels(tree: &DocumentTree, report: &mut FindingReport) {
     }
 }
 
-fn check_device(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
-    check_not_zero(doc, &["timeout"], raw.timeout, report);
-    check_not_zero(doc, &["check"], raw.check, report);
+fn check_device(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
+    check_duration_not_zero(doc, &["timeout"], raw.timeout, report);
+    check_duration_not_zero(doc, &["check"], raw.check, report);
     redfish::check(doc, raw, report);
-    if let Some(actual_effect) = effect_without_power_cut(raw) {
+    if let Some(actual_effect) = non_power_fencing_method_of(raw) {
         let message =
             format!("`{}` {actual_effect} and does not cut power, so it cannot prove that a node is off", raw.agent);
         let help = "use a device that switches the node off, such as a PDU or a BMC".to_owned();
-        report.add(Code::FabricFencing, doc.file, doc.span(&["agent"]), message, Some(help));
+        report.add(Code::FencingCannotProveOff, doc.file, doc.span(&["agent"]), message, Some(help));
     }
-    check_params_are_not_secrets(doc, &raw.params, &raw.secrets, report);
+    check_params_secrets_overlap(doc, &raw.params, &raw.secrets, report);
 }
 
 /// Describes what the fence agent does instead of cutting power, such as blocking storage. Returns `None` if the agent
 /// cuts power.
-fn effect_without_power_cut(raw: &RawFencingDevice) -> Option<&'static str> {
+fn non_power_fencing_method_of(raw: &RawFencingDevice) -> Option<&'static str> {
     let params = raw.params.iter().flat_map(BTreeMap::keys);
     non_power_fencing_method(&raw.agent, params.chain(raw.secrets.iter().flat_map(BTreeMap::keys)))
 }
 
 /// Reports a fence agent that has no action to read the power state. Call this only with the metadata of an installed
 /// agent: the metadata that is compiled into hafen never lists the `status` action.
-pub fn check_status_action(doc: &Doc, raw: &RawFencingDevice, metadata: &AgentMetadata, report: &mut FindingReport) {
-    if !metadata.can_read_power_state() && effect_without_power_cut(raw).is_none() {
+pub fn check_agent_reads_power_state(
+    doc: &ManifestDoc,
+    raw: &RawFencingDevice,
+    metadata: &AgentMetadata,
+    report: &mut FindingReport,
+) {
+    if !metadata.can_read_power_state() && non_power_fencing_method_of(raw).is_none() {
         let message = format!(
             "`{}` has no action `status`: nothing reads the power after `off`, so it cannot prove that a node is off",
             raw.agent
         );
         let help = "use a device that can be read, such as a PDU or a BMC".to_owned();
-        report.add(Code::FabricFencing, doc.file, doc.span(&["agent"]), message, Some(help));
+        report.add(Code::FencingCannotProveOff, doc.file, doc.span(&["agent"]), message, Some(help));
     }
 }
 
@@ -103,7 +111,7 @@ fn check_unused_devices(tree: &DocumentTree, report: &mut FindingReport) {
 
 /// Reports devices whose `delay` is at least the Cluster's `fencing.timeout`. The delay counts towards that timeout, so
 /// no time would be left to switch the node off.
-fn check_delays(tree: &DocumentTree, report: &mut FindingReport) {
+fn check_fencing_device_delays(tree: &DocumentTree, report: &mut FindingReport) {
     let timeout = tree.fencing_timeout();
     for (doc, raw) in tree.devices() {
         if let Some(delay) = raw.delay.map(|time| time.0).filter(|delay| *delay >= timeout) {
@@ -142,7 +150,7 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
 }
 
 /// Reports nodes that have no fencing devices, but may run a resource that another node would have to take over.
-fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
+fn check_nodes_without_fencing(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     let eligibility = NodeEligibility::from_tree(tree);
     let mut unfenced_nodes = BTreeSet::new();
     for (index, (_, node)) in eligibility.nodes.iter().enumerate() {
@@ -183,22 +191,28 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     let watchdog_devices: BTreeSet<&str> =
         tree.devices().filter(|(_, raw)| raw.agent == WATCHDOG_AGENT).map(|(doc, _)| doc.name.as_str()).collect();
 
-    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| uses_any_device(node, &watchdog_devices)) else {
+    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| node_uses_any_device(node, &watchdog_devices)) else {
         return;
     };
     let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
-    check_lease_timing(tree, watchdog_node, report);
+    check_watchdog_lease_timing(tree, watchdog_node, report);
     if voter_count < MIN_WATCHDOG_VOTERS {
         let message = format!(
             "with fewer than three voters (here {voter_count}) a watchdog is no evidence: no majority is left without its node"
         );
         let help = "add voters or a witness, up to three".to_owned();
-        report.add(Code::WatchdogVoters, watchdog_node.file, watchdog_node.span(&["fencing"]), message, Some(help));
+        report.add(
+            Code::TooFewVotersForWatchdog,
+            watchdog_node.file,
+            watchdog_node.span(&["fencing"]),
+            message,
+            Some(help),
+        );
     }
     let default_quorum_loss = tree.cluster().and_then(|cluster| cluster.quorum_loss).unwrap_or(QuorumLoss::Stop);
     let eligibility = NodeEligibility::from_tree(tree);
     for (doc, resource) in tree.resources() {
-        let quorum_loss = SettingsChain::for_resource(tree, topology, &doc.name, resource)
+        let quorum_loss = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource)
             .quorum_loss()
             .unwrap_or(default_quorum_loss);
         if matches!(quorum_loss, QuorumLoss::Stop | QuorumLoss::Fence) {
@@ -206,24 +220,24 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
         }
         let nodes = eligibility.eligible_nodes(topology, &doc.name);
         if let Some(index) =
-            nodes.into_iter().find(|index| uses_any_device(eligibility.nodes[*index].1, &watchdog_devices))
+            nodes.into_iter().find(|index| node_uses_any_device(eligibility.nodes[*index].1, &watchdog_devices))
         {
             let node = &eligibility.nodes[index].0.name;
             let message =
                 format!("`quorumLoss: {quorum_loss:?}` of `{}` does not go with the watchdog of `{node}`", doc.name);
             let help = "write `quorumLoss: Stop`".to_owned();
-            report.add(Code::WatchdogQuorumLoss, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
+            report.add(Code::QuorumLossConflictsWithWatchdog, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
         }
     }
 }
 
-fn uses_any_device(node: &RawNode, devices: &BTreeSet<&str>) -> bool {
+fn node_uses_any_device(node: &RawNode, devices: &BTreeSet<&str>) -> bool {
     node.fencing.iter().flatten().flatten().any(|name| devices.contains(name.0.as_str()))
 }
 
 /// Checks that `leaseTtl` is long enough: the watchdog must have reset an isolated node before the node's lease
 /// expires.
-fn check_lease_timing(tree: &DocumentTree, watchdog_node: &Doc, report: &mut FindingReport) {
+fn check_watchdog_lease_timing(tree: &DocumentTree, watchdog_node: &ManifestDoc, report: &mut FindingReport) {
     let Some((doc, cluster)) = tree.clusters().next() else { return };
     let timing = lease_timing(cluster);
     let lease_budget = timing.inequality(timing.timeout_in_whole_seconds());
@@ -231,7 +245,7 @@ fn check_lease_timing(tree: &DocumentTree, watchdog_node: &Doc, report: &mut Fin
         let message =
             format!("the lease of `{}`, which its watchdog fences, is too short: {lease_budget}", watchdog_node.name);
         let help = "make `leaseTtl` longer, or what comes before its end shorter".to_owned();
-        report.add(Code::WatchdogTiming, doc.file, doc.span(&["watchdog"]), message, Some(help));
+        report.add(Code::WatchdogLeaseTooShort, doc.file, doc.span(&["watchdog"]), message, Some(help));
     }
 }
 

@@ -3,7 +3,7 @@
 //! This agent is built into hafen and has no metadata, so the general parameter check in `check::agents` cannot cover
 //! it.
 
-use crate::document::Doc;
+use crate::document::ManifestDoc;
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawFencingDevice, has_key};
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 const REDFISH_AGENT: &str = "redfish";
 const REDFISH_PARAMS: [&str; 8] = ["ip", "ipport", "url", "system", "username", "password", "ca", "insecure"];
 
-pub fn check(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
+pub fn check(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
     if raw.agent != REDFISH_AGENT {
         return;
     }
@@ -33,19 +33,19 @@ fn has_param_or_secret(raw: &RawFencingDevice, name: &str) -> bool {
     has_key(&raw.params, name) || has_key(&raw.secrets, name)
 }
 
-fn missing_param_help(name: &str, doc: &Doc) -> String {
+fn missing_param_help(name: &str, doc: &ManifestDoc) -> String {
     match name {
         "password" => format!("write `secrets: {{ password: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name),
         name => format!("write it in `params`, as in `{name}: admin`"),
     }
 }
 
-fn report_missing_param(doc: &Doc, parameter: &str, help: String, report: &mut FindingReport) {
+fn report_missing_param(doc: &ManifestDoc, parameter: &str, help: String, report: &mut FindingReport) {
     let message = format!("`{REDFISH_AGENT}` needs the parameter {parameter}");
     report.add(Code::MissingParameter, doc.file, doc.span(&["agent"]), message, Some(help));
 }
 
-fn check_unknown_params(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
+fn check_unknown_params(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
     let params = raw.params.iter().flat_map(BTreeMap::keys).map(|key| ("params", key));
     let secrets = raw.secrets.iter().flat_map(BTreeMap::keys).map(|key| ("secrets", key));
     for (section, key) in params.chain(secrets).filter(|(_, key)| !REDFISH_PARAMS.contains(&key.as_str())) {
@@ -56,7 +56,7 @@ fn check_unknown_params(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingR
     }
 }
 
-fn check_address(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
+fn check_address(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
     match (param(raw, "ip"), param(raw, "url")) {
         (None, None) if !has_param_or_secret(raw, "ip") && !has_param_or_secret(raw, "url") => {
             report_missing_param(doc, "`ip` or `url`", "write where the BMC is: `ip: 192.0.2.101`".into(), report);
@@ -89,7 +89,7 @@ fn check_address(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) 
     }
 }
 
-fn check_tls_settings(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
+fn check_tls_settings(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
     let Some(insecure) = param(raw, "insecure") else { return };
     let span = doc.span(&["params", "insecure"]);
     match insecure {

@@ -8,7 +8,7 @@
 
 use super::options::to_owned_map;
 use super::resources::CibPrimitive;
-use crate::loss::LossCollector;
+use crate::loss::OmissionCollector;
 use crate::values::parse_duration_ms;
 use hafen_model::{FencingDevice, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,10 +17,10 @@ use std::time::Duration;
 /// The prefix of the device parameters that Pacemaker's fencer reads itself and does not pass to the agent.
 pub(crate) const FENCER_PARAM_PREFIX: &str = "pcmk_";
 /// The standard parameters that tell a fence agent which node (plug) to switch. hafen supports all of them.
-const PLUG_PARAMS: [&str; 3] = ["port", "plug", "nodename"];
+const PLUG_SELECTION_PARAMS: [&str; 3] = ["port", "plug", "nodename"];
 
 /// The `pcmk_…` parameters that the import reads, without their prefix.
-const SUPPORTED_PARAMS: [&str; 10] = [
+const SUPPORTED_FENCER_PARAMS: [&str; 10] = [
     "host_map",
     "host_list",
     "host_check",
@@ -55,30 +55,30 @@ impl<'a> FencerParams<'_, 'a> {
         self.0.params.get(&*format!("{FENCER_PARAM_PREFIX}{name}")).map(|value| value.trim())
     }
 
-    fn report_loss(&self, name: &str, reason: &str, losses: &mut LossCollector) {
-        losses.add_harmless(self.0.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
+    fn report_unimported_param(&self, name: &str, reason: &str, losses: &mut OmissionCollector) {
+        losses.add_harmless_omission(self.0.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
     }
 }
 
-/// Reads a fence device from a `stonith` primitive. `default_device` is the starting point: it has the primitive's
-/// agent, and default values in all other fields.
+/// Reads a fence device from a `stonith` primitive. `fence_device_with_defaults` is the starting point: it has the
+/// primitive's agent, and default values in all other fields.
 pub(crate) fn read_fence_device(
     primitive: &CibPrimitive<'_>,
-    default_device: FencingDevice,
+    fence_device_with_defaults: FencingDevice,
     nodes: &[&str],
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) -> ImportedFenceDevice {
     let params = FencerParams(primitive);
-    let mut device = default_device;
+    let mut device = fence_device_with_defaults;
     device.params = to_owned_map(&primitive.params);
     device.params.retain(|name, _| !name.starts_with(FENCER_PARAM_PREFIX));
-    let plug_by_node = parse_node_map(params.get("host_map").unwrap_or_default(), nodes);
-    let fixed_node = PLUG_PARAMS.iter().find_map(|name| find_node(primitive.params.get(name)?, nodes));
+    let plug_by_node = parse_per_node_values(params.get("host_map").unwrap_or_default(), nodes);
+    let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(primitive.params.get(name)?, nodes));
     let fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
     let only_node = fenceable_nodes.as_ref().filter(|served| served.len() == 1).and_then(BTreeSet::first);
 
-    apply_plugs(&mut device, &params, plug_by_node, only_node, losses);
-    apply_delay(&mut device, &params, only_node, nodes, losses);
+    set_plug_for_each_node(&mut device, &params, plug_by_node, only_node, losses);
+    apply_fencing_delay(&mut device, &params, only_node, nodes, losses);
     let timeout_ms = params.get("off_timeout").or(params.get("reboot_timeout")).and_then(parse_duration_ms);
     if let Some(ms) = timeout_ms
         && ms > 0
@@ -93,28 +93,28 @@ pub(crate) fn read_fence_device(
     report_unsupported_params(&params, losses);
     if fenceable_nodes.is_none() && matches!(params.get("host_check"), Some("dynamic-list" | "status")) {
         let reason = "no device is asked whom it serves: take it out of `fencing` of the others";
-        params.report_loss("host_check", reason, losses);
+        params.report_unimported_param("host_check", reason, losses);
     }
     if fenceable_nodes.is_none() && device.controls_one_machine() && nodes.len() > 1 {
         let message = "it switches one machine, and nothing says which: leave it in `fencing` of that node";
-        losses.add_plan_changing(primitive.element, message);
+        losses.add_plan_changing_omission(primitive.element, message);
     }
     ImportedFenceDevice { device, fenceable_nodes }
 }
 
 /// Sets how the agent learns which node to fence. `only_node` is set if the device serves exactly one node.
-fn apply_plugs(
+fn set_plug_for_each_node(
     device: &mut FencingDevice,
     params: &FencerParams<'_, '_>,
     plug_by_node: BTreeMap<NodeId, String>,
     only_node: Option<&NodeId>,
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) {
     let host_argument = params.get("host_argument").unwrap_or("plug");
     if host_argument == "none" {
         return;
     }
-    if PLUG_PARAMS.contains(&host_argument) {
+    if PLUG_SELECTION_PARAMS.contains(&host_argument) {
         device.targets = plug_by_node;
     } else if let Some(node) = only_node {
         // hafen cannot fill in this non-standard parameter for each node. But the device fences only one node, so a
@@ -124,20 +124,20 @@ fn apply_plugs(
     } else {
         device.targets = plug_by_node;
         let reason = format!("each node is named in `plug`, not in `{host_argument}`: make a device for each");
-        params.report_loss("host_argument", &reason, losses);
+        params.report_unimported_param("host_argument", &reason, losses);
     }
 }
 
 /// Applies `pcmk_delay_base`, which is either one duration or a duration for each node.
-fn apply_delay(
+fn apply_fencing_delay(
     device: &mut FencingDevice,
     params: &FencerParams<'_, '_>,
     only_node: Option<&NodeId>,
     nodes: &[&str],
-    losses: &mut LossCollector,
+    losses: &mut OmissionCollector,
 ) {
     let Some(text) = params.get("delay_base") else { return };
-    let delay_by_node = parse_node_map(text, nodes);
+    let delay_by_node = parse_per_node_values(text, nodes);
     let delay_ms = match only_node.and_then(|node| delay_by_node.get(node)) {
         Some(delay) => parse_duration_ms(delay),
         None if text.contains(':') => None,
@@ -147,15 +147,19 @@ fn apply_delay(
         Some(ms) => device.delay = Duration::from_millis(ms),
         None => {
             let reason = "a device has one `delay`, for all its nodes: make a device for each";
-            params.report_loss("delay_base", reason, losses);
+            params.report_unimported_param("delay_base", reason, losses);
         }
     }
 }
 
 /// Reports the `pcmk_…` parameters that have no effect in hafen.
-fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut LossCollector) {
+fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut OmissionCollector) {
     if params.get("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
-        params.report_loss("delay_max", "delays are not drawn at random; give one of two nodes a `delay`", losses);
+        params.report_unimported_param(
+            "delay_max",
+            "delays are not drawn at random; give one of two nodes a `delay`",
+            losses,
+        );
     }
     for (name, value) in &params.0.params {
         let Some(name) = name.strip_prefix(FENCER_PARAM_PREFIX) else { continue };
@@ -163,9 +167,9 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut LossCol
         let is_default_action = name.strip_suffix("_action") == Some(value);
         if name == "reboot_action" && value == "off" {
             let reason = "whether a node is switched on again is said for all: `fencing.action` of the Cluster";
-            params.report_loss(name, reason, losses);
-        } else if !SUPPORTED_PARAMS.contains(&name) && !is_default_action {
-            params.report_loss(name, "it has no counterpart", losses);
+            params.report_unimported_param(name, reason, losses);
+        } else if !SUPPORTED_FENCER_PARAMS.contains(&name) && !is_default_action {
+            params.report_unimported_param(name, "it has no counterpart", losses);
         }
     }
 }
@@ -192,7 +196,7 @@ fn find_fenceable_nodes(
 }
 
 /// Reads one value per node, such as `n1:7;n2:8,9`. `=` and spaces are allowed as separators too.
-fn parse_node_map(text: &str, nodes: &[&str]) -> BTreeMap<NodeId, String> {
+fn parse_per_node_values(text: &str, nodes: &[&str]) -> BTreeMap<NodeId, String> {
     let mut values = BTreeMap::new();
     for entry in text.split([';', ' ', '\t', '\n']) {
         if let Some((name, value)) = entry.split_once([':', '='])

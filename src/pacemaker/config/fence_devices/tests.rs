@@ -61,10 +61,11 @@ fn a_single_machine_device_without_a_target_is_a_loss() {
         |params: &[(&str, &str)]| import_cib(&device_xml("bmc", params).replace("fence_apc", "fence_ipmilan"), "");
     let imported = import_bmc(&[("ip", "192.0.2.1")]);
     assert!(
-        imported.is_lossy() && imported.losses[0].to_string().contains("bmc: it switches one machine"),
+        imported.has_plan_changing_omission()
+            && imported.losses[0].to_string().contains("bmc: it switches one machine"),
         "{imported:?}"
     );
-    assert!(!import_bmc(&[("ip", "192.0.2.1"), ("pcmk_host_list", "n1")]).is_lossy());
+    assert!(!import_bmc(&[("ip", "192.0.2.1"), ("pcmk_host_list", "n1")]).has_plan_changing_omission());
 }
 
 #[test]

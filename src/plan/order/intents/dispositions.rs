@@ -2,7 +2,7 @@
 
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::order::intents::migration::{
-    awaits_source_probe, cancel_ordered_migrations, may_migrate, waits_for_migration_cleanup,
+    awaits_migration_source_probe, cancel_migrations_forbidden_by_orders, may_migrate_live, waits_for_migration_cleanup,
 };
 use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
 use crate::pacemaker::quirks::Quirk;
@@ -17,14 +17,14 @@ use std::collections::BTreeSet;
 
 /// The node that a new placement would give each instance. Computed only if a probe found an instance running on a node
 /// where it is not assigned.
-type LazyPlacement = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
+type LazyInstancePlacements = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
 
-pub(super) fn decide_dispositions<'a>(
+pub(super) fn decide_claim_dispositions<'a>(
     ctx: &PlanContext<'a>,
     orderings: &[OrderEdge],
     intents: &mut InstanceIntents<'a>,
 ) {
-    let lazy_placement = LazyPlacement::new();
+    let lazy_placement = LazyInstancePlacements::new();
     for intent in &mut intents.instances {
         let dispositions: Vec<ClaimDisposition> = intent
             .claims
@@ -34,10 +34,10 @@ pub(super) fn decide_dispositions<'a>(
         for ((_, stored_disposition), disposition) in intent.claims.iter_mut().zip(dispositions) {
             *stored_disposition = disposition;
         }
-        intent.migrates_live = may_migrate(ctx, intent);
+        intent.migrates_live = may_migrate_live(ctx, intent);
     }
-    if !ctx.quirks.has(Quirk::MigrationAsMove) {
-        cancel_ordered_migrations(ctx, orderings, intents);
+    if !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
+        cancel_migrations_forbidden_by_orders(ctx, orderings, intents);
     }
 }
 
@@ -47,47 +47,47 @@ fn disposition_of<'a>(
     orderings: &[OrderEdge],
     intent: &InstanceIntent<'a>,
     live_claim: &LiveClaim<'a>,
-    lazy_placement: &LazyPlacement,
+    lazy_placement: &LazyInstancePlacements,
 ) -> ClaimDisposition {
     let claim = live_claim.claim;
     let node_info = &ctx.nodes[live_claim.node];
     if node_info.is_unclean() {
-        return ClaimDisposition::AwaitEvidence;
+        return ClaimDisposition::AwaitNodeProvenOff;
     }
     if let Some(reason) = reason_to_leave_alone(ctx, intent, live_claim) {
         return ClaimDisposition::LeaveAlone(reason);
     }
-    let ends_with_its_node = node_info.remote_access.is_some_and(|access| access.is_container_reset);
+    let ends_with_its_node = node_info.remote_node_access.is_some_and(|access| access.is_container_stopping);
     let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
     let resource_info = &ctx.resources[resource];
     let is_multiply_active = ctx.is_multiply_active(resource);
-    if ctx.quirks.has(Quirk::MultipleActiveAsWhole)
+    if ctx.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
         && is_multiply_active
         && resource_info.spec.multiple_active == MultipleActive::Block
     {
         return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
     }
     // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
-    if awaits_source_probe(ctx, intent) && claim.phase.is_migrating() {
+    if awaits_migration_source_probe(ctx, intent) && claim.phase.is_migrating() {
         return ClaimDisposition::Stay;
     }
     if claim.failure.is_some() || ctx.must_restart_container(resource, intent.id) || ends_with_its_node {
         return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
     }
-    if let Some(node) = ctx.drifted_node(resource) {
+    if let Some(node) = ctx.node_found_running_unassigned(resource) {
         return ClaimDisposition::LeaveAlone(Reason::Drift { node: ctx.nodes[node].id.clone() });
     }
     if let Some(reason) = &resource_info.stop_reason {
         return ClaimDisposition::Stop(reason.clone());
     }
-    if let Some(target) = ctx.migration_target(resource) {
+    if let Some(target) = ctx.migration_destination(resource) {
         if intent.assigned.is_some_and(|(node, _)| node == target) {
             return ClaimDisposition::Stay;
         }
         return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });
     }
     // A migration needs a claim on both nodes. One of them is gone, so it is unknown how far the migration got.
-    if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationAsMove) {
+    if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
         return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
     }
     match resource_info.spec.multiple_active {
@@ -97,7 +97,9 @@ fn disposition_of<'a>(
         // With `StopUnexpected`, Pacemaker reports a restart even for the instance that it leaves running, so a preview
         // plans a stop for that instance too.
         MultipleActive::StopUnexpected
-            if is_multiply_active && ctx.quirks.has(Quirk::MultipleActiveAsWhole) && !live_claim.is_ending() =>
+            if is_multiply_active
+                && ctx.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
+                && !live_claim.is_ending() =>
         {
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
@@ -113,7 +115,7 @@ fn disposition_of<'a>(
             && claim.phase == Phase::Running
             && would_be_placed_on(ctx, orderings, intent.id, live_claim.node, lazy_placement)
         {
-            return ClaimDisposition::Adopt;
+            return ClaimDisposition::AdoptWhereFound;
         }
         if waits_for_migration_cleanup(ctx, intent, resource, live_claim) {
             return ClaimDisposition::Stay;
@@ -143,7 +145,7 @@ fn reason_to_leave_alone(
 ) -> Option<Reason> {
     let node_info = &ctx.nodes[live_claim.node];
     if let Some(failure) = &live_claim.claim.failure {
-        let is_fixed_by_container = node_info.remote_access.is_some_and(|access| access.is_container_reset)
+        let is_fixed_by_container = node_info.remote_node_access.is_some_and(|access| access.is_container_stopping)
             || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim));
         // If fencing could resolve the failure, the node would be unclean already.
         if failure.blocked || (failure.fence && !is_fixed_by_container) {
@@ -152,7 +154,7 @@ fn reason_to_leave_alone(
     }
     let is_managed = match intent.resource {
         Some(resource) => ctx.resources[resource].is_managed && !ctx.is_frozen_by_maintenance(resource),
-        None => !ctx.state.is_unmanaged_under(ctx.spec, &intent.id.resource, node_info.id),
+        None => !ctx.state.is_unmanaged_in_spec(ctx.spec, &intent.id.resource, node_info.id),
     };
     if is_managed && !node_info.in_maintenance { None } else { Some(Reason::Unmanaged) }
 }
@@ -163,7 +165,7 @@ fn would_be_placed_on(
     orderings: &[OrderEdge],
     id: &InstanceId,
     node: NodeIdx,
-    lazy_placement: &LazyPlacement,
+    lazy_placement: &LazyInstancePlacements,
 ) -> bool {
     lazy_placement.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
 }

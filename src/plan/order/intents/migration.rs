@@ -7,10 +7,10 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::order_edges::OrderEdge;
 use hafen_model::OrderStrength;
-use hafen_state::claims::migration::MIGRATION_LEVEL;
+use hafen_state::claims::migration::LIVE_MIGRATION_FEATURE_LEVEL;
 
 /// Whether an instance can migrate live. Order constraints are not checked here.
-pub(super) fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
     let [(live_claim, ClaimDisposition::Stop(_))] = intent.claims.as_slice() else { return false };
     let Some((target, _)) = intent.assigned else { return false };
     let Some(resource) = intent.resource else { return false };
@@ -24,17 +24,17 @@ pub(super) fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) ->
     // allows it.
     let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
     // `State::apply` checks the same conditions before it grants a migration, so it would refuse any other.
-    let is_allowed_by_state = ctx.state.feature_level >= MIGRATION_LEVEL
+    let is_allowed_by_state = ctx.state.feature_level >= LIVE_MIGRATION_FEATURE_LEVEL
         && !ctx.state.is_leased(target_id)
         && !ctx.state.is_leased(source_id)
         && origin_allows_migration;
-    (is_allowed_by_state || ctx.quirks.has(Quirk::MigrationAsMove))
+    (is_allowed_by_state || ctx.quirks.has(Quirk::MigrationPlannedAsStopStart))
         && ctx.state.disks_allow_migration(resource_info.id, source_id, target_id)
 }
 
 /// Replaces a live migration by a stop and a start if order constraints do not allow the migration. That is the case if
 /// the resource is ordered after one that starts, stops or migrates too, or if it is part of a `Serialize` order.
-pub(super) fn cancel_ordered_migrations(
+pub(super) fn cancel_migrations_forbidden_by_orders(
     ctx: &PlanContext<'_>,
     orderings: &[OrderEdge],
     intents: &mut InstanceIntents<'_>,
@@ -63,7 +63,7 @@ fn cancel_migration(intents: &mut InstanceIntents<'_>, resource: ResourceIdx) {
 /// Whether the order's `first` resource lets its `then` resource migrate live. An uncloned `first` must neither stop
 /// nor start. A cloned `first` must not stop some replicas while it starts others.
 pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &InstanceIntents<'_>) -> bool {
-    let uses_pacemaker_rules = ctx.quirks.has(Quirk::MigrationAsMove);
+    let uses_pacemaker_rules = ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
     // The migrating instance needs the promoted role on both its source and its target. That is impossible if the role
     // itself moves to another node.
     if !uses_pacemaker_rules
@@ -87,17 +87,17 @@ pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, inte
 
 /// Whether one replica of a resource loses the promoted role and another one gets it.
 fn promoted_role_moves(intents: &InstanceIntents<'_>, resource: ResourceIdx) -> bool {
-    intents.of_resource(resource).any(|intent| intent.wants_promoted() && !intent.is_promoted())
+    intents.of_resource(resource).any(|intent| intent.should_be_in_promoted_role() && !intent.is_promoted())
         && intents
             .of_resource(resource)
-            .any(|intent| intent.is_promoted() && (intent.is_stopping() || !intent.wants_promoted()))
+            .any(|intent| intent.is_promoted() && (intent.is_stopping() || !intent.should_be_in_promoted_role()))
 }
 
 /// Whether a migration has failed and its source node must still probe if the instance runs there.
-pub(super) fn awaits_source_probe(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
-    !ctx.quirks.has(Quirk::MigrationAsMove)
+pub(super) fn awaits_migration_source_probe(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+    !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart)
         && intent.claims.iter().any(|(live_claim, _)| {
-            !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
+            !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_migration_source_probe(live_claim.key)
         })
 }
 

@@ -15,7 +15,7 @@ pub mod predecessors;
 mod propagation;
 
 use crate::index::{IndexVec, InstanceIdx, NodeIdx, ResourceIdx};
-use crate::order::intents::dispositions::decide_dispositions;
+use crate::order::intents::dispositions::decide_claim_dispositions;
 use crate::order::intents::propagation::propagate_stops;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
@@ -44,9 +44,9 @@ pub enum ClaimDisposition {
     /// The planner must not touch the instance, for the given reason.
     LeaveAlone(Reason),
     /// A probe found the instance running on a node where it is not assigned yet. The leader will assign it there.
-    Adopt,
+    AdoptWhereFound,
     /// The claim is on an unclean node. It ends only with evidence that the node is off.
-    AwaitEvidence,
+    AwaitNodeProvenOff,
 }
 
 /// The intents of all instances, sorted by instance, with an index by resource.
@@ -76,7 +76,7 @@ impl InstanceIntent<'_> {
     }
 
     /// Whether the instance is assigned the promoted role, and nothing forces its demotion.
-    pub fn wants_promoted(&self) -> bool {
+    pub fn should_be_in_promoted_role(&self) -> bool {
         self.demote_reason.is_none() && self.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted)
     }
 
@@ -84,8 +84,8 @@ impl InstanceIntent<'_> {
     pub fn stays_up(&self, ctx: &PlanContext<'_>, needs_promoted: bool) -> bool {
         self.claims.iter().any(|(live_claim, disposition)| {
             let keeps_claim = match disposition {
-                ClaimDisposition::Stay | ClaimDisposition::Adopt | ClaimDisposition::LeaveAlone(_) => true,
-                ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence => false,
+                ClaimDisposition::Stay | ClaimDisposition::AdoptWhereFound | ClaimDisposition::LeaveAlone(_) => true,
+                ClaimDisposition::Stop(_) | ClaimDisposition::AwaitNodeProvenOff => false,
             };
             let claim = live_claim.claim;
             let is_up = match claim.phase {
@@ -93,12 +93,13 @@ impl InstanceIntent<'_> {
                 Phase::Promoting | Phase::Demoting => !needs_promoted,
                 Phase::Reloading | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => true,
                 // For Pacemaker, a start that has begun counts as done.
-                Phase::Starting => ctx.quirks.has(Quirk::NothingIsUnknown),
+                Phase::Starting => ctx.quirks.has(Quirk::AssumesPendingActionsSucceed),
                 Phase::Stopping => false,
             };
-            let is_left_alone = matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt);
-            let has_role =
-                !needs_promoted || (claim.role == Role::Promoted && (is_left_alone || self.wants_promoted()));
+            let is_left_alone =
+                matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::AdoptWhereFound);
+            let has_role = !needs_promoted
+                || (claim.role == Role::Promoted && (is_left_alone || self.should_be_in_promoted_role()));
             keeps_claim && is_up && has_role && claim.failure.is_none()
         })
     }
@@ -111,7 +112,7 @@ impl InstanceIntent<'_> {
 
     /// Whether the instance keeps running, but loses the promoted role.
     pub fn is_demoted(&self) -> bool {
-        !self.wants_promoted()
+        !self.should_be_in_promoted_role()
             && self.claims.iter().any(|(live_claim, disposition)| {
                 *disposition == ClaimDisposition::Stay && live_claim.claim.role == Role::Promoted
             })
@@ -132,7 +133,9 @@ impl InstanceIntent<'_> {
         self.claims.iter().any(|(_, disposition)| {
             matches!(
                 disposition,
-                ClaimDisposition::LeaveAlone(_) | ClaimDisposition::AwaitEvidence | ClaimDisposition::Adopt
+                ClaimDisposition::LeaveAlone(_)
+                    | ClaimDisposition::AwaitNodeProvenOff
+                    | ClaimDisposition::AdoptWhereFound
             )
         })
     }
@@ -141,15 +144,15 @@ impl InstanceIntent<'_> {
 /// Decides what is to happen to every instance that has a claim or an assignment.
 pub fn decide_intents<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstanceIntents<'a> {
     let mut intents = collect_intents(ctx);
-    decide_dispositions(ctx, orderings, &mut intents);
-    treat_renamed_as_probed(ctx, orderings, &mut intents);
+    decide_claim_dispositions(ctx, orderings, &mut intents);
+    mark_renamed_resources_as_probed(ctx, orderings, &mut intents);
     propagate_stops(ctx, orderings, &mut intents);
     intents
 }
 
 /// Treats a renamed resource as probed. Its real probes wait until it has stopped under its old name. But that stop is
 /// certain, so the resources that depend on it must stop first instead of waiting for the probes.
-fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+fn mark_renamed_resources_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
     if orderings.is_empty() {
         return;
     }

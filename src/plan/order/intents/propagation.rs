@@ -23,11 +23,11 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
         }
     }
     if ctx.quirks.has(Quirk::RestartPropagation) {
-        propagate_stop_orders(ctx, orderings, intents);
+        apply_stop_after_stop_orders(ctx, orderings, intents);
     }
     let mut nodes_by_connection: BTreeMap<ResourceIdx, Vec<NodeIdx>> = BTreeMap::new();
     for (node, node_info) in ctx.nodes.iter_enumerated() {
-        if let Some(connection) = node_info.remote_access.and_then(|access| access.connection) {
+        if let Some(connection) = node_info.remote_node_access.and_then(|access| access.connection) {
             nodes_by_connection.entry(connection).or_default().push(node);
         }
     }
@@ -37,13 +37,15 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
     // An instance only ever changes from staying to stopping, so each resource is examined a limited number of times.
     while let Some(first) = queue.pop() {
         for alternatives in requirements_by_first.get(&first).into_iter().flatten() {
-            if propagate_requirement(ctx, alternatives, intents) && required_resources.contains(&alternatives[0].then) {
+            if stop_dependants_missing_requirement(ctx, alternatives, intents)
+                && required_resources.contains(&alternatives[0].then)
+            {
                 queue.push(alternatives[0].then);
             }
         }
         for node in nodes_by_connection.get(&first).into_iter().flatten() {
             queue.extend(
-                propagate_connection_stop(ctx, first, *node, intents)
+                stop_resources_behind_connection(ctx, first, *node, intents)
                     .into_iter()
                     .filter(|resource| required_resources.contains(resource)),
             );
@@ -52,7 +54,7 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
 }
 
 /// Stops everything on a remote node before its connection stops. Returns the resources that changed.
-fn propagate_connection_stop(
+fn stop_resources_behind_connection(
     ctx: &PlanContext<'_>,
     connection: ResourceIdx,
     node: NodeIdx,
@@ -85,16 +87,16 @@ fn propagate_connection_stop(
 }
 
 /// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the second.
-fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+fn apply_stop_after_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
     for ordering in orderings {
         let orders_two_stops = ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop;
         if ordering.strength != OrderStrength::Required || !orders_two_stops {
             continue;
         }
-        let first_goes_down = intents
-            .of_resource(ordering.first)
-            .flat_map(|first| &first.claims)
-            .any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence));
+        let first_goes_down =
+            intents.of_resource(ordering.first).flat_map(|first| &first.claims).any(|(_, disposition)| {
+                matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitNodeProvenOff)
+            });
         if !first_goes_down {
             continue;
         }
@@ -111,7 +113,7 @@ fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents
 
 /// Stops or demotes each instance of `then` that has lost its requirement: none of the `first` resources in
 /// `alternatives` keeps running. Returns whether anything changed.
-fn propagate_requirement(
+fn stop_dependants_missing_requirement(
     ctx: &PlanContext<'_>,
     alternatives: &[&OrderEdge],
     intents: &mut InstanceIntents<'_>,
@@ -120,7 +122,7 @@ fn propagate_requirement(
     let is_promotion_requirement = ordering.then_action == OrderAction::Promote;
     let mut claims_without_requirement = Vec::new();
     let mut cancelled_migrations = Vec::new();
-    let mut availabilities: Option<Vec<RequirementAvailability<'_>>> = None;
+    let mut availabilities: Option<Vec<RequiredResourceAvailability<'_>>> = None;
     for &then in &intents.by_resource[ordering.then] {
         let intent = &intents.instances[then];
         if intent.migrates_live && !alternatives.iter().any(|ordering| allows_migration(ctx, ordering, intents)) {
@@ -136,13 +138,13 @@ fn propagate_requirement(
                 continue;
             }
             let availabilities = availabilities.get_or_insert_with(|| {
-                alternatives.iter().map(|ordering| RequirementAvailability::new(ctx, ordering, intents)).collect()
+                alternatives.iter().map(|ordering| RequiredResourceAvailability::new(ctx, ordering, intents)).collect()
             });
             // For an instance that is migrating away, check the requirement on its destination. The required resource
             // on the source node keeps running anyway until the instance has left.
             let mut node = live_claim.node;
-            if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove) {
-                node = ctx.migration_target(ordering.then).unwrap_or(node);
+            if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
+                node = ctx.migration_destination(ordering.then).unwrap_or(node);
             }
             if !availabilities.iter().any(|availability| availability.is_available_for(ctx, intents, then, node)) {
                 claims_without_requirement.push((then, claim_index));
@@ -166,30 +168,31 @@ fn propagate_requirement(
 
 /// Tells whether the `first` resource of an order keeps running for the instances of `then`. It is computed once per
 /// order and shared by those instances.
-struct RequirementAvailability<'l> {
+struct RequiredResourceAvailability<'l> {
     predecessors: PredecessorIndex<'l>,
     needs_promoted: bool,
     /// Some node has not reported yet whether `first` runs there.
     is_unprobed: bool,
     /// The summary over all instances of `first`. None: each instance of `then` depends only on its paired instances,
     /// and needs its own summary.
-    shared_summary: Option<PredecessorSummary>,
+    summary_of_all_predecessors: Option<PredecessorSummary>,
     /// The nodes on which a replica of `first` stops (for Pacemaker: starts). Filled only if `first` is a clone and
     /// `then` is not.
     nodes_with_replica_changes: BTreeSet<NodeIdx>,
     are_both_clones: bool,
 }
 
-impl<'l> RequirementAvailability<'l> {
+impl<'l> RequiredResourceAvailability<'l> {
     fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
         let predecessors = PredecessorIndex::new(ordering, intents);
         let needs_promoted = ordering.waits_for_promotion();
-        let mut shared_summary = None;
+        let mut summary_of_all_predecessors = None;
         if ordering.pairing == InstancePairing::All {
-            shared_summary =
+            summary_of_all_predecessors =
                 Some(PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
         }
-        let requires_whole_clone = shared_summary.is_some() && ctx.resources[ordering.first].clone.is_some();
+        let requires_whole_clone =
+            summary_of_all_predecessors.is_some() && ctx.resources[ordering.first].clone.is_some();
         let then_is_clone = ctx.resources[ordering.then].clone.is_some();
         let mut nodes_with_replica_changes = BTreeSet::new();
         if requires_whole_clone && !then_is_clone && !needs_promoted {
@@ -201,9 +204,16 @@ impl<'l> RequirementAvailability<'l> {
                 }
             }
         }
-        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::NothingIsUnknown);
+        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
         let are_both_clones = requires_whole_clone && then_is_clone;
-        Self { predecessors, needs_promoted, is_unprobed, shared_summary, nodes_with_replica_changes, are_both_clones }
+        Self {
+            predecessors,
+            needs_promoted,
+            is_unprobed,
+            summary_of_all_predecessors,
+            nodes_with_replica_changes,
+            are_both_clones,
+        }
     }
 
     /// Whether instance `then` may go on running on this node.
@@ -215,7 +225,7 @@ impl<'l> RequirementAvailability<'l> {
         node: NodeIdx,
     ) -> bool {
         let own_summary;
-        let summary = match &self.shared_summary {
+        let summary = match &self.summary_of_all_predecessors {
             Some(shared) => shared,
             None => {
                 own_summary = PredecessorSummary::new(
@@ -265,7 +275,8 @@ impl PredecessorSummary {
             let stays_up = intent.stays_up(ctx, needs_promoted) || (intent.migrates_live && !needs_promoted);
             // For Pacemaker no outcome is unknown: a blocked, failed instance counts as stopped, and so does everything
             // on a lost node.
-            summary.any_outcome_unknown |= intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::NothingIsUnknown);
+            summary.any_outcome_unknown |=
+                intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
             summary.any_stopping |= intent.is_stopping() || (needs_promoted && intent.is_demoted());
             summary.any_restarting |= is_restarting(ctx, intent, needs_promoted);
             summary.any_stays_up |= stays_up;
@@ -280,7 +291,7 @@ fn is_restarting(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>, needs_promo
     if !ctx.quirks.has(Quirk::RestartPropagation) {
         intent.is_stopping() && intent.assigned.is_some()
     } else if needs_promoted {
-        intent.is_stopping() && intent.wants_promoted()
+        intent.is_stopping() && intent.should_be_in_promoted_role()
     } else {
         intent.start_node().is_some()
     }

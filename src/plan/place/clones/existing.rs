@@ -41,8 +41,9 @@ impl Placer<'_, '_> {
                 let number = live_claim.key.instance.number.unwrap_or(0);
                 // A bundle's container may run on a remote node while its connection resource runs on a cluster node.
                 // The claim of that connection does not show where the replica runs.
-                let is_remote_connection = Some(member) == clone_info.connection && spans_nodes(ctx, clone, live_claim);
-                if is_remote_connection || !clone_info.allows_number(number) {
+                let is_remote_connection =
+                    Some(member) == clone_info.connection && replica_has_claim_elsewhere(ctx, clone, live_claim);
+                if is_remote_connection || !clone_info.allows_replica_number(number) {
                     continue;
                 }
                 let instance = ExistingInstance {
@@ -73,18 +74,18 @@ impl Placer<'_, '_> {
         live_claim: &LiveClaim<'_>,
     ) -> Option<PlacedInstance> {
         let is_left_alone = !self.ctx.resources[member].is_managed || self.ctx.nodes[live_claim.node].in_maintenance;
-        let pinned = match self.pin_for_claim(member, live_claim) {
+        let pinned = match self.pin_if_claim_cannot_end(member, live_claim) {
             Some(pinned) => pinned,
             None if is_left_alone => PlacedInstance::pinned_to_claim(live_claim, Reason::Unmanaged),
             None => return None,
         };
-        let running_member_count = self.count_pinned_members(clone, number, live_claim.node);
+        let running_member_count = self.count_members_of_pinned_replica(clone, number, live_claim.node);
         Some(PlacedInstance { number: Some(number), running_member_count, ..pinned })
     }
 
     /// How many group members run in a replica that must stay on `node`. Counts from the first member, and ends at a
     /// member that has no claim and may not start.
-    fn count_pinned_members(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
+    fn count_members_of_pinned_replica(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
         let ctx = self.ctx;
         let members = &ctx.clones[clone].members;
         for (position, &member) in members.iter().enumerate() {
@@ -112,8 +113,8 @@ impl Placer<'_, '_> {
             let Some(number) = id.number else { continue };
             let Some(&node) = ctx.node_indexes.get(&assignment.to.node) else { continue };
             // A replica that never ran on its assigned node may as well start elsewhere.
-            let has_run = ctx.stopped_at(first_member, node).is_some();
-            if has_run && ctx.nodes[node].is_available() && clone_info.allows_number(number) {
+            let has_run = ctx.log_index_of_stop(first_member, node).is_some();
+            if has_run && ctx.nodes[node].is_available() && clone_info.allows_replica_number(number) {
                 existing.entry(number).or_insert(ExistingInstance {
                     number,
                     node,
@@ -126,7 +127,7 @@ impl Placer<'_, '_> {
 }
 
 /// Whether the replica that a claim belongs to also has a claim on another node.
-fn spans_nodes(ctx: &PlanContext<'_>, clone: CloneIdx, live_claim: &LiveClaim<'_>) -> bool {
+fn replica_has_claim_elsewhere(ctx: &PlanContext<'_>, clone: CloneIdx, live_claim: &LiveClaim<'_>) -> bool {
     let number = live_claim.key.instance.number;
     let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, number));
     claims.any(|other| other.node != live_claim.node)

@@ -12,7 +12,7 @@
 mod existing;
 mod slots;
 
-use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::bundles::penalize_remote_hosts;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::capacity::CapacityBans;
@@ -59,7 +59,7 @@ impl Placer<'_, '_> {
     }
 
     /// Chooses the nodes for the replicas of a clone. Returns the replicas in order of number.
-    pub fn place_clone(&mut self, unit: UnitIdx, clone: CloneIdx) -> Vec<PlacedInstance> {
+    pub fn place_clone(&mut self, unit: PlacementUnitIdx, clone: CloneIdx) -> Vec<PlacedInstance> {
         let clone_info = &self.ctx.clones[clone];
         let Some(&first_member) = clone_info.members.first() else { return Vec::new() };
         let stop_reason = self.ctx.resources[first_member].stop_reason.clone();
@@ -81,15 +81,16 @@ impl Placer<'_, '_> {
         }
         let mut own_scores = self.clone_base_scores(clone);
         if !self.has_allowed_node(&own_scores)
-            && let Some(retry_scores) = self.base_scores[first_member].retry_scores.clone()
+            && let Some(scores_allowing_start_retry) =
+                self.base_scores[first_member].scores_allowing_start_retry.clone()
         {
-            own_scores = retry_scores;
+            own_scores = scores_allowing_start_retry;
         }
         // Mandatory constraints decide which nodes may have a replica. Preferences only sort these nodes.
         let trace = self.trace.take();
-        let mandatory_scores = self.add_primary_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
+        let mandatory_scores = self.add_colocation_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
         self.trace = trace;
-        if self.ctx.quirks.has(Quirk::PerInstanceScores) {
+        if self.ctx.quirks.has(Quirk::ReplicasScoredSeparately) {
             self.add_promotion_scores(clone, &mut own_scores);
         }
         let scores = CloneScores {
@@ -119,15 +120,15 @@ impl Placer<'_, '_> {
     /// because it sticks to the container and not to the node.
     fn clone_stickiness(&self, clone: CloneIdx) -> Score {
         let clone_info = &self.ctx.clones[clone];
-        let members = clone_info.members.iter().filter(|member| Some(**member) != clone_info.inner_resource);
+        let members = clone_info.members.iter().filter(|member| Some(**member) != clone_info.resource_inside_container);
         Score::new(members.map(|member| i64::from(self.ctx.resources[*member].spec.stickiness)).sum())
     }
 
     /// The node scores for the next replica to be placed, without its stickiness.
     fn scores_for_next_instance(&mut self, clone: CloneIdx, scores: &CloneScores, slots: &CloneSlots) -> NodeScores {
-        let unit = self.ctx.unit_of_resource[self.ctx.clones[clone].members[0]];
-        if self.ctx.quirks.has(Quirk::PerInstanceScores) && !self.is_interleaved_and_anti_colocated(unit) {
-            return self.rescore_free_nodes(unit, slots.ban_taken_nodes(&scores.without_colocations));
+        let unit = self.ctx.placement_unit_of[self.ctx.clones[clone].members[0]];
+        if self.ctx.quirks.has(Quirk::ReplicasScoredSeparately) && !self.is_interleaved_and_anti_colocated(unit) {
+            return self.rescore_free_nodes(unit, slots.ban_nodes_without_free_slot(&scores.without_colocations));
         }
         scores.with_colocations.clone()
     }
@@ -144,8 +145,8 @@ impl Placer<'_, '_> {
     ) -> Vec<PlacedInstance> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
-        let unit = ctx.unit_of_resource[clone_info.members[0]];
-        if clone_info.max_instances < slots.eligible_node_count() && !ctx.quirks.has(Quirk::PerInstanceScores) {
+        let unit = ctx.placement_unit_of[clone_info.members[0]];
+        if clone_info.max_instances < slots.eligible_node_count() && !ctx.quirks.has(Quirk::ReplicasScoredSeparately) {
             self.add_promotion_scores(clone, &mut scores.with_colocations);
         }
         for node in instances.iter().filter_map(|pinned| pinned.node) {
@@ -158,7 +159,7 @@ impl Placer<'_, '_> {
             for instance in &existing {
                 deltas[instance.node] = scores.stickiness;
             }
-            self.trace_deltas(unit, &deltas, &ScoreSource::Stickiness);
+            self.record_score_deltas(unit, &deltas, &ScoreSource::Stickiness);
         }
 
         existing.sort_by_key(|instance| {
@@ -173,13 +174,13 @@ impl Placer<'_, '_> {
             }
         }
         self.place_remaining_instances(clone, &scores, &mut slots, &displaced_instances, &mut instances);
-        self.reserve_connections(clone, &instances);
+        self.count_load_of_unplaced_connections(clone, &instances);
 
         instances.sort_by_key(|instance| {
             let rank = existing.iter().position(|ranked| Some(ranked.number) == instance.number);
             (rank.unwrap_or(existing.len()), instance.number)
         });
-        self.clone_node_order[unit] = instances.iter().filter_map(|instance| instance.node).collect();
+        self.replica_nodes_in_placement_order[unit] = instances.iter().filter_map(|instance| instance.node).collect();
         instances.sort_by_key(|instance| instance.number);
         instances
     }
@@ -201,7 +202,7 @@ impl Placer<'_, '_> {
         if self.ctx.uses_capacity && !self.has_capacity_for(clone_info.members[0], instance.node) {
             return false;
         }
-        if !slots.can_take(instance.node) || slots.has_fair_share(instance.node) {
+        if !slots.can_take(instance.node) || slots.has_even_share_of_replicas(instance.node) {
             return false;
         }
         let current_score = scores.with_colocations[instance.node] + scores.stickiness;
@@ -209,12 +210,12 @@ impl Placer<'_, '_> {
             slots.free_nodes().filter(|node| scores.with_colocations[*node] > current_score).count();
         // Pacemaker moves a replica whenever a better node is free. If every node has a replica, such moves would only
         // renumber the replicas, so this rule applies only with spare nodes.
-        if self.ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
+        if self.ctx.quirks.has(Quirk::ReplicasScoredSeparately) && self.has_more_nodes_than_replicas(clone) {
             return better_node_count == 0;
         }
         // The replica leaves its node only if there are at least as many free nodes with a better score as replicas
         // that still need a node. Otherwise another replica would just take its place.
-        better_node_count < slots.remaining_count()
+        better_node_count < slots.placeable_replica_count()
     }
 
     /// Finds nodes for the replicas that do not stay, and then for new replicas, which get the smallest free numbers.
@@ -232,14 +233,15 @@ impl Placer<'_, '_> {
         let mut replica_numbers: Vec<u32> = displaced_instances.iter().map(|instance| instance.number).collect();
         let mut used_numbers: BTreeSet<u32> = instances.iter().filter_map(|instance| instance.number).collect();
         used_numbers.extend(&replica_numbers);
-        replica_numbers
-            .extend((0..=u32::MAX).filter(|number| !used_numbers.contains(number)).take(slots.remaining_count()));
+        replica_numbers.extend(
+            (0..=u32::MAX).filter(|number| !used_numbers.contains(number)).take(slots.placeable_replica_count()),
+        );
         for number in replica_numbers {
             let current_node = previous_nodes.get(&number).copied();
             let mut instance_scores = self.scores_for_next_instance(clone, scores, slots);
             if let Some(current_node) = current_node {
                 instance_scores[current_node] += scores.stickiness;
-                if ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
+                if ctx.quirks.has(Quirk::ReplicasScoredSeparately) && self.has_more_nodes_than_replicas(clone) {
                     let other_nodes = previous_nodes.values().copied().filter(|node| *node != current_node);
                     self.subtract_promotion_scores(clone, other_nodes, &mut instance_scores);
                 }
@@ -247,7 +249,7 @@ impl Placer<'_, '_> {
             if ctx.clones[clone].connection.is_some() {
                 penalize_remote_hosts(ctx, &mut instance_scores);
             }
-            if slots.remaining_count() > 0
+            if slots.placeable_replica_count() > 0
                 && let Some(node) = self.choose_node_for_instance(clone, &instance_scores, current_node, slots)
             {
                 instances.push(self.place_instance(clone, number, node, slots));
@@ -280,8 +282,8 @@ impl Placer<'_, '_> {
         if !self.ctx.uses_capacity {
             return slots.choose_node(self, scores, current_node);
         }
-        let unit = self.ctx.unit_of_resource[self.ctx.clones[clone].members[0]];
-        let scores = slots.ban_taken_nodes(scores);
+        let unit = self.ctx.placement_unit_of[self.ctx.clones[clone].members[0]];
+        let scores = slots.ban_nodes_without_free_slot(scores);
         let CapacityBans { deltas, emptiest_node } = self.capacity_bans(unit, &scores);
         let scores = add_scores(&scores, &deltas);
         let best_node = slots.choose_node(self, &scores, current_node)?;
@@ -310,11 +312,13 @@ impl Placer<'_, '_> {
         let mut running_member_count =
             1 + members[1..].iter().take_while(|member| self.may_run_on(**member, node)).count();
         let connection_node = match clone_info.connection {
-            Some(connection) if ctx.nodes[node].remote_access.is_some() => self.connection_node_for(connection, number),
+            Some(connection) if ctx.nodes[node].remote_node_access.is_some() => {
+                self.connection_node_for(connection, number)
+            }
             Some(_) | None => None,
         };
         for (position, &member) in members[..running_member_count].iter().enumerate() {
-            if Some(member) == clone_info.inner_resource {
+            if Some(member) == clone_info.resource_inside_container {
                 continue;
             }
             if position > 0 && ctx.uses_capacity && !self.has_capacity_for(member, node) {
@@ -323,7 +327,10 @@ impl Placer<'_, '_> {
             }
             // For Pacemaker, an unmanaged member adds no load to a node where it does not run.
             let member_info = &ctx.resources[member];
-            if ctx.quirks.has(Quirk::PartialGroups) && !member_info.is_managed && member_info.claim_on(node).is_none() {
+            if ctx.quirks.has(Quirk::GroupsMayStartPartially)
+                && !member_info.is_managed
+                && member_info.claim_on(node).is_none()
+            {
                 continue;
             }
             let host = if Some(member) == clone_info.connection { connection_node.unwrap_or(node) } else { node };
@@ -339,7 +346,7 @@ impl Placer<'_, '_> {
     /// does not ban the node.
     fn may_run_on(&self, member: ResourceIdx, node: NodeIdx) -> bool {
         let base_scores = &self.base_scores[member];
-        let retry_score = base_scores.retry_scores.as_ref().map_or(Score::NEVER, |scores| scores[node]);
+        let retry_score = base_scores.scores_allowing_start_retry.as_ref().map_or(Score::NEVER, |scores| scores[node]);
         self.ctx.resources[member].stop_reason.is_none()
             && self.ctx.score_allows_placement(base_scores.scores[node].max(retry_score))
     }

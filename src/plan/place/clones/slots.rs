@@ -57,7 +57,7 @@ impl CloneSlots {
     }
 
     /// How many more replicas can be placed.
-    pub fn remaining_count(&self) -> usize {
+    pub fn placeable_replica_count(&self) -> usize {
         self.max_instances.saturating_sub(self.taken_slot_count).min(self.free_slots_by_node.iter().sum())
     }
 
@@ -66,7 +66,7 @@ impl CloneSlots {
     }
 
     /// Whether a node has as many replicas as an even distribution would give it.
-    pub fn has_fair_share(&self, node: NodeIdx) -> bool {
+    pub fn has_even_share_of_replicas(&self, node: NodeIdx) -> bool {
         self.taken_slots_by_node[node] >= (self.max_instances / self.eligible_count.max(1)).max(1)
     }
 
@@ -75,7 +75,7 @@ impl CloneSlots {
     }
 
     /// The scores, with a ban on each node that has no free slot.
-    pub fn ban_taken_nodes(&self, scores: &NodeScores) -> NodeScores {
+    pub fn ban_nodes_without_free_slot(&self, scores: &NodeScores) -> NodeScores {
         scores
             .iter()
             .zip(&self.free_slots_by_node)
@@ -96,7 +96,7 @@ impl CloneSlots {
         scores: &NodeScores,
         current_node: Option<NodeIdx>,
     ) -> Option<NodeIdx> {
-        let respects_bans = placer.ctx.quirks.has(Quirk::PerInstanceScores);
+        let respects_bans = placer.ctx.quirks.has(Quirk::ReplicasScoredSeparately);
         let candidates = self.free_nodes().filter(|node| !respects_bans || !scores[*node].is_never());
         candidates.min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
     }

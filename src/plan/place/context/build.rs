@@ -1,6 +1,6 @@
 //! Builds a [`PlanContext`] from a spec and a state, in time linear in their size.
 
-use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirks;
 use crate::pacemaker::remote::classify_remote_nodes;
 use crate::pacemaker::tickets::apply_tickets;
@@ -35,7 +35,7 @@ impl<'a> PlanContext<'a> {
             resource_indexes,
             clones: IndexVec::default(),
             units: IndexVec::default(),
-            unit_of_resource: IndexVec::filled(UnitIdx::new(0), spec.resources.len()),
+            placement_unit_of: IndexVec::filled(PlacementUnitIdx::new(0), spec.resources.len()),
             orphan_claims: Vec::new(),
             quirks: Quirks::for_cluster(spec),
             ticket_fence_reasons: BTreeMap::new(),
@@ -43,7 +43,7 @@ impl<'a> PlanContext<'a> {
         };
         ctx.add_resources();
         ctx.add_clones();
-        ctx.add_units();
+        ctx.add_placement_units();
         ctx.add_claims_and_history();
         ctx.add_probes();
         ctx.add_locations();
@@ -85,13 +85,13 @@ impl<'a> PlanContext<'a> {
                 contained_resources: Vec::new(),
                 instances_to_restart: Vec::new(),
                 needs_cluster_node: is_fence_device(&resource.agent),
-                is_connection: false,
+                is_remote_connection_resource: false,
                 claims: Vec::new(),
                 unprobed_nodes: Vec::new(),
                 missing_agent_probes: Vec::new(),
                 eligible_nodes: OnceCell::new(),
                 file_set: self.spec.files.of_resource(id),
-                file_update_node: OnceCell::new(),
+                next_node_to_update_files: OnceCell::new(),
                 history: Vec::new(),
                 locations: Vec::new(),
                 overrides: Vec::new(),
@@ -113,7 +113,8 @@ impl<'a> PlanContext<'a> {
             let max_instances =
                 clone.max.map_or(node_count, |max_instances| max_instances as usize).min(MAX_CLONE_INSTANCES as usize);
             let connection = bundle.and_then(|(name, bundle)| self.bundle_part(name, bundle, BundlePart::Connection));
-            let inner_resource = bundle.and_then(|(name, bundle)| self.bundle_part(name, bundle, BundlePart::Inner));
+            let resource_inside_container =
+                bundle.and_then(|(name, bundle)| self.bundle_part(name, bundle, BundlePart::Inner));
             self.clones.push(CloneInfo {
                 id: name,
                 spec: clone,
@@ -123,7 +124,7 @@ impl<'a> PlanContext<'a> {
                 lacks_ticket: false,
                 bundle,
                 connection,
-                inner_resource,
+                resource_inside_container,
             });
         }
     }
@@ -133,16 +134,16 @@ impl<'a> PlanContext<'a> {
         self.resource_indexes.get(&id).copied()
     }
 
-    fn add_units(&mut self) {
+    fn add_placement_units(&mut self) {
         for (clone, clone_info) in self.clones.iter_enumerated() {
             let unit = self.units.push(PlacementUnit::Clone(clone));
             for &member in &clone_info.members {
-                self.unit_of_resource[member] = unit;
+                self.placement_unit_of[member] = unit;
             }
         }
         for (resource, resource_info) in self.resources.iter_enumerated() {
             if resource_info.clone.is_none() {
-                self.unit_of_resource[resource] = self.units.push(PlacementUnit::Primitive(resource));
+                self.placement_unit_of[resource] = self.units.push(PlacementUnit::Primitive(resource));
             }
         }
     }
@@ -187,9 +188,9 @@ impl<'a> PlanContext<'a> {
             let mut cached_identity_digest = None;
             while let Some((key, probe)) = next_probe_of(&mut probes, resource_info.id) {
                 let Some(node) = node_cursor.find(&key.node) else { continue };
-                let current_identity =
+                let current_identity_digest =
                     *cached_identity_digest.get_or_insert_with(|| resource_info.spec.identity_digest());
-                if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity {
+                if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity_digest {
                     has_reported[node] = probe.reading.proves_stopped();
                     if probe.reading == MonitorResult::NotInstalled
                         && !are_files_pending(self.spec, self.state, resource_info.id, &key.node)
@@ -262,12 +263,12 @@ impl<'a> PlanContext<'a> {
         }
 
         for node_info in &mut self.nodes {
-            let Some(access) = &mut node_info.remote_access else { continue };
+            let Some(access) = &mut node_info.remote_node_access else { continue };
             let name = node_info.document.and_then(|document| document.connection.as_ref());
             access.connection = name.and_then(|name| self.resource_indexes.get(name)).copied();
             access.container = access.connection.and_then(|connection| self.resources[connection].container);
             if let Some(connection) = access.connection {
-                self.resources[connection].is_connection = true;
+                self.resources[connection].is_remote_connection_resource = true;
             }
             for resource in [access.connection, access.container].into_iter().flatten() {
                 self.resources[resource].needs_cluster_node = true;

@@ -4,7 +4,7 @@ use crate::index::{NodeIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use hafen_model::{DriftPolicy, InstanceDefinition, LogIndex};
-use hafen_state::{Claim, Phase, ProbeKey, RELOAD_LEVEL};
+use hafen_state::{Claim, Phase, ProbeKey, RELOAD_FEATURE_LEVEL};
 
 impl<'a> PlanContext<'a> {
     /// The claims of one replica.
@@ -26,7 +26,8 @@ impl<'a> PlanContext<'a> {
     /// imported claims have no age.
     pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let oldest_claim = self.resources[resource].claims.iter().min_by_key(|live_claim| {
-            let is_arriving = self.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase == Phase::MigratingFrom;
+            let is_arriving =
+                self.quirks.has(Quirk::MigrationPlannedAsStopStart) && live_claim.claim.phase == Phase::MigratingFrom;
             (self.nodes[live_claim.node].is_unclean(), is_arriving, live_claim.claim.epoch)
         })?;
         Some(oldest_claim.node)
@@ -34,45 +35,44 @@ impl<'a> PlanContext<'a> {
 
     /// The log index at which `node` released its claim on a stopped resource. None: the resource has not stopped there
     /// since the node booted.
-    pub fn stopped_at(&self, resource: ResourceIdx, node: NodeIdx) -> Option<LogIndex> {
+    pub fn log_index_of_stop(&self, resource: ResourceIdx, node: NodeIdx) -> Option<LogIndex> {
         let key = ProbeKey { resource: self.resources[resource].id.clone(), node: self.nodes[node].id.clone() };
-        self.state.probes.get(&key).filter(|probe| probe.is_release()).map(|probe| probe.at)
+        self.state.probes.get(&key).filter(|probe| probe.is_from_claim_release()).map(|probe| probe.at)
     }
 
     /// Whether a claim was started with the parameters of the current definition.
     pub fn has_current_definition(&self, resource: ResourceIdx, claim: &Claim) -> bool {
         let Some(claimed_definition) = self.state.definitions.get(&claim.definition) else { return true };
         claimed_definition.resource.has_same_agent_and_params(self.resources[resource].spec)
-            && self.agrees_on_promotable(resource, claimed_definition)
+            && self.is_promotable_setting_unchanged(resource, claimed_definition)
     }
 
     /// Whether a running instance can take over the changed definition by a reload, without a restart.
     pub fn can_reload(&self, resource: ResourceIdx, claim: &Claim) -> bool {
         let Some(claimed_definition) = self.state.definitions.get(&claim.definition) else { return false };
-        self.state.feature_level >= RELOAD_LEVEL
-            && self.agrees_on_promotable(resource, claimed_definition)
+        self.state.feature_level >= RELOAD_FEATURE_LEVEL
+            && self.is_promotable_setting_unchanged(resource, claimed_definition)
             && self.spec.reload(&claimed_definition.resource, self.resources[resource].spec).is_some()
     }
 
     /// Whether the definition that an instance was started with and the current definition agree on `promotable`. A
     /// running replica cannot change between promotable and not promotable.
-    fn agrees_on_promotable(&self, resource: ResourceIdx, claimed_definition: &InstanceDefinition) -> bool {
+    fn is_promotable_setting_unchanged(&self, resource: ResourceIdx, claimed_definition: &InstanceDefinition) -> bool {
         let was_promotable = claimed_definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
-        self.quirks.has(Quirk::IgnoresStartDefinition)
+        self.quirks.has(Quirk::IgnoresDefinitionUsedAtStart)
             || was_promotable.is_none_or(|was_promotable| was_promotable == self.is_promotable(resource))
     }
 
     /// The node that a resource is migrating to, if a live migration has begun and not ended.
-    pub fn migration_target(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+    pub fn migration_destination(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if resource_info.clone.is_some() || resource_info.claims.len() != 2 {
             return None;
         }
         // A failed migration is over, so failed claims do not count. Pacemaker would continue the migration.
-        let claims = resource_info
-            .claims
-            .iter()
-            .filter(|live_claim| live_claim.claim.failure.is_none() || self.quirks.has(Quirk::MigrationAsMove));
+        let claims = resource_info.claims.iter().filter(|live_claim| {
+            live_claim.claim.failure.is_none() || self.quirks.has(Quirk::MigrationPlannedAsStopStart)
+        });
         let has_source = claims.clone().any(|live_claim| live_claim.claim.phase.is_migration_source());
         let target = claims.clone().find(|live_claim| live_claim.claim.phase == Phase::MigratingFrom)?;
         has_source.then_some(target.node)
@@ -100,17 +100,17 @@ impl<'a> PlanContext<'a> {
         if resource_info.clone.is_some() {
             return false;
         }
-        let counts_failed = self.quirks.has(Quirk::MultipleActiveAsWhole);
+        let counts_failed = self.quirks.has(Quirk::MultipleActiveAffectsAllInstances);
         let claims = resource_info.claims.iter().map(|live_claim| live_claim.claim);
         let active_claims =
             claims.filter(|claim| claim.phase != Phase::Stopping && (counts_failed || claim.failure.is_none()));
-        active_claims.count() > 1 && self.migration_target(resource).is_none()
+        active_claims.count() > 1 && self.migration_destination(resource).is_none()
     }
 
     /// The node on which a probe found the resource running although it is not assigned there (drift). None if the
     /// drift policy is `Correct`. Also None if the resource may run and runs only there, because the leader then
     /// assigns it to that node.
-    pub fn drifted_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+    pub fn node_found_running_unassigned(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.spec.cluster.drift_policy == DriftPolicy::Correct
             || resource_info.clone.is_some()
@@ -132,7 +132,7 @@ impl<'a> PlanContext<'a> {
     /// Pacemaker does this, and it matters for a resource that is active more than once.
     pub fn is_frozen_by_maintenance(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.resources[resource];
-        self.quirks.has(Quirk::MultipleActiveAsWhole)
+        self.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
             && resource_info.clone.is_none()
             && resource_info.claims.iter().any(|live_claim| self.nodes[live_claim.node].in_maintenance)
     }

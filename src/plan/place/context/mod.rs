@@ -11,14 +11,14 @@
 mod build;
 mod claims;
 
-use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::{Quirk, Quirks};
 use crate::place::nodes::{NodeInfo, is_failure_unexpired};
 use hafen_model::{
     Bundle, CloneSpec, FileSet, InstanceId, Location, NodeId, QuorumLoss, Reason, Requires, Resource, ResourceId,
     Score, Spec,
 };
-use hafen_state::{Assignment, Claim, ClaimKey, OpRecord, Override, Phase, Probe, State};
+use hafen_state::{Assignment, Claim, ClaimKey, OperationHistory, Override, Phase, Probe, State};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
@@ -33,8 +33,8 @@ pub struct PlanContext<'a> {
     pub resources: IndexVec<ResourceIdx, ResourceInfo<'a>>,
     pub resource_indexes: BTreeMap<&'a ResourceId, ResourceIdx>,
     pub clones: IndexVec<CloneIdx, CloneInfo<'a>>,
-    pub units: IndexVec<UnitIdx, PlacementUnit>,
-    pub unit_of_resource: IndexVec<ResourceIdx, UnitIdx>,
+    pub units: IndexVec<PlacementUnitIdx, PlacementUnit>,
+    pub placement_unit_of: IndexVec<ResourceIdx, PlacementUnitIdx>,
     /// Claims on resources that are not in the spec.
     pub orphan_claims: Vec<LiveClaim<'a>>,
     /// The Pacemaker behaviours that this plan imitates instead of following hafen's own rules.
@@ -70,7 +70,7 @@ pub struct ResourceInfo<'a> {
     /// nodes, and fence devices.
     pub needs_cluster_node: bool,
     /// Whether this resource is the connection to a Pacemaker remote node.
-    pub is_connection: bool,
+    pub is_remote_connection_resource: bool,
     /// The claims on this resource, sorted by instance and node.
     pub claims: Vec<LiveClaim<'a>>,
     /// The nodes that have not reported yet whether the resource runs there, in order of name. The resource starts
@@ -82,10 +82,10 @@ pub struct ResourceInfo<'a> {
     pub eligible_nodes: OnceCell<Vec<NodeIdx>>,
     pub file_set: Option<&'a FileSet>,
     /// The node that is next to apply changed configuration files of this resource. Caches
-    /// [`State::next_node_for_files`].
-    pub file_update_node: OnceCell<Option<NodeId>>,
+    /// [`State::next_node_to_reload_files`].
+    pub next_node_to_update_files: OnceCell<Option<NodeId>>,
     /// The records of past operations, each with its node.
-    pub history: Vec<(NodeIdx, &'a OpRecord)>,
+    pub history: Vec<(NodeIdx, &'a OperationHistory)>,
     /// Location constraints with their names. Those of a group or clone belong to its first member.
     pub locations: Vec<(&'a str, &'a Location)>,
     /// The active move and ban overrides for this resource.
@@ -113,7 +113,7 @@ impl<'a> ResourceInfo<'a> {
 
 impl CloneInfo<'_> {
     /// Whether a replica may have this number. Anonymous replicas keep any number, even after `max` was lowered.
-    pub fn allows_number(&self, number: u32) -> bool {
+    pub fn allows_replica_number(&self, number: u32) -> bool {
         !self.spec.globally_unique || (number as usize) < self.max_instances
     }
 }
@@ -142,7 +142,7 @@ pub struct CloneInfo<'a> {
     /// Only for a bundle: the connection into its containers.
     pub connection: Option<ResourceIdx>,
     /// Only for a bundle: the resource that runs inside its containers.
-    pub inner_resource: Option<ResourceIdx>,
+    pub resource_inside_container: Option<ResourceIdx>,
 }
 
 /// What the planner places as a whole: one uncloned resource, or a clone with all its replicas.
@@ -198,7 +198,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// The resource that represents a placement unit: its first member.
-    pub fn first_member_of_unit(&self, unit: UnitIdx) -> Option<ResourceIdx> {
+    pub fn first_member_of_unit(&self, unit: PlacementUnitIdx) -> Option<ResourceIdx> {
         match self.units[unit] {
             PlacementUnit::Primitive(resource) => Some(resource),
             PlacementUnit::Clone(clone) => self.clones[clone].members.first().copied(),
@@ -217,7 +217,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// The primitives of a placement unit, in order.
-    pub fn members_of_unit(&self, unit: UnitIdx) -> Vec<ResourceIdx> {
+    pub fn members_of_unit(&self, unit: PlacementUnitIdx) -> Vec<ResourceIdx> {
         match self.units[unit] {
             PlacementUnit::Primitive(resource) => vec![resource],
             PlacementUnit::Clone(clone) => self.clones[clone].members.clone(),
@@ -226,7 +226,7 @@ impl<'a> PlanContext<'a> {
 
     /// A sort key for placement units of equal priority: the position of the unit's document in the manifests. A group
     /// member uses the group's document, and then its position in the group.
-    pub fn manifest_position(&self, unit: UnitIdx) -> (u32, usize) {
+    pub fn manifest_position(&self, unit: PlacementUnitIdx) -> (u32, usize) {
         match self.units[unit] {
             PlacementUnit::Clone(clone) => (self.clones[clone].spec.rank, 0),
             PlacementUnit::Primitive(resource) => {
@@ -255,7 +255,7 @@ impl<'a> PlanContext<'a> {
                 return Some(if is_leader { "true" } else { "false" });
             }
             "#kind" => {
-                return Some(match node_info.remote_access {
+                return Some(match node_info.remote_node_access {
                     Some(access) if access.container.is_some() => "container",
                     Some(_) => "remote",
                     None => "cluster",
@@ -279,7 +279,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether the last failure in `record` still counts, because the resource's failure timeout has not passed.
-    pub fn is_failure_unexpired(&self, resource: ResourceIdx, record: &OpRecord) -> bool {
+    pub fn is_failure_unexpired(&self, resource: ResourceIdx, record: &OperationHistory) -> bool {
         is_failure_unexpired(self.spec, self.state, self.resources[resource].id, record.last_failure_ms)
     }
 

@@ -17,14 +17,14 @@ pub mod preferences;
 pub mod primaries;
 pub mod trace;
 
-use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::pacemaker::scoring::sort_colocations_by_name;
 use crate::place::capacity::CapacityBans;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
 use crate::place::placer::trace::ScoreTrace;
-use crate::place::reservations::{CapacityAmounts, Reservations, add_amounts};
+use crate::place::reservations::{CapacityAmounts, Reservations, add_capacity_amounts};
 use crate::place::score::{BaseScores, ScoreSource, add_scores, base_scores};
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};
 use std::cmp::{Ordering, Reverse};
@@ -89,26 +89,26 @@ pub struct Placer<'w, 'a> {
     pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
     /// For each placement unit: the colocations that place it relative to another unit, in the order in which they
     /// apply.
-    pub primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    pub colocations_as_dependant: IndexVec<PlacementUnitIdx, Vec<ColocationIdx>>,
     /// For each placement unit: the colocations that place another unit relative to it, in the order in which they
     /// apply.
-    pub dependant_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
-    /// For each placement unit: how many of its leading `primary_edges` are resolved. A colocation is resolved when it
-    /// no longer waits for its `with` resource to be placed.
-    resolved_edge_count: IndexVec<UnitIdx, usize>,
+    pub colocations_of_dependants: IndexVec<PlacementUnitIdx, Vec<ColocationIdx>>,
+    /// For each placement unit: how many of its leading `colocations_as_dependant` are resolved. A colocation is
+    /// resolved when it no longer waits for its `with` resource to be placed.
+    resolved_colocation_count: IndexVec<PlacementUnitIdx, usize>,
     /// The instances of each placement unit, with their nodes. None: the unit is not placed yet.
-    pub placements: IndexVec<UnitIdx, Option<Vec<PlacedInstance>>>,
+    pub placements: IndexVec<PlacementUnitIdx, Option<Vec<PlacedInstance>>>,
     /// The nodes of a clone's replicas, in the order in which they were chosen.
-    pub clone_node_order: IndexVec<UnitIdx, Vec<NodeIdx>>,
+    pub replica_nodes_in_placement_order: IndexVec<PlacementUnitIdx, Vec<NodeIdx>>,
     /// The node scores that decided where each unit was placed. Empty if the unit was not placed by scores.
-    pub final_scores: IndexVec<UnitIdx, NodeScores>,
+    pub final_scores: IndexVec<PlacementUnitIdx, NodeScores>,
     /// How many instances each node has got so far.
     pub instance_counts: IndexVec<NodeIdx, u32>,
     pub used_capacity: IndexVec<NodeIdx, CapacityAmounts<'a>>,
     pub reservations: Reservations<'a>,
     /// The placement units with an instance that fits on no node. Each has the list of nodes that would take the
     /// instance if they had room.
-    pub capacity_shortages: BTreeMap<UnitIdx, Vec<NodeIdx>>,
+    pub capacity_shortages: BTreeMap<PlacementUnitIdx, Vec<NodeIdx>>,
     /// The node with the most free capacity, which breaks ties for the placement unit being placed. Set only if no node
     /// has room for that unit together with everything that must run with it.
     pub emptiest_node: Option<NodeIdx>,
@@ -118,19 +118,20 @@ pub struct Placer<'w, 'a> {
 
 impl<'w, 'a> Placer<'w, 'a> {
     /// A placer that has placed nothing yet. `traced_unit` is the placement unit that `explain` asks about.
-    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<UnitIdx>) -> Self {
+    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<PlacementUnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
-        let mut primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>> = IndexVec::filled(Vec::new(), unit_count);
-        let mut dependant_edges = primary_edges.clone();
+        let mut colocations_as_dependant: IndexVec<PlacementUnitIdx, Vec<ColocationIdx>> =
+            IndexVec::filled(Vec::new(), unit_count);
+        let mut colocations_of_dependants = colocations_as_dependant.clone();
         for (edge, colocation) in colocations.iter_enumerated() {
-            primary_edges[colocation.dependant].push(edge);
-            dependant_edges[colocation.primary].push(edge);
+            colocations_as_dependant[colocation.dependant].push(edge);
+            colocations_of_dependants[colocation.colocated_with].push(edge);
         }
-        if ctx.quirks.has(Quirk::ColocationsByName) {
-            sort_colocations_by_name(ctx, &colocations, &mut primary_edges, &mut dependant_edges);
+        if ctx.quirks.has(Quirk::ColocationsSortedByName) {
+            sort_colocations_by_name(ctx, &colocations, &mut colocations_as_dependant, &mut colocations_of_dependants);
         } else {
-            for edges in primary_edges.iter_mut().chain(&mut dependant_edges) {
+            for edges in colocations_as_dependant.iter_mut().chain(&mut colocations_of_dependants) {
                 edges.sort_by_key(|edge| colocations[*edge].strength_sort_key(ctx));
             }
         }
@@ -138,11 +139,11 @@ impl<'w, 'a> Placer<'w, 'a> {
             ctx,
             base_scores: ctx.resources.indexes().map(|resource| base_scores(ctx, resource)).collect(),
             colocations,
-            primary_edges,
-            dependant_edges,
-            resolved_edge_count: IndexVec::filled(0, unit_count),
+            colocations_as_dependant,
+            colocations_of_dependants,
+            resolved_colocation_count: IndexVec::filled(0, unit_count),
             placements: IndexVec::filled(None, unit_count),
-            clone_node_order: IndexVec::filled(Vec::new(), unit_count),
+            replica_nodes_in_placement_order: IndexVec::filled(Vec::new(), unit_count),
             final_scores: IndexVec::filled(NodeScores::default(), unit_count),
             instance_counts: IndexVec::filled(0, ctx.nodes.len()),
             used_capacity: IndexVec::filled(BTreeMap::new(), ctx.nodes.len()),
@@ -162,14 +163,14 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// Places only the connections to remote nodes, and the placement units that these are colocated with.
     pub fn place_connections(&mut self) {
-        let connections = self.ctx.nodes.iter().filter_map(|node_info| node_info.remote_access?.connection);
-        self.place_units(connections.map(|resource| self.ctx.unit_of_resource[resource]).collect());
+        let connections = self.ctx.nodes.iter().filter_map(|node_info| node_info.remote_node_access?.connection);
+        self.place_units(connections.map(|resource| self.ctx.placement_unit_of[resource]).collect());
     }
 
     /// Places these placement units, each after the units that it is colocated with.
     ///
     /// Uses an explicit stack instead of recursion, so that a long chain of colocations cannot overflow the call stack.
-    fn place_units(&mut self, mut units: Vec<UnitIdx>) {
+    fn place_units(&mut self, mut units: Vec<PlacementUnitIdx>) {
         let ctx = self.ctx;
         units.retain(|unit| self.placements[*unit].is_none());
         if units.is_empty() {
@@ -190,7 +191,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             stack.push(unit);
             while let Some(&current_unit) = stack.last() {
                 visited[current_unit] = true;
-                let prerequisite = self.next_prerequisite(current_unit, &visited);
+                let prerequisite = self.next_unit_to_place_first(current_unit, &visited);
                 if self.placements[current_unit].is_some() {
                     stack.pop();
                 } else if let Some(prerequisite) = prerequisite {
@@ -203,7 +204,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
     }
 
-    fn place_unit(&mut self, unit: UnitIdx) {
+    fn place_unit(&mut self, unit: PlacementUnitIdx) {
         self.reservations.release(self.ctx, unit);
         let instances = match self.ctx.units[unit] {
             PlacementUnit::Primitive(resource) => vec![self.place_primitive(unit, resource)],
@@ -215,45 +216,49 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// Finds a placement unit that must be placed before this one: a unit that it is colocated with, or another member
     /// of that unit's group.
-    fn next_prerequisite(&mut self, unit: UnitIdx, visited: &IndexVec<UnitIdx, bool>) -> Option<UnitIdx> {
+    fn next_unit_to_place_first(
+        &mut self,
+        unit: PlacementUnitIdx,
+        visited: &IndexVec<PlacementUnitIdx, bool>,
+    ) -> Option<PlacementUnitIdx> {
         let ctx = self.ctx;
         let own_group = ctx.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
-        while let Some(&edge) = self.primary_edges[unit].get(self.resolved_edge_count[unit]) {
-            let prerequisite = self.first_unvisited_unit(self.colocations[edge].primary, own_group, visited);
+        while let Some(&edge) = self.colocations_as_dependant[unit].get(self.resolved_colocation_count[unit]) {
+            let prerequisite = self.first_unvisited_unit(self.colocations[edge].colocated_with, own_group, visited);
             if prerequisite.is_some() {
                 return prerequisite;
             }
-            self.resolved_edge_count[unit] += 1;
+            self.resolved_colocation_count[unit] += 1;
         }
         None
     }
 
-    /// The placement unit to place before a unit that is colocated with `primary`. Usually that is `primary` itself. If
-    /// `primary` is in a group other than `dependant_group`, it is the first unvisited member of that group. None:
-    /// nothing must be placed first.
+    /// The placement unit to place before a unit that is colocated with `colocated_with`. Usually that is
+    /// `colocated_with` itself. If `colocated_with` is in a group other than `dependant_group`, it is the first
+    /// unvisited member of that group. None: nothing must be placed first.
     fn first_unvisited_unit(
         &self,
-        primary: UnitIdx,
+        colocated_with: PlacementUnitIdx,
         dependant_group: Option<&ResourceId>,
-        visited: &IndexVec<UnitIdx, bool>,
-    ) -> Option<UnitIdx> {
+        visited: &IndexVec<PlacementUnitIdx, bool>,
+    ) -> Option<PlacementUnitIdx> {
         let ctx = self.ctx;
-        if let PlacementUnit::Primitive(resource) = ctx.units[primary]
+        if let PlacementUnit::Primitive(resource) = ctx.units[colocated_with]
             && let Some(group) = ctx.resources[resource].group
             && dependant_group != Some(group)
         {
-            let members: Vec<UnitIdx> =
-                ctx.members(group).into_iter().map(|member| ctx.unit_of_resource[member]).collect();
+            let members: Vec<PlacementUnitIdx> =
+                ctx.members(group).into_iter().map(|member| ctx.placement_unit_of[member]).collect();
             // Do not wait for a group whose placement is in progress. Otherwise its last member would be placed first.
             if members.iter().any(|member| visited[*member] && self.placements[*member].is_none()) {
                 return None;
             }
             return members.into_iter().find(|member| !visited[*member]);
         }
-        if visited[primary] { None } else { Some(primary) }
+        if visited[colocated_with] { None } else { Some(colocated_with) }
     }
 
-    fn place_primitive(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
+    fn place_primitive(&mut self, unit: PlacementUnitIdx, resource: ResourceIdx) -> PlacedInstance {
         let instance = match self.pinned_placement(resource) {
             Some(pinned) => pinned,
             None => self.place_by_scores(unit, resource),
@@ -264,7 +269,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         instance
     }
 
-    fn place_by_scores(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
+    fn place_by_scores(&mut self, unit: PlacementUnitIdx, resource: ResourceIdx) -> PlacedInstance {
         let resource_info = &self.ctx.resources[resource];
         if let Some(reason) = &resource_info.stop_reason {
             return PlacedInstance::unplaced(None, reason.clone());
@@ -273,15 +278,15 @@ impl<'w, 'a> Placer<'w, 'a> {
             return PlacedInstance::unplaced(None, Reason::MultipleActive);
         }
         let own_scores =
-            self.scores_without_waived_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
+            self.scores_without_migration_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
         let (own_scores, current_node) = self.move_stickiness_to_current_node(unit, resource, own_scores);
         let mut scores = self.combined_scores(unit, own_scores);
         let mut chosen_node = self.choose_node(&scores, current_node);
         if chosen_node.is_none()
-            && let Some(retry_scores) = self.base_scores[resource].retry_scores.clone()
+            && let Some(scores_allowing_start_retry) = self.base_scores[resource].scores_allowing_start_retry.clone()
         {
             // No other node is left, so retry on the nodes where an earlier start failed.
-            scores = self.combined_scores(unit, retry_scores);
+            scores = self.combined_scores(unit, scores_allowing_start_retry);
             chosen_node = self.choose_node(&scores, current_node);
         }
         if let Some(node) = chosen_node {
@@ -292,17 +297,17 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Adds the effects of colocations, and then of capacity, to a placement unit's own scores.
-    pub fn combined_scores(&mut self, unit: UnitIdx, own_scores: NodeScores) -> NodeScores {
+    pub fn combined_scores(&mut self, unit: PlacementUnitIdx, own_scores: NodeScores) -> NodeScores {
         let mut scores = own_scores;
         for pass in self.colocation_passes(unit) {
-            scores = self.add_primary_scores(unit, scores, pass.primaries);
+            scores = self.add_colocation_scores(unit, scores, pass.primaries);
             scores = self.add_dependant_scores(unit, scores, pass.dependants);
         }
         self.emptiest_node = None;
         // A clone checks the capacity for each replica later, in `choose_node_for_instance`.
         if self.ctx.uses_capacity && matches!(self.ctx.units[unit], PlacementUnit::Primitive(_)) {
             let CapacityBans { deltas, emptiest_node } = self.capacity_bans(unit, &scores);
-            self.trace_deltas(unit, &deltas, &ScoreSource::Capacity);
+            self.record_score_deltas(unit, &deltas, &ScoreSource::Capacity);
             let scores_with_bans = add_scores(&scores, &deltas);
             self.record_capacity_shortage(unit, &scores, !self.has_allowed_node(&scores_with_bans));
             scores = scores_with_bans;
@@ -349,7 +354,9 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
         let by_capacity = match self.ctx.spec.cluster.placement {
             Placement::Minimal => return a.cmp(&b),
-            Placement::Balanced => self.count_kinds_with_more_free(b, a).cmp(&self.count_kinds_with_more_free(a, b)),
+            Placement::Balanced => {
+                self.count_capacity_kinds_more_free(b, a).cmp(&self.count_capacity_kinds_more_free(a, b))
+            }
             Placement::Spread | Placement::Utilization => Ordering::Equal,
         };
         by_capacity
@@ -372,22 +379,22 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Adds an instance to the load and the used capacity of its node.
     pub fn add_to_node_load(&mut self, resource: ResourceIdx, node: NodeIdx) {
         self.instance_counts[node] += 1;
-        add_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
+        add_capacity_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
     }
 
     /// Whether colocations with a positive score affect a placement unit. Pacemaker ignores them for a clone that has a
     /// replica for every node.
-    fn uses_positive_colocations(&self, unit: UnitIdx) -> bool {
+    fn uses_positive_colocations(&self, unit: PlacementUnitIdx) -> bool {
         match self.ctx.units[unit] {
             PlacementUnit::Clone(clone) => {
-                !self.ctx.quirks.has(Quirk::PerInstanceScores) || self.has_spare_nodes(clone)
+                !self.ctx.quirks.has(Quirk::ReplicasScoredSeparately) || self.has_more_nodes_than_replicas(clone)
             }
             PlacementUnit::Primitive(_) => true,
         }
     }
 
     /// Whether a clone has fewer replicas than there are nodes.
-    pub fn has_spare_nodes(&self, clone: CloneIdx) -> bool {
+    pub fn has_more_nodes_than_replicas(&self, clone: CloneIdx) -> bool {
         self.ctx.clones[clone].max_instances
             < self.ctx.nodes.iter().filter(|node_info| node_info.is_available()).count()
     }

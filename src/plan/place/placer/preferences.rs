@@ -5,7 +5,7 @@
 //! addition that would ban every node is skipped (Pacemaker Explained, "Colocation"). The dependants of a dependant
 //! count too, scaled by both colocations.
 
-use crate::index::{NodeIdx, NodeScores, UnitIdx};
+use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::pacemaker::scoring::round_scaled_score;
 use crate::place::colocations::ColocationEdge;
@@ -18,16 +18,16 @@ use std::borrow::Cow;
 
 /// How far preferences travel along a chain of colocations. In a longer chain every placement unit is still placed, but
 /// the preferences of more distant units do not count. Bounds the recursion.
-const MAX_INFLUENCE_DEPTH: usize = 128;
+const MAX_COLOCATION_CHAIN_DEPTH: usize = 128;
 
 /// How many indirectly colocated resources may add their preferences to one placement unit's scores. Directly colocated
 /// ones always may. Without this limit, planning would take quadratic time for a long chain of colocations, and far
 /// more for a mesh.
-const MAX_INDIRECT_DEPENDANTS: usize = 1_000;
+const MAX_INDIRECTLY_COLOCATED_UNITS: usize = 1_000;
 
 /// What the location preferences of colocated resources are used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum PreferenceUse {
+pub enum ColocatedPreferenceEffect {
     /// The preferences only rank nodes that are already allowed, so all of them count.
     Ranking,
     /// The preferences can ban nodes, so a preference that would ban every node is skipped.
@@ -37,20 +37,20 @@ pub enum PreferenceUse {
 /// The state of a depth-first walk along colocations. It detects cycles, and limits the depth and the number of visited
 /// placement units.
 pub struct ColocationWalk {
-    path: Vec<UnitIdx>,
+    path: Vec<PlacementUnitIdx>,
     indirect_visits_left: usize,
 }
 
 impl ColocationWalk {
-    pub fn new(unit: UnitIdx) -> Self {
-        Self { path: vec![unit], indirect_visits_left: MAX_INDIRECT_DEPENDANTS }
+    pub fn new(unit: PlacementUnitIdx) -> Self {
+        Self { path: vec![unit], indirect_visits_left: MAX_INDIRECTLY_COLOCATED_UNITS }
     }
 
     /// Adds a placement unit to the path. Returns false if that would close a cycle or exceed a limit.
-    pub fn try_enter(&mut self, unit: UnitIdx) -> bool {
+    pub fn try_enter(&mut self, unit: PlacementUnitIdx) -> bool {
         let is_indirect = self.path.len() > 1;
         if self.path.contains(&unit)
-            || self.path.len() > MAX_INFLUENCE_DEPTH
+            || self.path.len() > MAX_COLOCATION_CHAIN_DEPTH
             || (is_indirect && self.indirect_visits_left == 0)
         {
             return false;
@@ -70,20 +70,20 @@ impl Placer<'_, '_> {
     /// Adds to `scores` the location preferences of the resources that are colocated with `unit`.
     pub(super) fn add_dependant_scores(
         &mut self,
-        unit: UnitIdx,
+        unit: PlacementUnitIdx,
         mut scores: NodeScores,
         filter: ColocationFilter,
     ) -> NodeScores {
         // Only mandatory constraints decide which nodes may have a replica of a clone.
         let preference_use = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
-            && !self.ctx.quirks.has(Quirk::PerInstanceScores)
+            && !self.ctx.quirks.has(Quirk::ReplicasScoredSeparately)
         {
-            PreferenceUse::Ranking
+            ColocatedPreferenceEffect::Ranking
         } else {
-            PreferenceUse::Placement
+            ColocatedPreferenceEffect::Placement
         };
         let mut walk = ColocationWalk::new(unit);
-        for edge in self.dependant_edges[unit].clone() {
+        for edge in self.colocations_of_dependants[unit].clone() {
             let colocation = self.colocations[edge];
             if !filter.matches(&colocation)
                 || !self.counts_dependant_preferences(&colocation)
@@ -92,10 +92,10 @@ impl Placer<'_, '_> {
                 continue;
             }
             let traced_scores = if self.is_traced(unit) { Some(scores.clone()) } else { None };
-            self.add_preferences(preference_use, &colocation, colocation.factor(), &mut scores, &mut walk);
+            self.add_colocated_preferences(preference_use, &colocation, colocation.factor(), &mut scores, &mut walk);
             if let Some(before) = traced_scores {
                 let deltas = before.iter().zip(&scores).map(|(before, after)| score_delta(*before, *after)).collect();
-                self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
+                self.record_score_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
             }
         }
         scores
@@ -103,9 +103,9 @@ impl Placer<'_, '_> {
 
     /// Adds the scores of the colocation's dependant to `scores`, scaled by `factor`. Then recurses into the resources
     /// that are colocated with the dependant, and scales their scores by their colocations too.
-    pub fn add_preferences(
+    pub fn add_colocated_preferences(
         &self,
-        preference_use: PreferenceUse,
+        preference_use: ColocatedPreferenceEffect,
         colocation: &ColocationEdge<'_>,
         factor: f64,
         scores: &mut NodeScores,
@@ -115,21 +115,21 @@ impl Placer<'_, '_> {
         if !colocation.has_influence || is_placed || !walk.try_enter(colocation.dependant) {
             return;
         }
-        let uses_pacemaker_rules = self.ctx.quirks.has(Quirk::DependantPreferences);
+        let uses_pacemaker_rules = self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling);
         let next_scores = self.with_dependant_scores(colocation, factor, scores);
         // Skip a preference that would make the score of every node negative.
-        if preference_use == PreferenceUse::Ranking
+        if preference_use == ColocatedPreferenceEffect::Ranking
             || self.has_non_negative_node(&next_scores)
             || (!uses_pacemaker_rules && !self.has_non_negative_node(scores))
         {
             *scores = next_scores;
-            for &edge in &self.dependant_edges[colocation.dependant] {
+            for &edge in &self.colocations_of_dependants[colocation.dependant] {
                 let next_colocation = &self.colocations[edge];
                 if self.counts_dependant_preferences(next_colocation) {
                     // Along a chain of colocations, Pacemaker passes on only the sign of the factor, not its size.
                     let inherited_factor =
                         if uses_pacemaker_rules && next_colocation.name.is_some() { factor.signum() } else { factor };
-                    self.add_preferences(
+                    self.add_colocated_preferences(
                         preference_use,
                         next_colocation,
                         inherited_factor * next_colocation.factor(),
@@ -145,7 +145,8 @@ impl Placer<'_, '_> {
     /// Whether the dependant's preferences count for its `with` resource. They do not if the colocation only concerns
     /// the dependant's promoted role, except with Pacemaker's scoring.
     pub fn counts_dependant_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
-        self.ctx.quirks.has(Quirk::PromotionColocations) || colocation.dependant_role != Some(Role::Promoted)
+        self.ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement)
+            || colocation.dependant_role != Some(Role::Promoted)
     }
 
     /// `scores` plus the scaled scores of the colocation's dependant.
@@ -158,7 +159,7 @@ impl Placer<'_, '_> {
             && self.count_unbanned_nodes(&dependant_scores) == 1;
         let mut next_scores = scores.clone();
         for (node, score) in next_scores.iter_enumerated_mut() {
-            let preference = self.score_by_label(colocation, &dependant_scores, node);
+            let preference = self.best_score_with_same_label(colocation, &dependant_scores, node);
             *score += if counts_bans {
                 self.multiply_score(preference, factor)
             } else {
@@ -196,7 +197,7 @@ impl Placer<'_, '_> {
         if factor == 1.0 {
             return score;
         }
-        if self.ctx.quirks.has(Quirk::DependantPreferences) {
+        if self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) {
             return round_scaled_score(score, factor);
         }
         let product = factor * f64::from(score.value());
@@ -206,7 +207,12 @@ impl Placer<'_, '_> {
 
     /// The entry of `scores` for `node`. If the colocation compares nodes by a label, it is the best score among the
     /// nodes with the same label value.
-    pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores, node: NodeIdx) -> Score {
+    pub fn best_score_with_same_label(
+        &self,
+        colocation: &ColocationEdge<'_>,
+        scores: &NodeScores,
+        node: NodeIdx,
+    ) -> Score {
         let Some(label) = colocation.node_label else { return scores[node] };
         let label_value = self.ctx.label(node, label);
         let same_label_nodes = scores.indexes().filter(|other| self.ctx.label(*other, label) == label_value);
@@ -215,23 +221,23 @@ impl Placer<'_, '_> {
 
     /// The node scores that a colocation's dependant passes on to its `with` resource. With Pacemaker's scoring, they
     /// include the dependant's colocations with resources that are already placed.
-    fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
+    fn dependant_base_scores(&self, unit: PlacementUnitIdx) -> Cow<'_, NodeScores> {
         let own_scores = self.unit_base_scores(unit);
-        let resolved_count = self.resolved_edge_count[unit];
-        if resolved_count == 0 || !self.ctx.quirks.has(Quirk::DependantPreferences) {
+        let resolved_count = self.resolved_colocation_count[unit];
+        if resolved_count == 0 || !self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) {
             return own_scores;
         }
-        let edges = &self.primary_edges[unit][..resolved_count];
+        let edges = &self.colocations_as_dependant[unit][..resolved_count];
         Cow::Owned(self.apply_colocations(edges, own_scores.into_owned(), ColocationFilter::All, &mut |_, _| {}))
     }
 
     /// A placement unit's node scores without colocations. A resource that must be stopped has all scores zero, except
     /// with Pacemaker's scoring.
-    pub fn unit_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
+    pub fn unit_base_scores(&self, unit: PlacementUnitIdx) -> Cow<'_, NodeScores> {
         match self.ctx.units[unit] {
             PlacementUnit::Primitive(resource)
                 if self.ctx.resources[resource].stop_reason.is_some()
-                    && !self.ctx.quirks.has(Quirk::DependantPreferences) =>
+                    && !self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) =>
             {
                 Cow::Owned(self.ctx.zero_scores())
             }

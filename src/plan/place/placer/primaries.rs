@@ -4,7 +4,7 @@
 //! In a colocation, the *dependant* follows the resource named in `with` (Pacemaker's `with-rsc`). The `with` resource
 //! is placed first. Its node then attracts or repels the dependant, or is the only node allowed for it.
 
-use crate::index::{ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::index::{ColocationIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::pacemaker::scoring::{colocation_passes_by_kind, promotion_colocation_affects_placement};
 use crate::place::colocations::ColocationEdge;
@@ -45,8 +45,8 @@ impl ColocationFilter {
 
 impl<'a> Placer<'_, 'a> {
     /// The order in which the colocations of a placement unit apply: mandatory ones before advisory ones.
-    pub(super) fn colocation_passes(&self, unit: UnitIdx) -> &'static [ColocationPass] {
-        if self.ctx.quirks.has(Quirk::ColocationsByName) {
+    pub(super) fn colocation_passes(&self, unit: PlacementUnitIdx) -> &'static [ColocationPass] {
+        if self.ctx.quirks.has(Quirk::ColocationsSortedByName) {
             return colocation_passes_by_kind(self.ctx, unit);
         }
         &[
@@ -56,16 +56,22 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Adds to `scores` the effect of the units that `unit` is colocated with, if they are placed already.
-    pub fn add_primary_scores(&mut self, unit: UnitIdx, scores: NodeScores, filter: ColocationFilter) -> NodeScores {
+    pub fn add_colocation_scores(
+        &mut self,
+        unit: PlacementUnitIdx,
+        scores: NodeScores,
+        filter: ColocationFilter,
+    ) -> NodeScores {
         let mut traced_deltas = Vec::new();
         let is_traced = self.is_traced(unit);
-        let scores = self.apply_colocations(&self.primary_edges[unit], scores, filter, &mut |colocation, deltas| {
-            if is_traced {
-                traced_deltas.push((colocation.name, deltas));
-            }
-        });
+        let scores =
+            self.apply_colocations(&self.colocations_as_dependant[unit], scores, filter, &mut |colocation, deltas| {
+                if is_traced {
+                    traced_deltas.push((colocation.name, deltas));
+                }
+            });
         for (name, deltas) in traced_deltas {
-            self.trace_deltas(unit, &deltas, &ScoreSource::Primary(name));
+            self.record_score_deltas(unit, &deltas, &ScoreSource::ColocatedWith(name));
         }
         scores
     }
@@ -80,11 +86,11 @@ impl<'a> Placer<'_, 'a> {
     ) -> NodeScores {
         for &edge in edges {
             let colocation = &self.colocations[edge];
-            if !self.affects_dependant(colocation, filter) {
+            if !self.affects_dependant_placement(colocation, filter) {
                 continue;
             }
             let is_binding = colocation.is_mandatory() && colocation.dependant_role != Some(Role::Promoted);
-            for deltas in self.primary_deltas(colocation, &scores) {
+            for deltas in self.colocation_score_deltas(colocation, &scores) {
                 let next_scores = add_scores(&scores, &deltas);
                 // An advisory colocation that would leave no node is dropped.
                 if is_binding || self.has_allowed_node(&next_scores) || !self.has_allowed_node(&scores) {
@@ -97,12 +103,12 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Whether a colocation passes `filter` and influences on which node its dependant is placed.
-    fn affects_dependant(&self, colocation: &ColocationEdge<'_>, filter: ColocationFilter) -> bool {
-        if !filter.matches(colocation) || self.placements[colocation.primary].is_none() {
+    fn affects_dependant_placement(&self, colocation: &ColocationEdge<'_>, filter: ColocationFilter) -> bool {
+        if !filter.matches(colocation) || self.placements[colocation.colocated_with].is_none() {
             return false;
         }
         if colocation.dependant_role == Some(Role::Promoted) {
-            return self.ctx.quirks.has(Quirk::PromotionColocations)
+            return self.ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement)
                 && filter == ColocationFilter::All
                 && promotion_colocation_affects_placement(self.ctx, colocation);
         }
@@ -113,18 +119,18 @@ impl<'a> Placer<'_, 'a> {
 
     /// What a colocation adds to the node scores of its dependant, once the `with` resource is placed. The result has
     /// several entries, applied in order, if each replica of the `with` resource counts separately.
-    fn primary_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
-        if self.ctx.quirks.has(Quirk::PerInstanceScores)
-            && let Some(deltas) = self.per_instance_deltas(colocation, scores)
+    fn colocation_score_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
+        if self.ctx.quirks.has(Quirk::ReplicasScoredSeparately)
+            && let Some(deltas) = self.per_replica_score_deltas(colocation, scores)
         {
             return deltas;
         }
-        vec![self.colocation_deltas(colocation)]
+        vec![self.whole_colocation_score_deltas(colocation)]
     }
 
     /// What a colocation adds to each node score of its dependant, once the `with` resource is placed.
-    fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
-        let satisfying_nodes = self.nodes_satisfying(colocation);
+    fn whole_colocation_score_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
+        let satisfying_nodes = self.nodes_satisfying_colocation(colocation);
         let delta_if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
         let delta_if_unsatisfied = if colocation.score.is_infinite() {
             Score::NEVER
@@ -141,21 +147,29 @@ impl<'a> Placer<'_, 'a> {
 
     /// The nodes that satisfy a colocation: those where the `with` resource runs or, if the colocation names a label,
     /// all nodes with the same value.
-    pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> IndexVec<NodeIdx, bool> {
-        let primary_nodes =
-            self.nodes_running(colocation.primary, colocation.primary_resource, colocation.primary_role);
-        let Some(label) = colocation.node_label else { return primary_nodes };
+    pub fn nodes_satisfying_colocation(&self, colocation: &ColocationEdge<'_>) -> IndexVec<NodeIdx, bool> {
+        let colocated_with_nodes = self.nodes_running(
+            colocation.colocated_with,
+            colocation.colocated_with_resource,
+            colocation.colocated_with_role,
+        );
+        let Some(label) = colocation.node_label else { return colocated_with_nodes };
         // Nodes without the label count as having the same value.
-        let label_values: Vec<Option<&str>> = primary_nodes
+        let label_values: Vec<Option<&str>> = colocated_with_nodes
             .indexes()
-            .filter(|node| primary_nodes[*node])
+            .filter(|node| colocated_with_nodes[*node])
             .map(|node| self.ctx.label(node, label))
             .collect();
-        primary_nodes.indexes().map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
+        colocated_with_nodes.indexes().map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
     }
 
     /// The nodes on which `resource`, a member of `unit`, is placed. With a `role`, only instances in that role count.
-    pub fn nodes_running(&self, unit: UnitIdx, resource: ResourceIdx, role: Option<Role>) -> IndexVec<NodeIdx, bool> {
+    pub fn nodes_running(
+        &self,
+        unit: PlacementUnitIdx,
+        resource: ResourceIdx,
+        role: Option<Role>,
+    ) -> IndexVec<NodeIdx, bool> {
         let mut runs_on_node = IndexVec::filled(false, self.ctx.nodes.len());
         let position = self.ctx.position_in_unit(resource);
         for instance in

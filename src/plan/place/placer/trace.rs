@@ -1,6 +1,6 @@
 //! Records how the scores of one placement unit came about, so that `explain` can show the very numbers that decided.
 
-use crate::index::{NodeIdx, NodeScores, UnitIdx};
+use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx};
 use crate::place::placer::Placer;
 use crate::place::score::ScoreSource;
 use hafen_model::Score;
@@ -13,22 +13,22 @@ pub type ScoreParts<'a> = Vec<(Score, ScoreSource<'a>)>;
 
 /// The additions that the placer made to one placement unit's base scores. Recorded for `explain`.
 pub struct ScoreTrace<'a> {
-    pub unit: UnitIdx,
+    pub unit: PlacementUnitIdx,
     /// What colocated placement units, capacity and stickiness added.
-    pub node_parts: Vec<NodeScorePart<'a>>,
+    pub node_score_parts: Vec<NodeScorePart<'a>>,
     /// The parts of each replica's promotion score, with the replica number.
-    pub promotion_parts: Vec<(Option<u32>, ScoreParts<'a>)>,
+    pub promotion_score_parts: Vec<(Option<u32>, ScoreParts<'a>)>,
     /// The final scores, before a clone distributes its replicas. Tests compare `explain` with them.
     #[cfg(test)]
     pub final_scores: NodeScores,
 }
 
 impl ScoreTrace<'_> {
-    pub fn new(unit: UnitIdx) -> Self {
+    pub fn new(unit: PlacementUnitIdx) -> Self {
         Self {
             unit,
-            node_parts: Vec::new(),
-            promotion_parts: Vec::new(),
+            node_score_parts: Vec::new(),
+            promotion_score_parts: Vec::new(),
             #[cfg(test)]
             final_scores: NodeScores::default(),
         }
@@ -37,22 +37,22 @@ impl ScoreTrace<'_> {
 
 impl<'a> Placer<'_, 'a> {
     /// Records for `explain` what was added to the scores of a placement unit.
-    pub fn trace_deltas(&mut self, unit: UnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
+    pub fn record_score_deltas(&mut self, unit: PlacementUnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
         let Some(trace) = self.trace_of(unit) else { return };
         for (node, &delta) in deltas.iter_enumerated() {
             if delta != Score::ZERO {
-                trace.node_parts.push((node, delta, source.clone()));
+                trace.node_score_parts.push((node, delta, source.clone()));
             }
         }
     }
 
     /// Whether `explain` asks about this placement unit.
-    pub fn is_traced(&self, unit: UnitIdx) -> bool {
+    pub fn is_traced(&self, unit: PlacementUnitIdx) -> bool {
         self.trace.as_ref().is_some_and(|trace| trace.unit == unit)
     }
 
     /// The trace, if `explain` asks about this placement unit.
-    pub fn trace_of(&mut self, unit: UnitIdx) -> Option<&mut ScoreTrace<'a>> {
+    pub fn trace_of(&mut self, unit: PlacementUnitIdx) -> Option<&mut ScoreTrace<'a>> {
         self.trace.as_mut().filter(|trace| trace.unit == unit)
     }
 }

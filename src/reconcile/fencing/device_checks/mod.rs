@@ -22,8 +22,8 @@ use crate::context::Context;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId, Spec};
-use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading};
-use hafen_state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
+use hafen_state::node_local::{DeviceCheckResult, PowerQueryResult, PowerQueryResults, PowerReading};
+use hafen_state::{Command, FenceDeviceCheckVerdict, Membership, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -55,16 +55,16 @@ struct ScheduleInputs {
 struct DeviceSchedule {
     device: FencingDevice,
     /// The nodes that the device can switch off, except this node.
-    targets: Vec<NodeId>,
+    fenceable_nodes: Vec<NodeId>,
     /// Why the device's settings alone make its power readings worthless. None: the settings have no such problem.
     config_problem: Option<String>,
     next_check_at: Duration,
     /// The nodes for which an operator has requested an immediate check of this device.
-    requested_targets: BTreeSet<NodeId>,
-    /// The number of checks that have begun. It selects the next node in `targets`, round-robin.
-    started_count: usize,
+    nodes_requested_by_operator: BTreeSet<NodeId>,
+    /// The number of checks that have begun. It selects the next node in `fenceable_nodes`, round-robin.
+    started_check_count: usize,
     running_check: Option<PowerCheck>,
-    unconfirmed_off: Option<UnconfirmedOff>,
+    unconfirmed_off_reading: Option<UnconfirmedOffReading>,
     results: BTreeMap<NodeId, PowerCheckResult>,
     last_check: Option<DeviceCheckResult>,
     /// The shortest time that the device has taken to report "on".
@@ -73,11 +73,11 @@ struct DeviceSchedule {
 
 /// A device has reported "off" for a node that was online. It is not known yet whether that report is true.
 #[derive(Debug, Clone)]
-struct UnconfirmedOff {
+struct UnconfirmedOffReading {
     check: PowerCheck,
     /// A heartbeat sequence number from after the reading. If the checked boot echoes it or a later one, the boot is
     /// alive and the reading was wrong. None until the next step assigns the number.
-    nonce: Option<u64>,
+    heartbeat_nonce: Option<u64>,
 }
 
 /// One request for the power state of a node.
@@ -89,14 +89,14 @@ struct PowerCheck {
     started_ms: u64,
     started_at: Duration,
     /// Whether this is an early power check of a silent node.
-    is_early: bool,
+    is_for_silent_node: bool,
 }
 
 /// The result of a device's latest power check for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PowerCheckResult {
     boot: Option<BootId>,
-    answer: DeviceAnswer,
+    answer: PowerQueryResult,
 }
 
 impl DeviceChecks {
@@ -112,8 +112,8 @@ impl DeviceChecks {
     }
 
     /// The last answer of each device about each of its nodes.
-    pub fn last_answers(&self) -> DeviceAnswers {
-        let mut answers = DeviceAnswers::new();
+    pub fn last_answers(&self) -> PowerQueryResults {
+        let mut answers = PowerQueryResults::new();
         for (name, schedule) in &self.devices {
             for (target, result) in &schedule.results {
                 answers.insert((name.clone(), target.clone()), result.answer.clone());
@@ -140,16 +140,17 @@ impl DeviceChecks {
     /// Requests an immediate check of the devices that can switch `node`, or of all devices if `node` is `None`.
     pub fn request_checks(&mut self, node: Option<&NodeId>) {
         for schedule in self.devices.values_mut() {
-            let targets = schedule.targets.iter().filter(|target| node.is_none_or(|node| *target == node));
-            schedule.requested_targets.extend(targets.cloned());
+            let fenceable_nodes =
+                schedule.fenceable_nodes.iter().filter(|target| node.is_none_or(|node| *target == node));
+            schedule.nodes_requested_by_operator.extend(fenceable_nodes.cloned());
         }
     }
 
     /// The node whose power state the device is reading now. Returns `None` unless that is an early check of a silent
     /// node.
-    pub fn early_check_target(&self, device: &DeviceId) -> Option<&NodeId> {
+    pub fn silent_node_being_checked(&self, device: &DeviceId) -> Option<&NodeId> {
         let check = self.devices.get(device)?.running_check.as_ref()?;
-        if check.is_early { Some(&check.target) } else { None }
+        if check.is_for_silent_node { Some(&check.target) } else { None }
     }
 
     pub fn on_check_finished(&mut self, cx: &Context, device: &DeviceId, reading: PowerReading) {
@@ -159,17 +160,19 @@ impl DeviceChecks {
         match reading {
             PowerReading::On => {
                 schedule.fastest_check_duration = schedule.fastest_check_duration.min(cx.elapsed(check.started_at));
-                schedule.record_verdict(cx, check, DeviceVerdict::Usable);
+                schedule.record_verdict(cx, check, FenceDeviceCheckVerdict::Usable);
             }
             // The device says "off" for an online node. Heartbeats must first show whether that is true.
             PowerReading::Off if check.boot.is_some() => {
-                schedule.unconfirmed_off = Some(UnconfirmedOff { check, nonce: None })
+                schedule.unconfirmed_off_reading = Some(UnconfirmedOffReading { check, heartbeat_nonce: None })
             }
             PowerReading::Off => schedule.record_off_reading(cx, check),
             // The fault that silenced the node may have hit its fencing device too. Record no verdict: the fencing
             // attempt that follows will show whether the device works.
-            PowerReading::Failed(_) if check.is_early => {}
-            PowerReading::Failed(reason) => schedule.record_verdict(cx, check, DeviceVerdict::Unusable(reason)),
+            PowerReading::Failed(_) if check.is_for_silent_node => {}
+            PowerReading::Failed(reason) => {
+                schedule.record_verdict(cx, check, FenceDeviceCheckVerdict::Unusable(reason))
+            }
         }
     }
 
@@ -177,11 +180,11 @@ impl DeviceChecks {
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
         self.update_schedules(cx);
         for (name, schedule) in &mut self.devices {
-            if schedule.resolve_off_reading(cx) {
+            if schedule.verify_off_reading(cx) {
                 self.finished_count += 1;
             }
             // Check sooner if one of the device's nodes has rebooted since its last check.
-            if schedule.last_check.is_some() && schedule.unchecked_target(&cx.state).is_some() {
+            if schedule.last_check.is_some() && schedule.node_with_unchecked_boot(&cx.state).is_some() {
                 let delay = first_check_delay(cx.node(), name, &schedule.device);
                 schedule.next_check_at = schedule.next_check_at.min(cx.now + delay);
             }
@@ -189,7 +192,10 @@ impl DeviceChecks {
         self.start_due_checks(cx, out);
         for (device, verdict) in self.verdicts(cx) {
             if self.differs_from_committed(cx, &device, &verdict) {
-                out.propose_once(ProposalTag::DeviceCheck(device.clone()), verdict_command(cx, device, verdict));
+                out.propose_unless_pending(
+                    ProposalTag::DeviceCheck(device.clone()),
+                    verdict_command(cx, device, verdict),
+                );
             }
         }
     }
@@ -197,7 +203,7 @@ impl DeviceChecks {
     /// Starts an early power check of a silent node, and returns whether it did. The device must be idle and must have
     /// reported "on" for the node's current boot. It must also have answered within `time_limit` before, or the check
     /// would delay the fencing attempt.
-    pub fn start_early_check(
+    pub fn start_silent_node_check(
         &mut self,
         cx: &Context,
         name: &DeviceId,
@@ -206,14 +212,14 @@ impl DeviceChecks {
         out: &mut Output,
     ) -> bool {
         let Some(schedule) = self.devices.get_mut(name) else { return false };
-        if !schedule.has_read_on(&cx.state, target)
+        if !schedule.has_reported_power_on(&cx.state, target)
             || !schedule.is_idle()
             || schedule.fastest_check_duration > time_limit
             || is_used_for_fencing(&cx.state, name)
         {
             return false;
         }
-        schedule.running_check = Some(PowerCheck { is_early: true, ..PowerCheck::new(cx, target) });
+        schedule.running_check = Some(PowerCheck { is_for_silent_node: true, ..PowerCheck::new(cx, target) });
         let device = FencingDevice { timeout: time_limit, retries: 0, ..schedule.device.clone() };
         out.emit(Effect::CheckDevice { name: name.clone(), device, target: target.clone() });
         true
@@ -225,14 +231,14 @@ impl DeviceChecks {
             if running_count >= MAX_CONCURRENT_CHECKS {
                 break;
             }
-            let is_due = schedule.next_check_at <= cx.now || !schedule.requested_targets.is_empty();
+            let is_due = schedule.next_check_at <= cx.now || !schedule.nodes_requested_by_operator.is_empty();
             if !is_due || !schedule.is_idle() || is_used_for_fencing(&cx.state, name) {
                 continue;
             }
-            let Some(target) = schedule.next_target(&cx.state).cloned() else { continue };
-            schedule.requested_targets.remove(&target);
+            let Some(target) = schedule.next_node_to_check(&cx.state).cloned() else { continue };
+            schedule.nodes_requested_by_operator.remove(&target);
             schedule.running_check = Some(PowerCheck::new(cx, &target));
-            schedule.started_count += 1;
+            schedule.started_check_count += 1;
             running_count += 1;
             out.emit(Effect::CheckDevice { name: name.clone(), device: schedule.device.clone(), target });
         }
@@ -251,8 +257,8 @@ impl DeviceChecks {
         if cx.is_leaving() || !spec.cluster.fencing.enabled {
             return;
         }
-        let config_problems = spec.unproven_devices();
-        for (name, targets) in targets_by_device(spec, cx.node()) {
+        let config_problems = spec.devices_with_unreliable_off();
+        for (name, fenceable_nodes) in fenceable_nodes_by_device(spec, cx.node()) {
             let Some(device) = spec.devices.get(name) else { continue };
             if device.is_watchdog() || device.check.is_zero() {
                 continue;
@@ -263,9 +269,9 @@ impl DeviceChecks {
                     DeviceSchedule::new(device.clone(), cx.now + first_check_delay(cx.node(), name, device))
                 }
             };
-            schedule.results.retain(|target, _| targets.contains(target));
-            schedule.requested_targets.retain(|target| targets.contains(target));
-            schedule.targets = targets;
+            schedule.results.retain(|target, _| fenceable_nodes.contains(target));
+            schedule.nodes_requested_by_operator.retain(|target| fenceable_nodes.contains(target));
+            schedule.fenceable_nodes = fenceable_nodes;
             schedule.config_problem = config_problems.get(name).cloned();
             self.devices.insert(name.clone(), schedule);
         }
@@ -274,15 +280,15 @@ impl DeviceChecks {
     /// This node's verdict about each fencing device. A device that is no longer checked counts as usable, so that an
     /// earlier bad verdict is withdrawn. A device whose first check is still pending gets no verdict, so that the
     /// committed one stays.
-    fn verdicts(&self, cx: &Context) -> BTreeMap<DeviceId, DeviceVerdict> {
+    fn verdicts(&self, cx: &Context) -> BTreeMap<DeviceId, FenceDeviceCheckVerdict> {
         let mut verdicts = BTreeMap::new();
         let unusable_devices = cx.own_node_state().into_iter().flat_map(|node| node.bad_devices.keys());
         let distrusted_devices = cx.state.distrusted_devices.values().flat_map(BTreeMap::keys);
         let withdrawable_devices =
-            distrusted_devices.filter(|name| is_distrusted_here(cx, name) || is_never_checked(cx, name));
+            distrusted_devices.filter(|name| is_distrusted_by_this_node(cx, name) || is_never_checked(cx, name));
         for name in unusable_devices.chain(withdrawable_devices) {
             if !self.devices.contains_key(name) {
-                verdicts.insert(name.clone(), DeviceVerdict::Usable);
+                verdicts.insert(name.clone(), FenceDeviceCheckVerdict::Usable);
             }
         }
         for (name, schedule) in &self.devices {
@@ -295,18 +301,22 @@ impl DeviceChecks {
 
     /// Whether a verdict must be proposed. A device that read "off" for a running node is trusted again only when it
     /// reads "on", whichever node saw the wrong reading.
-    fn differs_from_committed(&self, cx: &Context, name: &DeviceId, verdict: &DeviceVerdict) -> bool {
+    fn differs_from_committed(&self, cx: &Context, name: &DeviceId, verdict: &FenceDeviceCheckVerdict) -> bool {
         let is_recorded_as_unusable = cx.own_node_state().is_some_and(|node| node.bad_devices.contains_key(name));
         match verdict {
-            DeviceVerdict::Usable if is_distrusted_here(cx, name) || may_clear_distrust_of_absent_nodes(cx, name) => {
+            FenceDeviceCheckVerdict::Usable
+                if is_distrusted_by_this_node(cx, name) || may_withdraw_absent_nodes_distrust(cx, name) =>
+            {
                 match self.devices.get(name) {
-                    Some(schedule) => schedule.reads_all_on(&cx.state),
+                    Some(schedule) => schedule.reports_all_nodes_on(&cx.state),
                     None => !cx.is_leaving(),
                 }
             }
-            DeviceVerdict::Usable => is_recorded_as_unusable,
-            DeviceVerdict::Distrusted(_) if cx.state.feature_level >= SECTIONS_LEVEL => !is_distrusted_here(cx, name),
-            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) => !is_recorded_as_unusable,
+            FenceDeviceCheckVerdict::Usable => is_recorded_as_unusable,
+            FenceDeviceCheckVerdict::Distrusted(_) if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL => {
+                !is_distrusted_by_this_node(cx, name)
+            }
+            FenceDeviceCheckVerdict::Unusable(_) | FenceDeviceCheckVerdict::Distrusted(_) => !is_recorded_as_unusable,
         }
     }
 }
@@ -318,7 +328,7 @@ impl PowerCheck {
             boot: online_boot(&cx.state, target).cloned(),
             started_ms: cx.wall_ms,
             started_at: cx.now,
-            is_early: false,
+            is_for_silent_node: false,
         }
     }
 }
@@ -327,13 +337,13 @@ impl DeviceSchedule {
     fn new(device: FencingDevice, next_check_at: Duration) -> Self {
         Self {
             device,
-            targets: Vec::new(),
+            fenceable_nodes: Vec::new(),
             config_problem: None,
             next_check_at,
-            requested_targets: BTreeSet::new(),
-            started_count: 0,
+            nodes_requested_by_operator: BTreeSet::new(),
+            started_check_count: 0,
             running_check: None,
-            unconfirmed_off: None,
+            unconfirmed_off_reading: None,
             results: BTreeMap::new(),
             last_check: None,
             fastest_check_duration: Duration::MAX,
@@ -341,53 +351,53 @@ impl DeviceSchedule {
     }
 
     fn is_idle(&self) -> bool {
-        self.running_check.is_none() && self.unconfirmed_off.is_none() && self.config_problem.is_none()
+        self.running_check.is_none() && self.unconfirmed_off_reading.is_none() && self.config_problem.is_none()
     }
 
     /// The node whose power state the next check reads. A node that an operator requested comes first, then a node that
     /// has rebooted, then the next in round-robin order.
-    fn next_target(&self, state: &State) -> Option<&NodeId> {
-        let next_in_turn = self.targets.get(self.started_count % self.targets.len().max(1));
-        self.requested_targets.first().or_else(|| self.unchecked_target(state)).or(next_in_turn)
+    fn next_node_to_check(&self, state: &State) -> Option<&NodeId> {
+        let next_in_turn = self.fenceable_nodes.get(self.started_check_count % self.fenceable_nodes.len().max(1));
+        self.nodes_requested_by_operator.first().or_else(|| self.node_with_unchecked_boot(state)).or(next_in_turn)
     }
 
     /// An online node whose current boot the device was not yet asked about.
-    fn unchecked_target(&self, state: &State) -> Option<&NodeId> {
-        self.targets.iter().find(|target| {
+    fn node_with_unchecked_boot(&self, state: &State) -> Option<&NodeId> {
+        self.fenceable_nodes.iter().find(|target| {
             let Some(boot) = online_boot(state, target) else { return false };
             self.results.get(*target).is_none_or(|result| result.boot.as_ref() != Some(boot))
         })
     }
 
     /// The worst verdict for any of the device's nodes. Verdicts from boots that are over do not count.
-    fn verdict(&self, state: &State) -> Option<DeviceVerdict> {
+    fn verdict(&self, state: &State) -> Option<FenceDeviceCheckVerdict> {
         if let Some(reason) = &self.config_problem {
-            return Some(DeviceVerdict::Distrusted(reason.clone()));
+            return Some(FenceDeviceCheckVerdict::Distrusted(reason.clone()));
         }
         let current_results = self.results.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
         let worst_verdict =
             current_results.map(|(_, result)| &result.answer.verdict).max_by_key(|verdict| verdict_severity(verdict));
         match worst_verdict {
             Some(verdict) => Some(verdict.clone()),
-            None if self.last_check.is_some() => Some(DeviceVerdict::Usable),
+            None if self.last_check.is_some() => Some(FenceDeviceCheckVerdict::Usable),
             None => None,
         }
     }
 
     /// Whether the last check of a node was about its current boot, and found the device usable.
-    fn has_read_on(&self, state: &State, target: &NodeId) -> bool {
+    fn has_reported_power_on(&self, state: &State, target: &NodeId) -> bool {
         let Some(result) = self.results.get(target) else { return false };
-        result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == DeviceVerdict::Usable
+        result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == FenceDeviceCheckVerdict::Usable
     }
 
     /// Whether the device has reported "on" for every online node, and none of its nodes is suspect or joining. For a
     /// suspect or joining node, nobody can verify the device's answer.
-    fn reads_all_on(&self, state: &State) -> bool {
+    fn reports_all_nodes_on(&self, state: &State) -> bool {
         let mut has_online_target = false;
-        for target in &self.targets {
+        for target in &self.fenceable_nodes {
             let Some(node) = state.nodes.get(target) else { continue };
             match node.membership {
-                Membership::Online if self.has_read_on(state, target) => has_online_target = true,
+                Membership::Online if self.has_reported_power_on(state, target) => has_online_target = true,
                 Membership::Online | Membership::Joining | Membership::Suspect => return false,
                 Membership::Fenced | Membership::Left => {}
             }
@@ -395,12 +405,12 @@ impl DeviceSchedule {
         has_online_target
     }
 
-    fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: DeviceVerdict) {
+    fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: FenceDeviceCheckVerdict) {
         let error = verdict_error(&verdict);
         let interval = if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
         self.next_check_at = cx.now + interval;
         self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
-        let answer = DeviceAnswer { began_ms: check.started_ms, verdict };
+        let answer = PowerQueryResult { began_ms: check.started_ms, verdict };
         self.results.insert(check.target, PowerCheckResult { boot: check.boot, answer });
     }
 
@@ -408,33 +418,34 @@ impl DeviceSchedule {
     /// node while it was running, that verdict stays.
     fn record_off_reading(&mut self, cx: &Context, check: PowerCheck) {
         if let Some(previous) = self.results.get(&check.target).cloned()
-            && matches!(previous.answer.verdict, DeviceVerdict::Distrusted(_))
+            && matches!(previous.answer.verdict, FenceDeviceCheckVerdict::Distrusted(_))
         {
             self.record_verdict(cx, PowerCheck { boot: previous.boot, ..check }, previous.answer.verdict);
         } else {
             // The node may really be off, so store the result without a boot. It then does not count as a check of a
             // running boot.
-            self.record_verdict(cx, PowerCheck { boot: None, ..check }, DeviceVerdict::Usable);
+            self.record_verdict(cx, PowerCheck { boot: None, ..check }, FenceDeviceCheckVerdict::Usable);
         }
     }
 
     /// Decides whether a reading of "off" for an online node was true, as soon as heartbeats show that. The device is
     /// distrusted if the node's boot is still alive. Returns whether a decision was made.
-    fn resolve_off_reading(&mut self, cx: &Context) -> bool {
-        let Some(unconfirmed_off) = &mut self.unconfirmed_off else { return false };
-        let nonce = *unconfirmed_off.nonce.get_or_insert(cx.contacts.future_seq());
-        let check = unconfirmed_off.check.clone();
+    fn verify_off_reading(&mut self, cx: &Context) -> bool {
+        let Some(unconfirmed_off_reading) = &mut self.unconfirmed_off_reading else { return false };
+        let heartbeat_nonce =
+            *unconfirmed_off_reading.heartbeat_nonce.get_or_insert(cx.contacts.unsent_heartbeat_seq());
+        let check = unconfirmed_off_reading.check.clone();
         let Some(boot) = &check.boot else { return false };
         if online_boot(&cx.state, &check.target) != Some(boot) {
             // The checked boot is no longer online, so the reading of "off" may have been true.
             self.record_off_reading(cx, check);
-        } else if cx.contacts.has_echoed(&check.target, boot, nonce) {
+        } else if cx.contacts.has_echoed_heartbeat(&check.target, boot, heartbeat_nonce) {
             let reason = format!("it reads off, but {} is running: what it says proves no node off", check.target);
-            self.record_verdict(cx, check, DeviceVerdict::Distrusted(reason));
+            self.record_verdict(cx, check, FenceDeviceCheckVerdict::Distrusted(reason));
         } else {
             return false;
         }
-        self.unconfirmed_off = None;
+        self.unconfirmed_off_reading = None;
         true
     }
 }
@@ -447,27 +458,27 @@ impl PowerCheckResult {
     }
 }
 
-fn verdict_severity(verdict: &DeviceVerdict) -> u8 {
+fn verdict_severity(verdict: &FenceDeviceCheckVerdict) -> u8 {
     match verdict {
-        DeviceVerdict::Usable => 0,
-        DeviceVerdict::Unusable(_) => 1,
-        DeviceVerdict::Distrusted(_) => 2,
+        FenceDeviceCheckVerdict::Usable => 0,
+        FenceDeviceCheckVerdict::Unusable(_) => 1,
+        FenceDeviceCheckVerdict::Distrusted(_) => 2,
     }
 }
 
-fn verdict_error(verdict: &DeviceVerdict) -> Option<String> {
+fn verdict_error(verdict: &FenceDeviceCheckVerdict) -> Option<String> {
     match verdict {
-        DeviceVerdict::Usable => None,
-        DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason) => Some(reason.clone()),
+        FenceDeviceCheckVerdict::Usable => None,
+        FenceDeviceCheckVerdict::Unusable(reason) | FenceDeviceCheckVerdict::Distrusted(reason) => Some(reason.clone()),
     }
 }
 
-/// The command that records a verdict about a device. Below `SECTIONS_LEVEL`, the log can only record whether the check
-/// has failed.
-fn verdict_command(cx: &Context, device: DeviceId, verdict: DeviceVerdict) -> Command {
+/// The command that records a verdict about a device. Below `STORAGE_FORMAT_3_FEATURE_LEVEL`, the log can only record
+/// whether the check has failed.
+fn verdict_command(cx: &Context, device: DeviceId, verdict: FenceDeviceCheckVerdict) -> Command {
     let node = cx.node().clone();
     let incarnation = cx.incarnation().clone();
-    if cx.state.feature_level >= SECTIONS_LEVEL {
+    if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
         Command::JudgeDevice { node, incarnation, device, verdict }
     } else {
         Command::DeviceChecked { node, incarnation, device, error: verdict_error(&verdict) }
@@ -487,16 +498,16 @@ fn is_used_for_fencing(state: &State, device: &DeviceId) -> bool {
 
 /// Whether the state records that this node distrusts a device, for example because it reported "off" for a running
 /// node.
-fn is_distrusted_here(cx: &Context, device: &DeviceId) -> bool {
+fn is_distrusted_by_this_node(cx: &Context, device: &DeviceId) -> bool {
     cx.state.distrusted_devices.get(cx.node()).is_some_and(|devices| devices.contains_key(device))
 }
 
 /// Whether this node may withdraw the distrust in a device on behalf of nodes that are gone. It may not if the device
 /// fences this node, because a node never asks a device for its own power state.
-fn may_clear_distrust_of_absent_nodes(cx: &Context, device: &DeviceId) -> bool {
+fn may_withdraw_absent_nodes_distrust(cx: &Context, device: &DeviceId) -> bool {
     let node = cx.state.spec().and_then(|spec| spec.nodes.get(cx.node()));
     let fences_this_node = node.is_some_and(|node| node.fencing.iter().any(|level| level.contains(device)));
-    !fences_this_node && cx.state.absent_distrusting_nodes(device).next().is_some()
+    !fences_this_node && cx.state.absent_false_off_reporters(device).next().is_some()
 }
 
 /// Whether no node checks a device, because the target does not have it or switches its checks off.
@@ -506,17 +517,17 @@ fn is_never_checked(cx: &Context, device: &DeviceId) -> bool {
 }
 
 /// The fencing devices of all nodes but `own_node`, each with the nodes that it can switch off.
-fn targets_by_device<'a>(spec: &'a Spec, own_node: &NodeId) -> BTreeMap<&'a DeviceId, Vec<NodeId>> {
-    let mut targets_by_device: BTreeMap<&DeviceId, Vec<NodeId>> = BTreeMap::new();
+fn fenceable_nodes_by_device<'a>(spec: &'a Spec, own_node: &NodeId) -> BTreeMap<&'a DeviceId, Vec<NodeId>> {
+    let mut fenceable_nodes_by_device: BTreeMap<&DeviceId, Vec<NodeId>> = BTreeMap::new();
     for (target, node) in spec.nodes.iter().filter(|(target, _)| *target != own_node) {
         for device in node.fencing.iter().flatten() {
-            let targets = targets_by_device.entry(device).or_default();
-            if !targets.contains(target) {
-                targets.push(target.clone());
+            let fenceable_nodes = fenceable_nodes_by_device.entry(device).or_default();
+            if !fenceable_nodes.contains(target) {
+                fenceable_nodes.push(target.clone());
             }
         }
     }
-    targets_by_device
+    fenceable_nodes_by_device
 }
 
 /// The delay before this node first checks a device. It is derived from the FNV-1a hash of the node's and the device's

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ReconcilerConfig};
 use hafen_state::testing::{TestCluster, incarnation};
-use hafen_state::{JoinInfo, State, Target, UnusableDevice};
+use hafen_state::{NodeJoinInfo, State, Target, UnusableDevice};
 use std::sync::Arc;
 
 const START: Duration = Duration::from_secs(1_000);
@@ -26,7 +26,8 @@ fn state_with_target(world: &TestCluster) -> State {
 }
 
 fn node(state: State) -> Node {
-    let facts = JoinInfo { addresses: Vec::new(), port: 7443, version: "0".into(), feature_level: 1, recipient: None };
+    let facts =
+        NodeJoinInfo { addresses: Vec::new(), port: 7443, version: "0".into(), feature_level: 1, recipient: None };
     let mut node =
         Node::new(ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts, cores: 2 }, START);
     node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
@@ -96,9 +97,9 @@ fn operator_request_checks_every_target_of_a_device_at_once() {
         "the first began earlier"
     );
     node.step(START, 9, check_finished(PowerReading::On));
-    let answers: Vec<(u64, DeviceVerdict)> =
+    let answers: Vec<(u64, FenceDeviceCheckVerdict)> =
         node.device_answers().into_values().map(|answer| (answer.began_ms, answer.verdict)).collect();
-    assert_eq!(answers, [(7, DeviceVerdict::Usable), (8, DeviceVerdict::Usable)]);
+    assert_eq!(answers, [(7, FenceDeviceCheckVerdict::Usable), (8, FenceDeviceCheckVerdict::Usable)]);
     assert!(started_checks(&node.step(START, 10, NodeEvent::Tick)).is_empty(), "that was all");
 }
 
@@ -172,7 +173,7 @@ fn contacts_event(sent: u64, echoed: u64) -> NodeEvent {
     NodeEvent::Contacts(ContactSnapshot { last_sent_seq: sent, peers: BTreeMap::from([("n2".into(), contact)]) })
 }
 
-fn proposed_verdicts(effects: &[Effect]) -> Vec<DeviceVerdict> {
+fn proposed_verdicts(effects: &[Effect]) -> Vec<FenceDeviceCheckVerdict> {
     let commands = effects.iter().filter_map(|effect| match effect {
         Effect::Propose { commands, .. } => Some(commands),
         _ => None,
@@ -186,7 +187,7 @@ fn proposed_verdicts(effects: &[Effect]) -> Vec<DeviceVerdict> {
 
 #[test]
 fn device_that_reads_off_for_a_live_node_is_distrusted() {
-    let mut node = node(two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL));
+    let mut node = node(two_node_state(|world| world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL));
     node.step(START, 0, contacts_event(100, 100));
     assert_eq!(
         started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick)).len(),
@@ -201,13 +202,13 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
         "sent before the reading, perhaps"
     );
     let verdicts = proposed_verdicts(&node.step(at + Duration::from_secs(1), 0, contacts_event(112, 111)));
-    let [DeviceVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
+    let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
     assert!(reason.contains("it reads off, but n2 is running"), "{reason}");
 }
 
 #[test]
 fn distrusted_device_stays_distrusted_until_it_reads_on() {
-    let mut cluster_state = two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL);
+    let mut cluster_state = two_node_state(|world| world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
     let mut node = node(cluster_state.clone());
     let mut at = START + MAX_FIRST_CHECK_DELAY;
     node.step(START, 0, contacts_event(100, 100));
@@ -215,7 +216,7 @@ fn distrusted_device_stays_distrusted_until_it_reads_on() {
     node.step(at, 0, check_finished(PowerReading::Off));
     at += Duration::from_secs(1);
     let verdicts = proposed_verdicts(&node.step(at, 0, contacts_event(200, 200)));
-    let [DeviceVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
+    let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
     cluster_state.distrusted_devices.entry("n1".into()).or_default().insert("pdu-n2".into(), reason.clone());
     cluster_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
     cluster_state.index.0 += 1;
@@ -224,15 +225,15 @@ fn distrusted_device_stays_distrusted_until_it_reads_on() {
     assert_eq!(started_checks(&effects).len(), 1);
     let verdict = |node: &Node| node.device_checks().devices["pdu-n2"].verdict(&node.context().state);
     node.step(at + MINUTE, 0, check_finished(PowerReading::Off));
-    assert_eq!(verdict(&node), Some(DeviceVerdict::Distrusted(reason.clone())));
+    assert_eq!(verdict(&node), Some(FenceDeviceCheckVerdict::Distrusted(reason.clone())));
     node.step(at + MINUTE * 3, 0, NodeEvent::Tick);
     node.step(at + MINUTE * 3, 0, check_finished(PowerReading::On));
-    assert_eq!(verdict(&node), Some(DeviceVerdict::Usable), "it reads on");
+    assert_eq!(verdict(&node), Some(FenceDeviceCheckVerdict::Usable), "it reads on");
 }
 
 #[test]
 fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
-    let healthy_state = two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL);
+    let healthy_state = two_node_state(|world| world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
     let mut node = node(healthy_state.clone());
     node.step(START, 0, contacts_event(100, 100));
     node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick);
@@ -263,14 +264,14 @@ fn every_target_of_a_device_is_checked() {
 #[test]
 fn device_with_unsafe_stored_parameters_is_distrusted() {
     let unsafe_state = two_node_state(|world| {
-        world.state.feature_level = SECTIONS_LEVEL;
+        world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
         let device = world.spec.devices.get_mut("pdu-n2").unwrap();
         device.params.insert("missing_as_off".into(), "1".into());
     });
     let mut node = node(State::default());
     let verdicts = proposed_verdicts(&node.step(START, 0, NodeEvent::Committed(Arc::new(unsafe_state))));
     assert!(
-        matches!(&verdicts[..], [DeviceVerdict::Distrusted(reason)] if reason.contains("missing_as_off")),
+        matches!(&verdicts[..], [FenceDeviceCheckVerdict::Distrusted(reason)] if reason.contains("missing_as_off")),
         "{verdicts:?}"
     );
 }

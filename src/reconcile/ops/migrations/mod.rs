@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// How long a migration waits for a destination node that sends no heartbeats or is behind the log. After that the
 /// migration fails, and the instance is stopped and started instead.
-const TARGET_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+const DESTINATION_READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the source node probes an instance after its migration has failed.
 const SOURCE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of guests that migrate away from a node at the same time. They share one network link, and the
@@ -34,7 +34,7 @@ const MAX_CONCURRENT_MIGRATIONS: usize = 2;
 pub(super) struct Migrations {
     /// One time for each instance. Before its migration: since when the destination node is not ready. After a failed
     /// migration: when the instance was last probed here.
-    timers: BTreeMap<ClaimKey, Duration>,
+    waiting_or_probed_at: BTreeMap<ClaimKey, Duration>,
 }
 
 /// What the source of a migration does next.
@@ -52,8 +52,9 @@ pub(super) enum MigrationAction {
 
 impl Migrations {
     /// Forgets the instances that have no `MigrateTo` among these steps.
-    pub fn retain_ready(&mut self, steps: &[&Step]) {
-        self.timers.retain(|key, _| steps.iter().any(|step| step.kind == StepKind::MigrateTo && step.key == *key));
+    pub fn retain_pending_migrations(&mut self, steps: &[&Step]) {
+        self.waiting_or_probed_at
+            .retain(|key, _| steps.iter().any(|step| step.kind == StepKind::MigrateTo && step.key == *key));
     }
 
     /// Decides what the source node of a migration does next. It first proposes the claims for both nodes. Once they
@@ -66,17 +67,17 @@ impl Migrations {
         log_progress: &LogProgressTracker,
         proposals: &Proposals,
     ) -> MigrationAction {
-        if cx.state.needs_source_probe(key) {
+        if cx.state.needs_migration_source_probe(key) {
             return self.probe_source(key, cx.now);
         }
         let Some(assignment) = cx.state.assignment.get(&key.instance) else { return MigrationAction::Wait };
         let target = &assignment.to.node;
-        let is_destination_ready = is_target_ready(cx, target, claim, log_progress);
+        let is_destination_ready = can_destination_receive(cx, target, claim, log_progress);
         if is_destination_ready {
-            self.timers.remove(key);
+            self.waiting_or_probed_at.remove(key);
         } else {
-            let waiting_since = *self.timers.entry(key.clone()).or_insert(cx.now);
-            if cx.elapsed(waiting_since) < TARGET_SILENCE_TIMEOUT {
+            let waiting_since = *self.waiting_or_probed_at.entry(key.clone()).or_insert(cx.now);
+            if cx.elapsed(waiting_since) < DESTINATION_READY_TIMEOUT {
                 return MigrationAction::Wait;
             }
         }
@@ -100,10 +101,11 @@ impl Migrations {
 
     /// Probes whether the instance still runs here after its migration failed.
     fn probe_source(&mut self, key: &ClaimKey, now: Duration) -> MigrationAction {
-        if self.timers.get(key).is_some_and(|last_probe_at| now < *last_probe_at + SOURCE_PROBE_INTERVAL) {
+        if self.waiting_or_probed_at.get(key).is_some_and(|last_probe_at| now < *last_probe_at + SOURCE_PROBE_INTERVAL)
+        {
             return MigrationAction::Wait;
         }
-        self.timers.insert(key.clone(), now);
+        self.waiting_or_probed_at.insert(key.clone(), now);
         MigrationAction::Run(ActionKind::Probe)
     }
 }
@@ -117,7 +119,7 @@ pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Clai
 
 /// Whether the instance may be sent to the node `target`. Heartbeats must arrive from the boot that the log records for
 /// that node, because another boot would have no claim on the instance.
-fn is_target_ready(cx: &Context, target: &NodeId, claim: &Claim, log_progress: &LogProgressTracker) -> bool {
+fn can_destination_receive(cx: &Context, target: &NodeId, claim: &Claim, log_progress: &LogProgressTracker) -> bool {
     let Some(node) = cx.state.nodes.get(target) else { return false };
     // The destination node must have applied the log entry with its new claim. A node without a quorum stops only the
     // instances whose claims it knows, so it would otherwise leave this instance running.
@@ -140,7 +142,7 @@ fn is_migration_limit_reached(cx: &Context, key: &ClaimKey, proposals: &Proposal
     for guest in cx.state.started_guests.keys() {
         let guest_key = ClaimKey { instance: InstanceId::plain(guest.clone()), node: key.node.clone() };
         let Some(claim) = cx.state.claims.get(&guest_key) else { continue };
-        let is_about_to_leave = claim.phase == Phase::Running && proposals.is_claim_pending(&guest_key);
+        let is_about_to_leave = claim.phase == Phase::Running && proposals.has_pending_claim_command(&guest_key);
         let is_leaving = claim.phase == Phase::MigratingTo && claim.failure.is_none();
         if is_about_to_leave || is_leaving {
             leaving_count += 1;

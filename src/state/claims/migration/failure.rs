@@ -12,13 +12,14 @@
 //!   only if the service runs nowhere and nothing else runs on the node;
 //! - the override that asked for a move ends when the move fails.
 //!
-//! Below [`SECTIONS_LEVEL`] nothing of this happens, because nodes with older versions must compute the same states.
+//! Below [`STORAGE_FORMAT_3_FEATURE_LEVEL`] nothing of this happens, because nodes with older versions must compute the
+//! same states.
 
 use crate::apply::ApplyContext;
-use crate::storage::sections::SECTIONS_LEVEL;
+use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
 use crate::{
-    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OpRecord, OpReport, Override, OverrideKind, OverrideScope,
-    Phase, State,
+    Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OperationHistory, OperationReport, Override, OverrideKind,
+    OverrideScope, Phase, State,
 };
 use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
@@ -43,9 +44,9 @@ impl Claim {
 impl State {
     /// Whether the source node of a migration must be probed. That is the case if the migration ended before
     /// `migrate_to` reported success. Only a probe can then tell whether the instance still runs on the source.
-    pub fn needs_source_probe(&self, key: &ClaimKey) -> bool {
+    pub fn needs_migration_source_probe(&self, key: &ClaimKey) -> bool {
         let Some(claim) = self.claims.get(key) else { return false };
-        if self.feature_level < SECTIONS_LEVEL || claim.phase != Phase::MigratingTo {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || claim.phase != Phase::MigratingTo {
             return false;
         }
         if claim.failure.as_ref().is_some_and(|failure| failure.action != ActionKind::MigrateTo || failure.blocked) {
@@ -59,24 +60,24 @@ impl State {
     pub(crate) fn update_migration(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        report: &OpReport,
+        report: &OperationReport,
         previous_claim: &Claim,
         failure_kind: Option<FailureKind>,
     ) {
-        if self.feature_level < SECTIONS_LEVEL {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         let key = &report.key;
         match (report.action, failure_kind) {
             (ActionKind::Start | ActionKind::MigrateFrom, None) => self.clear_migration_ban(key),
-            (ActionKind::MigrateTo, Some(kind)) => self.handle_send_failure(ctx, key, kind),
-            (ActionKind::Start | ActionKind::MigrateFrom, Some(_)) => self.handle_arrival_failure(ctx, key),
+            (ActionKind::MigrateTo, Some(kind)) => self.handle_migrate_to_failure(ctx, key, kind),
+            (ActionKind::Start | ActionKind::MigrateFrom, Some(_)) => self.handle_failure_on_destination(ctx, key),
             (ActionKind::Stop, Some(_)) if previous_claim.is_migration_cleanup() => {
-                self.handle_cleanup_failure(key, previous_claim)
+                self.handle_failed_migration_cleanup(key, previous_claim)
             }
             (ActionKind::Monitor | ActionKind::Probe | ActionKind::Reload, kind) => {
                 if previous_claim.phase == Phase::MigratingTo {
-                    self.apply_source_probe(ctx, report, previous_claim, kind);
+                    self.apply_migration_source_probe(ctx, report, previous_claim, kind);
                 }
                 // After a failed check, it is unknown whether the instance is still on this node. A successful stop
                 // would not tell, because a stop also succeeds for an absent instance.
@@ -87,7 +88,7 @@ impl State {
                         FailureKind::Failed | FailureKind::TimedOut | FailureKind::NotInstalled | FailureKind::Unknown,
                     ) => previous_claim.failure.is_none(),
                 };
-                if may_be_missing && self.may_be_on_other_node(previous_claim) {
+                if may_be_missing && self.is_manually_migratable(previous_claim) {
                     self.require_reprobe(&key.instance.resource);
                 }
             }
@@ -98,7 +99,10 @@ impl State {
     /// Whether an instance that is being stopped may have been migrated away by hand, and no probe has checked that
     /// yet.
     pub fn may_have_been_moved_by_hand(&self, key: &ClaimKey, claim: &Claim) -> bool {
-        if self.feature_level < SECTIONS_LEVEL || claim.phase != Phase::Stopping || claim.failure.is_some() {
+        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || claim.phase != Phase::Stopping
+            || claim.failure.is_some()
+        {
             return false;
         }
         if let Some(record) = self.history.get(key) {
@@ -108,12 +112,12 @@ impl State {
                 return false;
             }
         }
-        self.may_be_on_other_node(claim)
+        self.is_manually_migratable(claim)
     }
 
     /// Whether somebody may have moved the instance to another node by hand. Then only the probes of all nodes together
     /// prove that it runs nowhere.
-    pub fn may_be_on_other_node(&self, claim: &Claim) -> bool {
+    pub fn is_manually_migratable(&self, claim: &Claim) -> bool {
         let definition = self.definitions.get(&claim.definition);
         definition.is_some_and(|definition| definition.resource.migratable && definition.clone.is_none())
     }
@@ -126,7 +130,7 @@ impl State {
 
     /// Handles a failed `migrate_to`. The instance is banned from the destination node, and no failure is counted for
     /// the source node.
-    fn handle_send_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, kind: FailureKind) {
+    fn handle_migrate_to_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, kind: FailureKind) {
         let Some(claim) = self.claims.get_mut(key) else { return };
         let text = FailureText { action: ActionKind::MigrateTo, outcome: "did not begin" }.format(key);
         let failure = claim.failure.get_or_insert(ClaimFailure::new(ActionKind::MigrateTo, kind, ctx.at_ms, text));
@@ -134,18 +138,18 @@ impl State {
         let failure = failure.clone();
         // Only the migration has failed, not the instance itself, so the failure does not count for the source node.
         self.decrement_fail_count(key);
-        if let Some(target) = self.failed_migration_target(key) {
+        if let Some(target) = self.failed_migration_destination(key) {
             self.record_failed_move(&key.instance, &target, &failure.text);
             self.end_move_overrides(ctx, &key.instance.resource, &target, Some(&key.node));
         }
         // The agent was never started, so the instance has not left.
         if kind == FailureKind::NotRun {
-            self.resume_on_source(ctx, key);
+            self.resume_on_migration_source(ctx, key);
         }
     }
 
     /// The node to which the instance of this claim was to migrate.
-    fn failed_migration_target(&self, source: &ClaimKey) -> Option<NodeId> {
+    fn failed_migration_destination(&self, source: &ClaimKey) -> Option<NodeId> {
         let resource = &source.instance.resource;
         let claimed_node = self
             .claims_of(resource)
@@ -154,7 +158,7 @@ impl State {
         // If the destination node has lost its claim, only the assignment or the operator's override still names that
         // node.
         let assigned_node = self.assignment.get(&source.instance).map(|assignment| &assignment.to.node);
-        let requested_node = self.requested_move_target(resource);
+        let requested_node = self.requested_move_destination(resource);
         [claimed_node, assigned_node, requested_node]
             .into_iter()
             .flatten()
@@ -164,7 +168,7 @@ impl State {
 
     /// Handles a failed `migrate_from` or start on the node of `key`. The node is not fenced if the failed operation
     /// was a migration, or if only an operator's override sent the instance there.
-    fn handle_arrival_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
+    fn handle_failure_on_destination(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let has_ended_override = self.end_move_overrides(ctx, &key.instance.resource, &key.node, None);
         let Some(failure) = self.claims.get_mut(key).and_then(|claim| claim.failure.as_mut()) else { return };
         if has_ended_override || failure.action == ActionKind::MigrateFrom {
@@ -175,7 +179,7 @@ impl State {
 
     /// Handles a stop that failed while it cleaned up after a failed migration. The stop is tried again. The node is
     /// fenced only if the service runs nowhere and nothing else runs on the node.
-    fn handle_cleanup_failure(&mut self, key: &ClaimKey, previous_claim: &Claim) {
+    fn handle_failed_migration_cleanup(&mut self, key: &ClaimKey, previous_claim: &Claim) {
         if !self.would_fencing_do_harm(key) || planted(Planted::WishFences) {
             return;
         }
@@ -200,16 +204,16 @@ impl State {
     }
 
     /// Applies the result of a probe at the source of a failed migration.
-    fn apply_source_probe(
+    fn apply_migration_source_probe(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        report: &OpReport,
+        report: &OperationReport,
         previous_claim: &Claim,
         failure_kind: Option<FailureKind>,
     ) {
         let key = &report.key;
         match failure_kind {
-            None if !planted(Planted::FailedMoveStops) => self.resume_on_source(ctx, key),
+            None if !planted(Planted::FailedMoveStops) => self.resume_on_migration_source(ctx, key),
             // The probe was not run, so the source is probed again.
             Some(FailureKind::NotRun) => {
                 self.decrement_fail_count(key);
@@ -235,30 +239,30 @@ impl State {
 
     /// Handles a failed migration whose instance still runs on the source node. The source's claim becomes `Running`
     /// again, and the destination node must stop whatever has arrived there.
-    fn resume_on_source(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
+    fn resume_on_migration_source(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let Some(claim) = self.claims.get_mut(key) else { return };
         let failure = claim.failure.take();
         claim.phase = Phase::Running;
         claim.changed_at = ctx.index;
         let text = format!("{key} runs on: it has not moved");
         ctx.emit_claim_event(EventKind::Found, key, text);
-        let mut has_target_claim = false;
-        for target_claim in self.other_claims_mut(key) {
-            if target_claim.phase != Phase::MigratingFrom {
+        let mut has_destination_claim = false;
+        for destination_claim in self.claims_on_other_nodes_mut(key) {
+            if destination_claim.phase != Phase::MigratingFrom {
                 continue;
             }
-            has_target_claim = true;
-            target_claim.phase = Phase::Stopping;
-            target_claim.changed_at = ctx.index;
-            target_claim.since_ms = ctx.at_ms;
+            has_destination_claim = true;
+            destination_claim.phase = Phase::Stopping;
+            destination_claim.changed_at = ctx.index;
+            destination_claim.since_ms = ctx.at_ms;
             if let Some(failure) = &failure {
-                target_claim.failure =
+                destination_claim.failure =
                     Some(ClaimFailure { action: ActionKind::MigrateTo, fence: false, ..failure.clone() });
             }
         }
         // The destination node's claim is gone, so it is unknown which node the instance may have reached. All nodes
         // must probe the resource again.
-        if !has_target_claim {
+        if !has_destination_claim {
             self.require_reprobe(&key.instance.resource);
         }
     }
@@ -273,7 +277,7 @@ impl State {
     fn record_failed_move(&mut self, instance: &InstanceId, target: &NodeId, text: &str) {
         let key = ClaimKey { instance: instance.clone(), node: target.clone() };
         let record =
-            self.history.entry(key).or_insert_with(|| OpRecord::new(ActionKind::MigrateTo, ExecStatus::Failed));
+            self.history.entry(key).or_insert_with(|| OperationHistory::new(ActionKind::MigrateTo, ExecStatus::Failed));
         record.ban_after_failed_migration(self.now_ms, text);
     }
 
@@ -290,7 +294,7 @@ impl State {
     }
 
     /// The node to which an operator wants to move a resource.
-    fn requested_move_target(&self, resource: &ResourceId) -> Option<&NodeId> {
+    fn requested_move_destination(&self, resource: &ResourceId) -> Option<&NodeId> {
         let spec = self.spec()?;
         for override_ in self.overrides.values() {
             if let OverrideKind::Move { to } = &override_.kind

@@ -21,12 +21,12 @@
 mod failure;
 
 use crate::apply::ApplyContext;
-use crate::{Claim, ClaimFailure, ClaimKey, EventKind, Phase, Refusal, SECTIONS_LEVEL, State};
+use crate::{Claim, ClaimFailure, ClaimKey, EventKind, Phase, Refusal, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Epoch, Incarnation, InstanceId, LogIndex, NodeId, ResourceId};
 
 /// From this feature level on, instances migrate live. Below it they are stopped and started.
-pub const MIGRATION_LEVEL: u32 = 2;
+pub const LIVE_MIGRATION_FEATURE_LEVEL: u32 = 2;
 
 impl Phase {
     /// Whether this is a phase of the source node of a migration: the instance is being sent, or has been sent.
@@ -64,25 +64,25 @@ impl State {
     }
 
     /// Whether `migrate_to` has succeeded on the source node, so that the destination node can run `migrate_from`.
-    pub fn has_source_sent(&self, instance: &InstanceId) -> bool {
+    pub fn has_migrate_to_succeeded(&self, instance: &InstanceId) -> bool {
         self.active_migration(instance).is_some_and(|(source, _)| self.claims[source].phase == Phase::Migrated)
     }
 
     /// How many instances of a resource are claimed. The two claims of a migration count as one instance.
     pub(crate) fn claimed_instance_count(&self, resource: &ResourceId) -> u32 {
         let mut source_count = 0;
-        let mut target_count = 0;
+        let mut destination_count = 0;
         let mut other_count = 0;
         for (_, claim) in self.claims_of(resource) {
             if claim.phase.is_migration_source() {
                 source_count += 1;
             } else if claim.phase == Phase::MigratingFrom {
-                target_count += 1;
+                destination_count += 1;
             } else {
                 other_count += 1;
             }
         }
-        other_count + u32::max(source_count, target_count)
+        other_count + u32::max(source_count, destination_count)
     }
 
     /// Starts a live migration of a running instance, as proposed by the node that runs it. This one command changes
@@ -93,7 +93,7 @@ impl State {
         key: &ClaimKey,
         epoch: Epoch,
         incarnation: &Incarnation,
-        target_node: &NodeId,
+        destination_node: &NodeId,
         assignment_index: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
@@ -102,19 +102,19 @@ impl State {
         if !source_claim.is_running_and_idle() {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let target_key = ClaimKey { instance: key.instance.clone(), node: target_node.clone() };
+        let target_key = ClaimKey { instance: key.instance.clone(), node: destination_node.clone() };
         let current_assignment = match self.assignment.get(&key.instance) {
             Some(current_assignment)
-                if current_assignment.to.node == *target_node
-                    && *target_node != key.node
+                if current_assignment.to.node == *destination_node
+                    && *destination_node != key.node
                     && current_assignment.index == assignment_index =>
             {
                 &current_assignment.to
             }
             _ => return Err(Refusal::NotAssigned { key: target_key }),
         };
-        let target_incarnation = self.known_node(target_node)?.incarnation.clone();
-        self.check_online(target_node, &target_incarnation)?;
+        let destination_incarnation = self.known_node(destination_node)?.incarnation.clone();
+        self.check_online(destination_node, &destination_incarnation)?;
         self.check_migratable(key, source_claim, &target_key)?;
         if let Some(node) = self.first_unprobed_node(resource) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
@@ -125,8 +125,8 @@ impl State {
         self.check_preconditions(&current_assignment.after)?;
 
         let dependencies = current_assignment.after.iter().map(|condition| condition.instance.clone()).collect();
-        let target_claim = Claim {
-            incarnation: target_incarnation,
+        let destination_claim = Claim {
+            incarnation: destination_incarnation,
             phase: Phase::MigratingFrom,
             granted_at: ctx.index,
             changed_at: ctx.index,
@@ -136,13 +136,13 @@ impl State {
             ..source_claim.clone()
         };
         let epoch = self.next_epoch();
-        self.claims.insert(target_key.clone(), Claim { epoch, ..target_claim });
+        self.claims.insert(target_key.clone(), Claim { epoch, ..destination_claim });
         if let Some(source_claim) = self.claims.get_mut(key) {
             source_claim.phase = Phase::MigratingTo;
             source_claim.changed_at = ctx.index;
         }
         let text = format!("{target_key} granted, epoch {epoch}: {} moves there while it runs", key.instance);
-        ctx.emit_event(EventKind::Claimed, Some(target_node), Some(&key.instance), text);
+        ctx.emit_event(EventKind::Claimed, Some(destination_node), Some(&key.instance), text);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl State {
     }
 
     /// The claims on `key.instance` that nodes other than `key.node` hold.
-    fn other_claims_mut(&mut self, key: &ClaimKey) -> impl Iterator<Item = &mut Claim> {
+    fn claims_on_other_nodes_mut(&mut self, key: &ClaimKey) -> impl Iterator<Item = &mut Claim> {
         self.claims
             .iter_mut()
             .filter(move |(other_key, _)| other_key.instance == key.instance && other_key.node != key.node)
@@ -182,7 +182,7 @@ impl State {
 
     /// Makes the source node stop the remains of an instance that has arrived and runs on the destination node.
     pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, target_key: &ClaimKey) {
-        for claim in self.other_claims_mut(target_key) {
+        for claim in self.claims_on_other_nodes_mut(target_key) {
             if claim.phase.is_migration_source() {
                 claim.phase = Phase::Stopping;
                 claim.changed_at = ctx.index;
@@ -191,7 +191,7 @@ impl State {
     }
 
     /// Copies the failure of a migration from one of its two claims (source or destination) to the other.
-    pub(crate) fn fail_migration_peer(
+    pub(crate) fn fail_other_migration_claim(
         &mut self,
         ctx: &ApplyContext<'_>,
         failed_key: &ClaimKey,
@@ -202,7 +202,7 @@ impl State {
                 key.instance != failed_key.instance || key == failed_key || !claim.phase.is_migrating()
             });
         }
-        for claim in self.other_claims_mut(failed_key) {
+        for claim in self.claims_on_other_nodes_mut(failed_key) {
             if claim.phase.is_migrating() {
                 claim.failure = Some(ClaimFailure { fence: false, ..failure.clone() });
                 claim.changed_at = ctx.index;
@@ -213,7 +213,7 @@ impl State {
     /// Refuses to end the destination node's claim while the source node may still be sending the instance. The
     /// transfer can outlive the agent that started it. It is over only when the source reports success, or a probe
     /// finds the instance stopped there.
-    pub(crate) fn check_source_done_sending(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
+    pub(crate) fn check_migration_transfer_ended(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
         if phase != Phase::MigratingFrom {
             return Ok(());
         }
@@ -223,8 +223,9 @@ impl State {
             }
             // A claim that a probe created belongs to a third node, to which somebody moved the instance by hand. That
             // node sends nothing.
-            let is_on_third_node =
-                self.feature_level >= SECTIONS_LEVEL && claim.found_by_probe && claim.phase == Phase::Running;
+            let is_on_third_node = self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+                && claim.found_by_probe
+                && claim.phase == Phase::Running;
             if claim.phase != Phase::Migrated && !is_on_third_node {
                 return Err(Refusal::WrongPhase { key: key.clone() });
             }

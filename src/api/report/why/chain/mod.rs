@@ -4,8 +4,8 @@
 //! and so on. Each comes with the current manifest that explains it. This module does no I/O.
 //!
 //! Invariants: each cause is older than the event that it explains, so a chain always ends. A chain has at most
-//! [`MAX_LINKS`] events. The log records every decision, but not always its cause. In that case the latest event that
-//! could be the cause is taken, and marked `likely`.
+//! [`MAX_CAUSE_CHAIN_LEN`] events. The log records every decision, but not always its cause. In that case the latest
+//! event that could be the cause is taken, and marked `likely`.
 
 use crate::types::{ChainLink, EventView, RuleView};
 use hafen_model::compat;
@@ -14,17 +14,17 @@ use hafen_state::{Event, EventKind};
 
 /// The maximum number of events in a chain of causes. Tracing a start back to a lost node takes five, and nobody reads
 /// a much longer chain.
-const MAX_LINKS: usize = 12;
+const MAX_CAUSE_CHAIN_LEN: usize = 12;
 
 /// The earlier event that caused an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Cause {
+struct CausingEvent {
     position: usize,
     /// True if the log does not name this cause, and it is only the latest event that could be the cause.
     is_guess: bool,
 }
 
-impl Cause {
+impl CausingEvent {
     fn recorded(position: usize) -> Self {
         Self { position, is_guess: false }
     }
@@ -37,12 +37,12 @@ impl Cause {
 /// The event at `position` and its causes, the nearest cause first. Empty if there is no such event.
 pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
     let mut links: Vec<ChainLink> = Vec::new();
-    let mut next_cause = Some(Cause::recorded(position));
-    while links.len() < MAX_LINKS
+    let mut next_cause = Some(CausingEvent::recorded(position));
+    while links.len() < MAX_CAUSE_CHAIN_LEN
         && let Some(cause) = next_cause
         && let Some(event) = events.get(cause.position)
     {
-        let mut rule = spec.and_then(|spec| explaining_rule(spec, event));
+        let mut rule = spec.and_then(|spec| manifest_explaining_event(spec, event));
         // Name each document only once in a chain.
         if links.iter().any(|link| link.rule == rule) {
             rule = None;
@@ -85,23 +85,23 @@ struct EarlierEvents<'a> {
 
 impl EarlierEvents<'_> {
     /// The latest earlier event that matches `predicate`, marked as a certain cause.
-    fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<Cause> {
-        self.events.iter().rposition(predicate).map(Cause::recorded)
+    fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<CausingEvent> {
+        self.events.iter().rposition(predicate).map(CausingEvent::recorded)
     }
 
     /// The latest earlier event that matches `predicate`, marked as only a likely cause.
-    fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<Cause> {
-        self.events.iter().rposition(predicate).map(Cause::likely)
+    fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<CausingEvent> {
+        self.events.iter().rposition(predicate).map(CausingEvent::likely)
     }
 
     /// The position of the last event of one of these kinds about this node.
-    fn last_on_node(&self, node: Option<&NodeId>, kinds: &[EventKind]) -> Option<usize> {
+    fn last_event_about_node(&self, node: Option<&NodeId>, kinds: &[EventKind]) -> Option<usize> {
         let node = node?;
         self.events.iter().rposition(|event| event.node.as_ref() == Some(node) && kinds.contains(&event.kind))
     }
 
     /// The last assignment of the event's instance.
-    fn last_assignment(&self) -> Option<Cause> {
+    fn last_assignment(&self) -> Option<CausingEvent> {
         self.recorded_cause(|candidate| {
             candidate.kind == EventKind::Assigned && candidate.instance == self.event.instance
         })
@@ -112,7 +112,7 @@ impl EarlierEvents<'_> {
     }
 
     /// The latest event that makes the planner compute a new assignment.
-    fn replan_trigger(&self) -> Option<Cause> {
+    fn last_event_causing_replan(&self) -> Option<CausingEvent> {
         self.likely_cause(|event| match event.kind {
             EventKind::Target
             | EventKind::Joined
@@ -147,13 +147,13 @@ impl EarlierEvents<'_> {
 }
 
 /// Finds the earlier event that directly caused an event. None if the log contains no cause.
-fn find_cause(earlier: &EarlierEvents<'_>) -> Option<Cause> {
+fn find_cause(earlier: &EarlierEvents<'_>) -> Option<CausingEvent> {
     let event = earlier.event;
     let node = event.node.as_ref();
     match event.kind {
         EventKind::Assigned => match &event.reason {
-            Some(reason) => cause_of_reason(earlier, reason),
-            None => earlier.replan_trigger(),
+            Some(reason) => event_behind_assignment_reason(earlier, reason),
+            None => earlier.last_event_causing_replan(),
         },
         EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => earlier.last_assignment(),
         EventKind::Started => {
@@ -169,26 +169,28 @@ fn find_cause(earlier: &EarlierEvents<'_>) -> Option<Cause> {
                 let failed_there = candidate.kind == EventKind::Failed && candidate.node == event.node;
                 candidate.instance == event.instance && (candidate.kind == EventKind::Assigned || failed_there)
             });
-            assignment_or_failure.or_else(|| earlier.replan_trigger())
+            assignment_or_failure.or_else(|| earlier.last_event_causing_replan())
         }
         EventKind::Reloaded => earlier.recorded_cause(|candidate| candidate.kind == EventKind::Target),
-        EventKind::Cleared => earlier.last_on_node(node, &[EventKind::Suspected]).map(Cause::recorded),
+        EventKind::Cleared => earlier.last_event_about_node(node, &[EventKind::Suspected]).map(CausingEvent::recorded),
         EventKind::FenceStarted => {
             let position =
-                earlier.last_on_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed])?;
-            Some(Cause { position, is_guess: earlier.events[position].kind != EventKind::Suspected })
+                earlier.last_event_about_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed])?;
+            Some(CausingEvent { position, is_guess: earlier.events[position].kind != EventKind::Suspected })
         }
         EventKind::FenceSucceeded | EventKind::FenceFailed => {
-            earlier.last_on_node(node, &[EventKind::FenceStarted]).map(Cause::recorded)
+            earlier.last_event_about_node(node, &[EventKind::FenceStarted]).map(CausingEvent::recorded)
         }
         EventKind::Evidence => {
             let kinds = [EventKind::FenceSucceeded, EventKind::Joined, EventKind::Override, EventKind::Suspected];
-            earlier.last_on_node(node, &kinds).map(Cause::likely)
+            earlier.last_event_about_node(node, &kinds).map(CausingEvent::likely)
         }
-        EventKind::Left => earlier.last_on_node(node, &[EventKind::Override, EventKind::Evidence]).map(Cause::likely),
+        EventKind::Left => {
+            earlier.last_event_about_node(node, &[EventKind::Override, EventKind::Evidence]).map(CausingEvent::likely)
+        }
         EventKind::Joined => {
             let kinds = [EventKind::FenceSucceeded, EventKind::Left, EventKind::Suspected];
-            earlier.last_on_node(node, &kinds).map(Cause::likely)
+            earlier.last_event_about_node(node, &kinds).map(CausingEvent::likely)
         }
         EventKind::Target
         | EventKind::Failed
@@ -209,24 +211,27 @@ fn find_cause(earlier: &EarlierEvents<'_>) -> Option<Cause> {
 }
 
 /// Finds the earlier event behind the reason that the planner recorded for an assignment, such as the loss of a node.
-fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<Cause> {
+fn event_behind_assignment_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<CausingEvent> {
     match reason {
         Reason::NodeLost { node }
         | Reason::Fencing { node }
         | Reason::FencingFailed { node, .. }
         | Reason::NotProvenOff { node, .. } => {
             let loss_kinds = [EventKind::Suspected, EventKind::Left, EventKind::FenceStarted];
-            earlier.last_on_node(Some(node), &loss_kinds).map(Cause::recorded).or_else(|| earlier.replan_trigger())
+            earlier
+                .last_event_about_node(Some(node), &loss_kinds)
+                .map(CausingEvent::recorded)
+                .or_else(|| earlier.last_event_causing_replan())
         }
         Reason::Draining { node } => earlier
-            .last_on_node(Some(node), &[EventKind::Override])
-            .map(Cause::recorded)
-            .or_else(|| earlier.replan_trigger()),
+            .last_event_about_node(Some(node), &[EventKind::Override])
+            .map(CausingEvent::recorded)
+            .or_else(|| earlier.last_event_causing_replan()),
         Reason::Override { by, .. } => earlier
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Override && compat::is_override_event_by(&candidate.text, by)
             })
-            .or_else(|| earlier.replan_trigger()),
+            .or_else(|| earlier.last_event_causing_replan()),
         Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => earlier
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Failed
@@ -256,12 +261,12 @@ fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<Cause
         | Reason::SameAs { .. }
         | Reason::NoTicket { .. }
         | Reason::NotInThisVersion { .. }
-        | Reason::Told { .. } => earlier.replan_trigger(),
+        | Reason::Told { .. } => earlier.last_event_causing_replan(),
     }
 }
 
 /// The manifest that explains an event, such as the Resource for a start, or the Node for a fencing.
-fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
+fn manifest_explaining_event(spec: &Spec, event: &Event) -> Option<RuleView> {
     match event.kind {
         EventKind::Assigned
         | EventKind::Claimed
@@ -273,15 +278,15 @@ fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::Reloaded
         | EventKind::Announced => {
             let name = event.instance.as_ref()?.resource.as_str();
-            rule_view(spec, Kind::Resource, name, format!("Resource {name}"))
+            manifest_reference_view(spec, Kind::Resource, name, format!("Resource {name}"))
         }
         EventKind::Suspected | EventKind::Cleared => {
             let name = spec.cluster.name.as_str();
-            rule_view(spec, Kind::Cluster, name, format!("`detection` of Cluster {name}"))
+            manifest_reference_view(spec, Kind::Cluster, name, format!("`detection` of Cluster {name}"))
         }
         EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => {
             let name = event.node.as_ref()?.as_str();
-            rule_view(spec, Kind::Node, name, format!("`fencing` of Node {name}"))
+            manifest_reference_view(spec, Kind::Node, name, format!("`fencing` of Node {name}"))
         }
         EventKind::Found
         | EventKind::Target
@@ -302,7 +307,7 @@ fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
 }
 
 /// A reference to a manifest, with a description and its position. None if the manifests have no such document.
-fn rule_view(spec: &Spec, kind: Kind, name: &str, description: String) -> Option<RuleView> {
+fn manifest_reference_view(spec: &Spec, kind: Kind, name: &str, description: String) -> Option<RuleView> {
     Some(RuleView { what: description, at: spec.origin(kind, name)?.to_string() })
 }
 

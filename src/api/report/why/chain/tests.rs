@@ -92,7 +92,7 @@ fn no_chain_is_longer_than_its_limit_and_each_link_is_older() {
     }
     for position in 0..log.0.len() {
         let links = cause_chain(&log.0, position, None);
-        assert!((1..=MAX_LINKS).contains(&links.len()));
+        assert!((1..=MAX_CAUSE_CHAIN_LEN).contains(&links.len()));
         assert!(links.windows(2).all(|pair| pair[0].event.index > pair[1].event.index));
     }
     assert!(log.chain_texts(299).len() > 1);
