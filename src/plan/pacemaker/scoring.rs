@@ -1,5 +1,5 @@
 //! The computations that only `scoring: Pacemaker` needs. The placer calls them if it has the matching
-//! [`Quirk`](super::quirks::Quirk).
+//! [`Quirk`].
 //!
 //! They were derived from Pacemaker's results, by `make conformance-random`.
 
