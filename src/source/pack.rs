@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The size limit of a git pack that is sent in one piece, with the objects of one push. A node that catches up after
-/// an absence gets its pack in parts ([`Repo::build_pack_part_response`](super::Repo::pack_part)).
+/// an absence gets its pack in parts ([`super::Repo::build_pack_part_response`]).
 pub const MAX_PACK_BYTES: u64 = 256 * 1024 * 1024;
 /// The timeout of `git index-pack`, per [`MAX_PACK_BYTES`] of pack size. A slow machine indexes that much in about ten
 /// seconds.
