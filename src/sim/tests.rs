@@ -89,6 +89,12 @@ fn a_stop_from_before_a_new_target_is_refused() {
     assert_eq!(run(&Schedule::from_seed(29_206_713)).err(), None);
 }
 
+/// A replica is promoted and lost for good before it takes a write. An operator then promotes an empty replica.
+#[test]
+fn an_earlier_primary_keeps_its_data_after_an_accepted_loss() {
+    assert_eq!(run(&Schedule::from_seed(29_305_688)).err(), None);
+}
+
 /// A rollback brings an order back while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

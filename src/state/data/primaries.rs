@@ -58,6 +58,10 @@ pub struct PrimaryRecord {
     /// by hand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub left_git: bool,
+    /// The nodes that were the primary before, and had not rejoined when the current primary was promoted. Nodes
+    /// that became diverged are not listed, because an operator decides about their data.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub earlier_primaries: BTreeSet<NodeId>,
 }
 
 impl PrimaryRecord {
@@ -91,6 +95,7 @@ impl PrimaryRecord {
         self.in_sync.remove(node);
         self.joined.remove(node);
         self.current_until_ms.remove(node);
+        self.earlier_primaries.remove(node);
     }
 
     /// Forgets which nodes have the newest data.
@@ -487,12 +492,16 @@ fn inherit_primary_record(
 ) {
     let was_current = new_record.node.as_ref().is_some_and(|node| old_record.is_current(node));
     let is_newest_data_unknown = old_record.is_newest_data_unknown();
+    let mut earlier_primaries = old_record.earlier_primaries;
+    earlier_primaries.retain(|node| !old_record.joined.contains(node));
+    earlier_primaries.extend(old_record.node.clone());
     let mut diverged = old_record.diverged;
     if !was_current && !planted(Planted::RejoinAfterLoss) {
         if is_newest_data_unknown && let Some(file_set) = spec.files.of_resource(resource) {
             diverged.extend(file_set.eligible_nodes.keys().cloned());
         }
-        diverged.extend(old_record.node.into_iter().chain(old_record.in_sync));
+        // If the last primary is lost for good, an earlier one may have the best copy that is left.
+        diverged.extend(earlier_primaries.iter().cloned().chain(old_record.in_sync));
     }
     diverged.retain(|node| new_record.node.as_ref() != Some(node));
     if spec.files.has_promote_if(resource) {
@@ -502,7 +511,9 @@ fn inherit_primary_record(
         // has not diverged.
         diverged.retain(|node| !new_record.joined.contains(node));
     }
+    earlier_primaries.retain(|node| !new_record.joined.contains(node) && !diverged.contains(node));
     new_record.diverged = diverged;
+    new_record.earlier_primaries = earlier_primaries;
     new_record.current_until_ms = old_record.current_until_ms;
     new_record.definition = new_record.definition.or(old_record.definition);
 }

@@ -82,7 +82,8 @@ fn format2_sample() -> (Entry, State) {
     (Entry { at_ms: 78, commands }, case.state)
 }
 
-const CHANGED_TYPE_HINT: &str = "a stored type changed: undo that, and put the new field into state/sections.rs";
+const CHANGED_TYPE_HINT: &str =
+    "a stored type changed: undo that, and put the new field into state/storage/sections.rs";
 
 fn check_stored_format(format: u8, (entry, state): (Entry, State), stored: &str) {
     // Released versions stored these bytes, so no tool may rewrite them. A new format starts with an empty file.

@@ -128,6 +128,25 @@ fn data_loss_is_accepted_only_once_the_primary_is_off_which_then_counts_as_diver
 }
 
 #[test]
+fn an_accepted_loss_keeps_the_data_of_an_earlier_primary_that_has_not_rejoined() {
+    for has_rejoined in [false, true] {
+        let mut case = replicated_cluster();
+        let spec = case.world.spec.clone();
+        case.fence_off("n1");
+        case.state.record_promotion(&spec, &"drbd".into(), &"n2".into());
+        let has_diverged =
+            |case: &StateFixture, node: &str| case.state.has_replica_diverged(&spec, &"drbd".into(), &node.into());
+        assert!(!has_diverged(&case, "n1"), "n2 was in sync");
+        if has_rejoined {
+            case.state.primaries.get_mut("drbd").unwrap().joined.insert("n1".into());
+        }
+        case.state.record_promotion(&spec, &"drbd".into(), &"n3".into());
+        assert!(has_diverged(&case, "n2"));
+        assert_eq!(has_diverged(&case, "n1"), !has_rejoined);
+    }
+}
+
+#[test]
 fn the_record_follows_a_rename_unless_the_parameters_change_too() {
     let mut case = replicated_cluster();
     case.rename("drbd", "disk");
