@@ -13,7 +13,8 @@ use hafen_state::{DiskReplicaState, DiskReport, Refusal};
 use std::time::Duration;
 
 /// hafen's answer to DRBD's `fence-peer` handler. DRBD runs the handler when a primary has lost its peer, and blocks
-/// writes until the handler exits.
+/// writes until the handler exits. It does so only while the primary's own disk is consistent, so the caller never
+/// lacks writes that the peer has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrbdFencePeerVerdict {
     /// Writes may continue, because the Raft log has recorded that the peer's disk replica is outdated.

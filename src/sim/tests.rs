@@ -95,6 +95,12 @@ fn an_earlier_primary_keeps_its_data_after_an_accepted_loss() {
     assert_eq!(run(&Schedule::from_seed(29_305_688)).err(), None);
 }
 
+/// The disk of a guest's host fails during a live migration, and the other host of the DRBD pair is then fenced.
+#[test]
+fn a_primary_without_a_disk_does_not_outdate_its_peer() {
+    assert_eq!(run(&Schedule::from_seed(29_401_651)).err(), None);
+}
+
 /// A rollback brings an order back while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

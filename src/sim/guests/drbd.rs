@@ -247,7 +247,10 @@ impl Sim {
     }
 
     fn handle_drbd_peer_loss(&mut self, host: usize) {
-        let suspends_io = self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
+        // DRBD reads the fencing policy from the local disk. So a primary without a consistent disk neither blocks
+        // writes nor runs the handler ("Not fencing peer, I'm not even Consistent myself").
+        let suspends_io = self.is_disk_up_to_date(host)
+            && self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
         self.update_drbd(host, |replica, _| {
             replica.peer = None;
             replica.sync_ends_at = None;
