@@ -34,7 +34,7 @@ pub(crate) struct AgentCall<'a> {
 /// round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CloneNotifyRound {
-    pub notice: Epoch,
+    pub notice_id: Epoch,
     pub stage: CloneNotificationStage,
 }
 
@@ -103,15 +103,15 @@ impl<'a> AgentCall<'a> {
         if self.kind != ActionKind::Monitor {
             return ActionSettings { interval: Duration::ZERO, timeout, depth: None };
         }
-        let depths = monitor_depths(state, self.key);
+        let check_levels = monitor_depths(state, self.key);
         if self.is_deep_monitor
-            && let Some(DeepMonitor { interval, timeout, depth }) = depths.deep
+            && let Some(DeepMonitor { interval, timeout, depth }) = check_levels.deep
         {
             return ActionSettings { interval, timeout, depth: Some(depth) };
         }
         let depth = match promoted_monitor(self.definition, self.role) {
-            Some(_) => depths.monitor_promoted,
-            None => depths.monitor,
+            Some(_) => check_levels.monitor_promoted,
+            None => check_levels.monitor,
         };
         ActionSettings { interval: operation.map_or(Duration::ZERO, |operation| operation.interval), timeout, depth }
     }
@@ -138,11 +138,11 @@ impl<'a> AgentCall<'a> {
     /// itself.
     fn notify_data(&self, state: &State) -> Option<Arc<NotifyData>> {
         let notice_id = match self.notify_round {
-            Some(round) => round.notice,
+            Some(notify_round) => notify_round.notice_id,
             None => state.clone_notification_for(self.kind, self.key)?.0,
         };
         let notice = state.notices.get(&notice_id)?;
-        let notify_phase = self.notify_round.and_then(|round| round.stage.moment());
+        let notify_phase = self.notify_round.and_then(|notify_round| notify_round.stage.moment());
         let announced_action = notify_phase.map(|notify_phase| (notify_phase, notice.operation));
         Some(Arc::new(NotifyData { announced_action, instances: notice.copies.clone() }))
     }
@@ -151,8 +151,8 @@ impl<'a> AgentCall<'a> {
     /// 1.1 (`reload-agent`).
     fn uses_legacy_reload(&self, state: &State) -> bool {
         let Some(spec) = state.spec() else { return false };
-        let Some(traits) = spec.agents.get(&self.definition.resource.agent) else { return false };
-        traits.reload.as_ref().is_some_and(|reload| reload.legacy)
+        let Some(agent_traits) = spec.agents.get(&self.definition.resource.agent) else { return false };
+        agent_traits.reload.as_ref().is_some_and(|reload| reload.legacy)
     }
 }
 

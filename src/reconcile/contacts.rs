@@ -53,15 +53,19 @@ impl ContactSnapshot {
 
     /// Whether no node is about to become suspect. Each node was either heard recently, or has been silent for so long
     /// that the leader has already decided about it. The daemon may then take snapshots less often.
-    pub fn has_no_pending_suspicion(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
+    pub fn has_no_pending_suspicion(&self, heartbeat_interval: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
             // Even one missing heartbeat matters here, because after three missing heartbeats the leader asks the
             // node's fencing devices for its power state.
-            if may_lead_to_suspicion(contact.age, heartbeat * 3 / 2, suspect_after) {
+            if may_lead_to_suspicion(contact.age, heartbeat_interval * 3 / 2, suspect_after) {
                 return false;
             }
             for (_, reported_age) in contact.reports.values() {
-                if may_lead_to_suspicion(*reported_age, heartbeat * MAX_NORMAL_MISSED_HEARTBEATS, suspect_after) {
+                if may_lead_to_suspicion(
+                    *reported_age,
+                    heartbeat_interval * MAX_NORMAL_MISSED_HEARTBEATS,
+                    suspect_after,
+                ) {
                     return false;
                 }
             }
@@ -117,16 +121,16 @@ impl ContactSnapshot {
         max_silence: Duration,
     ) -> usize {
         let Some(contact) = self.peers.get(peer).filter(|contact| &contact.boot == boot) else { return 0 };
-        let mut missed_count = 0;
+        let mut unheard_voter_count = 0;
         for &voter in voters {
             if voter != peer
                 && let Some((_, age)) = contact.reports.get(voter)
                 && age.saturating_sub(contact.age) > max_silence
             {
-                missed_count += 1;
+                unheard_voter_count += 1;
             }
         }
-        missed_count
+        unheard_voter_count
     }
 
     /// Whether `voter` reports that it has heard this boot of `peer` within `max_silence`. Returns `None` if the voter
@@ -237,18 +241,18 @@ mod tests {
     }
 
     #[test]
-    fn contacts_are_unsettled_while_a_silence_nears_the_limit() {
-        let (beat, limit) = (Duration::from_millis(100), Duration::from_millis(1500));
-        let has_no_pending_suspicion = |own_age: u64, reported_age: u64| {
-            let reports = [("n3".into(), (Some("b".into()), Duration::from_millis(reported_age)))].into();
-            let (boot, age) = ("b".into(), Duration::from_millis(own_age));
+    fn suspicion_is_pending_while_a_silence_nears_the_limit() {
+        let (heartbeat_interval, suspect_after) = (Duration::from_millis(100), Duration::from_millis(1500));
+        let has_no_pending_suspicion = |own_age_ms: u64, reported_age_ms: u64| {
+            let reports = [("n3".into(), (Some("b".into()), Duration::from_millis(reported_age_ms)))].into();
+            let (boot, age) = ("b".into(), Duration::from_millis(own_age_ms));
             let contact = PeerContact { boot, age, echoed_seq: None, other_boots: BTreeMap::new(), reports };
             ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() }
-                .has_no_pending_suspicion(beat, limit)
+                .has_no_pending_suspicion(heartbeat_interval, suspect_after)
         };
-        assert!(ContactSnapshot::default().has_no_pending_suspicion(beat, limit));
-        for (own_age, reported_age) in [(0, 0), (110, 250), (150, 400), (90_000, 90_000), (3001, 100)] {
-            assert!(has_no_pending_suspicion(own_age, reported_age), "{own_age} {reported_age}");
+        assert!(ContactSnapshot::default().has_no_pending_suspicion(heartbeat_interval, suspect_after));
+        for (own_age_ms, reported_age_ms) in [(0, 0), (110, 250), (150, 400), (90_000, 90_000), (3001, 100)] {
+            assert!(has_no_pending_suspicion(own_age_ms, reported_age_ms), "{own_age_ms} {reported_age_ms}");
         }
         assert!(!has_no_pending_suspicion(151, 100));
         for age in [401, 1000, 1499, 1501, 3000] {

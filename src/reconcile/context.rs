@@ -212,8 +212,11 @@ impl Context {
     /// replica 0.
     pub fn probe_key(&self, resource: &ResourceId) -> ClaimKey {
         let is_cloned = self.state.spec().is_some_and(|spec| spec.clone_of(resource).is_some());
-        let number = if is_cloned { Some(0) } else { None };
-        ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: self.node().clone() }
+        let replica_number = if is_cloned { Some(0) } else { None };
+        ClaimKey {
+            instance: InstanceId { resource: resource.clone(), number: replica_number },
+            node: self.node().clone(),
+        }
     }
 
     /// The command that moves a claim of this node to another phase. If the feature level allows it, the command names

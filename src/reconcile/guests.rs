@@ -55,7 +55,7 @@ impl GuestScheduler {
             self.schedule_changed_guests(cx);
         }
         for (guest, schedule) in &mut self.schedules {
-            if !schedule.is_running && schedule.due_at.is_some_and(|due| due <= cx.now) {
+            if !schedule.is_running && schedule.due_at.is_some_and(|due_at| due_at <= cx.now) {
                 schedule.due_at = None;
                 schedule.is_running = true;
                 out.emit(Effect::ReconcileGuest { guest: guest.clone() });
@@ -97,8 +97,8 @@ fn guest_fingerprints(cx: &Context) -> BTreeMap<ResourceId, GuestFingerprint> {
         fingerprints.entry(guest.clone()).or_insert_with(|| GuestFingerprint::new(cx, guest, target.accepted_at));
     }
     for disk in cx.state.disks.values() {
-        let entry = fingerprints.entry(disk.guest.clone());
-        let fingerprint = entry.or_insert_with(|| GuestFingerprint::new(cx, &disk.guest, target.accepted_at));
+        let guest_entry = fingerprints.entry(disk.guest.clone());
+        let fingerprint = guest_entry.or_insert_with(|| GuestFingerprint::new(cx, &disk.guest, target.accepted_at));
         fingerprint.changed_at = fingerprint.changed_at.max(disk.changed_at);
     }
     fingerprints

@@ -34,7 +34,7 @@ pub(crate) struct QuorumLossHandler {
     /// How often each instance was restarted since the quorum was lost.
     restart_counts: BTreeMap<ClaimKey, u32>,
     /// Whether this node is in maintenance, or the state has any maintenance override.
-    in_maintenance: bool,
+    is_in_maintenance: bool,
     /// When this node learned that the last maintenance was over.
     maintenance_ended_at: Option<Duration>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct QuorumLossHandler {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum QuorumChange {
     Lost {
-        heard_voters: usize,
+        heard_voter_count: usize,
         voter_count: usize,
     },
     /// The watchdog lease is about to expire: the newest heartbeat that the leader acknowledged was sent `age` ago.
@@ -56,8 +56,8 @@ pub(crate) enum QuorumChange {
 impl fmt::Display for QuorumChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Lost { heard_voters, voter_count } => {
-                write!(f, "quorum lost: {heard_voters} of {voter_count} voters are heard")
+            Self::Lost { heard_voter_count, voter_count } => {
+                write!(f, "quorum lost: {heard_voter_count} of {voter_count} voters are heard")
             }
             Self::LeaseExpiring { age } => {
                 write!(f, "the lease runs low: nothing was acknowledged for {} ms", age.as_millis())
@@ -69,19 +69,19 @@ impl fmt::Display for QuorumChange {
 
 /// Whether the quorum was lost or regained since the last step.
 pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<QuorumChange> {
-    let heard_voters = cx.heard_voter_count();
+    let heard_voter_count = cx.heard_voter_count();
     let voter_count = cx.leadership.voters.len();
-    let hears_majority = voter_count == 0 || cx.is_majority(heard_voters);
-    let low_lease_age = lease.age_if_expiring(cx);
+    let hears_majority = voter_count == 0 || cx.is_majority(heard_voter_count);
+    let expiring_lease_age = lease.age_if_expiring(cx);
     if cx.is_isolated() {
-        if hears_majority && low_lease_age.is_none() {
+        if hears_majority && expiring_lease_age.is_none() {
             return Some(QuorumChange::Regained);
         }
         return None;
     }
     // A lease that is about to expire gets no grace time. The leader counts the lease from the last heartbeat that it
     // acknowledged, and does not wait longer if this daemon was stalled.
-    if let Some(age) = low_lease_age {
+    if let Some(age) = expiring_lease_age {
         return Some(QuorumChange::LeaseExpiring { age });
     }
     // Allow a grace time after the daemon has started or stalled, or the list of voters has changed. Heartbeats may not
@@ -90,7 +90,7 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
     if hears_majority || cx.has_recently_stalled() || cx.now < listening_since + cx.suspect_after() {
         return None;
     }
-    Some(QuorumChange::Lost { heard_voters, voter_count })
+    Some(QuorumChange::Lost { heard_voter_count, voter_count })
 }
 
 impl QuorumLossHandler {
@@ -153,11 +153,11 @@ impl QuorumLossHandler {
 
     /// Records when a maintenance ends.
     pub fn track_maintenance(&mut self, cx: &Context) {
-        let in_maintenance = has_maintenance_override(&cx.state) || cx.state.is_node_in_maintenance(cx.node());
-        if self.in_maintenance && !in_maintenance {
+        let is_in_maintenance = has_maintenance_override(&cx.state) || cx.state.is_node_in_maintenance(cx.node());
+        if self.is_in_maintenance && !is_in_maintenance {
             self.maintenance_ended_at = Some(cx.now);
         }
-        self.in_maintenance = in_maintenance;
+        self.is_in_maintenance = is_in_maintenance;
     }
 
     pub fn on_quorum_regained(&mut self, ops: &InstanceOperations) {

@@ -34,7 +34,7 @@ pub(crate) struct Lifecycle {
     last_busy_at: Duration,
     /// When this node, while leaving the cluster, had released its last claim.
     drained_since: Option<Duration>,
-    restart: Option<PendingRestart>,
+    pending_restart: Option<PendingRestart>,
     has_exited: bool,
 }
 
@@ -42,7 +42,7 @@ pub(crate) struct Lifecycle {
 /// has ended.
 #[derive(Debug, Clone)]
 struct RefusedJoin {
-    since: Duration,
+    first_refused_at: Duration,
     other_boot: BootId,
 }
 
@@ -59,7 +59,7 @@ impl Lifecycle {
     }
 
     pub fn is_restarting(&self) -> bool {
-        self.restart.is_some()
+        self.pending_restart.is_some()
     }
 
     /// Proposes the `Join` command for this run of the daemon. A node that is asked to leave before it has joined exits
@@ -84,8 +84,9 @@ impl Lifecycle {
     pub fn on_join_answered(&mut self, answer: &Result<(), Refusal>, now: Duration) {
         match answer {
             Err(Refusal::OldBootCounts { boot, .. }) => {
-                let since = self.refused_join.as_ref().map_or(now, |refused_join| refused_join.since);
-                self.refused_join = Some(RefusedJoin { since, other_boot: boot.clone() });
+                let refused_since =
+                    self.refused_join.as_ref().map_or(now, |refused_join| refused_join.first_refused_at);
+                self.refused_join = Some(RefusedJoin { first_refused_at: refused_since, other_boot: boot.clone() });
             }
             Err(_) => {}
             Ok(()) => self.refused_join = None,
@@ -95,7 +96,7 @@ impl Lifecycle {
     /// Returns a problem if the log has refused this daemon's `Join` for longer than [`SHOW_REFUSED_JOIN_AFTER`].
     pub fn join_problem(&self, cx: &Context) -> Option<LocalProblem> {
         let refused_join = self.refused_join.as_ref()?;
-        if cx.elapsed(refused_join.since) < SHOW_REFUSED_JOIN_AFTER {
+        if cx.elapsed(refused_join.first_refused_at) < SHOW_REFUSED_JOIN_AFTER {
             return None;
         }
         Some(LocalProblem::JoinRefused { node: cx.node().clone(), other_boot: refused_join.other_boot.clone() })
@@ -155,18 +156,18 @@ impl Lifecycle {
     }
 
     pub fn request_restart(&mut self, now: Duration) {
-        self.restart.get_or_insert(PendingRestart { requested_at: now, is_announced: false });
+        self.pending_restart.get_or_insert(PendingRestart { requested_at: now, is_announced: false });
     }
 
     pub fn on_restart_answered(&mut self) {
-        if let Some(restart) = &mut self.restart {
+        if let Some(restart) = &mut self.pending_restart {
             restart.is_announced = true;
         }
     }
 
     /// Announces a requested restart, then exits when the running operations have ended.
     pub fn exit_for_restart(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
-        let Some(restart) = self.restart else { return };
+        let Some(restart) = self.pending_restart else { return };
         let time_since_request = cx.elapsed(restart.requested_at);
         if !restart.is_announced && time_since_request <= RESTART_ANNOUNCE_TIMEOUT && cx.has_joined() {
             let command = Command::Restarting { node: cx.node().clone(), incarnation: cx.incarnation().clone() };

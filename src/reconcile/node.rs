@@ -234,9 +234,9 @@ impl Node {
     }
 
     fn run_ready_steps(&mut self) {
-        let guards =
+        let blockers =
             StepBlockers { isolation: &self.isolation, file_sets: &self.file_sets, log_progress: &self.log_progress };
-        self.ops.run_ready_steps(&self.cx, &guards, &mut self.out);
+        self.ops.run_ready_steps(&self.cx, &blockers, &mut self.out);
     }
 
     fn handle_event(&mut self, event: NodeEvent) {
@@ -492,7 +492,7 @@ impl Node {
     /// The number of finished checks of fencing devices. [`Node::device_check_results`] changes only when this number
     /// does.
     pub fn finished_device_check_count(&self) -> u64 {
-        self.device_checks.finished_count()
+        self.device_checks.finished_check_count()
     }
 
     /// Messages about problems that an operator must know and that are not in the agreed state.

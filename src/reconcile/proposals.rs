@@ -183,9 +183,10 @@ impl Proposals {
 
     /// Removes and returns the stored results of proposals whose log entries are applied now.
     pub fn take_applied_results(&mut self, applied_index: LogIndex) -> BTreeMap<ProposalId, Applied> {
-        let answers = std::mem::take(&mut self.unapplied_proposal_results);
-        let (applied, deferred) = answers.into_iter().partition(|(_, answer)| answer.index <= applied_index);
-        self.unapplied_proposal_results = deferred;
+        let unapplied_results = std::mem::take(&mut self.unapplied_proposal_results);
+        let (applied, still_unapplied_results) =
+            unapplied_results.into_iter().partition(|(_, answer)| answer.index <= applied_index);
+        self.unapplied_proposal_results = still_unapplied_results;
         applied
     }
 

@@ -41,9 +41,9 @@ pub(crate) struct Retirement {
     reason: Option<RetirementReason>,
     running_ops: BTreeMap<OpId, (ClaimKey, ActionKind)>,
     /// Instances that a probe has seen stopped.
-    probed_stopped: BTreeSet<ClaimKey>,
+    instances_found_stopped: BTreeSet<ClaimKey>,
     /// Instances that a probe has seen running, with or without a claim.
-    probed_running: BTreeSet<ClaimKey>,
+    instances_found_running: BTreeSet<ClaimKey>,
     /// For each instance whose stop or probe failed: the earliest time of the next try.
     retry_at: BTreeMap<ClaimKey, Duration>,
     /// Whether all services are stopped and [`Effect::Exit`] was emitted.
@@ -73,13 +73,13 @@ impl Retirement {
                 self.retry_at.insert(key.clone(), now + RETRY_DELAY);
             }
             // Whatever the result of the stop is, the next probe decides whether the instance runs.
-            self.probed_running.remove(&key);
+            self.instances_found_running.remove(&key);
         } else if outcome.monitor_result().proves_stopped() {
-            self.probed_stopped.insert(key);
+            self.instances_found_stopped.insert(key);
         } else if outcome.status == ExecStatus::NotRun {
             self.retry_at.insert(key, now + RETRY_DELAY);
         } else {
-            self.probed_running.insert(key);
+            self.instances_found_running.insert(key);
         }
         true
     }
@@ -97,7 +97,7 @@ impl Retirement {
         let ready_stops: BTreeSet<&ClaimKey> =
             graph.ready(cx.node()).filter(|step| is_stop_or_demote(&step.kind)).map(|step| &step.key).collect();
         for key in ready_stops {
-            if self.probed_running.contains(key) {
+            if self.instances_found_running.contains(key) {
                 self.start_op(cx, key, ActionKind::Stop, ops, out);
             }
         }
@@ -113,14 +113,15 @@ impl Retirement {
 
     /// The instances that still need a probe, among this node's claims and the resources that have no claim here.
     fn instances_to_probe(&self, cx: &Context) -> Vec<ClaimKey> {
-        let mut keys: Vec<ClaimKey> = cx.local_claims().map(|(key, _)| key.clone()).collect();
+        let mut claim_keys: Vec<ClaimKey> = cx.local_claims().map(|(key, _)| key.clone()).collect();
         for resource in cx.state.current_definitions.keys() {
             if !cx.is_claimed_here(resource) {
-                keys.push(cx.probe_key(resource));
+                claim_keys.push(cx.probe_key(resource));
             }
         }
-        keys.retain(|key| !self.probed_stopped.contains(key) && !self.probed_running.contains(key));
-        keys
+        claim_keys
+            .retain(|key| !self.instances_found_stopped.contains(key) && !self.instances_found_running.contains(key));
+        claim_keys
     }
 
     /// Plans the stops of all local instances, except those that a probe has found stopped.
@@ -128,8 +129,8 @@ impl Retirement {
         let Some(spec) = cx.state.spec() else { return Graph::default() };
         let mut local_state = State::clone(&cx.state);
         local_state.condemned.clear();
-        local_state.claims.retain(|key, _| key.node == *cx.node() && !self.probed_stopped.contains(key));
-        for key in &self.probed_running {
+        local_state.claims.retain(|key, _| key.node == *cx.node() && !self.instances_found_stopped.contains(key));
+        for key in &self.instances_found_running {
             if let Some(claim) = synthetic_claim(cx, key) {
                 local_state.claims.entry(key.clone()).or_insert(claim);
             }
@@ -148,11 +149,11 @@ impl Retirement {
         }
         let Some(claim) = cx.state.claims.get(key).cloned().or_else(|| synthetic_claim(cx, key)) else { return };
         let Some(definition) = cx.state.definitions.get(&claim.definition) else { return };
-        let mut call = AgentCall::under_claim(key, &claim, kind, definition);
+        let mut agent_call = AgentCall::under_claim(key, &claim, kind, definition);
         if kind == ActionKind::Probe {
-            call.epoch = None;
+            agent_call.epoch = None;
         }
-        self.running_ops.insert(call.run(cx, out), (key.clone(), kind));
+        self.running_ops.insert(agent_call.run(cx, out), (key.clone(), kind));
     }
 }
 

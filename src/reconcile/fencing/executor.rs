@@ -58,21 +58,21 @@ impl FenceExecutor {
     /// Starts the switch-offs and switch-ons that the fencing attempts assign to this node, and proposes the results of
     /// finished ones.
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
-        for (&id, attempt) in &cx.state.attempts {
+        for (&attempt_id, attempt) in &cx.state.attempts {
             if attempt.outcome.is_none() && attempt.executor == *cx.incarnation() {
-                self.fence(cx, id, attempt, out);
+                self.fence(cx, attempt_id, attempt, out);
             } else if attempt.outcome.is_some() && must_switch_on(cx, attempt) {
-                self.switch_on(cx, id, attempt, out);
+                self.switch_on(cx, attempt_id, attempt, out);
             } else {
                 continue;
             }
-            self.propose_result(cx, id, out);
+            self.propose_result(cx, attempt_id, out);
         }
     }
 
     /// Starts to switch off the node of a fencing attempt, unless this node has already started that.
-    fn fence(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
-        if self.executions.contains_key(&id) {
+    fn fence(&mut self, cx: &Context, attempt_id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
+        if self.executions.contains_key(&attempt_id) {
             return;
         }
         let target = attempt.node.clone();
@@ -80,28 +80,28 @@ impl FenceExecutor {
         // power supply.
         if let Some(missing_device) = attempt.devices.iter().find(|name| find_device(cx, attempt, name).is_none()) {
             self.on_fence_finished(
-                id,
+                attempt_id,
                 FenceOutcome::Failed(format!("{missing_device} is no device of {target} any more")),
             );
             return;
         }
         let time_to_deadline = Duration::from_millis(attempt.deadline_ms.saturating_sub(cx.state.now_ms));
         let timeout = time_to_deadline.saturating_sub(TIME_TO_COMMIT_RESULT).max(TIME_TO_COMMIT_RESULT);
-        self.executions.insert(id, ExecutionStage::Fencing);
-        out.emit(Effect::Fence { attempt: id, target, devices: existing_devices(cx, attempt), timeout });
+        self.executions.insert(attempt_id, ExecutionStage::Fencing);
+        out.emit(Effect::Fence { attempt: attempt_id, target, devices: existing_devices(cx, attempt), timeout });
     }
 
     /// Starts to switch the fenced node on again, unless this node has already started that.
-    fn switch_on(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
-        match self.executions.get(&id) {
+    fn switch_on(&mut self, cx: &Context, attempt_id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
+        match self.executions.get(&attempt_id) {
             // The state shows that the result of the switch-off is committed, so stop proposing it. The answer to that
             // proposal may never arrive if the fenced node was the leader.
             None | Some(ExecutionStage::Fenced { .. }) => {}
             Some(ExecutionStage::Fencing | ExecutionStage::SwitchingOn | ExecutionStage::SwitchedOn { .. }) => return,
         }
-        self.executions.insert(id, ExecutionStage::SwitchingOn);
+        self.executions.insert(attempt_id, ExecutionStage::SwitchingOn);
         out.emit(Effect::SwitchOn {
-            attempt: id,
+            attempt: attempt_id,
             target: attempt.node.clone(),
             devices: existing_devices(cx, attempt),
             timeout: SWITCH_ON_TIMEOUT,

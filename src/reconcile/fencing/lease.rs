@@ -138,8 +138,8 @@ impl Lease {
 
     /// When this node must begin to stop its services, unless the lease is renewed before.
     pub fn next_due(&self, cx: &Context) -> Option<Duration> {
-        let runs_low_at = self.renewed_at? + self.timing?.self_stop_after + Duration::from_millis(1);
-        if self.is_armed() && runs_low_at > cx.now { Some(runs_low_at) } else { None }
+        let stop_services_at = self.renewed_at? + self.timing?.self_stop_after + Duration::from_millis(1);
+        if self.is_armed() && stop_services_at > cx.now { Some(stop_services_at) } else { None }
     }
 
     /// Renews the lease, because the leader has acknowledged the heartbeat that this node sent at `sent_at`.
@@ -208,9 +208,9 @@ impl Lease {
             self.must_reset = true;
             out.log(format!("{cause}: the watchdog is no longer petted and will reset this machine"));
         }
-        let until = self.petting_deadline(cx, services);
-        if self.petted_until != Some(until) {
-            self.pet(until, out);
+        let petting_deadline = self.petting_deadline(cx, services);
+        if self.petted_until != Some(petting_deadline) {
+            self.pet(petting_deadline, out);
         }
     }
 
@@ -295,15 +295,15 @@ impl Lease {
         let Some(node) = cx.own_node_state() else { return };
         let Some(report) = &node.watchdog else { return };
         let Some(renewed_at) = self.renewed_at else { return };
-        let until = renewed_at + report.timing.max_watchdog_pet_duration();
-        if node.incarnation.boot == cx.incarnation().boot && self.petted_until < Some(until) {
-            self.pet(until, out);
+        let petting_deadline = renewed_at + report.timing.max_watchdog_pet_duration();
+        if node.incarnation.boot == cx.incarnation().boot && self.petted_until < Some(petting_deadline) {
+            self.pet(petting_deadline, out);
         }
     }
 
-    fn pet(&mut self, until: Duration, out: &mut Output) {
-        self.petted_until = Some(until);
-        out.emit(Effect::PetWatchdog { until });
+    fn pet(&mut self, petting_deadline: Duration, out: &mut Output) {
+        self.petted_until = Some(petting_deadline);
+        out.emit(Effect::PetWatchdog { until: petting_deadline });
     }
 
     /// Until when the armed watchdog may be petted.
@@ -471,7 +471,7 @@ fn wanted_watchdog(cx: &Context) -> Option<DeviceId> {
 }
 
 fn watchdog_path(cx: &Context, device: &DeviceId) -> String {
-    let document = cx.state.spec().and_then(|spec| spec.devices.get(device));
-    let path = document.and_then(|document| document.params.get("device")).cloned();
+    let watchdog_device = cx.state.spec().and_then(|spec| spec.devices.get(device));
+    let path = watchdog_device.and_then(|watchdog_device| watchdog_device.params.get("device")).cloned();
     path.unwrap_or_else(|| "/dev/watchdog".into())
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(super) struct FileJobInputs {
     /// The digest of everything in the target commit that the file set depends on. The default digest means that the
     /// file set must be removed from this node.
-    pub stamp: Digest,
+    pub wanted_digest: Digest,
     /// What the service that reads the file set is doing on this node.
     pub activity: ServiceActivity,
     /// This node's claim on the service that reads the file set.
@@ -45,7 +45,7 @@ pub(super) struct StartedFileJob {
 
 #[derive(Debug, Clone)]
 pub(super) struct FinishedFileJob {
-    pub started: StartedFileJob,
+    pub start_info: StartedFileJob,
     pub result: FileJobResult,
     pub next_check_at: Duration,
     /// When a service that the templates refer to first moved after this job. None: no such service has moved.
@@ -79,7 +79,7 @@ impl FileJobInputs {
             ServiceActivity::Idle
         };
         Some(Self {
-            stamp: wanted_digest.unwrap_or_default(),
+            wanted_digest: wanted_digest.unwrap_or_default(),
             activity,
             claim: claim.map(|claim| ClaimVersion { epoch: claim.epoch, changed_at: claim.changed_at }),
             are_files_rejected_anywhere: activity == ServiceActivity::Idle
@@ -91,16 +91,22 @@ impl FileJobInputs {
 impl FinishedFileJob {
     /// Whether the result of this job is still valid. The caller has checked that the job was for the wanted version of
     /// the files. `record` is this node's committed report about the file set.
-    pub fn is_valid(&self, cx: &Context, current: &FileJobInputs, record: Option<&FileReportRecord>) -> bool {
+    pub fn is_valid(
+        &self,
+        cx: &Context,
+        current_inputs: &FileJobInputs,
+        report_record: Option<&FileReportRecord>,
+    ) -> bool {
         if self.has_awaited_service_stopped(cx) {
             return false;
         }
         // While the service is starting, stopping or failed, a new job would have to leave its files alone. So keep the
         // result of this job.
-        if current.activity == ServiceActivity::Busy {
+        if current_inputs.activity == ServiceActivity::Busy {
             return true;
         }
-        self.started.inputs == *current && record.is_none_or(|record| record.since <= self.started.state_index)
+        self.start_info.inputs == *current_inputs
+            && report_record.is_none_or(|report_record| report_record.since <= self.start_info.state_index)
     }
 
     /// The report about this job's result. Returns `None` if an equal report is already committed.
@@ -108,22 +114,24 @@ impl FinishedFileJob {
         &self,
         cx: &Context,
         id: &FileSetId,
-        record: Option<&FileReportRecord>,
+        report_record: Option<&FileReportRecord>,
     ) -> Option<NodeFileReport> {
         let report = FileReport {
-            stamp: self.started.inputs.stamp,
-            epoch: self.started.inputs.claim.map(|claim| claim.epoch),
+            stamp: self.start_info.inputs.wanted_digest,
+            epoch: self.start_info.inputs.claim.map(|claim| claim.epoch),
             status: self.result.status.clone(),
             note: self.result.note.clone(),
         };
-        if record.is_some_and(|record| record.invalidated_by.is_none() && record.report == report) {
+        if report_record
+            .is_some_and(|report_record| report_record.invalidated_by.is_none() && report_record.report == report)
+        {
             return None;
         }
         Some(NodeFileReport {
             set: id.clone(),
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
-            began: self.started.state_index,
+            began: self.start_info.state_index,
             report,
         })
     }
@@ -132,12 +140,12 @@ impl FinishedFileJob {
     pub fn has_awaited_service_stopped(&self, cx: &Context) -> bool {
         let Some(service) = &self.result.resource_to_stop_first else { return false };
         let epoch = cx.state.claim_on(service, cx.node()).map(|claim| claim.epoch);
-        epoch != self.started.claim_epochs.get(service).copied()
+        epoch != self.start_info.claim_epochs.get(service).copied()
     }
 
     /// Whether a service that the templates refer to has moved since `started.placements` was recorded.
     pub fn has_referenced_service_moved(&self, placements: &ServicePlacements) -> bool {
-        let previous_placements = &self.started.placements;
+        let previous_placements = &self.start_info.placements;
         self.result
             .placement_dependencies
             .iter()
@@ -185,8 +193,8 @@ fn is_service_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) ->
 }
 
 fn are_files_rejected_anywhere(cx: &Context, id: &FileSetId, files_digest: Digest) -> bool {
-    let Some(records) = cx.state.file_reports.get(id) else { return false };
-    records
-        .values()
-        .any(|record| record.report.stamp == files_digest && matches!(record.report.status, FileStatus::Refused(_)))
+    let Some(report_records) = cx.state.file_reports.get(id) else { return false };
+    report_records.values().any(|report_record| {
+        report_record.report.stamp == files_digest && matches!(report_record.report.status, FileStatus::Refused(_))
+    })
 }

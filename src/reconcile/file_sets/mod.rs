@@ -65,7 +65,7 @@ pub(crate) struct FileSetScheduler {
     state_index: LogIndex,
     placements: Arc<ServicePlacements>,
     /// When reports were last proposed.
-    reported_at: Duration,
+    last_reported_at: Duration,
 }
 
 /// The reports and jobs that the file sets of this node need now.
@@ -78,7 +78,7 @@ struct PendingFileSetWork {
 }
 
 struct DueFileJob {
-    set: FileSetId,
+    file_set_id: FileSetId,
     inputs: FileJobInputs,
     kind: JobKind,
     rank: FileJobRank,
@@ -107,7 +107,7 @@ impl FileSetScheduler {
     }
 
     pub fn on_job_finished(&mut self, mut result: FileJobResult, now: Duration) {
-        let Some((id, started)) = self.running_job.take() else { return };
+        let Some((id, start_info)) = self.running_job.take() else { return };
         truncate_for_report(&mut result.note);
         if let FileStatus::Unfit(reason) | FileStatus::Refused(reason) = &mut result.status {
             truncate_for_report(reason);
@@ -115,11 +115,16 @@ impl FileSetScheduler {
         let next_check_delay = if result.status == FileStatus::OnTrial {
             NEW_FILES_OBSERVATION_TIME
         } else {
-            self.check_interval(now - started.started_at)
+            self.check_interval(now - start_info.started_at)
         };
         self.last_jobs.insert(
             id,
-            Some(FinishedFileJob { started, result, next_check_at: now + next_check_delay, dependency_moved_at: None }),
+            Some(FinishedFileJob {
+                start_info,
+                result,
+                next_check_at: now + next_check_delay,
+                dependency_moved_at: None,
+            }),
         );
     }
 
@@ -150,7 +155,7 @@ impl FileSetScheduler {
         for (id, last_job) in &mut self.last_jobs {
             let Some(job) = last_job else { continue };
             let has_moved = job.has_referenced_service_moved(&self.placements);
-            job.started.placements = Arc::clone(&self.placements);
+            job.start_info.placements = Arc::clone(&self.placements);
             if has_moved && let Some(file_set) = spec.files.sets.get(id) {
                 let first_move_at = *job.dependency_moved_at.get_or_insert(cx.now);
                 job.next_check_at = rerender_time(cx, id, file_set, first_move_at);
@@ -175,46 +180,47 @@ impl FileSetScheduler {
 
     /// Proposes the reports of file sets whose status has changed, and starts the most urgent job.
     pub fn run(&mut self, cx: &Context, ops: &InstanceOperations, out: &mut Output) {
-        let work = self.pending_work(cx, ops, &out.proposals);
-        for id in &work.removed_file_sets {
+        let pending_work = self.pending_work(cx, ops, &out.proposals);
+        for id in &pending_work.removed_file_sets {
             self.last_jobs.remove(id);
         }
-        let unchecked_count = work.due_jobs.iter().filter(|job| !job.rank.was_checked).count();
-        if unchecked_count < MIN_FILE_SETS_TO_BATCH || cx.now >= self.reported_at + REPORT_BATCH_WINDOW {
-            self.reported_at = cx.now;
-            for report in work.reports {
+        let unchecked_count = pending_work.due_jobs.iter().filter(|job| !job.rank.was_checked).count();
+        if unchecked_count < MIN_FILE_SETS_TO_BATCH || cx.now >= self.last_reported_at + REPORT_BATCH_WINDOW {
+            self.last_reported_at = cx.now;
+            for report in pending_work.reports {
                 out.propose_unless_pending(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
             }
         }
         if self.running_job.is_none()
-            && let Some(job) = work.due_jobs.into_iter().min_by_key(|job| job.rank)
+            && let Some(job) = pending_work.due_jobs.into_iter().min_by_key(|job| job.rank)
         {
             self.start_job(cx, job, out);
         }
     }
 
     fn pending_work(&self, cx: &Context, ops: &InstanceOperations, proposals: &Proposals) -> PendingFileSetWork {
-        let mut work = PendingFileSetWork::default();
+        let mut pending_work = PendingFileSetWork::default();
         for (id, last_job) in &self.last_jobs {
             let Some(inputs) = FileJobInputs::current(cx, id) else { continue };
             let report_record = cx.state.file_report_record(id, cx.node());
-            let job_for_current_version = last_job.as_ref().filter(|job| job.started.inputs.stamp == inputs.stamp);
+            let job_for_current_version =
+                last_job.as_ref().filter(|job| job.start_info.inputs.wanted_digest == inputs.wanted_digest);
             let valid_job = job_for_current_version.filter(|job| job.is_valid(cx, &inputs, report_record));
             if let Some(job) = valid_job
                 && inputs.activity != ServiceActivity::Busy
             {
                 if report_record.is_none() && job.result.status == FileStatus::Removed {
-                    work.removed_file_sets.push(id.clone());
+                    pending_work.removed_file_sets.push(id.clone());
                     continue;
                 }
-                work.reports.extend(job.file_report_if_changed(cx, id, report_record));
+                pending_work.reports.extend(job.file_report_if_changed(cx, id, report_record));
             }
             let due_at = valid_job.map(|job| job.next_check_at);
             if due_at.is_some_and(|due_at| due_at > cx.now) || is_service_busy(cx, id, ops, proposals) {
                 continue;
             }
-            work.due_jobs.push(DueFileJob {
-                set: id.clone(),
+            pending_work.due_jobs.push(DueFileJob {
+                file_set_id: id.clone(),
                 inputs,
                 kind: job_kind(report_record, valid_job, &inputs),
                 rank: FileJobRank {
@@ -224,7 +230,7 @@ impl FileSetScheduler {
                 },
             });
         }
-        work
+        pending_work
     }
 
     /// Whether a file set belongs to a service that is not placed on this node.
@@ -238,7 +244,7 @@ impl FileSetScheduler {
         let claim_epochs: BTreeMap<ResourceId, Epoch> =
             cx.local_claims().map(|(key, claim)| (key.instance.resource.clone(), claim.epoch)).collect();
         out.emit(Effect::RunFileJob(Job {
-            set: job.set.clone(),
+            set: job.file_set_id.clone(),
             sets: Arc::clone(&spec.files),
             node: cx.node().clone(),
             placements: Arc::clone(&self.placements),
@@ -247,14 +253,14 @@ impl FileSetScheduler {
             refused_elsewhere: job.inputs.are_files_rejected_anywhere,
             claimed: claim_epochs.keys().cloned().collect(),
         }));
-        let started = StartedFileJob {
+        let start_info = StartedFileJob {
             inputs: job.inputs,
             state_index: cx.state.index,
             started_at: cx.now,
             placements: Arc::clone(&self.placements),
             claim_epochs,
         };
-        self.running_job = Some((job.set, started));
+        self.running_job = Some((job.file_set_id, start_info));
     }
 
     /// Whether the last job found that the files of a resource cannot be installed.
@@ -286,8 +292,8 @@ impl FileSetScheduler {
     fn has_unchecked_files(&self, cx: &Context, resource_file_set: &FileSetId) -> bool {
         // File sets of Files documents sort before those of resources.
         let document_file_sets = self.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
-        let mut sets = document_file_sets.chain(self.last_jobs.get_key_value(resource_file_set));
-        sets.any(|(id, last_job)| needs_check_before_start(cx, id, last_job.as_ref()))
+        let mut required_file_sets = document_file_sets.chain(self.last_jobs.get_key_value(resource_file_set));
+        required_file_sets.any(|(id, last_job)| needs_check_before_start(cx, id, last_job.as_ref()))
     }
 
     /// Whether the installed files of a file set are outdated, and a later job will update them.
@@ -340,12 +346,12 @@ fn rerender_time(cx: &Context, id: &FileSetId, file_set: &FileSet, first_move_at
 fn needs_check_before_start(cx: &Context, id: &FileSetId, last_job: Option<&FinishedFileJob>) -> bool {
     let Some(inputs) = FileJobInputs::current(cx, id) else { return false };
     let Some(job) = last_job else { return true };
-    if job.started.inputs.stamp != inputs.stamp || job.has_awaited_service_stopped(cx) {
+    if job.start_info.inputs.wanted_digest != inputs.wanted_digest || job.has_awaited_service_stopped(cx) {
         return true;
     }
     // The last job skipped the files of a Files document because their service was busy, and it no longer is.
     id.resource().is_none()
-        && job.started.inputs.activity == ServiceActivity::Busy
+        && job.start_info.inputs.activity == ServiceActivity::Busy
         && inputs.activity != ServiceActivity::Busy
 }
 
@@ -367,7 +373,7 @@ fn job_kind(
     }
     match valid_job {
         None if matches!(invalidated_by, Some(FileReportInvalidation::Cleanup)) => JobKind::Cleanup,
-        Some(job) if job.result.status == FileStatus::OnTrial && job.started.inputs == *inputs => {
+        Some(job) if job.result.status == FileStatus::OnTrial && job.start_info.inputs == *inputs => {
             JobKind::DropPreviousFiles
         }
         Some(_) | None => JobKind::Reconcile,

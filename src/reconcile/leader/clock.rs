@@ -62,12 +62,13 @@ impl ClusterClock {
     }
 
     fn is_due(&self, cx: &Context) -> bool {
-        let elapsed = self.time_since_last_tick(cx);
-        if self.last_tick.is_none() || elapsed >= MAX_TICK_INTERVAL {
+        let time_since_tick = self.time_since_last_tick(cx);
+        if self.last_tick.is_none() || time_since_tick >= MAX_TICK_INTERVAL {
             return true;
         }
-        let estimated_now_ms = cx.state.now_ms.saturating_add(elapsed.as_millis() as u64);
-        elapsed >= MIN_TICK_INTERVAL && cx.state.next_expiry_ms().is_some_and(|expiry_ms| expiry_ms <= estimated_now_ms)
+        let estimated_now_ms = cx.state.now_ms.saturating_add(time_since_tick.as_millis() as u64);
+        time_since_tick >= MIN_TICK_INTERVAL
+            && cx.state.next_expiry_ms().is_some_and(|expiry_ms| expiry_ms <= estimated_now_ms)
     }
 
     /// The time since this leader proposed its last `Tick`. Zero if it has proposed none in this term.

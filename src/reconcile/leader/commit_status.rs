@@ -58,14 +58,14 @@ pub(crate) struct CommitStatusSender {
 #[derive(Debug, Clone, Copy)]
 struct StatusInFlight {
     /// The number that identifies the status in the state's outbox.
-    number: u64,
+    status_number: u64,
     sent_at: Duration,
 }
 
 #[derive(Debug, Clone)]
 struct SendResult {
     revision: Revision,
-    number: u64,
+    status_number: u64,
     delivery: StatusDelivery,
 }
 
@@ -73,13 +73,13 @@ impl CommitStatusSender {
     /// Handles the result of [`Effect::SendCommitStatus`]. `retry_after` is the pause that the forge asked for.
     pub fn on_send_finished(
         &mut self,
-        number: u64,
+        status_number: u64,
         status: CommitStatus,
         mut delivery: StatusDelivery,
         retry_after: Option<Duration>,
         now: Duration,
     ) {
-        if self.in_flight.is_none_or(|in_flight| in_flight.number != number) {
+        if self.in_flight.is_none_or(|in_flight| in_flight.status_number != status_number) {
             // The result is for a request from an earlier term, so ignore it. The outbox says whether the status must
             // be sent again.
             return;
@@ -101,7 +101,7 @@ impl CommitStatusSender {
         if let StatusDelivery::GivenUp(reason) | StatusDelivery::Failing(reason) = &mut delivery {
             *reason = reason.chars().take(MAX_COMMIT_STATUS_CHARS).collect();
         }
-        self.unreported_result = Some(SendResult { revision: status.revision, number, delivery });
+        self.unreported_result = Some(SendResult { revision: status.revision, status_number, delivery });
     }
 
     /// When the next status may be sent to the forge. None: no status is waiting for a delay to expire.
@@ -109,8 +109,9 @@ impl CommitStatusSender {
         if self.term == 0 || self.in_flight.is_some() || self.next_send_at <= cx.now {
             return None;
         }
-        let has_unsent = cx.state.outbox.statuses.values().any(|entry| entry.delivery == StatusDeliveryState::NotYet);
-        if has_unsent { Some(self.next_send_at) } else { None }
+        let has_unsent_status =
+            cx.state.outbox.statuses.values().any(|entry| entry.delivery == StatusDeliveryState::NotYet);
+        if has_unsent_status { Some(self.next_send_at) } else { None }
     }
 
     /// Sends the next status that is due. Returns the commands that record a new status of the target commit and the
@@ -130,8 +131,13 @@ impl CommitStatusSender {
         }
         commands.extend(target_status_command(cx, health));
         self.unreported_result.take_if(|result| result.is_committed_or_obsolete(cx));
-        if let Some(SendResult { revision, number, delivery }) = self.unreported_result.clone() {
-            commands.push(Command::StatusSent { leader: cx.incarnation().clone(), revision, number, delivery });
+        if let Some(SendResult { revision, status_number, delivery }) = self.unreported_result.clone() {
+            commands.push(Command::StatusSent {
+                leader: cx.incarnation().clone(),
+                revision,
+                number: status_number,
+                delivery,
+            });
         }
         self.send_next_status(cx, out);
         commands
@@ -146,20 +152,21 @@ impl CommitStatusSender {
             return;
         }
         let unsent_statuses = cx.state.outbox.unsent();
-        self.send_counts.retain(|number, _| unsent_statuses.iter().any(|(_, entry)| entry.number == *number));
+        self.send_counts
+            .retain(|status_number, _| unsent_statuses.iter().any(|(_, entry)| entry.number == *status_number));
         let next_status = unsent_statuses.iter().min_by_key(|(_, entry)| (self.send_count(entry.number), entry.number));
         let Some((revision, entry)) = next_status else { return };
         let Some(destination) = cx.state.git_hosting_config().cloned() else { return };
-        let number = entry.number;
+        let status_number = entry.number;
         let status =
             CommitStatus { revision: (*revision).clone(), state: entry.state, description: entry.text.clone() };
-        *self.send_counts.entry(number).or_default() += 1;
-        self.in_flight = Some(StatusInFlight { number, sent_at: cx.now });
-        out.emit(Effect::SendCommitStatus { number, status, destination });
+        *self.send_counts.entry(status_number).or_default() += 1;
+        self.in_flight = Some(StatusInFlight { status_number, sent_at: cx.now });
+        out.emit(Effect::SendCommitStatus { number: status_number, status, destination });
     }
 
-    fn send_count(&self, number: u64) -> u32 {
-        self.send_counts.get(&number).copied().unwrap_or(0)
+    fn send_count(&self, status_number: u64) -> u32 {
+        self.send_counts.get(&status_number).copied().unwrap_or(0)
     }
 }
 
@@ -173,7 +180,7 @@ impl SendResult {
         // The result is obsolete if the status was removed or replaced. Sending the newer status will show whether the
         // forge can be reached.
         let Some(entry) = outbox.statuses.get(&self.revision) else { return true };
-        entry.number != self.number || entry.delivery != StatusDeliveryState::NotYet
+        entry.number != self.status_number || entry.delivery != StatusDeliveryState::NotYet
     }
 }
 

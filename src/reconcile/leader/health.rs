@@ -24,10 +24,10 @@ impl ClusterHealth<'_> {
         if let Some((instance, problem)) = self.instance_problems(cx).first() {
             return Some(format!("{instance}: {problem}"));
         }
-        if let Some(unsettled_file_set) =
-            cx.state.out_of_date_file_sets().iter().find(|unsettled_file_set| unsettled_file_set.is_behind())
+        if let Some(outdated_file_set) =
+            cx.state.out_of_date_file_sets().iter().find(|outdated_file_set| outdated_file_set.is_behind())
         {
-            return Some(unsettled_file_set.to_string());
+            return Some(outdated_file_set.to_string());
         }
         if !self.is_plan_idle {
             return Some("something is still to move".to_owned());
@@ -41,9 +41,9 @@ impl ClusterHealth<'_> {
         for (instance, problem) in self.instance_problems(cx) {
             problems.insert(instance.resource, problem);
         }
-        for unsettled_file_set in cx.state.out_of_date_file_sets() {
-            if unsettled_file_set.is_behind() {
-                problems.insert(ResourceId::from(unsettled_file_set.file_set.name()), unsettled_file_set.to_string());
+        for outdated_file_set in cx.state.out_of_date_file_sets() {
+            if outdated_file_set.is_behind() {
+                problems.insert(ResourceId::from(outdated_file_set.file_set.name()), outdated_file_set.to_string());
             }
         }
         problems

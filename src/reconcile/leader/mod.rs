@@ -46,7 +46,7 @@ pub fn desired_voters(state: &State) -> BTreeSet<NodeId> {
 pub(crate) struct LeaderDuties {
     last_plan_inputs: Option<PlanInputs>,
     /// The last plan's verdicts about instances that do not run as they should.
-    verdicts: BTreeMap<InstanceId, InstanceVerdict>,
+    plan_verdicts: BTreeMap<InstanceId, InstanceVerdict>,
     clock: ClusterClock,
     failure_detector: FailureDetector,
     peer_leases: PeerLeases,
@@ -96,14 +96,14 @@ impl LeaderDuties {
                 boot: boot.clone(),
             });
         }
-        let observations = PeerObservations {
+        let peer_observations = PeerObservations {
             log_progress,
             silent_nodes,
             peer_leases: &self.peer_leases,
             boots_ended_by_reboot: &boots_ended_by_reboot,
         };
-        commands.extend(self.failure_detector.commands(cx, &observations));
-        let health = ClusterHealth { plan_verdicts: &self.verdicts, is_plan_idle: plan_commands.is_empty() };
+        commands.extend(self.failure_detector.commands(cx, &peer_observations));
+        let health = ClusterHealth { plan_verdicts: &self.plan_verdicts, is_plan_idle: plan_commands.is_empty() };
         commands.extend(plan_commands);
         commands.extend(self.peer_leases.watchdog_elapsed_commands(cx));
         commands.extend(completed_moves::commands_to_clear_overrides(&cx.state));
@@ -133,19 +133,19 @@ impl LeaderDuties {
     /// changed assignments.
     fn plan_assignment(&mut self, cx: &Context) -> Vec<Command> {
         let Some(spec) = cx.state.spec() else { return Vec::new() };
-        let inputs = PlanInputs {
+        let plan_inputs = PlanInputs {
             term: cx.leadership.term,
             state_index: cx.state.index,
             is_waiting_for_joins: is_waiting_for_joins(cx, spec),
         };
-        if self.last_plan_inputs == Some(inputs) {
+        if self.last_plan_inputs == Some(plan_inputs) {
             return Vec::new();
         }
-        self.last_plan_inputs = Some(inputs);
+        self.last_plan_inputs = Some(plan_inputs);
         let mut plan = plan::assign(spec, &cx.state);
-        let changes = if inputs.is_waiting_for_joins { Vec::new() } else { plan.changes(&cx.state) };
+        let assignment_changes = if plan_inputs.is_waiting_for_joins { Vec::new() } else { plan.changes(&cx.state) };
         self.peer_leases.set_nodes_awaiting_off_proof(plan.awaited);
-        self.verdicts = plan.verdicts;
+        self.plan_verdicts = plan.verdicts;
         if planted(Planted::FencesNoSilentNode) {
             plan.fence.clear();
         }
@@ -165,13 +165,13 @@ impl LeaderDuties {
                 reason: decision.reason,
             });
         }
-        if changes.is_empty() {
+        if assignment_changes.is_empty() {
             return commands;
         }
         if cx.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
-            commands.push(Command::AssignSeen { leader, seen_index: cx.state.index, changes });
+            commands.push(Command::AssignSeen { leader, seen_index: cx.state.index, changes: assignment_changes });
         } else {
-            commands.push(Command::Assign { leader, changes });
+            commands.push(Command::Assign { leader, changes: assignment_changes });
         }
         commands
     }

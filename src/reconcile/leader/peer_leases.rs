@@ -60,8 +60,8 @@ impl PeerLeases {
 
     /// When the next lease expires, among the silent nodes that the plan waits for.
     pub fn next_expiry(&self, cx: &Context) -> Option<Duration> {
-        let countdowns = self.nodes_awaiting_off_proof.iter().filter_map(|name| self.lease_countdown(cx, name));
-        countdowns.map(|lease_countdown| lease_countdown.expires_at).filter(|at| *at > cx.now).min()
+        let lease_countdowns = self.nodes_awaiting_off_proof.iter().filter_map(|name| self.lease_countdown(cx, name));
+        lease_countdowns.map(|lease_countdown| lease_countdown.expires_at).filter(|at| *at > cx.now).min()
     }
 
     /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before
@@ -77,12 +77,12 @@ impl PeerLeases {
         for (name, (incarnation, seq)) in &heartbeats {
             let last_ack = self.last_acknowledged_heartbeats.get(name);
             if last_ack.is_none_or(|last_ack| last_ack.incarnation != *incarnation || last_ack.seq < *seq) {
-                let ack = AcknowledgedHeartbeat {
+                let acknowledged_heartbeat = AcknowledgedHeartbeat {
                     incarnation: incarnation.clone(),
                     seq: *seq,
                     confirmation_round_started_at,
                 };
-                self.last_acknowledged_heartbeats.insert(name.clone(), ack);
+                self.last_acknowledged_heartbeats.insert(name.clone(), acknowledged_heartbeat);
             }
         }
         out.emit(Effect::AcknowledgeHeartbeats { acks: heartbeats });
@@ -99,11 +99,11 @@ impl PeerLeases {
             self.last_acknowledged_heartbeats.clear();
             self.nodes_awaiting_off_proof.clear();
         }
-        let previous_entries = std::mem::take(&mut self.heard_after_expiry_since);
+        let previously_heard_since = std::mem::take(&mut self.heard_after_expiry_since);
         for (name, node) in &cx.state.nodes {
             if has_lease_expired(node) && cx.contacts.hears_boot(name, &node.incarnation.boot, cx.suspect_after()) {
                 self.heard_after_expiry_since
-                    .insert(name.clone(), previous_entries.get(name).copied().unwrap_or(cx.now));
+                    .insert(name.clone(), previously_heard_since.get(name).copied().unwrap_or(cx.now));
             }
         }
     }
@@ -113,9 +113,10 @@ impl PeerLeases {
     /// than a grace time, its watchdog does not work.
     pub fn is_watchdog_reset_still_expected(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
         let timing = cx.state.lease_timing();
-        let grace = timing.max_watchdog_pet_duration() + timing.timeout_in_whole_seconds() * 2 + timing.reset_latency;
-        let since = self.heard_after_expiry_since.get(name).copied().unwrap_or(cx.now);
-        has_lease_expired(node) && cx.elapsed(since) <= grace
+        let reset_grace_period =
+            timing.max_watchdog_pet_duration() + timing.timeout_in_whole_seconds() * 2 + timing.reset_latency;
+        let heard_since = self.heard_after_expiry_since.get(name).copied().unwrap_or(cx.now);
+        has_lease_expired(node) && cx.elapsed(heard_since) <= reset_grace_period
     }
 
     /// The commands for the suspect nodes whose lease and watchdog time have run out.

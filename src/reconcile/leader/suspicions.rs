@@ -43,13 +43,13 @@ impl FailureDetector {
     /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
     /// node's next heartbeat.
     pub fn assign_heartbeat_nonces(&mut self, state: &State, next_seq: u64) {
-        let previous_entries = std::mem::take(&mut self.proven_off_boots);
+        let previously_proven_off_boots = std::mem::take(&mut self.proven_off_boots);
         for (name, node) in &state.nodes {
             if node.membership != Membership::Fenced {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            let heartbeat_nonce = match previous_entries.get(name) {
+            let heartbeat_nonce = match previously_proven_off_boots.get(name) {
                 Some(known_boot) if known_boot.boot == boot => known_boot.heartbeat_nonce,
                 Some(_) | None => next_seq,
             };
@@ -173,26 +173,28 @@ impl FailureDetector {
         let voters = &cx.leadership.voters;
         // Ignore voters whose daemon has just started. The other nodes may not have received a heartbeat from the new
         // daemon yet, and would report that voter as silent.
-        let established_voters: Vec<&NodeId> = voters.iter().filter(|voter| uptime(cx, voter) >= max_silence).collect();
-        let previous_entries = std::mem::take(&mut self.without_quorum_since);
+        let established_voters: Vec<&NodeId> =
+            voters.iter().filter(|voter| daemon_uptime(cx, voter) >= max_silence).collect();
+        let previously_without_quorum_since = std::mem::take(&mut self.without_quorum_since);
         for (name, node) in &cx.state.nodes {
-            let missed_count =
+            let unheard_voter_count =
                 cx.contacts.count_voters_unheard_by(name, &node.incarnation.boot, &established_voters, max_silence);
-            if !cx.contacts.hears(name, max_silence) || missed_count * 2 < voters.len().max(1) {
+            if !cx.contacts.hears(name, max_silence) || unheard_voter_count * 2 < voters.len().max(1) {
                 continue;
             }
             // This node says that it hears too few voters. Record that as a reason to suspect it only if the remaining
             // voters have a quorum without it.
-            let other_heard_voters = voters.iter().filter(|voter| *voter != name && cx.hears(voter)).count();
-            if cx.is_majority(other_heard_voters) {
-                self.without_quorum_since.insert(name.clone(), previous_entries.get(name).copied().unwrap_or(cx.now));
+            let other_heard_voter_count = voters.iter().filter(|voter| *voter != name && cx.hears(voter)).count();
+            if cx.is_majority(other_heard_voter_count) {
+                self.without_quorum_since
+                    .insert(name.clone(), previously_without_quorum_since.get(name).copied().unwrap_or(cx.now));
             }
         }
     }
 }
 
 /// How long ago the daemon of a node started, as far as this node knows.
-fn uptime(cx: &Context, name: &NodeId) -> Duration {
+fn daemon_uptime(cx: &Context, name: &NodeId) -> Duration {
     if name == cx.node() { cx.elapsed(cx.started_at) } else { cx.joins.time_since_join(name, cx.now) }
 }
 
@@ -268,14 +270,14 @@ impl ObservedNode<'_> {
     /// of them.
     fn is_silent_to_majority(&self, max_silence: Duration) -> bool {
         let Self { cx, name, .. } = *self;
-        let mut miss_count = 0;
+        let mut not_hearing_voter_count = 0;
         for voter in cx.leadership.voters.iter().filter(|voter| *voter != name) {
             if voter == cx.node()
                 || cx.contacts.voter_reports_hearing_boot(voter, name, self.boot(), max_silence) == Some(false)
             {
-                miss_count += 1;
+                not_hearing_voter_count += 1;
             }
         }
-        cx.is_majority(miss_count) || planted(Planted::SuspectedByOne)
+        cx.is_majority(not_hearing_voter_count) || planted(Planted::SuspectedByOne)
     }
 }

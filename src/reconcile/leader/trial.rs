@@ -24,7 +24,7 @@ const MAX_PROBLEMS_SHOWN: usize = 3;
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrialTracker {
     healthy_period: Option<HealthyPeriod>,
-    cached_target_deferral: Option<CachedTargetDeferral>,
+    cached_target_delay: Option<CachedTargetDelay>,
     /// The log index of the state in which the rollback last failed the checks of a push. It is checked again only in a
     /// newer state.
     rollback_refused_at: Option<LogIndex>,
@@ -34,15 +34,15 @@ pub(super) struct TrialTracker {
 #[derive(Debug, Clone, Copy)]
 struct HealthyPeriod {
     target_accepted_at: LogIndex,
-    since: Duration,
+    started_at: Duration,
 }
 
 /// Caches whether a maintenance or a stop keeps the target from taking effect, in the state with this log index.
 /// Finding that out needs a run of the planner.
 #[derive(Debug, Clone, Copy)]
-struct CachedTargetDeferral {
+struct CachedTargetDelay {
     state_index: LogIndex,
-    is_deferred: bool,
+    is_delayed: bool,
 }
 
 impl TrialTracker {
@@ -61,7 +61,7 @@ impl TrialTracker {
         if !is_healthy {
             self.healthy_period = None;
         } else if self.healthy_period.is_none_or(|period| period.target_accepted_at != target.accepted_at) {
-            self.healthy_period = Some(HealthyPeriod { target_accepted_at: target.accepted_at, since: cx.now });
+            self.healthy_period = Some(HealthyPeriod { target_accepted_at: target.accepted_at, started_at: cx.now });
         }
 
         let trial = &state.rollout.trial;
@@ -76,9 +76,9 @@ impl TrialTracker {
         }
 
         let confirmation = state.spec()?.cluster.confirmation?;
-        let is_stable = self.healthy_period.is_some_and(|period| cx.now >= period.since + confirmation.stable);
+        let is_stable = self.healthy_period.is_some_and(|period| cx.now >= period.started_at + confirmation.stable);
         let is_confirmed_by_health = match trial {
-            Trial::On { by, .. } => *by == ConfirmedBy::Health,
+            Trial::On { by: confirmed_by, .. } => *confirmed_by == ConfirmedBy::Health,
             Trial::Failed { .. } => confirmation.by == ConfirmedBy::Health,
             Trial::Off | Trial::Passed { .. } => false,
         };
@@ -86,11 +86,11 @@ impl TrialTracker {
             return Some(Command::Confirm { leader: Some(leader), revision, by: "healthy".into() });
         }
 
-        let Trial::On { until_ms, by, is_rollback, .. } = trial else { return None };
+        let Trial::On { until_ms, by: confirmed_by, is_rollback, .. } = trial else { return None };
         if *until_ms > state.now_ms || state.rollout.deadline_pending {
             return None;
         }
-        let reason = trial_failure_reason(*by, &problems, health)?;
+        let reason = trial_failure_reason(*confirmed_by, &problems, health)?;
         match state.last_good_spec() {
             Some(spec) if !is_rollback && !planted(Planted::RollbackUnchecked) => {
                 self.roll_back(cx, spec, revision, reason)
@@ -101,14 +101,14 @@ impl TrialTracker {
 
     /// Whether a maintenance or a stop keeps the target from taking effect.
     fn is_target_delayed_by_override(&mut self, state: &State) -> bool {
-        if let Some(cached) = self.cached_target_deferral
+        if let Some(cached) = self.cached_target_delay
             && cached.state_index == state.index
         {
-            return cached.is_deferred;
+            return cached.is_delayed;
         }
-        let is_deferred = state.spec().is_some_and(|spec| plan::is_target_delayed_by_override(spec, state));
-        self.cached_target_deferral = Some(CachedTargetDeferral { state_index: state.index, is_deferred });
-        is_deferred
+        let is_delayed = state.spec().is_some_and(|spec| plan::is_target_delayed_by_override(spec, state));
+        self.cached_target_delay = Some(CachedTargetDelay { state_index: state.index, is_delayed });
+        is_delayed
     }
 
     /// Ends an overdue trial with a rollback to `spec`, the last good desired state. The rollback must pass the same
@@ -138,14 +138,14 @@ impl TrialTracker {
 /// The reason for which a trial fails after its deadline. Returns `None` if the cluster is healthy now, but not yet for
 /// long enough. The trial then continues.
 fn trial_failure_reason(
-    by: ConfirmedBy,
+    confirmed_by: ConfirmedBy,
     problems: &BTreeMap<ResourceId, String>,
     health: &ClusterHealth<'_>,
 ) -> Option<String> {
     if !problems.is_empty() {
         return Some(format!("not healthy in time ({})", summarize_problems(problems)));
     }
-    match by {
+    match confirmed_by {
         ConfirmedBy::Operator => Some("nobody confirmed it in time".to_owned()),
         ConfirmedBy::Health if health.is_plan_idle => None,
         ConfirmedBy::Health => Some("not healthy in time: something is still to move".to_owned()),
@@ -153,10 +153,10 @@ fn trial_failure_reason(
 }
 
 fn summarize_problems(problems: &BTreeMap<ResourceId, String>) -> String {
-    let mut lines: Vec<String> =
+    let mut problem_texts: Vec<String> =
         problems.iter().take(MAX_PROBLEMS_SHOWN).map(|(name, reason)| format!("{name}: {reason}")).collect();
     if problems.len() > MAX_PROBLEMS_SHOWN {
-        lines.push(format!("and {} more", problems.len() - MAX_PROBLEMS_SHOWN));
+        problem_texts.push(format!("and {} more", problems.len() - MAX_PROBLEMS_SHOWN));
     }
-    lines.join("; ")
+    problem_texts.join("; ")
 }

@@ -32,9 +32,9 @@ impl fmt::Display for ClockSkew {
                 write!(f, "the clocks of {first} and {second} are {} apart", format_rough_duration(*distance_ms))?;
             }
             Self::FromMedian { node, skew_ms } => {
-                let distance = format_rough_duration(skew_ms.unsigned_abs());
-                let direction = if *skew_ms < 0 { "behind" } else { "ahead of" };
-                write!(f, "the clock of {node} is {distance} {direction} those of the others")?;
+                let distance_text = format_rough_duration(skew_ms.unsigned_abs());
+                let direction_text = if *skew_ms < 0 { "behind" } else { "ahead of" };
+                write!(f, "the clock of {node} is {distance_text} {direction_text} those of the others")?;
             }
         }
         write!(f, "; {TIMEDATECTL_HINT}")
@@ -93,7 +93,7 @@ impl LogProgressTracker {
 
 /// The median of a non-empty slice. If the length is even, this is the lower of the two middle values.
 fn lower_median(values: &[i64]) -> i64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable();
-    sorted[(sorted.len() - 1) / 2]
+    let mut sorted_values = values.to_vec();
+    sorted_values.sort_unstable();
+    sorted_values[(sorted_values.len() - 1) / 2]
 }

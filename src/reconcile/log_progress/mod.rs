@@ -73,14 +73,14 @@ impl ProgressSnapshot {
         let mut peers = BTreeMap::new();
         for (name, contact) in &table.peers {
             let Some(boot) = contact.current_boot() else { continue };
-            let peer = PeerProgress {
+            let peer_progress = PeerProgress {
                 boot: boot.incarnation.boot.clone(),
                 age: table.silence_since(boot.last_heard),
                 progress: boot
                     .log_progress
                     .map(|(progress, heard_at)| progress.after(table.as_of.saturating_sub(heard_at))),
             };
-            peers.insert(name.clone(), peer);
+            peers.insert(name.clone(), peer_progress);
         }
         Self { peers, majority_ack_age }
     }
@@ -132,16 +132,22 @@ impl LogLag {
     /// The message for `hafen status`. `now` is on the same monotonic clock as [`LogLag::since`].
     pub fn status_message(&self, now: Duration) -> String {
         let Self { node, port, from_node: from, to_node: to, .. } = self;
-        format!("{node} is heard, but {}: is TCP port {port} open from {from} to {to}?", self.describe(now))
+        format!(
+            "{node} is heard, but {}: is TCP port {port} open from {from} to {to}?",
+            self.describe_cause_and_duration(now)
+        )
     }
 
     /// Describes this lag as the reason in a `Suspect` command.
     pub fn suspicion_reason(&self, now: Duration) -> String {
         let Self { port, from_node: from, to_node: to, .. } = self;
-        format!("it is heard, but {} (TCP port {port} from {from} to {to} may be closed)", self.describe(now))
+        format!(
+            "it is heard, but {} (TCP port {port} from {from} to {to} may be closed)",
+            self.describe_cause_and_duration(now)
+        )
     }
 
-    fn describe(&self, now: Duration) -> String {
+    fn describe_cause_and_duration(&self, now: Duration) -> String {
         let cause_text = match self.cause {
             LogLagCause::NoLeader | LogLagCause::Behind => "has not followed the log for",
             LogLagCause::LeaderUnreachable => "has not reached the leader for",
@@ -271,9 +277,10 @@ impl LogProgressTracker {
 
     /// Whether a peer's heartbeats say that it has applied the log entry at `index`. Also true if this node receives no
     /// heartbeats from the peer, because then nothing says otherwise.
-    pub fn has_applied(&self, cx: &Context, peer: &NodeId, index: LogIndex) -> bool {
-        let Some(peer) = self.snapshot.peers.get(peer) else { return true };
-        peer.age > cx.suspect_after() || peer.progress.is_some_and(|progress| progress.applied >= index.0)
+    pub fn has_applied(&self, cx: &Context, peer_progress: &NodeId, index: LogIndex) -> bool {
+        let Some(peer_progress) = self.snapshot.peers.get(peer_progress) else { return true };
+        peer_progress.age > cx.suspect_after()
+            || peer_progress.progress.is_some_and(|progress| progress.applied >= index.0)
     }
 
     /// Whether this node has a leader and has applied all entries that a majority of the voters has. After a stall of
@@ -297,8 +304,8 @@ impl LogProgressTracker {
         let mut lags = self.lags(cx, name).into_iter();
         let (cause, since) = lags.find(|(cause, since)| self.has_lagged_too_long(cx, name, *cause, *since))?;
         let other_voters = cx.leadership.voters.iter().filter(|voter| *voter != name);
-        let other_followers = other_voters.filter(|voter| self.follows_leader(cx, voter)).count();
-        if !cx.is_majority(other_followers) || !self.hears_leader(cx, name) || planted(Planted::HeardIsOnline) {
+        let other_follower_count = other_voters.filter(|voter| self.follows_leader(cx, voter)).count();
+        if !cx.is_majority(other_follower_count) || !self.hears_leader(cx, name) || planted(Planted::HeardIsOnline) {
             return None;
         }
         Some(LogLag::new(cx, name, cause, since))
@@ -365,12 +372,12 @@ impl LogProgressTracker {
         let Some(majority_index) = highest_value_reached_by_majority(applied_indexes) else { return catch_up_goals };
         for name in cx.state.nodes.keys().filter(|name| self.is_heard_or_self(cx, name)) {
             // If a node's heartbeats carry no log progress, assume that it has applied no entries.
-            let applied = self.applied_index(cx, name).unwrap_or(0);
+            let applied_index = self.applied_index(cx, name).unwrap_or(0);
             if let Some(goal) = self.catch_up_goals.get(name)
-                && applied < goal.index
+                && applied_index < goal.index
             {
                 catch_up_goals.insert(name.clone(), *goal);
-            } else if applied < majority_index {
+            } else if applied_index < majority_index {
                 catch_up_goals.insert(name.clone(), LogCatchUpGoal { index: majority_index, behind_since: cx.now });
             }
         }
@@ -380,10 +387,9 @@ impl LogProgressTracker {
     /// What the heartbeats say about a peer, if its current boot is heard.
     fn heard_peer(&self, cx: &Context, name: &NodeId) -> Option<&PeerProgress> {
         let node = cx.state.nodes.get(name)?;
-        self.snapshot
-            .peers
-            .get(name)
-            .filter(|peer| peer.boot == node.incarnation.boot && peer.age <= cx.suspect_after())
+        self.snapshot.peers.get(name).filter(|peer_progress| {
+            peer_progress.boot == node.incarnation.boot && peer_progress.age <= cx.suspect_after()
+        })
     }
 
     /// Whether the current boot of a node is heard, or the node is this one.
@@ -441,7 +447,7 @@ impl LogProgressTracker {
     /// whole log, or to finish operations that the previous daemon left running.
     fn allowed_time_behind(&self, cx: &Context, name: &NodeId) -> Duration {
         let joined_at = cx.state.nodes.get(name).map_or(0, |node| node.joined_at.0);
-        let has_caught_up = self.applied_index(cx, name).is_some_and(|applied| applied >= joined_at);
+        let has_caught_up = self.applied_index(cx, name).is_some_and(|applied_index| applied_index >= joined_at);
         if has_caught_up { MAX_TIME_BEHIND_LOG } else { MAX_TIME_BEHIND_LOG.max(cx.join_grace()) }
     }
 
@@ -458,8 +464,9 @@ impl LogProgressTracker {
 
     fn hears_a_leading_peer(&self, cx: &Context) -> bool {
         let mut peers = self.snapshot.peers.iter();
-        peers
-            .any(|(name, peer)| peer.progress.is_some_and(|progress| progress.leads) && self.is_heard_or_self(cx, name))
+        peers.any(|(name, peer_progress)| {
+            peer_progress.progress.is_some_and(|progress| progress.leads) && self.is_heard_or_self(cx, name)
+        })
     }
 }
 

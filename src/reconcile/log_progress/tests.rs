@@ -33,7 +33,7 @@ enum TcpCondition {
 struct ThreeNodeCluster {
     nodes: Vec<Node>,
     state: State,
-    tcp: [TcpCondition; 3],
+    tcp_conditions: [TcpCondition; 3],
     leader: Option<usize>,
     term: u64,
     /// A node that still believes that it leads, and when a majority last answered it.
@@ -50,7 +50,7 @@ impl ThreeNodeCluster {
         for name in NODE_NAMES {
             state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
         }
-        let facts = NodeJoinInfo {
+        let join_info = NodeJoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "0".into(),
@@ -60,15 +60,15 @@ impl ThreeNodeCluster {
         let config = |node: usize| ReconcilerConfig {
             node: NODE_NAMES[node].into(),
             incarnation: incarnation(node),
-            facts: facts.clone(),
+            facts: join_info.clone(),
             cores: 2,
         };
         let nodes = (0..3).map(|node| Node::new(config(node), Duration::ZERO)).collect();
-        let (tcp, suspicions) = ([TcpCondition::Open; 3], Vec::new());
+        let (tcp_conditions, suspicions) = ([TcpCondition::Open; 3], Vec::new());
         let mut cluster = Self {
             nodes,
             state,
-            tcp,
+            tcp_conditions,
             leader: Some(0),
             term: 1,
             deposed_leader: None,
@@ -76,7 +76,7 @@ impl ThreeNodeCluster {
             clock_offsets_ms,
             suspicions,
         };
-        cluster.advance(10);
+        cluster.advance_seconds(10);
         assert_eq!(cluster.state.feature_level, FEATURE_LEVEL);
         assert!(NODE_NAMES.iter().all(|name| cluster.membership(name) == Membership::Online));
         cluster
@@ -100,7 +100,7 @@ impl ThreeNodeCluster {
 
     /// All nodes hear each other all the time.
     fn heartbeat_snapshots(&self, observer: usize) -> (ContactSnapshot, ProgressSnapshot) {
-        let others: Vec<usize> = (0..3).filter(|node| *node != observer).collect();
+        let peer_indexes: Vec<usize> = (0..3).filter(|node| *node != observer).collect();
         let report_about =
             |node: usize| (NodeId::new(NODE_NAMES[node]), (Some(incarnation(node).boot), Duration::ZERO));
         let contact = |node: usize| PeerContact {
@@ -121,8 +121,8 @@ impl ThreeNodeCluster {
             });
             PeerProgress { boot: incarnation(node).boot, age: Duration::ZERO, progress }
         };
-        let peers = others.iter().map(|node| (NODE_NAMES[*node].into(), contact(*node))).collect();
-        let progress = others.iter().map(|node| (NODE_NAMES[*node].into(), peer_progress(*node))).collect();
+        let peers = peer_indexes.iter().map(|node| (NODE_NAMES[*node].into(), contact(*node))).collect();
+        let progress = peer_indexes.iter().map(|node| (NODE_NAMES[*node].into(), peer_progress(*node))).collect();
         let majority_ack_age = self
             .deposed_leader
             .filter(|(node, _)| *node == observer)
@@ -132,7 +132,7 @@ impl ThreeNodeCluster {
 
     fn leadership(&self, node_index: usize) -> Leadership {
         let stale_leader = self.deposed_leader.map(|(node, _)| node).filter(|node| *node == node_index);
-        let leader = stale_leader.or(self.leader.filter(|_| self.tcp[node_index] != TcpCondition::Cut));
+        let leader = stale_leader.or(self.leader.filter(|_| self.tcp_conditions[node_index] != TcpCondition::Cut));
         Leadership {
             leader: leader.map(|leader| NODE_NAMES[leader].into()),
             term: self.term,
@@ -143,13 +143,14 @@ impl ThreeNodeCluster {
     }
 
     fn step(&mut self, node: usize, events: Vec<NodeEvent>) {
-        let (now, wall) = (self.now(), self.wall_ms(node));
-        let effects = self.nodes[node].step_all(now, wall, events);
+        let (now, wall_ms) = (self.now(), self.wall_ms(node));
+        let effects = self.nodes[node].step_all(now, wall_ms, events);
         for effect in effects {
             let Effect::Propose { id, commands, term } = effect else { continue };
-            let arrives =
-                matches!(self.tcp[node], TcpCondition::Open | TcpCondition::DiskStuck) && self.leader.is_some();
-            if !arrives || term.is_some_and(|term| term != self.term || self.leader != Some(node)) {
+            let does_proposal_arrive =
+                matches!(self.tcp_conditions[node], TcpCondition::Open | TcpCondition::DiskStuck)
+                    && self.leader.is_some();
+            if !does_proposal_arrive || term.is_some_and(|term| term != self.term || self.leader != Some(node)) {
                 self.deliver_answer(node, id, Err(ProposeError::NoLeader));
                 continue;
             }
@@ -159,20 +160,20 @@ impl ThreeNodeCluster {
                     self.suspicions.push((self.now_ms, node.to_string()));
                 }
             }
-            let (answers, _) = self.state.apply(index, &Entry { at_ms: wall, commands });
+            let (answers, _) = self.state.apply(index, &Entry { at_ms: wall_ms, commands });
             self.deliver_answer(node, id, Ok(Applied { index, answers }));
         }
     }
 
     fn deliver_answer(&mut self, node: usize, id: ProposalId, result: Result<Applied, ProposeError>) {
         let mut events = vec![NodeEvent::ProposalAnswered { id, result }];
-        if matches!(self.tcp[node], TcpCondition::Open | TcpCondition::OutboundLost) {
+        if matches!(self.tcp_conditions[node], TcpCondition::Open | TcpCondition::OutboundLost) {
             events.insert(0, NodeEvent::Committed(Arc::new(self.state.clone())));
         }
         self.step(node, events);
     }
 
-    fn advance(&mut self, seconds: u64) {
+    fn advance_seconds(&mut self, seconds: u64) {
         for _ in 0..seconds * 1_000 / STEP_MS {
             self.now_ms += STEP_MS;
             for node in 0..3 {
@@ -182,7 +183,7 @@ impl ThreeNodeCluster {
                     NodeEvent::LogProgress(progress),
                     NodeEvent::Contacts(contacts),
                 ];
-                if matches!(self.tcp[node], TcpCondition::Open | TcpCondition::OutboundLost) {
+                if matches!(self.tcp_conditions[node], TcpCondition::Open | TcpCondition::OutboundLost) {
                     events.insert(0, NodeEvent::Committed(Arc::new(self.state.clone())));
                 }
                 self.step(node, events);
@@ -198,23 +199,23 @@ impl ThreeNodeCluster {
 #[test]
 fn a_node_that_is_heard_but_cut_from_the_log_is_lost_until_it_follows_again() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
-    cluster.advance(60);
-    cluster.tcp[1] = TcpCondition::Cut;
-    cluster.advance(8);
+    cluster.advance_seconds(60);
+    cluster.tcp_conditions[1] = TcpCondition::Cut;
+    cluster.advance_seconds(8);
     assert_eq!(cluster.membership("n2"), Membership::Online);
     for observer in [0, 2] {
         let message = "n2 is heard, but has not followed the log for 7 s: is TCP port 7443 open from n1 to n2?";
         assert_eq!(cluster.lag_messages(observer), [message], "by {observer}");
     }
     assert!(!cluster.nodes[1].is_isolated());
-    cluster.advance(8);
+    cluster.advance_seconds(8);
     assert_eq!(cluster.membership("n2"), Membership::Suspect);
     assert!(cluster.nodes[1].is_isolated(), "it knows by itself that the others go on without it");
     assert!(!cluster.nodes[0].is_isolated() && !cluster.nodes[2].is_isolated());
-    cluster.advance(60);
+    cluster.advance_seconds(60);
     assert_eq!(cluster.suspicions.len(), 1, "{:?}", cluster.suspicions);
-    cluster.tcp[1] = TcpCondition::Open;
-    cluster.advance(2);
+    cluster.tcp_conditions[1] = TcpCondition::Open;
+    cluster.advance_seconds(2);
     assert_eq!(cluster.membership("n2"), Membership::Online);
     assert!(!cluster.nodes[1].is_isolated());
     assert_eq!(cluster.lag_messages(0), [] as [String; 0]);
@@ -223,12 +224,12 @@ fn a_node_that_is_heard_but_cut_from_the_log_is_lost_until_it_follows_again() {
 #[test]
 fn idle_log_and_short_outages_make_nobody_suspect() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
-    cluster.advance(600);
+    cluster.advance_seconds(600);
     for _ in 0..5 {
-        cluster.tcp[1] = TcpCondition::Cut;
-        cluster.advance(12);
-        cluster.tcp[1] = TcpCondition::Open;
-        cluster.advance(2);
+        cluster.tcp_conditions[1] = TcpCondition::Cut;
+        cluster.advance_seconds(12);
+        cluster.tcp_conditions[1] = TcpCondition::Open;
+        cluster.advance_seconds(2);
     }
     assert_eq!(cluster.suspicions, []);
 }
@@ -236,10 +237,11 @@ fn idle_log_and_short_outages_make_nobody_suspect() {
 #[test]
 fn cut_off_leader_steps_down_and_suspects_nobody() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
-    (cluster.tcp[0], cluster.leader, cluster.deposed_leader) = (TcpCondition::Cut, None, Some((0, cluster.now_ms)));
-    cluster.advance(1);
+    (cluster.tcp_conditions[0], cluster.leader, cluster.deposed_leader) =
+        (TcpCondition::Cut, None, Some((0, cluster.now_ms)));
+    cluster.advance_seconds(1);
     cluster.elect(1);
-    cluster.advance(20);
+    cluster.advance_seconds(20);
     assert!(cluster.nodes[0].is_isolated());
     let names: Vec<&str> = cluster.suspicions.iter().map(|(_, name)| name.as_str()).collect();
     assert_eq!(names, ["n1"]);
@@ -251,28 +253,29 @@ fn nobody_is_suspected_while_no_majority_follows_a_leader() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
     cluster.state.index = LogIndex(cluster.state.index.0 + 1);
     // n3 misses the last entry, and then all TCP connections fail.
-    cluster.tcp[2] = TcpCondition::DiskStuck;
-    cluster.advance(1);
-    (cluster.tcp, cluster.leader, cluster.deposed_leader) = ([TcpCondition::Cut; 3], None, Some((0, cluster.now_ms)));
-    cluster.advance(120);
+    cluster.tcp_conditions[2] = TcpCondition::DiskStuck;
+    cluster.advance_seconds(1);
+    (cluster.tcp_conditions, cluster.leader, cluster.deposed_leader) =
+        ([TcpCondition::Cut; 3], None, Some((0, cluster.now_ms)));
+    cluster.advance_seconds(120);
     assert!(cluster.nodes.iter().all(|node| !node.is_isolated() && node.is_leaderless()));
     for node in &cluster.nodes {
         let message = "most voters are heard, but none of them leads: is TCP port 7443 open between them?";
         assert_eq!(node.problem_messages(), [message]);
     }
-    (cluster.tcp, cluster.deposed_leader) = ([TcpCondition::Open; 3], None);
+    (cluster.tcp_conditions, cluster.deposed_leader) = ([TcpCondition::Open; 3], None);
     cluster.elect(2);
-    cluster.advance(60);
+    cluster.advance_seconds(60);
     assert_eq!(cluster.suspicions, []);
 }
 
 #[test]
 fn node_with_a_stuck_disk_is_suspected_only_after_a_long_time() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
-    cluster.tcp[2] = TcpCondition::DiskStuck;
-    cluster.advance(60);
+    cluster.tcp_conditions[2] = TcpCondition::DiskStuck;
+    cluster.advance_seconds(60);
     assert_eq!(cluster.suspicions, []);
-    cluster.advance(60);
+    cluster.advance_seconds(60);
     assert_eq!(cluster.membership("n3"), Membership::Suspect);
 }
 
@@ -280,12 +283,12 @@ fn node_with_a_stuck_disk_is_suspected_only_after_a_long_time() {
 #[test]
 fn node_whose_proposals_reach_no_leader_is_lost() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
-    cluster.tcp[1] = TcpCondition::OutboundLost;
+    cluster.tcp_conditions[1] = TcpCondition::OutboundLost;
     for second in 0..20 {
         let no_leader_answer =
             NodeEvent::ProposalAnswered { id: ProposalId(1_000), result: Err(ProposeError::NoLeader) };
         cluster.step(1, vec![no_leader_answer]);
-        cluster.advance(1);
+        cluster.advance_seconds(1);
         if second == 9 {
             let message = "n2 is heard, but has not reached the leader for 10 s: is TCP port 7443 open from n2 to n1?";
             assert_eq!(cluster.lag_messages(0), [message]);
@@ -297,19 +300,19 @@ fn node_whose_proposals_reach_no_leader_is_lost() {
 #[test]
 fn one_wrong_clock_does_not_move_the_agreed_time() {
     let mut cluster = ThreeNodeCluster::new([0, 30 * DAY_MS, 0]);
-    let agreed_time_offset =
+    let agreed_time_offset_ms =
         |cluster: &ThreeNodeCluster| cluster.state.now_ms as i64 - (START_WALL_MS + cluster.now_ms) as i64;
-    assert!(agreed_time_offset(&cluster).abs() < 60_000, "{}", agreed_time_offset(&cluster));
+    assert!(agreed_time_offset_ms(&cluster).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
     cluster.elect(1);
-    cluster.advance(90);
+    cluster.advance_seconds(90);
     assert_eq!(cluster.state.leader.as_ref().map(|leader| leader.node.as_str()), Some("n2"));
-    assert!(agreed_time_offset(&cluster).abs() < 60_000, "{}", agreed_time_offset(&cluster));
+    assert!(agreed_time_offset_ms(&cluster).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
     // The time of most clocks counts. All clocks may be far ahead of the agreed time because the cluster was off for
     // long, or because they were corrected.
     cluster.clock_offsets_ms = [40 * DAY_MS, 30 * DAY_MS, 0];
     cluster.elect(0);
-    cluster.advance(1);
-    assert!((agreed_time_offset(&cluster) - 30 * DAY_MS).abs() < 60_000, "{}", agreed_time_offset(&cluster));
+    cluster.advance_seconds(1);
+    assert!((agreed_time_offset_ms(&cluster) - 30 * DAY_MS).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
 }
 
 /// The clocks of the other nodes are read once. After that they advance with this node's monotonic clock.
@@ -317,24 +320,24 @@ fn one_wrong_clock_does_not_move_the_agreed_time() {
 fn a_jump_of_the_own_clock_moves_no_reading_of_the_others() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
     cluster.now_ms += STEP_MS;
-    let (now, wall) = (cluster.now(), cluster.wall_ms(0));
-    for jumped in [wall + DAY_MS as u64, wall - DAY_MS as u64] {
-        _ = cluster.nodes[0].step_all(now, jumped, Vec::new());
+    let (now, wall_ms) = (cluster.now(), cluster.wall_ms(0));
+    for jumped_wall_ms in [wall_ms + DAY_MS as u64, wall_ms - DAY_MS as u64] {
+        _ = cluster.nodes[0].step_all(now, jumped_wall_ms, Vec::new());
         let node = &cluster.nodes[0];
-        assert_eq!(node.log_progress().majority_wall_ms(node.context()), Some(wall));
+        assert_eq!(node.log_progress().majority_wall_ms(node.context()), Some(wall_ms));
     }
 }
 
 #[test]
 fn every_node_reports_the_skewed_clock() {
     let mut cluster = ThreeNodeCluster::new([0, 2_000, -30 * DAY_MS]);
-    cluster.advance(1);
+    cluster.advance_seconds(1);
     for node in &cluster.nodes {
         let message = format!("the clock of n3 is 30 days behind those of the others; {TIMEDATECTL_HINT}");
         assert_eq!(node.clock_skew_messages(), [message]);
     }
     cluster.clock_offsets_ms = [0, 59_000, 0];
-    cluster.advance(1);
+    cluster.advance_seconds(1);
     assert_eq!(cluster.nodes[0].clock_skew_messages(), [] as [String; 0]);
 }
 

@@ -166,9 +166,9 @@ impl InstanceOperations {
             self.queue_report(finished_op, release_command(cx, key, claim));
         } else if stop_succeeded {
             let definition = cx.state.definitions.get(&claim.definition)?;
-            let probe = AgentCall::under_claim(key, claim, ActionKind::Probe, definition).run(cx, out);
+            let probe_op = AgentCall::under_claim(key, claim, ActionKind::Probe, definition).run(cx, out);
             self.current_ops
-                .insert(key.clone(), InstanceOperation { stage: OpStage::VerifyingStop(probe), ..op.clone() });
+                .insert(key.clone(), InstanceOperation { stage: OpStage::VerifyingStop(probe_op), ..op.clone() });
         } else {
             self.queue_report(finished_op, finished_op.report_command(cx));
         }
@@ -233,10 +233,10 @@ impl FinishedOp<'_> {
     }
 
     fn notify_result_command(&self, cx: &Context) -> Option<Command> {
-        let round = self.op.notify_round?;
+        let notify_round = self.op.notify_round?;
         Some(Command::Notified(CloneNotificationResult {
-            notice: round.notice,
-            stage: round.stage,
+            notice: notify_round.notice_id,
+            stage: notify_round.stage,
             key: self.key.clone(),
             epoch: self.op.epoch,
             incarnation: cx.incarnation().clone(),

@@ -253,11 +253,11 @@ impl InstanceOperations {
         if out.proposals.has_pending_claim_command(key) && !planted(Planted::ActsAfterRelease) {
             return;
         }
-        let call = AgentCall {
+        let agent_call = AgentCall {
             is_deep_monitor: self.monitors.is_deep_monitor_selected(key),
             ..AgentCall::under_claim(key, claim, kind, definition)
         };
-        self.run_agent(cx, claim, &call, out);
+        self.run_agent(cx, claim, &agent_call, out);
     }
 
     /// Starts or stops an instance without recording that in the log first. The caller must ensure that no release of
@@ -283,17 +283,17 @@ impl InstanceOperations {
         self.propose_reports(out);
     }
 
-    fn run_agent(&mut self, cx: &Context, claim: &Claim, call: &AgentCall<'_>, out: &mut Output) {
+    fn run_agent(&mut self, cx: &Context, claim: &Claim, agent_call: &AgentCall<'_>, out: &mut Output) {
         let op = InstanceOperation {
             epoch: claim.epoch,
-            kind: call.kind,
+            kind: agent_call.kind,
             log_index_at_start: cx.state.index,
-            notify_round: call.notify_round,
+            notify_round: agent_call.notify_round,
             began_without_quorum: cx.is_isolated(),
-            timeout: call.timeout(&cx.state),
-            stage: OpStage::Running(call.run(cx, out)),
+            timeout: agent_call.timeout(&cx.state),
+            stage: OpStage::Running(agent_call.run(cx, out)),
         };
-        self.current_ops.insert(call.key.clone(), op);
+        self.current_ops.insert(agent_call.key.clone(), op);
     }
 
     /// Queues a command as if it were the report of a finished operation, although no agent ran. The instance stays

@@ -60,8 +60,8 @@ impl MonitorSchedule {
 impl Monitors {
     /// When the next monitor is due, among the instances for which `can_run` is true.
     pub fn next_due(&self, can_run: impl Fn(&ClaimKey) -> bool) -> Option<Duration> {
-        let runnable = self.schedules.iter().filter(|(key, _)| can_run(key));
-        runnable.map(|(_, schedule)| schedule.next_due()).filter(|due| *due != NEVER_DUE).min()
+        let runnable_schedules = self.schedules.iter().filter(|(key, _)| can_run(key));
+        runnable_schedules.map(|(_, schedule)| schedule.next_due()).filter(|due| *due != NEVER_DUE).min()
     }
 
     /// Whether the monitor that runs or begins now is the deep one.
@@ -117,8 +117,8 @@ impl Monitors {
         }
         // An interval of zero switches the regular monitor off.
         let interval = monitor_for_role(definition, claim.role).map_or(Duration::ZERO, |monitor| monitor.interval);
-        let deep = monitor_depths(&cx.state, key).deep;
-        if interval.is_zero() && deep.is_none() {
+        let deep_monitor = monitor_depths(&cx.state, key).deep;
+        if interval.is_zero() && deep_monitor.is_none() {
             self.schedules.remove(key);
             return;
         }
@@ -132,14 +132,14 @@ impl Monitors {
             // The monitor was paused by a failure, which has been cleared after a maintenance. Resume it.
             schedule.due_at = cx.now;
         }
-        let Some(deep) = deep else {
+        let Some(deep_monitor) = deep_monitor else {
             schedule.deep_monitor_due_at = None;
             return;
         };
         let deep_monitor_due_at =
-            schedule.deep_monitor_due_at.unwrap_or_else(|| first_deep_monitor_due_at(cx, key, claim, &deep));
+            schedule.deep_monitor_due_at.unwrap_or_else(|| first_deep_monitor_due_at(cx, key, claim, &deep_monitor));
         // If a commit has shortened the interval, do not wait for the rest of the old one.
-        schedule.deep_monitor_due_at = Some(deep_monitor_due_at.min(cx.now + deep.interval));
+        schedule.deep_monitor_due_at = Some(deep_monitor_due_at.min(cx.now + deep_monitor.interval));
     }
 
     /// Returns whether a monitor of this instance is due. If so, also records whether the deep or the regular monitor
@@ -161,7 +161,8 @@ impl Monitors {
         schedule.last_finished_at = cx.now;
         schedule.due_at = cx.now + monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.interval);
         if schedule.is_deep_monitor {
-            schedule.deep_monitor_due_at = monitor_depths(&cx.state, key).deep.map(|deep| cx.now + deep.interval);
+            schedule.deep_monitor_due_at =
+                monitor_depths(&cx.state, key).deep.map(|deep_monitor| cx.now + deep_monitor.interval);
         }
     }
 
@@ -189,12 +190,12 @@ fn definition_if_monitorable<'a>(cx: &'a Context, claim: &Claim) -> Option<&'a I
     cx.state.definitions.get(&claim.definition).map(AsRef::as_ref)
 }
 
-fn first_deep_monitor_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep: &DeepMonitor) -> Duration {
+fn first_deep_monitor_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep_monitor: &DeepMonitor) -> Duration {
     // The instance has failed here before, and perhaps only the deep monitor detects that fault. So run it at once.
-    if cx.state.history.get(key).is_some_and(|record| record.fail_count > 0) {
+    if cx.state.history.get(key).is_some_and(|history| history.fail_count > 0) {
         return cx.now;
     }
-    cx.now + deep.interval.mul_f64(jitter_fraction(key, claim.epoch))
+    cx.now + deep_monitor.interval.mul_f64(jitter_fraction(key, claim.epoch))
 }
 
 /// Whether a monitor found the instance running in the role that its claim records.

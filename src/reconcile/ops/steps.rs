@@ -25,33 +25,33 @@ pub(crate) struct StepBlockers<'a> {
 
 impl InstanceOperations {
     /// Advances each planned step of this node that does not wait for another step.
-    pub fn run_ready_steps(&mut self, cx: &Context, guards: &StepBlockers<'_>, out: &mut Output) {
+    pub fn run_ready_steps(&mut self, cx: &Context, blockers: &StepBlockers<'_>, out: &mut Output) {
         let steps = ready_steps(cx);
         self.migrations.retain_pending_migrations(&steps);
         if cx.is_isolated() {
             return;
         }
-        let has_uncommitted_stops = guards.isolation.has_uncommitted_stops() || self.is_uncommitted_stop_running(cx);
+        let has_uncommitted_stops = blockers.isolation.has_uncommitted_stops() || self.is_uncommitted_stop_running(cx);
         for step in steps {
             let key = &step.key;
-            if self.is_busy(key) || guards.isolation.has_uncommitted_stop(key) {
+            if self.is_busy(key) || blockers.isolation.has_uncommitted_stop(key) {
                 continue;
             }
             // A service that was stopped without a quorum still looks running in the log. A start or promotion could
             // wrongly rely on that service, so both wait until the stop is committed. Also wait while this node is
             // behind the log: it may not know yet which services have stopped on other nodes.
             if matches!(step.kind, StepKind::Start | StepKind::Promote)
-                && (has_uncommitted_stops || !guards.log_progress.is_up_to_date(cx))
+                && (has_uncommitted_stops || !blockers.log_progress.is_up_to_date(cx))
             {
                 continue;
             }
             if step.kind != StepKind::Probe
-                && guards.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource)
+                && blockers.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource)
             {
                 continue;
             }
             match cx.own_claim(key) {
-                Some(claim) => self.run_step(cx, step, claim, guards.log_progress, out),
+                Some(claim) => self.run_step(cx, step, claim, blockers.log_progress, out),
                 None if step.kind == StepKind::Start => request_claim(cx, key, out),
                 None => {}
             }
@@ -105,7 +105,7 @@ impl InstanceOperations {
                     out.propose_for_claim(key, *command);
                 }
                 MigrationAction::Run(kind) => self.start(cx, key, claim, kind, out),
-                MigrationAction::GiveUp { target } => self.fail_migration(cx, key, claim, &target, out),
+                MigrationAction::GiveUp { destination } => self.fail_migration(cx, key, claim, &destination, out),
             },
             StepKind::MigrateFrom => {
                 if claim.phase == Phase::MigratingFrom && cx.state.has_migrate_to_succeeded(&key.instance) {
@@ -139,15 +139,15 @@ impl InstanceOperations {
     fn notify(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, notice_id: Epoch, out: &mut Output) {
         let Some(notice) = cx.state.notices.get(&notice_id) else { return };
         let Some(definition) = cx.state.definitions.get(&claim.definition) else { return };
-        let call = AgentCall {
-            notify_round: Some(CloneNotifyRound { notice: notice_id, stage: notice.stage }),
+        let agent_call = AgentCall {
+            notify_round: Some(CloneNotifyRound { notice_id, stage: notice.stage }),
             ..AgentCall::under_claim(key, claim, ActionKind::Notify, definition)
         };
-        self.run_agent(cx, claim, &call, out);
+        self.run_agent(cx, claim, &agent_call, out);
     }
 
     /// Reports a migration as failed without running the agent, because the destination node is not ready.
-    fn fail_migration(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, target: &NodeId, out: &Output) {
+    fn fail_migration(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, destination: &NodeId, out: &Output) {
         if out.proposals.has_pending_claim_command(key) {
             return;
         }
@@ -160,7 +160,7 @@ impl InstanceOperations {
             reading: None,
             began: cx.state.index,
             duration_ms: 0,
-            text: format!("{target} is not heard, or does not follow the log"),
+            text: format!("{destination} is not heard, or does not follow the log"),
         };
         self.report_without_agent(cx, key, claim, ActionKind::MigrateTo, Command::Report(report));
     }

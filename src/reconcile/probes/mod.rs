@@ -39,7 +39,7 @@ pub(crate) struct ProbeTracker {
 #[derive(Debug, Clone)]
 struct PendingProbe {
     start_info: ProbeStartInfo,
-    tries: u32,
+    try_count: u32,
     stage: ProbeStage,
 }
 
@@ -54,7 +54,7 @@ enum ProbeStage {
 #[derive(Debug, Clone, Copy)]
 struct ProbeStartInfo {
     /// The digest of the probed resource's agent and parameters.
-    identity: Digest,
+    identity_digest: Digest,
     /// The index of the last log entry that this node had applied when the probe began.
     log_index_at_start: LogIndex,
 }
@@ -76,7 +76,7 @@ impl ProbeResult {
             resource: resource.clone(),
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
-            identity: start_info.identity,
+            identity: start_info.identity_digest,
             reading: self.reading,
             began: start_info.log_index_at_start,
             text: self.text.clone(),
@@ -115,11 +115,11 @@ impl ProbeTracker {
             probe.stage = ProbeStage::Waiting { until: now + RETRY_DELAY };
             return true;
         }
-        probe.tries += 1;
+        probe.try_count += 1;
         let result = ProbeResult::new(outcome);
         let is_inconclusive =
             matches!(result.reading, MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown);
-        probe.stage = if is_inconclusive && probe.tries < MAX_PROBE_TRIES {
+        probe.stage = if is_inconclusive && probe.try_count < MAX_PROBE_TRIES {
             ProbeStage::Waiting { until: now + RETRY_DELAY }
         } else {
             ProbeStage::Reporting { result, is_proposed: false }
@@ -151,10 +151,10 @@ impl ProbeTracker {
         let may_report = !out.proposals.has_probe_reports_in_flight();
         for key in wanted_probes {
             let resource = &key.instance.resource;
-            let mut tries = 0;
+            let mut try_count = 0;
             if let Some(probe) = self.pending_probes.get_mut(resource) {
                 match &mut probe.stage {
-                    ProbeStage::Waiting { until } if *until <= cx.now => tries = probe.tries,
+                    ProbeStage::Waiting { until } if *until <= cx.now => try_count = probe.try_count,
                     ProbeStage::Waiting { .. } | ProbeStage::Running(_) => continue,
                     ProbeStage::Reporting { result, is_proposed } => {
                         if may_report && !*is_proposed {
@@ -173,11 +173,13 @@ impl ProbeTracker {
                 continue;
             }
             let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
-            let start_info =
-                ProbeStartInfo { identity: definition.resource.identity_digest(), log_index_at_start: cx.state.index };
+            let start_info = ProbeStartInfo {
+                identity_digest: definition.resource.identity_digest(),
+                log_index_at_start: cx.state.index,
+            };
             let op = AgentCall::probe(key, definition).run(cx, out);
             self.pending_probes
-                .insert(resource.clone(), PendingProbe { start_info, tries, stage: ProbeStage::Running(op) });
+                .insert(resource.clone(), PendingProbe { start_info, try_count, stage: ProbeStage::Running(op) });
             free_probe_slots -= 1;
         }
     }
@@ -197,7 +199,7 @@ impl ProbeTracker {
     fn free_probe_slots(&self, cores: usize) -> usize {
         let running_count =
             self.pending_probes.values().filter(|probe| matches!(probe.stage, ProbeStage::Running(_))).count();
-        let limit = (cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
-        limit.saturating_sub(running_count)
+        let max_concurrent_probes = (cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
+        max_concurrent_probes.saturating_sub(running_count)
     }
 }

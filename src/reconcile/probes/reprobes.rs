@@ -53,7 +53,7 @@ enum ReprobeCause {
 
 #[derive(Debug, Clone)]
 struct ReprobeSchedule {
-    next_at: Duration,
+    next_probe_at: Duration,
     backoff: Duration,
     /// The definition and the log index with which the last probe began. Only set for a resource without a claim.
     start_info: Option<ProbeStartInfo>,
@@ -62,8 +62,8 @@ struct ReprobeSchedule {
 }
 
 impl ReprobeSchedule {
-    fn new(next_at: Duration) -> Self {
-        Self { next_at, backoff: MIN_BACKOFF, start_info: None, unreported_result: None }
+    fn new(next_probe_at: Duration) -> Self {
+        Self { next_probe_at, backoff: MIN_BACKOFF, start_info: None, unreported_result: None }
     }
 }
 
@@ -77,7 +77,7 @@ impl Reprobes {
         for (cause, schedule) in &self.schedules {
             let is_running = self.running_probes.values().any(|running| running == cause);
             if !is_running && schedule.unreported_result.is_none() {
-                due_times.push(schedule.next_at);
+                due_times.push(schedule.next_probe_at);
             }
         }
         due_times.into_iter().min()
@@ -92,8 +92,8 @@ impl Reprobes {
 
     /// Handles the result of a probe under a claim, which `ops` has run.
     pub fn on_blocked_instance_probed(&mut self, key: &ClaimKey, outcome: &AgentOutcome, now: Duration) {
-        let causes: Vec<ReprobeCause> = self.schedules.keys().cloned().collect();
-        for cause in causes {
+        let reprobe_causes: Vec<ReprobeCause> = self.schedules.keys().cloned().collect();
+        for cause in reprobe_causes {
             if matches!(&cause, ReprobeCause::StopFailed(blocked, _) if blocked == key) {
                 self.record_outcome(&cause, outcome, now);
             }
@@ -103,7 +103,7 @@ impl Reprobes {
     fn record_outcome(&mut self, cause: &ReprobeCause, outcome: &AgentOutcome, now: Duration) {
         let Some(schedule) = self.schedules.get_mut(cause) else { return };
         schedule.backoff = (schedule.backoff * 2).min(MAX_BACKOFF);
-        schedule.next_at = now + schedule.backoff;
+        schedule.next_probe_at = now + schedule.backoff;
         let result = ProbeResult::new(outcome);
         let is_installed = !matches!(result.reading, MonitorResult::NotInstalled | MonitorResult::Unknown);
         let has_changed = match cause {
@@ -128,12 +128,12 @@ impl Reprobes {
                 report_changed_probe_result(cx, cause, schedule.start_info, result, ops, out);
                 continue;
             }
-            if schedule.next_at > cx.now || self.running_probes.len() >= MAX_CONCURRENT_PROBES {
+            if schedule.next_probe_at > cx.now || self.running_probes.len() >= MAX_CONCURRENT_PROBES {
                 continue;
             }
             // Reschedule even if the probe cannot begin now. An overdue schedule would wake this node up again and
             // again.
-            schedule.next_at = cx.now + schedule.backoff;
+            schedule.next_probe_at = cx.now + schedule.backoff;
             match cause {
                 ReprobeCause::NotInstalled(resource, _) | ReprobeCause::FailoverCandidate(resource, _) => {
                     if let Some((op, start_info)) = start_unclaimed_probe(cx, resource, ops, out) {
@@ -154,13 +154,13 @@ impl Reprobes {
 
     /// Drops the schedules whose cause is gone, and adds schedules for new causes.
     fn update_schedules(&mut self, cx: &Context) {
-        let causes = reprobe_causes_blocking_services(cx);
+        let reprobe_causes = reprobe_causes_blocking_services(cx);
         self.schedules.retain(|cause, _| match cause {
             ReprobeCause::FailoverCandidate(resource, index) => stopped_probe_log_index(cx, resource) == Some(*index),
-            ReprobeCause::NotInstalled(..) | ReprobeCause::StopFailed(..) => causes.contains(cause),
+            ReprobeCause::NotInstalled(..) | ReprobeCause::StopFailed(..) => reprobe_causes.contains(cause),
         });
         self.schedule_standby_probes(cx);
-        for cause in causes {
+        for cause in reprobe_causes {
             self.schedules.entry(cause).or_insert(ReprobeSchedule::new(cx.now + MIN_BACKOFF));
         }
     }
@@ -188,11 +188,11 @@ impl Reprobes {
 
 /// What keeps services from running on this node: missing agents, and claims that a failed stop or probe blocks.
 fn reprobe_causes_blocking_services(cx: &Context) -> Vec<ReprobeCause> {
-    let mut causes = Vec::new();
+    let mut reprobe_causes = Vec::new();
     for (key, probe) in &cx.state.probes {
         if &key.node == cx.node() && probe.reading == MonitorResult::NotInstalled && !cx.is_claimed_here(&key.resource)
         {
-            causes.push(ReprobeCause::NotInstalled(key.resource.clone(), probe.at));
+            reprobe_causes.push(ReprobeCause::NotInstalled(key.resource.clone(), probe.at));
         }
     }
     for (key, claim) in cx.local_claims() {
@@ -201,10 +201,10 @@ fn reprobe_causes_blocking_services(cx: &Context) -> Vec<ReprobeCause> {
             && matches!(failure.action, ActionKind::Stop | ActionKind::Probe)
             && cx.own_claim(key).is_some()
         {
-            causes.push(ReprobeCause::StopFailed(key.clone(), claim.changed_at));
+            reprobe_causes.push(ReprobeCause::StopFailed(key.clone(), claim.changed_at));
         }
     }
-    causes
+    reprobe_causes
 }
 
 /// Starts a probe of a resource that has no claim on this node. Returns `None` if the probe cannot begin now.
@@ -215,13 +215,16 @@ fn start_unclaimed_probe(
     out: &mut Output,
 ) -> Option<(OpId, ProbeStartInfo)> {
     let (_, definition) = cx.state.current_definition(resource)?;
-    let number = if definition.clone.is_some() { Some(0) } else { None };
-    let key = ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: cx.node().clone() };
+    let replica_number = if definition.clone.is_some() { Some(0) } else { None };
+    let key = ClaimKey {
+        instance: InstanceId { resource: resource.clone(), number: replica_number },
+        node: cx.node().clone(),
+    };
     if !ops.is_instance_idle(&key) {
         return None;
     }
     let start_info =
-        ProbeStartInfo { identity: definition.resource.identity_digest(), log_index_at_start: cx.state.index };
+        ProbeStartInfo { identity_digest: definition.resource.identity_digest(), log_index_at_start: cx.state.index };
     Some((AgentCall::probe(&key, definition).run(cx, out), start_info))
 }
 

@@ -16,16 +16,16 @@ pub(crate) struct NodeFixture {
     pub now: Duration,
     /// Requests to agents that have not ended.
     pub running_ops: Vec<(OpId, AgentRequest)>,
-    last_revision: u64,
+    last_revision_number: u64,
 }
 
 impl NodeFixture {
     pub fn new(change: impl FnOnce(&mut TestCluster)) -> Self {
-        let mut world = TestCluster::new(&["n1", "n2"]);
-        world.add_resources(&["db"]);
-        change(&mut world);
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["db"]);
+        change(&mut cluster);
         let mut state = State { feature_level: FEATURE_LEVEL, ..State::default() };
-        let facts = NodeJoinInfo {
+        let join_info = NodeJoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "0".into(),
@@ -34,29 +34,30 @@ impl NodeFixture {
         };
         for name in ["n1", "n2"] {
             state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
-            let command = Command::Join { node: name.into(), incarnation: incarnation(name), facts: facts.clone() };
+            let command = Command::Join { node: name.into(), incarnation: incarnation(name), facts: join_info.clone() };
             apply(&mut state, command).unwrap();
         }
         let now = Duration::from_secs(1_000);
-        let config = ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts, cores: 2 };
-        let mut fixture = Self { state, node: Node::new(config, now), now, running_ops: Vec::new(), last_revision: 0 };
+        let config = ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts: join_info, cores: 2 };
+        let mut fixture =
+            Self { state, node: Node::new(config, now), now, running_ops: Vec::new(), last_revision_number: 0 };
         let leadership = Leadership { leader: Some("n2".into()), ..Leadership::default() };
         fixture.node.step(now, 0, NodeEvent::Leadership(leadership));
-        let (node, start) = ("n1".into(), incarnation("n1"));
-        fixture.commit(Command::LeaderStart { node, incarnation: start, term: 1 });
-        fixture.push(&world);
+        let (node, leader_incarnation) = ("n1".into(), incarnation("n1"));
+        fixture.commit(Command::LeaderStart { node, incarnation: leader_incarnation, term: 1 });
+        fixture.push_spec(&cluster);
         fixture
     }
 
-    pub fn push(&mut self, world: &TestCluster) {
-        let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&world.spec);
-        let total = chunks.len() as u32;
+    pub fn push_spec(&mut self, cluster: &TestCluster) {
+        let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&cluster.spec);
+        let chunk_count = chunks.len() as u32;
         for (number, bytes) in chunks.into_iter().enumerate() {
-            self.commit(Command::SpecChunk { digest, number: number as u32, total, bytes });
+            self.commit(Command::SpecChunk { digest, number: number as u32, total: chunk_count, bytes });
         }
         let parent = self.state.target.as_ref().map(|target| target.revision.clone());
-        self.last_revision += 1;
-        let revision = hafen_model::Revision::new(format!("{:040}", self.last_revision));
+        self.last_revision_number += 1;
+        let revision = hafen_model::Revision::new(format!("{:040}", self.last_revision_number));
         self.commit(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
     }
 
@@ -66,8 +67,8 @@ impl NodeFixture {
     }
 
     /// Reports for both nodes that the resource does not run there, then assigns the instance.
-    pub fn add_assignment(&mut self, text: &str) {
-        let key = claim_key(text);
+    pub fn add_assignment(&mut self, instance_at_node: &str) {
+        let key = claim_key(instance_at_node);
         for node in ["n1", "n2"] {
             let report = ProbeReport {
                 resource: "db".into(),
@@ -81,15 +82,15 @@ impl NodeFixture {
             _ = apply(&mut self.state, Command::Probe(report));
         }
         let reason = hafen_model::Reason::Placed;
-        let to = AssignedPlacement {
+        let placement = AssignedPlacement {
             node: key.node,
             role: Role::Started,
             reason,
             after: Vec::new(),
             after_promote: Vec::new(),
         };
-        let changes = vec![AssignmentChange { instance: key.instance, to: Some(to) }];
-        self.commit(Command::Assign { leader: incarnation("n1"), changes });
+        let assignment_changes = vec![AssignmentChange { instance: key.instance, to: Some(placement) }];
+        self.commit(Command::Assign { leader: incarnation("n1"), changes: assignment_changes });
     }
 
     pub fn step(&mut self, event: NodeEvent) {
@@ -114,9 +115,9 @@ impl NodeFixture {
     }
 
     /// Lets this much time pass. Each operation ends at once, with the status that `status` gives.
-    pub fn advance(&mut self, time: Duration, status: impl Fn(&AgentRequest) -> ExecStatus) {
-        let end = self.now + time;
-        while self.now < end {
+    pub fn advance(&mut self, duration_to_pass: Duration, status: impl Fn(&AgentRequest) -> ExecStatus) {
+        let end_time = self.now + duration_to_pass;
+        while self.now < end_time {
             for (op, request) in std::mem::take(&mut self.running_ops) {
                 let (output, duration) = ("words".to_owned(), Duration::from_millis(1));
                 let outcome = AgentOutcome { status: status(&request), output, duration };
@@ -146,10 +147,10 @@ fn agent_cannot_run(_: &AgentRequest) -> ExecStatus {
 }
 
 fn fixture_with_running_db() -> NodeFixture {
-    let mut fixture = NodeFixture::new(|world| {
-        let db = world.resource_mut("db");
-        db.operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-        let monitor = db.operations.get_mut(&OpName::Monitor).unwrap();
+    let mut fixture = NodeFixture::new(|cluster| {
+        let db_resource = cluster.resource_mut("db");
+        db_resource.operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
+        let monitor = db_resource.operations.get_mut(&OpName::Monitor).unwrap();
         monitor.interval = Duration::from_secs(2);
     });
     fixture.add_assignment("db@n1");
@@ -182,20 +183,20 @@ fn start_that_cannot_be_run_is_retried_until_its_timeout_and_needs_no_stop() {
     fixture.sync_state();
     fixture.advance(Duration::from_secs(10), agent_cannot_run);
     assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Starting), "its time is not up");
-    let stops = std::cell::Cell::new(0);
+    let stop_count = std::cell::Cell::new(0);
     fixture.advance(Duration::from_secs(12), |request| {
-        stops.set(stops.get() + u32::from(request.kind == ActionKind::Stop));
+        stop_count.set(stop_count.get() + u32::from(request.kind == ActionKind::Stop));
         ExecStatus::NotRun
     });
-    assert!(fixture.claim().is_none() && stops.get() == 0);
+    assert!(fixture.claim().is_none() && stop_count.get() == 0);
     assert!(fixture.state.history[&claim_key("db@n1")].start_failed, "another node is tried");
 }
 
 #[test]
 fn stop_that_cannot_be_run_does_not_fence_a_healthy_node() {
     let mut fixture = fixture_with_running_db();
-    let changes = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
-    fixture.commit(Command::Assign { leader: incarnation("n1"), changes });
+    let assignment_changes = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
+    fixture.commit(Command::Assign { leader: incarnation("n1"), changes: assignment_changes });
     fixture.sync_state();
     fixture.advance(Duration::from_secs(60), agent_cannot_run);
     let failure = fixture.claim().and_then(|claim| claim.failure.clone()).unwrap();
@@ -223,8 +224,8 @@ fn failed_service_whose_stop_cannot_be_run_requests_fencing() {
 
 #[test]
 fn claim_is_kept_while_processes_of_a_timed_out_start_linger() {
-    let mut fixture = NodeFixture::new(|world| {
-        world.resource_mut("db").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Block
+    let mut fixture = NodeFixture::new(|cluster| {
+        cluster.resource_mut("db").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Block
     });
     fixture.add_assignment("db@n1");
     fixture.sync_state();
@@ -248,12 +249,12 @@ fn missing_agent_is_probed_again_automatically() {
         _ => ExecStatus::NotRun,
     };
     fixture.advance(Duration::from_secs(2), agent_missing);
-    let reading = |fixture: &NodeFixture| {
-        fixture.state.probes.values().find(|probe| probe.incarnation == incarnation("n1")).map(|p| p.reading)
+    let probe_reading_of_n1 = |fixture: &NodeFixture| {
+        fixture.state.probes.values().find(|probe| probe.incarnation == incarnation("n1")).map(|probe| probe.reading)
     };
-    assert_eq!(reading(&fixture), Some(MonitorResult::NotInstalled));
+    assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::NotInstalled));
     fixture.advance(Duration::from_secs(30), agent_missing);
-    assert_eq!(reading(&fixture), Some(MonitorResult::NotInstalled));
+    assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::NotInstalled));
     fixture.advance(Duration::from_secs(61), agent_succeeds);
-    assert_eq!(reading(&fixture), Some(MonitorResult::Stopped));
+    assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::Stopped));
 }

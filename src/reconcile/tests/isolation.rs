@@ -1,6 +1,6 @@
 //! A node without a quorum: restarts in place, stops, and what happens when the quorum is back.
 
-use super::restarts::join_facts;
+use super::restarts::join_info;
 use crate::*;
 use hafen_model::{ActionKind, BootId, Digest, ExecStatus, LogIndex, OpName, QuorumLoss, Revision, Role};
 use hafen_state::port::ProposeError;
@@ -21,50 +21,57 @@ struct IsolationFixture {
     /// Proposals without an answer.
     open_proposals: Vec<ProposalId>,
     /// All commands that the node has proposed.
-    commands: Vec<Command>,
+    proposed_commands: Vec<Command>,
 }
 
 impl IsolationFixture {
     fn new() -> Self {
-        Self::with_world(|world| {
-            world.add_running(&["log@n1"]);
+        Self::with_cluster(|cluster| {
+            cluster.add_running(&["log@n1"]);
         })
     }
 
     /// `claimed` says what the node runs.
-    fn with_world(setup: impl FnOnce(&mut TestCluster)) -> Self {
-        let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-        let log = world.add_resources(&["log"]).resource_mut("log");
-        log.quorum_loss = QuorumLoss::Freeze;
-        log.operations.entry(OpName::Monitor).and_modify(|monitor| monitor.interval = MONITOR_INTERVAL);
-        setup(world.probe_all());
-        let mut state = world.state.clone();
-        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
+    fn with_cluster(setup: impl FnOnce(&mut TestCluster)) -> Self {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        let log_resource = cluster.add_resources(&["log"]).resource_mut("log");
+        log_resource.quorum_loss = QuorumLoss::Freeze;
+        log_resource.operations.entry(OpName::Monitor).and_modify(|monitor| monitor.interval = MONITOR_INTERVAL);
+        setup(cluster.probe_all());
+        let mut state = cluster.state.clone();
+        state.specs.insert(Digest::default(), Arc::new(cluster.spec.clone()));
         let revision = Revision::new("a".repeat(40));
         let (spec, by) = (Digest::default(), "ann".into());
         state.target = Some(Target { revision, spec, accepted_at: state.index, accepted_ms: 0, by });
         let config = ReconcilerConfig {
             node: "n1".into(),
             incarnation: testing::incarnation("n1"),
-            facts: join_facts(),
+            facts: join_info(),
             cores: 2,
         };
         let node = Node::new(config, START);
-        let (running_ops, open_proposals, commands) = (Vec::new(), Vec::new(), Vec::new());
-        let mut fixture =
-            Self { node, state: state.clone(), now: START, hears_peers: false, running_ops, open_proposals, commands };
+        let (running_ops, open_proposals, proposed_commands) = (Vec::new(), Vec::new(), Vec::new());
+        let mut fixture = Self {
+            node,
+            state: state.clone(),
+            now: START,
+            hears_peers: false,
+            running_ops,
+            open_proposals,
+            proposed_commands,
+        };
         let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
         fixture.step(NodeEvent::Leadership(Leadership { voters, ..Leadership::default() }));
         fixture.step(NodeEvent::Committed(Arc::new(state)));
         fixture
     }
 
-    /// Like [`IsolationFixture::with_world`], but `log` can migrate live.
+    /// Like [`IsolationFixture::with_cluster`], but `log` can migrate live.
     fn with_guest(setup: impl FnOnce(&mut TestCluster)) -> Self {
-        Self::with_world(|world| {
-            world.state.feature_level = hafen_state::FEATURE_LEVEL;
-            world.resource_mut("log").migratable = true;
-            setup(world);
+        Self::with_cluster(|cluster| {
+            cluster.state.feature_level = hafen_state::FEATURE_LEVEL;
+            cluster.resource_mut("log").migratable = true;
+            setup(cluster);
         })
     }
 
@@ -79,7 +86,7 @@ impl IsolationFixture {
                 Effect::RunAgent { op, request } => self.running_ops.push((op, request.kind)),
                 Effect::Propose { id, commands, .. } => {
                     self.open_proposals.push(id);
-                    self.commands.extend(commands);
+                    self.proposed_commands.extend(commands);
                 }
                 _ => {}
             }
@@ -87,38 +94,44 @@ impl IsolationFixture {
     }
 
     /// Lets time pass. Other nodes are heard or not, as set before.
-    fn advance(&mut self, ms: u64) {
+    fn advance_ms(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now += Duration::from_millis(100);
-            let sent = self.node.context().contacts.last_sent_seq + 1;
+            let last_sent_seq = self.node.context().contacts.last_sent_seq + 1;
             let contact = |node: &str| {
                 let boot = BootId::new(format!("boot-{node}"));
-                let (age, others) = (Duration::ZERO, Default::default());
+                let (age, other_boots) = (Duration::ZERO, Default::default());
                 (
                     NodeId::new(node),
-                    PeerContact { boot, age, echoed_seq: Some(sent), other_boots: others, reports: Default::default() },
+                    PeerContact {
+                        boot,
+                        age,
+                        echoed_seq: Some(last_sent_seq),
+                        other_boots,
+                        reports: Default::default(),
+                    },
                 )
             };
             let peers = ["n2", "n3"].into_iter().filter(|_| self.hears_peers).map(contact).collect();
-            self.step(NodeEvent::Contacts(ContactSnapshot { last_sent_seq: sent, peers }));
+            self.step(NodeEvent::Contacts(ContactSnapshot { last_sent_seq, peers }));
         }
     }
 
     fn lose_quorum(&mut self) {
         self.hears_peers = false;
-        self.advance(5_000);
+        self.advance_ms(5_000);
         assert!(self.node.is_isolated());
     }
 
     fn regain_quorum(&mut self) {
         self.hears_peers = true;
-        self.advance(500);
+        self.advance_ms(500);
         assert!(!self.node.is_isolated());
     }
 
     /// Ends the only operation that is under way. It must be of this kind.
-    fn finish_op(&mut self, kind: ActionKind, code: i32) {
-        self.finish_op_with_status(kind, ExecStatus::Exited(code));
+    fn finish_op(&mut self, kind: ActionKind, exit_code: i32) {
+        self.finish_op_with_status(kind, ExecStatus::Exited(exit_code));
     }
 
     fn finish_op_with_status(&mut self, kind: ActionKind, status: ExecStatus) {
@@ -135,7 +148,7 @@ impl IsolationFixture {
     /// The service dies, and the monitor finds out.
     fn kill_service(&mut self) {
         self.step(NodeEvent::ProcessDied { instance: claim_key("log@n1").instance });
-        self.advance(5_000);
+        self.advance_ms(5_000);
         self.finish_op(ActionKind::Monitor, 7);
     }
 
@@ -166,17 +179,17 @@ fn frozen_service_is_restarted_in_place_without_quorum() {
 #[test]
 fn node_reports_uncommitted_stops() {
     let mut fixture = IsolationFixture::new();
-    let uncommitted_status = |fixture: &IsolationFixture| fixture.node.uncommitted().get(&claim_key("log@n1")).copied();
+    let uncommitted_phase = |fixture: &IsolationFixture| fixture.node.uncommitted().get(&claim_key("log@n1")).copied();
     fixture.commit_quorum_loss_stop();
-    assert_eq!(uncommitted_status(&fixture), None);
+    assert_eq!(uncommitted_phase(&fixture), None);
     fixture.lose_quorum();
     assert!(fixture.node.state_stale_since().is_some());
     fixture.finish_op(ActionKind::Monitor, 0);
-    assert_eq!(uncommitted_status(&fixture), Some(UncommittedInstancePhase::Stopping));
+    assert_eq!(uncommitted_phase(&fixture), Some(UncommittedInstancePhase::Stopping));
     fixture.finish_op(ActionKind::Stop, 0);
-    assert_eq!(uncommitted_status(&fixture), Some(UncommittedInstancePhase::Stopping), "nothing has looked yet");
+    assert_eq!(uncommitted_phase(&fixture), Some(UncommittedInstancePhase::Stopping), "nothing has looked yet");
     fixture.finish_op(ActionKind::Probe, 7);
-    assert_eq!(uncommitted_status(&fixture), Some(UncommittedInstancePhase::Stopped));
+    assert_eq!(uncommitted_phase(&fixture), Some(UncommittedInstancePhase::Stopped));
 }
 
 #[test]
@@ -190,7 +203,7 @@ fn failed_stop_cancels_the_restart_in_place() {
     fixture.lose_quorum();
     fixture.finish_op(ActionKind::Stop, 0);
     fixture.finish_op(ActionKind::Probe, 7);
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert_eq!(fixture.running_kinds(), []);
 }
 
@@ -203,7 +216,7 @@ fn restart_interrupted_by_quorum_is_not_resumed_after_the_next_loss() {
     fixture.lose_quorum();
     fixture.finish_op(ActionKind::Stop, 0);
     fixture.finish_op(ActionKind::Probe, 7);
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert_eq!(fixture.running_kinds(), [], "the log is asked first");
 }
 
@@ -215,7 +228,7 @@ fn restart_is_cancelled_if_the_policy_changes_to_stop_meanwhile() {
     fixture.finish_op(ActionKind::Stop, 0);
     fixture.commit_quorum_loss_stop();
     fixture.finish_op(ActionKind::Probe, 7);
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert_eq!(fixture.running_kinds(), []);
 }
 
@@ -223,11 +236,11 @@ fn restart_is_cancelled_if_the_policy_changes_to_stop_meanwhile() {
 /// that stop first.
 #[test]
 fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.resource_mut("log").quorum_loss = QuorumLoss::Stop;
-        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Reloading, Role::Started);
-        let digest = world.state.claims[&claim_key("log@n1")].definition;
-        world.state.reloads.insert(claim_key("log@n1"), digest);
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Reloading, Role::Started);
+        let digest = cluster.state.claims[&claim_key("log@n1")].definition;
+        cluster.state.reloads.insert(claim_key("log@n1"), digest);
     });
     fixture.regain_quorum();
     fixture.finish_op(ActionKind::Reload, 0);
@@ -239,7 +252,7 @@ fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
         fixture
             .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
-    fixture.advance(3_000);
+    fixture.advance_ms(3_000);
     assert_eq!(fixture.running_kinds(), [], "it is settled first");
     assert!(!fixture.open_proposals.is_empty());
 }
@@ -247,24 +260,24 @@ fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
 /// The stop began without a quorum and still runs. A service that needs the stopped one must not start in the meantime.
 #[test]
 fn dependent_does_not_start_while_an_isolated_stop_still_runs() {
-    let mut web = None;
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.add_running(&["log@n1"]).resource_mut("log").quorum_loss = QuorumLoss::Stop;
-        world.add_resources(&["web"]).add_order("log", "web");
-        let digest = world.state.claims[&claim_key("log@n1")].definition;
-        Arc::make_mut(world.state.definitions.get_mut(&digest).expect("it is claimed")).resource.quorum_loss =
+    let mut web_claim = None;
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.add_running(&["log@n1"]).resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        cluster.add_resources(&["web"]).add_order("log", "web");
+        let digest = cluster.state.claims[&claim_key("log@n1")].definition;
+        Arc::make_mut(cluster.state.definitions.get_mut(&digest).expect("it is claimed")).resource.quorum_loss =
             QuorumLoss::Stop;
-        world.probe_all().add_assignment("web@n1", Role::Started).add_claim("web@n1", Phase::Starting, Role::Started);
-        web = world.state.claims.remove(&claim_key("web@n1"));
+        cluster.probe_all().add_assignment("web@n1", Role::Started).add_claim("web@n1", Phase::Starting, Role::Started);
+        web_claim = cluster.state.claims.remove(&claim_key("web@n1"));
     });
     fixture.lose_quorum();
     fixture.finish_op(ActionKind::Monitor, 0);
     assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
     fixture.regain_quorum();
     fixture.state.index = LogIndex(fixture.state.index.0 + 1);
-    fixture.state.claims.insert(claim_key("web@n1"), web.expect("it was claimed"));
+    fixture.state.claims.insert(claim_key("web@n1"), web_claim.expect("it was claimed"));
     fixture.step(NodeEvent::Committed(Arc::new(fixture.state.clone())));
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
 
@@ -272,19 +285,19 @@ fn dependent_does_not_start_while_an_isolated_stop_still_runs() {
 #[test]
 fn service_is_not_stopped_at_once_when_a_node_learns_late_that_maintenance_ended() {
     use hafen_state::{OverrideKind, OverrideScope};
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.add_running(&["log@n1"]).add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.add_running(&["log@n1"]).add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
     });
     fixture.commit_quorum_loss_stop();
     fixture.lose_quorum();
     fixture.finish_op(ActionKind::Monitor, 0);
-    fixture.advance(5_000);
+    fixture.advance_ms(5_000);
     assert_eq!(fixture.running_kinds(), []);
     fixture.state.overrides.clear();
     fixture.commit_quorum_loss_stop();
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert!(!fixture.running_kinds().contains(&ActionKind::Stop));
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert!(fixture.running_kinds().contains(&ActionKind::Stop), "the others are not there after all");
 }
 
@@ -297,21 +310,21 @@ fn a_stop_without_a_quorum_that_cannot_be_run_is_tried_again_after_a_pause() {
     fixture.finish_op_with_status(ActionKind::Monitor, ExecStatus::NotRun);
     fixture.finish_op_with_status(ActionKind::Stop, ExecStatus::NotRun);
     assert_eq!(fixture.running_kinds(), [], "at once would be for ever");
-    fixture.advance(900);
+    fixture.advance_ms(900);
     assert_eq!(fixture.running_kinds(), []);
-    fixture.advance(200);
+    fixture.advance_ms(200);
     fixture.finish_op_with_status(ActionKind::Monitor, ExecStatus::NotRun);
     fixture.finish_op(ActionKind::Stop, 0);
 }
 
 #[test]
 fn migratable_service_is_not_restarted_without_quorum() {
-    let mut fixture = IsolationFixture::with_guest(|world| {
-        world.add_running(&["log@n1"]);
+    let mut fixture = IsolationFixture::with_guest(|cluster| {
+        cluster.add_running(&["log@n1"]);
     });
     fixture.lose_quorum();
     fixture.kill_service();
-    fixture.advance(5_000);
+    fixture.advance_ms(5_000);
     assert!(!fixture.running_kinds().contains(&ActionKind::Stop), "{:?}", fixture.running_kinds());
 }
 
@@ -319,9 +332,9 @@ fn migratable_service_is_not_restarted_without_quorum() {
 /// again.
 #[test]
 fn start_with_a_lost_report_is_not_reported_as_never_run() {
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.resource_mut("log").quorum_loss = QuorumLoss::Stop;
-        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.resource_mut("log").quorum_loss = QuorumLoss::Stop;
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
     fixture.elect_leader();
     fixture.regain_quorum();
@@ -333,29 +346,33 @@ fn start_with_a_lost_report_is_not_reported_as_never_run() {
         fixture
             .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
-    fixture.commands.clear();
+    fixture.proposed_commands.clear();
     for _ in 0..300 {
-        fixture.advance(100);
+        fixture.advance_ms(100);
         if fixture.running_kinds() == [ActionKind::Start] {
             fixture.finish_op_with_status(ActionKind::Start, ExecStatus::NotRun);
         }
     }
     let is_advance_to_stopping = |command: &Command| matches!(command, Command::Advance { to: Phase::Stopping, .. });
-    assert!(fixture.commands.iter().any(is_advance_to_stopping), "{:?}", fixture.commands);
-    assert!(!fixture.commands.iter().any(|command| matches!(command, Command::Report(_))), "{:?}", fixture.commands);
+    assert!(fixture.proposed_commands.iter().any(is_advance_to_stopping), "{:?}", fixture.proposed_commands);
+    assert!(
+        !fixture.proposed_commands.iter().any(|command| matches!(command, Command::Report(_))),
+        "{:?}",
+        fixture.proposed_commands
+    );
 }
 
 /// The log may already say that the service runs elsewhere, and only a leader can tell this node.
 #[test]
 fn a_node_starts_nothing_as_long_as_it_has_no_leader() {
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
     fixture.regain_quorum();
-    fixture.advance(2_000);
+    fixture.advance_ms(2_000);
     assert_eq!(fixture.running_kinds(), []);
     fixture.elect_leader();
-    fixture.advance(2_000);
+    fixture.advance_ms(2_000);
     assert_eq!(fixture.running_kinds(), [ActionKind::Start]);
 }
 
@@ -363,13 +380,13 @@ fn a_node_starts_nothing_as_long_as_it_has_no_leader() {
 /// committed.
 #[test]
 fn migrating_service_is_stopped_without_quorum() {
-    let mut fixture = IsolationFixture::with_guest(|world| {
-        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::MigratingTo, Role::Started);
+    let mut fixture = IsolationFixture::with_guest(|cluster| {
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::MigratingTo, Role::Started);
     });
     fixture.commit_quorum_loss_stop();
     fixture.lose_quorum();
     fixture.finish_op(ActionKind::Probe, 0);
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
 
@@ -377,8 +394,8 @@ fn migrating_service_is_stopped_without_quorum() {
 /// look for the service.
 #[test]
 fn a_stop_that_was_begun_without_a_quorum_releases_nothing_when_it_ends_with_one() {
-    let mut fixture = IsolationFixture::with_guest(|world| {
-        world.add_running(&["log@n1"]);
+    let mut fixture = IsolationFixture::with_guest(|cluster| {
+        cluster.add_running(&["log@n1"]);
     });
     fixture.commit_quorum_loss_stop();
     fixture.lose_quorum();
@@ -388,35 +405,35 @@ fn a_stop_that_was_begun_without_a_quorum_releases_nothing_when_it_ends_with_one
     fixture.commit_quorum_loss_stop();
     fixture.elect_leader();
     fixture.regain_quorum();
-    fixture.commands.clear();
+    fixture.proposed_commands.clear();
     fixture.finish_op(ActionKind::Stop, 0);
     fixture.finish_op(ActionKind::Probe, 7);
-    fixture.advance(1_000);
+    fixture.advance_ms(1_000);
     assert!(
-        !fixture.commands.iter().any(|command| matches!(command, Command::Release { .. })),
+        !fixture.proposed_commands.iter().any(|command| matches!(command, Command::Release { .. })),
         "{:?}",
-        fixture.commands
+        fixture.proposed_commands
     );
     assert_eq!(fixture.running_kinds(), [ActionKind::Probe]);
 }
 
 #[test]
 fn stalled_node_starts_nothing_until_it_hears_its_peers_again() {
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
     fixture.now += Duration::from_secs(5);
     fixture.elect_leader();
     fixture.regain_quorum();
     assert_eq!(fixture.running_kinds(), []);
-    fixture.advance(2_000);
+    fixture.advance_ms(2_000);
     assert_eq!(fixture.running_kinds(), [ActionKind::Start]);
 }
 
 #[test]
 fn a_start_that_never_began_needs_no_stop_without_a_quorum() {
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.add_assignment("log@n1", Role::Started).add_claim("log@n1", Phase::Starting, Role::Started);
     });
     fixture.commit_quorum_loss_stop();
     fixture.elect_leader();
@@ -429,8 +446,8 @@ fn a_start_that_never_began_needs_no_stop_without_a_quorum() {
 /// The daemon was started again while another node fences this one, and that attempt is still open.
 #[test]
 fn a_node_that_does_not_count_as_online_yet_stops_what_it_runs_without_a_quorum() {
-    let mut fixture = IsolationFixture::with_world(|world| {
-        world.add_running(&["log@n1"]).state.nodes.get_mut("n1").expect("it is a node").membership =
+    let mut fixture = IsolationFixture::with_cluster(|cluster| {
+        cluster.add_running(&["log@n1"]).state.nodes.get_mut("n1").expect("it is a node").membership =
             Membership::Joining;
     });
     fixture.commit_quorum_loss_stop();

@@ -11,14 +11,14 @@ const DEEP_MONITOR: DeepMonitor =
     DeepMonitor { interval: Duration::from_secs(10), timeout: Duration::from_secs(60), depth: 20 };
 
 /// The usual monitor runs every 2 s.
-fn configure_monitors(world: &mut TestCluster, depths: MonitorDepths) {
-    let monitor = world.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap();
+fn configure_monitors(cluster: &mut TestCluster, depths: MonitorDepths) {
+    let monitor = cluster.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap();
     monitor.interval = Duration::from_secs(2);
-    world.spec.depths.insert("db".into(), depths);
+    cluster.spec.depths.insert("db".into(), depths);
 }
 
 fn fixture_with_running_db(depths: MonitorDepths) -> NodeFixture {
-    let mut fixture = NodeFixture::new(|world| configure_monitors(world, depths));
+    let mut fixture = NodeFixture::new(|cluster| configure_monitors(cluster, depths));
     fixture.add_assignment("db@n1");
     fixture.sync_state();
     fixture.advance(Duration::from_secs(3), agent_succeeds);
@@ -27,24 +27,27 @@ fn fixture_with_running_db(depths: MonitorDepths) -> NodeFixture {
 }
 
 /// The monitors that run in this time, each with its depth and its time-out in seconds.
-fn record_monitors(fixture: &mut NodeFixture, time: Duration) -> Vec<(Option<u32>, u64)> {
-    let runs = RefCell::new(Vec::new());
-    fixture.advance(time, |request| {
+fn record_monitors(fixture: &mut NodeFixture, duration: Duration) -> Vec<(Option<u32>, u64)> {
+    let monitor_runs = RefCell::new(Vec::new());
+    fixture.advance(duration, |request| {
         if request.kind == ActionKind::Monitor {
-            runs.borrow_mut().push((request.depth, request.timeout.as_secs()));
+            monitor_runs.borrow_mut().push((request.depth, request.timeout.as_secs()));
         }
         agent_succeeds(request)
     });
-    runs.into_inner()
+    monitor_runs.into_inner()
 }
 
 #[test]
 fn the_deep_monitor_runs_in_its_own_interval_and_the_other_waits_for_it() {
     let mut fixture = fixture_with_running_db(MonitorDepths { deep: Some(DEEP_MONITOR), ..MonitorDepths::default() });
-    let runs = record_monitors(&mut fixture, Duration::from_secs(100));
-    let count = |expected| runs.iter().filter(|monitor| **monitor == expected).count();
-    let (deep, usual) = (count((Some(20), 60)), count((None, 20)));
-    assert!((9..=10).contains(&deep) && usual >= 30 && usual + deep == runs.len(), "{runs:?}");
+    let monitor_runs = record_monitors(&mut fixture, Duration::from_secs(100));
+    let count = |expected| monitor_runs.iter().filter(|monitor| **monitor == expected).count();
+    let (deep_count, regular_count) = (count((Some(20), 60)), count((None, 20)));
+    assert!(
+        (9..=10).contains(&deep_count) && regular_count >= 30 && regular_count + deep_count == monitor_runs.len(),
+        "{monitor_runs:?}"
+    );
 
     while fixture.running_ops.first().is_none_or(|(_, request)| request.depth.is_none()) {
         fixture.advance(Duration::from_millis(500), agent_succeeds);
@@ -62,17 +65,17 @@ fn changed_depth_applies_without_a_restart() {
     let mut fixture = fixture_with_running_db(MonitorDepths::default());
     let epoch = fixture.claim().map(|claim| claim.epoch);
     assert!(record_monitors(&mut fixture, Duration::from_secs(20)).iter().all(|monitor| *monitor == (None, 20)));
-    let mut world = TestCluster::new(&["n1", "n2"]);
-    world.add_resources(&["db"]);
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db"]);
     configure_monitors(
-        &mut world,
+        &mut cluster,
         MonitorDepths { monitor: Some(10), deep: Some(DEEP_MONITOR), ..MonitorDepths::default() },
     );
-    fixture.push(&world);
+    fixture.push_spec(&cluster);
     fixture.sync_state();
     fixture.advance(Duration::from_secs(1), agent_succeeds);
-    let runs = record_monitors(&mut fixture, Duration::from_secs(20));
-    assert!(runs.contains(&(Some(20), 60)) && runs.contains(&(Some(10), 20)), "{runs:?}");
+    let monitor_runs = record_monitors(&mut fixture, Duration::from_secs(20));
+    assert!(monitor_runs.contains(&(Some(20), 60)) && monitor_runs.contains(&(Some(10), 20)), "{monitor_runs:?}");
     assert_eq!(fixture.claim().map(|claim| claim.epoch), epoch);
 }
 

@@ -17,19 +17,21 @@ fn incarnation(boot: &str) -> Incarnation {
 /// n1 and n2 have joined, and a push has just added these resources. Nothing was probed yet.
 fn state_after_push(resources: &[String]) -> State {
     let names: Vec<&str> = resources.iter().map(String::as_str).collect();
-    let mut world = TestCluster::new(&["n1", "n2"]);
-    world.add_resources(&names);
-    let (digest, chunks) = spec_to_chunks(&world.spec);
-    let total = chunks.len() as u32;
-    let mut commands: Vec<Command> =
-        (0..).zip(chunks).map(|(number, bytes)| Command::SpecChunk { digest, number, total, bytes }).collect();
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&names);
+    let (digest, chunks) = spec_to_chunks(&cluster.spec);
+    let chunk_count = chunks.len() as u32;
+    let mut commands: Vec<Command> = (0..)
+        .zip(chunks)
+        .map(|(number, bytes)| Command::SpecChunk { digest, number, total: chunk_count, bytes })
+        .collect();
     commands.push(Command::SetTarget {
         revision: Revision::new("0".repeat(40)),
         parent: None,
         spec: digest,
         by: "ann".into(),
     });
-    let facts = || NodeJoinInfo {
+    let join_info = || NodeJoinInfo {
         addresses: Vec::new(),
         port: 7470,
         version: "0".into(),
@@ -37,12 +39,12 @@ fn state_after_push(resources: &[String]) -> State {
         recipient: None,
     };
     let mut state = State::default();
-    let mut joins = Vec::new();
+    let mut join_commands = Vec::new();
     for (node, boot) in [("n1", "a"), ("n2", "b")] {
         state.admitted.insert(node.into(), hafen_state::AdmittedNode { addresses: Vec::new(), port: 7470 });
-        joins.push(Command::Join { node: node.into(), incarnation: incarnation(boot), facts: facts() });
+        join_commands.push(Command::Join { node: node.into(), incarnation: incarnation(boot), facts: join_info() });
     }
-    for (index, commands) in [(1, joins), (2, commands)] {
+    for (index, commands) in [(1, join_commands), (2, commands)] {
         let (answers, _) = state.apply(LogIndex(index), &Entry { at_ms: 0, commands });
         assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     }
@@ -50,16 +52,18 @@ fn state_after_push(resources: &[String]) -> State {
 }
 
 /// A follower on a machine with two processors, and its first effects after the push.
-fn follower(state: &State) -> (Node, Vec<Effect>) {
-    let facts = NodeJoinInfo {
+fn start_follower(state: &State) -> (Node, Vec<Effect>) {
+    let join_info = NodeJoinInfo {
         addresses: Vec::new(),
         port: 7470,
         version: "0".into(),
         feature_level: FEATURE_LEVEL,
         recipient: None,
     };
-    let mut node =
-        Node::new(ReconcilerConfig { node: "n2".into(), incarnation: incarnation("b"), facts, cores: 2 }, NOW);
+    let mut node = Node::new(
+        ReconcilerConfig { node: "n2".into(), incarnation: incarnation("b"), facts: join_info, cores: 2 },
+        NOW,
+    );
     let leadership = Leadership {
         leader: Some("n1".into()),
         term: 1,
@@ -99,17 +103,17 @@ fn probe_found_stopped(op: OpId) -> NodeEvent {
 #[test]
 fn a_large_push_is_probed_a_few_at_a_time_and_in_the_same_order_everywhere() {
     let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
-    let (mut node, effects) = follower(&state_after_push(&names));
-    let first = started_probes(&effects);
-    assert_eq!(first.iter().map(|(_, name)| name.as_str()).collect::<Vec<_>>(), ["r10", "r11", "r12", "r13"]);
-    let effects = node.step(NOW, 0, probe_found_stopped(first[2].0));
-    let next = started_probes(&effects);
-    assert_eq!(next.iter().map(|(_, name)| name.as_str()).collect::<Vec<_>>(), ["r14"]);
+    let (mut node, effects) = start_follower(&state_after_push(&names));
+    let first_probes = started_probes(&effects);
+    assert_eq!(first_probes.iter().map(|(_, name)| name.as_str()).collect::<Vec<_>>(), ["r10", "r11", "r12", "r13"]);
+    let effects = node.step(NOW, 0, probe_found_stopped(first_probes[2].0));
+    let next_probes = started_probes(&effects);
+    assert_eq!(next_probes.iter().map(|(_, name)| name.as_str()).collect::<Vec<_>>(), ["r14"]);
 }
 
 #[test]
 fn agent_output_is_not_reported_as_a_release() {
-    let (mut node, effects) = follower(&state_after_push(&["db".into()]));
+    let (mut node, effects) = start_follower(&state_after_push(&["db".into()]));
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
     let output = format!("{CLAIM_RELEASED_PROBE_TEXT}\n");
     let outcome = AgentOutcome { status: ExecStatus::Exited(7), output, duration: Duration::from_millis(10) };
@@ -123,12 +127,12 @@ fn agent_output_is_not_reported_as_a_release() {
 fn results_during_a_report_in_flight_are_batched_into_the_next() {
     let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
     let mut state = state_after_push(&names);
-    let (mut node, effects) = follower(&state);
-    let first = started_probes(&effects);
-    let entries = proposed_entries(&node.step(NOW, 0, probe_found_stopped(first[0].0)));
+    let (mut node, effects) = start_follower(&state);
+    let first_probes = started_probes(&effects);
+    let entries = proposed_entries(&node.step(NOW, 0, probe_found_stopped(first_probes[0].0)));
     let [(id, commands)] = entries.as_slice() else { panic!("the first finding goes at once: {entries:?}") };
     assert_eq!(commands.len(), 1);
-    for (op, _) in &first[1..] {
+    for (op, _) in &first_probes[1..] {
         assert!(proposed_entries(&node.step(NOW, 0, probe_found_stopped(*op))).is_empty(), "one entry at a time");
     }
     let index = LogIndex(3);
@@ -143,25 +147,25 @@ fn results_during_a_report_in_flight_are_batched_into_the_next() {
 #[test]
 fn lost_report_is_proposed_again_with_newer_results() {
     let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
-    let (mut node, effects) = follower(&state_after_push(&names));
-    let first = started_probes(&effects);
-    let entries = proposed_entries(&node.step(NOW, 0, probe_found_stopped(first[0].0)));
-    node.step(NOW, 0, probe_found_stopped(first[1].0));
+    let (mut node, effects) = start_follower(&state_after_push(&names));
+    let first_probes = started_probes(&effects);
+    let entries = proposed_entries(&node.step(NOW, 0, probe_found_stopped(first_probes[0].0)));
+    node.step(NOW, 0, probe_found_stopped(first_probes[1].0));
     let lost_answer = Err(ProposeError::Unknown("no answer".into()));
     node.step(NOW, 0, NodeEvent::ProposalAnswered { id: entries[0].0, result: lost_answer });
     // The node may wake up for something else first.
-    let tries = (0..9).map(|_| {
-        let wake = node.next_wake().expect("it tries again");
-        proposed_entries(&node.step(wake, 0, NodeEvent::Tick))
+    let entries_per_wake_up = (0..9).map(|_| {
+        let wake_at = node.next_wake().expect("it tries again");
+        proposed_entries(&node.step(wake_at, 0, NodeEvent::Tick))
     });
-    let entries = tries.into_iter().find(|entries| !entries.is_empty()).expect("it tries again");
+    let entries = entries_per_wake_up.into_iter().find(|entries| !entries.is_empty()).expect("it tries again");
     assert_eq!(entries.iter().map(|(_, commands)| commands.len()).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
 fn fenced_boot_is_not_woken_for_a_probe_retry() {
     let mut state = state_after_push(&["db".into()]);
-    let (mut node, effects) = follower(&state);
+    let (mut node, effects) = start_follower(&state);
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
     let (status, duration) = (ExecStatus::TimedOut, Duration::from_secs(20));
     node.step(NOW, 0, NodeEvent::OpFinished { op, outcome: AgentOutcome { status, output: String::new(), duration } });
@@ -169,7 +173,11 @@ fn fenced_boot_is_not_woken_for_a_probe_retry() {
     state.nodes.get_mut("n2").unwrap().fenced_boots.insert(BootId::new("b"));
     state.index.0 += 1;
     node.step(NOW, 0, NodeEvent::Committed(Arc::new(state)));
-    let later = NOW + Duration::from_secs(120);
-    node.step(later, 0, NodeEvent::Tick);
-    assert!(node.next_wake().is_none_or(|at| at > later + Duration::from_secs(1)), "{:?}", node.next_wake());
+    let two_minutes_later = NOW + Duration::from_secs(120);
+    node.step(two_minutes_later, 0, NodeEvent::Tick);
+    assert!(
+        node.next_wake().is_none_or(|at| at > two_minutes_later + Duration::from_secs(1)),
+        "{:?}",
+        node.next_wake()
+    );
 }

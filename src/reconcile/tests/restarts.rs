@@ -16,7 +16,7 @@ fn incarnation(boot: &str) -> Incarnation {
     Incarnation { boot: BootId::new(boot), counter: 1 }
 }
 
-pub(crate) fn join_facts() -> NodeJoinInfo {
+pub(crate) fn join_info() -> NodeJoinInfo {
     NodeJoinInfo {
         addresses: Vec::new(),
         port: 7470,
@@ -33,14 +33,14 @@ fn apply(state: &mut State, command: Command) {
 }
 
 /// n1 leads, and n2 and n3 have joined.
-fn three_nodes() -> State {
+fn three_node_state() -> State {
     let mut state = State::default();
     for (node, boot) in [("n1", "a"), ("n2", "b"), ("n3", "c")] {
-        let admitted = hafen_state::AdmittedNode { addresses: Vec::new(), port: 7470 };
-        state.admitted.insert(node.into(), admitted);
+        let admitted_node = hafen_state::AdmittedNode { addresses: Vec::new(), port: 7470 };
+        state.admitted.insert(node.into(), admitted_node);
         apply(
             &mut state,
-            Command::Join { node: NodeId::new(node), incarnation: incarnation(boot), facts: join_facts() },
+            Command::Join { node: NodeId::new(node), incarnation: incarnation(boot), facts: join_info() },
         );
     }
     apply(&mut state, Command::LeaderStart { node: NodeId::new("n1"), incarnation: incarnation("a"), term: 1 });
@@ -50,25 +50,25 @@ fn three_nodes() -> State {
 }
 
 /// No node has heard n2 for `silent_for`. All nodes hear n3.
-fn contacts(silent_for: Duration, sent: u64, echoed: Option<u64>) -> ContactSnapshot {
-    let heard = BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new("b")), silent_for))]);
-    let contact = |boot: &str, age, echoed, heard| PeerContact {
+fn contacts_with_silent_n2(silent_for: Duration, last_sent_seq: u64, echoed_seq: Option<u64>) -> ContactSnapshot {
+    let reports = BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new("b")), silent_for))]);
+    let contact = |boot: &str, age, echoed_seq, reports| PeerContact {
         boot: BootId::new(boot),
         age,
-        echoed_seq: echoed,
+        echoed_seq,
         other_boots: BTreeMap::new(),
-        reports: heard,
+        reports,
     };
     let peers = BTreeMap::from([
-        (NodeId::new("n2"), contact("b", silent_for, echoed, BTreeMap::new())),
-        (NodeId::new("n3"), contact("c", Duration::ZERO, None, heard)),
+        (NodeId::new("n2"), contact("b", silent_for, echoed_seq, BTreeMap::new())),
+        (NodeId::new("n3"), contact("c", Duration::ZERO, None, reports)),
     ]);
-    ContactSnapshot { last_sent_seq: sent, peers }
+    ContactSnapshot { last_sent_seq, peers }
 }
 
 fn start_node(name: &str, boot: &str, state: State) -> Node {
     let config =
-        ReconcilerConfig { node: NodeId::new(name), incarnation: incarnation(boot), facts: join_facts(), cores: 2 };
+        ReconcilerConfig { node: NodeId::new(name), incarnation: incarnation(boot), facts: join_info(), cores: 2 };
     let mut node = Node::new(config, START);
     node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let leadership = Leadership {
@@ -104,16 +104,16 @@ fn suspicion_commands(node: &mut Node, contacts: ContactSnapshot) -> Vec<Command
 
 #[test]
 fn daemon_that_announced_its_restart_may_be_silent_for_longer() {
-    let short_silence = contacts(Duration::from_secs(3), 5, None);
-    let mut leader = start_node("n1", "a", three_nodes());
+    let short_silence = contacts_with_silent_n2(Duration::from_secs(3), 5, None);
+    let mut leader = start_node("n1", "a", three_node_state());
     assert!(matches!(suspicion_commands(&mut leader, short_silence.clone()).as_slice(), [Command::Suspect { .. }]));
 
-    let mut state = three_nodes();
+    let mut state = three_node_state();
     apply(&mut state, Command::Restarting { node: NodeId::new("n2"), incarnation: incarnation("b") });
     let mut leader = start_node("n1", "a", state.clone());
     assert_eq!(suspicion_commands(&mut leader, short_silence), []);
     let mut leader = start_node("n1", "a", state);
-    let long_silence = contacts(Duration::from_secs(11), 5, None);
+    let long_silence = contacts_with_silent_n2(Duration::from_secs(11), 5, None);
     assert!(
         matches!(suspicion_commands(&mut leader, long_silence).as_slice(), [Command::Suspect { .. }]),
         "for longer, not for ever"
@@ -122,26 +122,31 @@ fn daemon_that_announced_its_restart_may_be_silent_for_longer() {
 
 /// When, in ms after its start, n1 suspects n2 because n2 hears too few voters. n2 reports that it has heard only an
 /// earlier boot of n1, and that it no longer hears n3.
-fn suspicion_times_ms(n3_is_heard: bool) -> Vec<u64> {
-    let lost_boot = |boot: &str| (Some(BootId::new(boot)), Duration::from_secs(60));
-    let heard = BTreeMap::from([(NodeId::new("n1"), lost_boot("earlier")), (NodeId::new("n3"), lost_boot("c"))]);
-    let (boot, others) = (BootId::new("b"), BTreeMap::new());
-    let n2 = PeerContact { boot, age: Duration::ZERO, echoed_seq: None, other_boots: others, reports: heard };
-    let age = if n3_is_heard { Duration::ZERO } else { Duration::from_secs(60) };
-    let n3 = PeerContact { boot: BootId::new("c"), age, reports: BTreeMap::new(), ..n2.clone() };
-    let contacts =
-        ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), n2), (NodeId::new("n3"), n3)]) };
-    let mut leader = start_node("n1", "a", three_nodes());
+fn suspicion_times_ms(is_n3_heard: bool) -> Vec<u64> {
+    let report_of_lost_boot = |boot: &str| (Some(BootId::new(boot)), Duration::from_secs(60));
+    let n2_reports = BTreeMap::from([
+        (NodeId::new("n1"), report_of_lost_boot("earlier")),
+        (NodeId::new("n3"), report_of_lost_boot("c")),
+    ]);
+    let (boot, other_boots) = (BootId::new("b"), BTreeMap::new());
+    let n2_contact = PeerContact { boot, age: Duration::ZERO, echoed_seq: None, other_boots, reports: n2_reports };
+    let age = if is_n3_heard { Duration::ZERO } else { Duration::from_secs(60) };
+    let n3_contact = PeerContact { boot: BootId::new("c"), age, reports: BTreeMap::new(), ..n2_contact.clone() };
+    let contacts = ContactSnapshot {
+        last_sent_seq: 5,
+        peers: BTreeMap::from([(NodeId::new("n2"), n2_contact), (NodeId::new("n3"), n3_contact)]),
+    };
+    let mut leader = start_node("n1", "a", three_node_state());
     let mut open_proposals: Vec<ProposalId> = (1..10).map(ProposalId).collect();
     let mut suspects_n2_at = |ms: &u64| {
-        let at = START + Duration::from_millis(*ms);
+        let now = START + Duration::from_millis(*ms);
         // The earlier proposals are answered, and change nothing.
-        let answers = std::mem::take(&mut open_proposals).into_iter().map(|id| {
+        let answer_events = std::mem::take(&mut open_proposals).into_iter().map(|id| {
             let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
             NodeEvent::ProposalAnswered { id, result }
         });
         let effects =
-            leader.step_all(at, 0, answers.chain([NodeEvent::Contacts(contacts.clone())]).collect::<Vec<_>>());
+            leader.step_all(now, 0, answer_events.chain([NodeEvent::Contacts(contacts.clone())]).collect::<Vec<_>>());
         let ids = effects.iter().filter_map(|effect| match effect {
             Effect::Propose { id, .. } => Some(*id),
             _ => None,
@@ -156,10 +161,10 @@ fn suspicion_times_ms(n3_is_heard: bool) -> Vec<u64> {
 
 #[test]
 fn node_that_heard_only_the_previous_boot_of_the_leader_is_not_suspected_at_once() {
-    let first = suspicion_times_ms(true).first().copied();
+    let first_suspicion_ms = suspicion_times_ms(true).first().copied();
     // In the first 1.5 s, n1 has just started, so n2 need not have heard it. After that, n2 must repeat its report for
     // a while.
-    assert!(first.is_some_and(|ms| ms >= 2_200), "{first:?}");
+    assert!(first_suspicion_ms.is_some_and(|ms| ms >= 2_200), "{first_suspicion_ms:?}");
 }
 
 #[test]
@@ -169,7 +174,7 @@ fn node_needed_for_quorum_is_not_suspected_for_missing_voters() {
 
 #[test]
 fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
-    let mut state = three_nodes();
+    let mut state = three_node_state();
     let (node, boot) = (NodeId::new("n2"), BootId::new("b"));
     let leader = incarnation("a");
     apply(&mut state, Command::Suspect { leader, node: node.clone(), boot: boot.clone(), reason: String::new() });
@@ -177,60 +182,68 @@ fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
     assert_eq!(state.nodes[&NodeId::new("n2")].membership, Membership::Fenced);
     let mut leader = start_node("n1", "a", state);
     // Heartbeat 5 was sent before the proof, so an echo of it may have been under way.
-    assert_eq!(suspicion_commands(&mut leader, contacts(Duration::ZERO, 5, Some(4))), []);
-    assert_eq!(suspicion_commands(&mut leader, contacts(Duration::ZERO, 7, Some(5))), []);
-    let commands = suspicion_commands(&mut leader, contacts(Duration::ZERO, 8, Some(6)));
+    assert_eq!(suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 5, Some(4))), []);
+    assert_eq!(suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 7, Some(5))), []);
+    let commands = suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 8, Some(6)));
     assert!(matches!(commands.as_slice(), [Command::Contradiction { .. }]), "{commands:?}");
 }
 
 #[test]
 fn restarting_daemon_announces_it_and_exits_without_an_answer() {
-    let mut node = start_node("n2", "b", three_nodes());
+    let mut node = start_node("n2", "b", three_node_state());
     let commands = proposed_commands(&node.step(START, 0, NodeEvent::Restart));
     assert!(commands.iter().any(|command| matches!(command, Command::Restarting { .. })), "{commands:?}");
-    let later = node.step(START + Duration::from_secs(2), 0, NodeEvent::Tick);
-    assert!(later.iter().any(|effect| matches!(effect, Effect::Exit { clean: false })), "{later:?}");
+    let later_effects = node.step(START + Duration::from_secs(2), 0, NodeEvent::Tick);
+    assert!(later_effects.iter().any(|effect| matches!(effect, Effect::Exit { clean: false })), "{later_effects:?}");
 }
 
 /// The shutdown of the earlier daemon was committed after the next daemon had joined. If it stayed, no service would
 /// ever run on this node.
 #[test]
 fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
-    let mut state = three_nodes();
+    let mut state = three_node_state();
     let (scope, kind) = (OverrideScope::Node("n2".into()), OverrideKind::Shutdown);
     let (by, reason) = ("n2".into(), "the node goes down".into());
     apply(&mut state, Command::SetOverride { scope, kind, by, reason, expires_ms: None });
     let config =
-        || ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_facts(), cores: 2 };
+        || ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_info(), cores: 2 };
     let state = Arc::new(state);
-    let clears_override =
-        |effects: &[Effect]| proposed_commands(effects).iter().any(|c| matches!(c, Command::ClearOverride { .. }));
+    let clears_override = |effects: &[Effect]| {
+        proposed_commands(effects).iter().any(|command| matches!(command, Command::ClearOverride { .. }))
+    };
     let mut node = Node::new(config(), START);
     assert!(clears_override(&node.step(START, 0, NodeEvent::Committed(Arc::clone(&state)))));
-    let mut leaving = Node::new(config(), START);
-    leaving.step(START, 0, NodeEvent::Stop);
-    assert!(!clears_override(&leaving.step(START, 0, NodeEvent::Committed(state))), "its own word stays");
+    let mut leaving_node = Node::new(config(), START);
+    leaving_node.step(START, 0, NodeEvent::Stop);
+    assert!(!clears_override(&leaving_node.step(START, 0, NodeEvent::Committed(state))), "its own word stays");
 }
 
 #[test]
 fn fenced_boot_proposes_nothing() {
-    let mut state = three_nodes();
+    let mut state = three_node_state();
     let node = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
     node.fenced_boots.insert(BootId::new("b"));
     node.membership = Membership::Fenced;
-    let mut victim = start_node("n2", "b", state.clone());
-    assert_eq!(proposed_commands(&victim.step(START, 0, NodeEvent::Contacts(contacts(Duration::ZERO, 1, None)))), []);
+    let mut fenced_node = start_node("n2", "b", state.clone());
+    assert_eq!(
+        proposed_commands(&fenced_node.step(
+            START,
+            0,
+            NodeEvent::Contacts(contacts_with_silent_n2(Duration::ZERO, 1, None))
+        )),
+        []
+    );
     let mut fenced_leader = start_node("n1", "a", {
         state.nodes.get_mut(&NodeId::new("n1")).unwrap().fenced_boots.insert(BootId::new("a"));
         state
     });
-    assert_eq!(suspicion_commands(&mut fenced_leader, contacts(Duration::from_secs(9), 1, None)), []);
+    assert_eq!(suspicion_commands(&mut fenced_leader, contacts_with_silent_n2(Duration::from_secs(9), 1, None)), []);
 }
 
 #[test]
 fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_node_on() {
     let id = AttemptId(1);
-    let attempt = |outcome: Option<FenceOutcome>, on| FenceAttempt {
+    let attempt = |outcome: Option<FenceOutcome>, switch_on| FenceAttempt {
         node: NodeId::new("n1"),
         boot: BootId::new("a"),
         level: 0,
@@ -243,36 +256,39 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
         reason: "test".into(),
         outcome,
         ended_ms: 0,
-        switch_on: on,
+        switch_on,
     };
-    let mut state = three_nodes();
+    let mut state = three_node_state();
     state.attempts.insert(id, attempt(None, PowerOnAfterFenceState::NotWanted));
     let mut node = start_node("n3", "c", state.clone());
     let effects = node.step(START, 0, NodeEvent::FenceFinished { attempt: id, outcome: FenceOutcome::Off });
-    let reports = effects.iter().find_map(|effect| match effect {
-        Effect::Propose { id, commands, .. } if commands.iter().any(|c| matches!(c, Command::FenceResult { .. })) => {
+    let result_proposal_id = effects.iter().find_map(|effect| match effect {
+        Effect::Propose { id, commands, .. }
+            if commands.iter().any(|command| matches!(command, Command::FenceResult { .. })) =>
+        {
             Some(*id)
         }
         _ => None,
     });
-    let proposal = reports.expect("the result is proposed");
+    let proposal_id = result_proposal_id.expect("the result is proposed");
     // The result was committed, but the node that would have answered is off.
     state.index = LogIndex(state.index.0 + 1);
     state.attempts.insert(id, attempt(Some(FenceOutcome::Off), PowerOnAfterFenceState::Wanted));
     let mut effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let lost_answer = Err(ProposeError::Unknown("no answer".into()));
-    effects.extend(node.step(START, 0, NodeEvent::ProposalAnswered { id: proposal, result: lost_answer }));
-    let is_switched = effects.iter().any(|effect| matches!(effect, Effect::SwitchOn { attempt, .. } if *attempt == id));
-    assert!(is_switched, "{effects:?}");
+    effects.extend(node.step(START, 0, NodeEvent::ProposalAnswered { id: proposal_id, result: lost_answer }));
+    let is_switching_requested =
+        effects.iter().any(|effect| matches!(effect, Effect::SwitchOn { attempt, .. } if *attempt == id));
+    assert!(is_switching_requested, "{effects:?}");
 }
 
 #[test]
 fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
-    let suspected_after = |gap: Duration| {
-        let mut leader = start_node("n1", "a", three_nodes());
+    let suspected_after = |stall_duration: Duration| {
+        let mut leader = start_node("n1", "a", three_node_state());
         let mut now = START;
         let mut silent_for = Duration::from_secs(3);
-        for pause in std::iter::once(gap).chain(std::iter::repeat_n(MAX_HEARTBEAT_POLL_INTERVAL, 12)) {
+        for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(MAX_HEARTBEAT_POLL_INTERVAL, 12)) {
             now += pause;
             silent_for += pause;
             // The leader's earlier proposals are answered, so it can make further ones.
@@ -280,12 +296,12 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
                 let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
                 let effects = leader.step(now, 0, NodeEvent::ProposalAnswered { id, result });
                 if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
-                    return Some(now - START - gap);
+                    return Some(now - START - stall_duration);
                 }
             }
-            let effects = leader.step(now, 0, NodeEvent::Contacts(contacts(silent_for, 5, None)));
+            let effects = leader.step(now, 0, NodeEvent::Contacts(contacts_with_silent_n2(silent_for, 5, None)));
             if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
-                return Some(now - START - gap);
+                return Some(now - START - stall_duration);
             }
         }
         None
@@ -296,26 +312,30 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
         Some(Duration::ZERO),
         "and a busy machine"
     );
-    for stall in [700, 1000, 5000] {
-        let after = suspected_after(Duration::from_millis(stall)).expect("it suspects at last");
-        assert!(after >= hafen_model::FailureDetection::DEFAULT.suspect_after, "{stall} ms: {after:?}");
+    for stall_ms in [700, 1000, 5000] {
+        let suspicion_delay = suspected_after(Duration::from_millis(stall_ms)).expect("it suspects at last");
+        assert!(
+            suspicion_delay >= hafen_model::FailureDetection::DEFAULT.suspect_after,
+            "{stall_ms} ms: {suspicion_delay:?}"
+        );
     }
 }
 
 /// The `Rebooted` commands of the leader when the heartbeats of n2 and n3 are these. It has listened for long enough.
-fn rebooted_commands(leader: &mut Node, contact: PeerContact, others: PeerContact) -> Vec<Command> {
-    let peers = BTreeMap::from([(NodeId::new("n2"), contact), (NodeId::new("n3"), others)]);
+fn rebooted_commands(leader: &mut Node, n2_contact: PeerContact, n3_contact: PeerContact) -> Vec<Command> {
+    let peers = BTreeMap::from([(NodeId::new("n2"), n2_contact), (NodeId::new("n3"), n3_contact)]);
     let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
     for id in open_proposals {
         let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
         leader.step(START, 0, NodeEvent::ProposalAnswered { id, result });
     }
     let mut effects = Vec::new();
-    for (millis, sent) in [(300, 5), (600, 8)] {
-        let contacts = ContactSnapshot { last_sent_seq: sent, peers: peers.clone() };
+    for (millis, last_sent_seq) in [(300, 5), (600, 8)] {
+        let contacts = ContactSnapshot { last_sent_seq, peers: peers.clone() };
         effects = leader.step(START + Duration::from_millis(millis), 0, NodeEvent::Contacts(contacts));
         assert!(
-            millis > 500 || proposed_commands(&effects).iter().all(|c| !matches!(c, Command::Rebooted { .. })),
+            millis > 500
+                || proposed_commands(&effects).iter().all(|command| !matches!(command, Command::Rebooted { .. })),
             "too early"
         );
     }
@@ -325,23 +345,24 @@ fn rebooted_commands(leader: &mut Node, contact: PeerContact, others: PeerContac
 #[test]
 fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
     let long_ago = Duration::from_secs(5);
-    let new_boot_contact = |old_age: Option<Duration>, echoed| PeerContact {
+    let new_boot_contact = |old_boot_age: Option<Duration>, echoed_seq| PeerContact {
         boot: BootId::new("b2"),
         age: Duration::ZERO,
-        echoed_seq: echoed,
-        other_boots: old_age.map(|age| (BootId::new("b"), age)).into_iter().collect(),
+        echoed_seq,
+        other_boots: old_boot_age.map(|age| (BootId::new("b"), age)).into_iter().collect(),
         reports: BTreeMap::new(),
     };
-    let n3 = |heard: &str, age| PeerContact {
+    let n3_contact_hearing = |heard_boot: &str, age| PeerContact {
         boot: BootId::new("c"),
         age: Duration::ZERO,
         echoed_seq: Some(3),
         other_boots: BTreeMap::new(),
-        reports: BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new(heard)), age))]),
+        reports: BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new(heard_boot)), age))]),
     };
-    let n3_hears_new_boot = || n3("b2", Duration::ZERO);
-    let count_reboots =
-        |contact, others| rebooted_commands(&mut start_node("n1", "a", three_nodes()), contact, others).len();
+    let n3_hears_new_boot = || n3_contact_hearing("b2", Duration::ZERO);
+    let count_reboots = |contact, n3_contact| {
+        rebooted_commands(&mut start_node("n1", "a", three_node_state()), contact, n3_contact).len()
+    };
     assert_eq!(count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3_hears_new_boot()), 1, "a reboot");
     assert_eq!(
         count_reboots(new_boot_contact(None, Some(6)), n3_hears_new_boot()),
@@ -354,7 +375,7 @@ fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
         "the old one was heard just now"
     );
     assert_eq!(
-        count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3("b", Duration::from_millis(100))),
+        count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3_contact_hearing("b", Duration::from_millis(100))),
         0,
         "another voter hears it"
     );
@@ -369,8 +390,8 @@ fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
 
 #[test]
 fn two_live_machines_with_one_identity_are_reported() {
-    let mut leader = start_node("n1", "a", three_nodes());
-    let twin = PeerContact {
+    let mut leader = start_node("n1", "a", three_node_state());
+    let contact_with_two_boots = PeerContact {
         boot: BootId::new("b2"),
         age: Duration::ZERO,
         echoed_seq: Some(3),
@@ -380,20 +401,23 @@ fn two_live_machines_with_one_identity_are_reported() {
     leader.step(
         START,
         0,
-        NodeEvent::Contacts(ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), twin)]) }),
+        NodeEvent::Contacts(ContactSnapshot {
+            last_sent_seq: 5,
+            peers: BTreeMap::from([(NodeId::new("n2"), contact_with_two_boots)]),
+        }),
     );
     assert_eq!(leader.problem_messages(), ["two machines have the identity of n2: boots b2 and b are heard"]);
 }
 
 #[test]
 fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
-    let mut node = start_node("n2", "b2", three_nodes());
+    let mut node = start_node("n2", "b2", three_node_state());
     let refusal = Refusal::OldBootCounts { node: "n2".into(), boot: BootId::new("b") };
-    let answer = |id| NodeEvent::ProposalAnswered {
+    let refusal_event = |id| NodeEvent::ProposalAnswered {
         id: ProposalId(id),
         result: Ok(Applied { index: LogIndex(0), answers: vec![Err(refusal.clone())] }),
     };
-    node.step(START, 0, answer(1));
+    node.step(START, 0, refusal_event(1));
     assert!(node.problem_messages().is_empty(), "a fast reboot meets its own echo");
     node.step(START + Duration::from_secs(11), 0, NodeEvent::Tick);
     let problems = node.problem_messages();
@@ -402,21 +426,21 @@ fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
 
 #[test]
 fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
-    let mut world = hafen_state::testing::TestCluster::new(&["n1", "n2"]);
-    world.add_resources(&["db", "web"]);
-    let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&world.spec);
-    let mut state = three_nodes();
+    let mut cluster = hafen_state::testing::TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db", "web"]);
+    let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&cluster.spec);
+    let mut state = three_node_state();
     for (number, bytes) in chunks.iter().enumerate() {
-        let (number, total, bytes) = (number as u32, chunks.len() as u32, bytes.clone());
-        apply(&mut state, Command::SpecChunk { digest, number, total, bytes });
+        let (number, chunk_count, bytes) = (number as u32, chunks.len() as u32, bytes.clone());
+        apply(&mut state, Command::SpecChunk { digest, number, total: chunk_count, bytes });
     }
     let revision = hafen_model::Revision::new("a".repeat(40));
     apply(&mut state, Command::SetTarget { revision, parent: None, spec: digest, by: "ann".into() });
-    let member = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
-    member.fenced_boots.insert(BootId::new("b"));
-    member.membership = Membership::Fenced;
+    let n2_state = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
+    n2_state.fenced_boots.insert(BootId::new("b"));
+    n2_state.membership = Membership::Fenced;
     let config =
-        ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_facts(), cores: 2 };
+        ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_info(), cores: 2 };
     let mut node = Node::new(config, START);
     let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let probes: Vec<_> = effects
@@ -449,14 +473,14 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
     use hafen_model::{ActionKind, Digest, Role};
     use hafen_state::Phase;
     use hafen_state::testing::{self, TestCluster, claim_key, instance_id};
-    let mut world = TestCluster::new(&["n1", "n2"]);
-    world.add_resources(&["a", "b"]).add_running(&["a@n1"]).add_order("a", "b");
-    world.add_claim("b@n2", Phase::Starting, Role::Started).after = vec![instance_id("a")];
-    world.probe_all().add_assignment("a@n1", Role::Started).add_assignment("b@n2", Role::Started);
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["a", "b"]).add_running(&["a@n1"]).add_order("a", "b");
+    cluster.add_claim("b@n2", Phase::Starting, Role::Started).after = vec![instance_id("a")];
+    cluster.probe_all().add_assignment("a@n1", Role::Started).add_assignment("b@n2", Role::Started);
     let starts_dependent = |phase| {
-        let mut state = world.state.clone();
+        let mut state = cluster.state.clone();
         state.claims.get_mut(&claim_key("a@n1")).unwrap().phase = phase;
-        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
+        state.specs.insert(Digest::default(), Arc::new(cluster.spec.clone()));
         let (revision, by) = (hafen_model::Revision::new("a".repeat(40)), "ann".into());
         let target =
             hafen_state::Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by };
@@ -464,15 +488,15 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
         let config = ReconcilerConfig {
             node: "n2".into(),
             incarnation: testing::incarnation("n2"),
-            facts: join_facts(),
+            facts: join_info(),
             cores: 2,
         };
         let mut node = Node::new(config, START);
         node.step(START, 0, NodeEvent::Leadership(Leadership { leader: Some("n1".into()), ..Leadership::default() }));
         let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
-        let start =
+        let is_start_effect =
             |effect: &Effect| matches!(effect, Effect::RunAgent { request, .. } if request.kind == ActionKind::Start);
-        effects.iter().any(start)
+        effects.iter().any(is_start_effect)
     };
     assert!(starts_dependent(Phase::Running));
     assert!(!starts_dependent(Phase::Stopping), "it was stopped by a node that was alone");
@@ -480,7 +504,7 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
 
 #[test]
 fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
-    let mut node = start_node("n1", "a", three_nodes());
+    let mut node = start_node("n1", "a", three_node_state());
     let leadership_event = |voters: &[&str]| {
         let voters = voters.iter().map(|name| NodeId::new(*name)).collect();
         NodeEvent::Leadership(Leadership {
@@ -512,19 +536,19 @@ fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
 fn attempt_with_a_removed_device_fails_and_switches_nothing() {
     use hafen_state::testing::{self, TestCluster};
     let run_attempt = |extra_devices: &[&str]| {
-        let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-        world.suspect("n2");
-        world.add_fence_attempt("n2", 0, "n1").devices.extend(extra_devices.iter().map(|name| (*name).into()));
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.suspect("n2");
+        cluster.add_fence_attempt("n2", 0, "n1").devices.extend(extra_devices.iter().map(|name| (*name).into()));
         let config = ReconcilerConfig {
             node: "n1".into(),
             incarnation: testing::incarnation("n1"),
-            facts: join_facts(),
+            facts: join_info(),
             cores: 2,
         };
-        let effects = Node::new(config, START).step(START, 0, NodeEvent::Committed(Arc::new(world.state.clone())));
+        let effects = Node::new(config, START).step(START, 0, NodeEvent::Committed(Arc::new(cluster.state.clone())));
         let is_failed_result = |command: &Command| matches!(command, Command::FenceResult { outcome: FenceOutcome::Failed(reason), .. } if reason.contains("other"));
-        let is_switched = effects.iter().any(|effect| matches!(effect, Effect::Fence { .. }));
-        (is_switched, proposed_commands(&effects).iter().any(is_failed_result))
+        let is_switching_requested = effects.iter().any(|effect| matches!(effect, Effect::Fence { .. }));
+        (is_switching_requested, proposed_commands(&effects).iter().any(is_failed_result))
     };
     assert_eq!(run_attempt(&[]), (true, false));
     assert_eq!(run_attempt(&["other"]), (false, true), "a machine may have another supply");

@@ -11,30 +11,33 @@ use std::collections::BTreeSet;
 const START: Duration = Duration::from_secs(1000);
 
 /// Makes the spec of this world the target of its state.
-fn commit_spec_as_target(world: &mut TestCluster) {
-    let (digest, chunks) = spec_to_chunks(&world.spec);
-    let total = chunks.len() as u32;
-    let chunks = (0..).zip(chunks).map(|(number, bytes)| Command::SpecChunk { digest, number, total, bytes });
-    let target = Command::SetTarget { revision: "1".into(), parent: None, spec: digest, by: "ann".into() };
-    let entry = Entry { at_ms: 0, commands: chunks.chain([target]).collect() };
-    let (answers, _) = world.state.apply(LogIndex(world.state.index.0 + 1), &entry);
+fn commit_spec_as_target(cluster: &mut TestCluster) {
+    let (digest, chunks) = spec_to_chunks(&cluster.spec);
+    let chunk_count = chunks.len() as u32;
+    let chunks =
+        (0..).zip(chunks).map(|(number, bytes)| Command::SpecChunk { digest, number, total: chunk_count, bytes });
+    let set_target_command = Command::SetTarget { revision: "1".into(), parent: None, spec: digest, by: "ann".into() };
+    let entry = Entry { at_ms: 0, commands: chunks.chain([set_target_command]).collect() };
+    let (answers, _) = cluster.state.apply(LogIndex(cluster.state.index.0 + 1), &entry);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
-    world.state.feature_level = FEATURE_LEVEL;
+    cluster.state.feature_level = FEATURE_LEVEL;
 }
 
 /// In the state of n2, n2 runs `db`, which `ip` needs. `web` runs on n3.
-fn three_node_world() -> TestCluster {
-    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-    world.add_resources(&["db", "ip", "web"]).add_order("db", "ip");
-    commit_spec_as_target(&mut world);
-    world.probe_all().add_running(&["db@n2", "web@n3"]);
-    world
+fn three_node_cluster() -> TestCluster {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db", "ip", "web"]).add_order("db", "ip");
+    commit_spec_as_target(&mut cluster);
+    cluster.probe_all().add_running(&["db@n2", "web@n3"]);
+    cluster
 }
 
 fn start_node(name: &str, state: &State) -> Node {
-    let facts = super::restarts::join_facts();
-    let mut node =
-        Node::new(ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts, cores: 2 }, START);
+    let join_info = super::restarts::join_info();
+    let mut node = Node::new(
+        ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts: join_info, cores: 2 },
+        START,
+    );
     node.step(START, 0, NodeEvent::Committed(Arc::new(state.clone())));
     node
 }
@@ -57,9 +60,9 @@ fn run_retired_node(
     node: &mut Node,
     reason: RetirementReason,
     running_services: &mut BTreeSet<String>,
-    failing_stops: &mut u32,
+    failing_stop_count: &mut u32,
 ) -> (Vec<String>, Vec<Effect>) {
-    let (mut stops, mut other_effects) = (Vec::new(), Vec::new());
+    let (mut stopped_services, mut other_effects) = (Vec::new(), Vec::new());
     let mut events = vec![NodeEvent::Retired(reason)];
     for tick in 0..240 {
         let effects = node.step_all(START + Duration::from_millis(tick * 250), 0, std::mem::take(&mut events));
@@ -70,7 +73,7 @@ fn run_retired_node(
                 continue;
             };
             let name = request.instance.to_string();
-            let status = match request.kind {
+            let exit_code = match request.kind {
                 ActionKind::Probe | ActionKind::Monitor => {
                     if running_services.contains(&name) {
                         0
@@ -78,39 +81,39 @@ fn run_retired_node(
                         7
                     }
                 }
-                ActionKind::Stop if *failing_stops > 0 => {
-                    *failing_stops -= 1;
+                ActionKind::Stop if *failing_stop_count > 0 => {
+                    *failing_stop_count -= 1;
                     1
                 }
                 ActionKind::Stop => {
                     running_services.remove(&name);
-                    stops.push(name);
+                    stopped_services.push(name);
                     0
                 }
                 other => panic!("{other:?} of {name}"),
             };
             let outcome =
-                AgentOutcome { status: ExecStatus::Exited(status), output: String::new(), duration: Duration::ZERO };
+                AgentOutcome { status: ExecStatus::Exited(exit_code), output: String::new(), duration: Duration::ZERO };
             events.push(NodeEvent::OpFinished { op, outcome });
         }
     }
-    (stops, other_effects)
+    (stopped_services, other_effects)
 }
 
-fn exits(effects: &[Effect]) -> Vec<bool> {
+fn exit_clean_flags(effects: &[Effect]) -> Vec<bool> {
     let exit_is_clean = |effect: &Effect| if let Effect::Exit { clean } = effect { Some(*clean) } else { None };
     effects.iter().filter_map(exit_is_clean).collect()
 }
 
 #[test]
 fn node_with_an_old_disk_stops_restored_services_and_exits() {
-    let mut node = start_node("n2", &three_node_world().state);
+    let mut node = start_node("n2", &three_node_cluster().state);
     // `ip` was started after the copy of the disk was made, so the state does not know that it runs.
     let mut running_services = BTreeSet::from(["db".to_owned(), "ip".to_owned()]);
-    let (stops, other_effects) =
+    let (stopped_services, other_effects) =
         run_retired_node(&mut node, RetirementReason::DiskRestored, &mut running_services, &mut 2);
-    assert_eq!(stops, ["ip", "db"], "in order, and again after a stop that failed");
-    assert_eq!(exits(&other_effects), [false], "what the old state does not know may still run");
+    assert_eq!(stopped_services, ["ip", "db"], "in order, and again after a stop that failed");
+    assert_eq!(exit_clean_flags(&other_effects), [false], "what the old state does not know may still run");
     let is_action = |effect: &&Effect| {
         !matches!(effect, Effect::Exit { .. } | Effect::Log { .. } | Effect::UnwatchProcesses { .. })
     };
@@ -124,23 +127,23 @@ fn node_with_an_old_disk_stops_restored_services_and_exits() {
 #[test]
 fn node_with_an_old_disk_does_not_exit_while_a_service_runs() {
     let mut running_services = BTreeSet::from(["db".to_owned()]);
-    let mut node = start_node("n2", &three_node_world().state);
+    let mut node = start_node("n2", &three_node_cluster().state);
     let (_, other_effects) =
         run_retired_node(&mut node, RetirementReason::DiskRestored, &mut running_services, &mut u32::MAX.clone());
-    assert_eq!((running_services.len(), exits(&other_effects)), (1, Vec::new()));
+    assert_eq!((running_services.len(), exit_clean_flags(&other_effects)), (1, Vec::new()));
 }
 
 #[test]
 fn leader_left_behind_stops_its_services_and_neither_leads_nor_fences() {
-    let mut world = three_node_world();
-    world.add_running(&["ip@n1"]).suspect("n2").add_fence_attempt("n2", 0, "n1");
-    let mut node = start_node("n1", &world.state);
+    let mut cluster = three_node_cluster();
+    cluster.add_running(&["ip@n1"]).suspect("n2").add_fence_attempt("n2", 0, "n1");
+    let mut node = start_node("n1", &cluster.state);
     node.step(START, 0, leadership_event());
     let mut running_services = BTreeSet::from(["ip".to_owned()]);
-    let (stops, other_effects) =
+    let (stopped_services, other_effects) =
         run_retired_node(&mut node, RetirementReason::LeftBehind, &mut running_services, &mut 0);
-    assert_eq!(stops, ["ip"]);
-    assert_eq!(exits(&other_effects), [true]);
+    assert_eq!(stopped_services, ["ip"]);
+    assert_eq!(exit_clean_flags(&other_effects), [true]);
     let is_action =
         |effect: &&Effect| matches!(effect, Effect::Propose { .. } | Effect::Fence { .. } | Effect::SwitchOn { .. });
     assert_eq!(other_effects.iter().find(is_action).map(|effect| format!("{effect:?}")), None);
@@ -148,7 +151,7 @@ fn leader_left_behind_stops_its_services_and_neither_leads_nor_fences() {
 
 #[test]
 fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
-    let (mut state, mut commands) = (three_node_world().state, Vec::new());
+    let (mut state, mut answered_commands) = (three_node_cluster().state, Vec::new());
     state.claims.retain(|key, _| key.node.as_str() != "n2");
     let mut node = start_node("n1", &state);
     let boot = incarnation("n2").boot;
@@ -157,20 +160,27 @@ fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
         vec![leadership_event(), NodeEvent::DiskReverted { node: "n2".into(), boot, reason: "its disk is old".into() }];
     for tick in 0..40 {
         for effect in node.step_all(START + Duration::from_millis(tick * 50), 1, std::mem::take(&mut events)) {
-            let Effect::Propose { id, commands: proposed, .. } = effect else { continue };
+            let Effect::Propose { id, commands: proposed_commands, .. } = effect else { continue };
             let index = LogIndex(state.index.0 + 1);
-            let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: proposed.clone() });
-            commands.extend(proposed.into_iter().zip(answers.clone()));
+            let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: proposed_commands.clone() });
+            answered_commands.extend(proposed_commands.into_iter().zip(answers.clone()));
             events.push(NodeEvent::Committed(Arc::new(state.clone())));
             events.push(NodeEvent::ProposalAnswered { id, result: Ok(Applied { index, answers }) });
         }
         events.push(NodeEvent::Tick);
     }
-    let condemned = commands.iter().filter(|(command, _)| matches!(command, Command::Condemn { .. }));
-    assert_eq!(condemned.map(|(_, answer)| answer.clone()).collect::<Vec<_>>(), [Ok(())], "once, and no other boot");
+    let condemn_commands = answered_commands.iter().filter(|(command, _)| matches!(command, Command::Condemn { .. }));
+    assert_eq!(
+        condemn_commands.map(|(_, answer)| answer.clone()).collect::<Vec<_>>(),
+        [Ok(())],
+        "once, and no other boot"
+    );
     assert_eq!(state.nodes["n2"].membership, Membership::Suspect);
     assert!(!state.is_probed(&"db".into(), &"n2".into()), "what it said counts no more");
     let is_fence_of_n2 =
         |command: &Command| matches!(command, Command::FenceStart { node, .. } if node.as_str() == "n2");
-    assert!(commands.iter().any(|(command, answer)| is_fence_of_n2(command) && answer.is_ok()), "{commands:#?}");
+    assert!(
+        answered_commands.iter().any(|(command, answer)| is_fence_of_n2(command) && answer.is_ok()),
+        "{answered_commands:#?}"
+    );
 }

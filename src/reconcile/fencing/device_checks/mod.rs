@@ -40,7 +40,7 @@ const MAX_RECHECK_DELAY: Duration = Duration::from_secs(60);
 pub(crate) struct DeviceChecks {
     devices: BTreeMap<DeviceId, DeviceSchedule>,
     /// The number of checks that have ended.
-    finished_count: u64,
+    finished_check_count: u64,
     last_schedule_inputs: Option<ScheduleInputs>,
 }
 
@@ -65,7 +65,7 @@ struct DeviceSchedule {
     started_check_count: usize,
     running_check: Option<PowerCheck>,
     unconfirmed_off_reading: Option<UnconfirmedOffReading>,
-    results: BTreeMap<NodeId, PowerCheckResult>,
+    results_by_node: BTreeMap<NodeId, PowerCheckResult>,
     last_check: Option<DeviceCheckResult>,
     /// The shortest time that the device has taken to report "on".
     fastest_check_duration: Duration,
@@ -86,7 +86,7 @@ struct PowerCheck {
     target: NodeId,
     /// The boot of the checked node when the check began. None: the node was not online.
     boot: Option<BootId>,
-    started_ms: u64,
+    started_wall_ms: u64,
     started_at: Duration,
     /// Whether this is an early power check of a silent node.
     is_for_silent_node: bool,
@@ -115,15 +115,15 @@ impl DeviceChecks {
     pub fn last_answers(&self) -> PowerQueryResults {
         let mut answers = PowerQueryResults::new();
         for (name, schedule) in &self.devices {
-            for (target, result) in &schedule.results {
+            for (target, result) in &schedule.results_by_node {
                 answers.insert((name.clone(), target.clone()), result.answer.clone());
             }
         }
         answers
     }
 
-    pub fn finished_count(&self) -> u64 {
-        self.finished_count
+    pub fn finished_check_count(&self) -> u64 {
+        self.finished_check_count
     }
 
     /// When the next check of a fencing device is due. Overdue checks are left out: they wait for an event, such as the
@@ -156,7 +156,7 @@ impl DeviceChecks {
     pub fn on_check_finished(&mut self, cx: &Context, device: &DeviceId, reading: PowerReading) {
         let Some(schedule) = self.devices.get_mut(device) else { return };
         let Some(check) = schedule.running_check.take() else { return };
-        self.finished_count += 1;
+        self.finished_check_count += 1;
         match reading {
             PowerReading::On => {
                 schedule.fastest_check_duration = schedule.fastest_check_duration.min(cx.elapsed(check.started_at));
@@ -181,12 +181,12 @@ impl DeviceChecks {
         self.update_schedules(cx);
         for (name, schedule) in &mut self.devices {
             if schedule.verify_off_reading(cx) {
-                self.finished_count += 1;
+                self.finished_check_count += 1;
             }
             // Check sooner if one of the device's nodes has rebooted since its last check.
             if schedule.last_check.is_some() && schedule.node_with_unchecked_boot(&cx.state).is_some() {
-                let delay = first_check_delay(cx.node(), name, &schedule.device);
-                schedule.next_check_at = schedule.next_check_at.min(cx.now + delay);
+                let check_delay = first_check_delay(cx.node(), name, &schedule.device);
+                schedule.next_check_at = schedule.next_check_at.min(cx.now + check_delay);
             }
         }
         self.start_due_checks(cx, out);
@@ -226,9 +226,9 @@ impl DeviceChecks {
     }
 
     fn start_due_checks(&mut self, cx: &Context, out: &mut Output) {
-        let mut running_count = self.devices.values().filter(|schedule| schedule.running_check.is_some()).count();
+        let mut running_check_count = self.devices.values().filter(|schedule| schedule.running_check.is_some()).count();
         for (name, schedule) in &mut self.devices {
-            if running_count >= MAX_CONCURRENT_CHECKS {
+            if running_check_count >= MAX_CONCURRENT_CHECKS {
                 break;
             }
             let is_due = schedule.next_check_at <= cx.now || !schedule.nodes_requested_by_operator.is_empty();
@@ -239,7 +239,7 @@ impl DeviceChecks {
             schedule.nodes_requested_by_operator.remove(&target);
             schedule.running_check = Some(PowerCheck::new(cx, &target));
             schedule.started_check_count += 1;
-            running_count += 1;
+            running_check_count += 1;
             out.emit(Effect::CheckDevice { name: name.clone(), device: schedule.device.clone(), target });
         }
     }
@@ -247,12 +247,12 @@ impl DeviceChecks {
     /// Adopts the devices of a new commit. Devices that have not changed keep their schedule.
     fn update_schedules(&mut self, cx: &Context) {
         let spec = cx.state.target.as_ref().map_or_else(Digest::default, |target| target.spec);
-        let inputs = ScheduleInputs { spec, is_leaving: cx.is_leaving() };
-        if self.last_schedule_inputs == Some(inputs) {
+        let schedule_inputs = ScheduleInputs { spec, is_leaving: cx.is_leaving() };
+        if self.last_schedule_inputs == Some(schedule_inputs) {
             return;
         }
-        self.last_schedule_inputs = Some(inputs);
-        let mut previous = std::mem::take(&mut self.devices);
+        self.last_schedule_inputs = Some(schedule_inputs);
+        let mut previous_schedules = std::mem::take(&mut self.devices);
         let Some(spec) = cx.state.spec() else { return };
         if cx.is_leaving() || !spec.cluster.fencing.enabled {
             return;
@@ -263,13 +263,13 @@ impl DeviceChecks {
             if device.is_watchdog() || device.check.is_zero() {
                 continue;
             }
-            let mut schedule = match previous.remove(name) {
+            let mut schedule = match previous_schedules.remove(name) {
                 Some(schedule) if schedule.device == *device => schedule,
                 Some(_) | None => {
                     DeviceSchedule::new(device.clone(), cx.now + first_check_delay(cx.node(), name, device))
                 }
             };
-            schedule.results.retain(|target, _| fenceable_nodes.contains(target));
+            schedule.results_by_node.retain(|target, _| fenceable_nodes.contains(target));
             schedule.nodes_requested_by_operator.retain(|target| fenceable_nodes.contains(target));
             schedule.fenceable_nodes = fenceable_nodes;
             schedule.config_problem = config_problems.get(name).cloned();
@@ -326,7 +326,7 @@ impl PowerCheck {
         Self {
             target: target.clone(),
             boot: online_boot(&cx.state, target).cloned(),
-            started_ms: cx.wall_ms,
+            started_wall_ms: cx.wall_ms,
             started_at: cx.now,
             is_for_silent_node: false,
         }
@@ -344,7 +344,7 @@ impl DeviceSchedule {
             started_check_count: 0,
             running_check: None,
             unconfirmed_off_reading: None,
-            results: BTreeMap::new(),
+            results_by_node: BTreeMap::new(),
             last_check: None,
             fastest_check_duration: Duration::MAX,
         }
@@ -365,7 +365,7 @@ impl DeviceSchedule {
     fn node_with_unchecked_boot(&self, state: &State) -> Option<&NodeId> {
         self.fenceable_nodes.iter().find(|target| {
             let Some(boot) = online_boot(state, target) else { return false };
-            self.results.get(*target).is_none_or(|result| result.boot.as_ref() != Some(boot))
+            self.results_by_node.get(*target).is_none_or(|result| result.boot.as_ref() != Some(boot))
         })
     }
 
@@ -374,7 +374,8 @@ impl DeviceSchedule {
         if let Some(reason) = &self.config_problem {
             return Some(FenceDeviceCheckVerdict::Distrusted(reason.clone()));
         }
-        let current_results = self.results.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
+        let current_results =
+            self.results_by_node.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
         let worst_verdict =
             current_results.map(|(_, result)| &result.answer.verdict).max_by_key(|verdict| verdict_severity(verdict));
         match worst_verdict {
@@ -386,7 +387,7 @@ impl DeviceSchedule {
 
     /// Whether the last check of a node was about its current boot, and found the device usable.
     fn has_reported_power_on(&self, state: &State, target: &NodeId) -> bool {
-        let Some(result) = self.results.get(target) else { return false };
+        let Some(result) = self.results_by_node.get(target) else { return false };
         result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == FenceDeviceCheckVerdict::Usable
     }
 
@@ -407,20 +408,21 @@ impl DeviceSchedule {
 
     fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: FenceDeviceCheckVerdict) {
         let error = verdict_error(&verdict);
-        let interval = if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
-        self.next_check_at = cx.now + interval;
+        let time_to_next_check =
+            if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
+        self.next_check_at = cx.now + time_to_next_check;
         self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
-        let answer = PowerQueryResult { began_ms: check.started_ms, verdict };
-        self.results.insert(check.target, PowerCheckResult { boot: check.boot, answer });
+        let answer = PowerQueryResult { began_ms: check.started_wall_ms, verdict };
+        self.results_by_node.insert(check.target, PowerCheckResult { boot: check.boot, answer });
     }
 
     /// Records a reading of "off" for a node that may really be off. If the device has earlier reported "off" for this
     /// node while it was running, that verdict stays.
     fn record_off_reading(&mut self, cx: &Context, check: PowerCheck) {
-        if let Some(previous) = self.results.get(&check.target).cloned()
-            && matches!(previous.answer.verdict, FenceDeviceCheckVerdict::Distrusted(_))
+        if let Some(previous_result) = self.results_by_node.get(&check.target).cloned()
+            && matches!(previous_result.answer.verdict, FenceDeviceCheckVerdict::Distrusted(_))
         {
-            self.record_verdict(cx, PowerCheck { boot: previous.boot, ..check }, previous.answer.verdict);
+            self.record_verdict(cx, PowerCheck { boot: previous_result.boot, ..check }, previous_result.answer.verdict);
         } else {
             // The node may really be off, so store the result without a boot. It then does not count as a check of a
             // running boot.
@@ -512,8 +514,8 @@ fn may_withdraw_absent_nodes_distrust(cx: &Context, device: &DeviceId) -> bool {
 
 /// Whether no node checks a device, because the target does not have it or switches its checks off.
 fn is_never_checked(cx: &Context, device: &DeviceId) -> bool {
-    let document = cx.state.spec().and_then(|spec| spec.devices.get(device));
-    document.is_none_or(|device| device.check.is_zero())
+    let device_in_target = cx.state.spec().and_then(|spec| spec.devices.get(device));
+    device_in_target.is_none_or(|device| device.check.is_zero())
 }
 
 /// The fencing devices of all nodes but `own_node`, each with the nodes that it can switch off.

@@ -10,26 +10,28 @@ const START: Duration = Duration::from_secs(1_000);
 
 /// Two nodes and their fencing devices, which are checked every minute.
 fn two_node_state(change: impl FnOnce(&mut TestCluster)) -> State {
-    let mut world = TestCluster::new(&["n1", "n2"]);
-    world.spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(60));
-    change(&mut world);
-    state_with_target(&world)
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(60));
+    change(&mut cluster);
+    state_with_target(&cluster)
 }
 
-fn state_with_target(world: &TestCluster) -> State {
-    let mut state = world.state.clone();
-    state.specs.insert(Default::default(), Arc::new(world.spec.clone()));
+fn state_with_target(cluster: &TestCluster) -> State {
+    let mut state = cluster.state.clone();
+    state.specs.insert(Default::default(), Arc::new(cluster.spec.clone()));
     let revision = hafen_model::Revision::new("a".repeat(40));
     let (accepted_at, by) = (state.index, "ann".to_owned());
     state.target = Some(Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by });
     state
 }
 
-fn node(state: State) -> Node {
-    let facts =
+fn start_node(state: State) -> Node {
+    let join_info =
         NodeJoinInfo { addresses: Vec::new(), port: 7443, version: "0".into(), feature_level: 1, recipient: None };
-    let mut node =
-        Node::new(ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts, cores: 2 }, START);
+    let mut node = Node::new(
+        ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts: join_info, cores: 2 },
+        START,
+    );
     node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     node
 }
@@ -54,49 +56,51 @@ fn reported_errors(effects: &[Effect]) -> Vec<Option<String>> {
     errors.collect()
 }
 
-fn check_finished(reading: PowerReading) -> NodeEvent {
+fn check_finished_event(reading: PowerReading) -> NodeEvent {
     NodeEvent::DeviceChecked { device: "pdu-n2".into(), reading }
 }
 
-const MINUTE: Duration = Duration::from_secs(61);
+const OVER_A_MINUTE: Duration = Duration::from_secs(61);
 
 #[test]
 fn node_checks_devices_of_other_nodes_on_schedule() {
-    let mut node = node(two_node_state(|_| {}));
-    assert!(node.next_wake().is_some_and(|at| at > START && at <= START + MINUTE), "{:?}", node.next_wake());
-    let first = started_checks(&node.step(START + MINUTE, 0, NodeEvent::Tick));
-    assert_eq!(first, [("pdu-n2".into(), "n2".into())], "its own device is no business of its own");
-    assert!(started_checks(&node.step(START + MINUTE * 3, 0, NodeEvent::Tick)).is_empty(), "one at a time");
+    let mut node = start_node(two_node_state(|_| {}));
+    assert!(node.next_wake().is_some_and(|now| now > START && now <= START + OVER_A_MINUTE), "{:?}", node.next_wake());
+    let first_checks = started_checks(&node.step(START + OVER_A_MINUTE, 0, NodeEvent::Tick));
+    assert_eq!(first_checks, [("pdu-n2".into(), "n2".into())], "its own device is no business of its own");
+    assert!(started_checks(&node.step(START + OVER_A_MINUTE * 3, 0, NodeEvent::Tick)).is_empty(), "one at a time");
     assert!(
-        reported_errors(&node.step(START + MINUTE * 3, 7, check_finished(PowerReading::On))).is_empty(),
+        reported_errors(&node.step(START + OVER_A_MINUTE * 3, 7, check_finished_event(PowerReading::On))).is_empty(),
         "as before: nothing is written"
     );
     assert_eq!(node.device_check_results()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
-    assert!(started_checks(&node.step(START + MINUTE * 3 + Duration::from_secs(59), 0, NodeEvent::Tick)).is_empty());
-    assert_eq!(started_checks(&node.step(START + MINUTE * 4, 0, NodeEvent::Tick)).len(), 1);
+    assert!(
+        started_checks(&node.step(START + OVER_A_MINUTE * 3 + Duration::from_secs(59), 0, NodeEvent::Tick)).is_empty()
+    );
+    assert_eq!(started_checks(&node.step(START + OVER_A_MINUTE * 4, 0, NodeEvent::Tick)).len(), 1);
 }
 
 #[test]
 fn operator_request_checks_every_target_of_a_device_at_once() {
-    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-    world.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
-    let mut node = node(state_with_target(&world));
-    let only_n3 = node.step(START, 5, NodeEvent::CheckDevicesNow { node: Some("n3".into()) });
-    assert_eq!(started_checks(&only_n3), [("pdu-n2".into(), "n3".into())], "before its time");
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
+    let mut node = start_node(state_with_target(&cluster));
+    let effects_of_n3_request = node.step(START, 5, NodeEvent::CheckDevicesNow { node: Some("n3".into()) });
+    assert_eq!(started_checks(&effects_of_n3_request), [("pdu-n2".into(), "n3".into())], "before its time");
     assert!(
         started_checks(&node.step(START, 6, NodeEvent::CheckDevicesNow { node: None })).is_empty(),
         "one session at a time"
     );
     assert_eq!(
-        started_checks(&node.step(START, 7, check_finished(PowerReading::Failed("wrong password".into())))),
+        started_checks(&node.step(START, 7, check_finished_event(PowerReading::Failed("wrong password".into())))),
         [("pdu-n2".into(), "n2".into())]
     );
     assert_eq!(
-        started_checks(&node.step(START, 8, check_finished(PowerReading::On))),
+        started_checks(&node.step(START, 8, check_finished_event(PowerReading::On))),
         [("pdu-n2".into(), "n3".into())],
         "the first began earlier"
     );
-    node.step(START, 9, check_finished(PowerReading::On));
+    node.step(START, 9, check_finished_event(PowerReading::On));
     let answers: Vec<(u64, FenceDeviceCheckVerdict)> =
         node.device_answers().into_values().map(|answer| (answer.began_ms, answer.verdict)).collect();
     assert_eq!(answers, [(7, FenceDeviceCheckVerdict::Usable), (8, FenceDeviceCheckVerdict::Usable)]);
@@ -105,72 +109,79 @@ fn operator_request_checks_every_target_of_a_device_at_once() {
 
 #[test]
 fn only_changed_verdicts_are_proposed() {
-    let bad = UnusableDevice { since_ms: 1, reason: "no answer".into() };
-    let failing = two_node_state(|world| {
-        world.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), bad);
+    let unusable_device = UnusableDevice { since_ms: 1, reason: "no answer".into() };
+    let state_with_unusable_device = two_node_state(|cluster| {
+        cluster.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), unusable_device);
     });
-    let mut healthy_node = node(two_node_state(|_| {}));
-    healthy_node.step(START + MINUTE, 0, NodeEvent::Tick);
+    let mut healthy_node = start_node(two_node_state(|_| {}));
+    healthy_node.step(START + OVER_A_MINUTE, 0, NodeEvent::Tick);
     assert_eq!(
         reported_errors(&healthy_node.step(
-            START + MINUTE,
+            START + OVER_A_MINUTE,
             0,
-            check_finished(PowerReading::Failed("no answer".into()))
+            check_finished_event(PowerReading::Failed("no answer".into()))
         )),
         [Some("no answer".to_owned())]
     );
-    let mut failing_node = node(failing);
+    let mut failing_node = start_node(state_with_unusable_device);
     assert!(
         reported_errors(&failing_node.step(START, 0, NodeEvent::Tick)).is_empty(),
         "not checked again yet: it still counts"
     );
-    failing_node.step(START + MINUTE, 0, NodeEvent::Tick);
+    failing_node.step(START + OVER_A_MINUTE, 0, NodeEvent::Tick);
     assert!(
         reported_errors(&failing_node.step(
-            START + MINUTE,
+            START + OVER_A_MINUTE,
             0,
-            check_finished(PowerReading::Failed("other words".into()))
+            check_finished_event(PowerReading::Failed("other words".into()))
         ))
         .is_empty()
     );
-    failing_node.step(START + MINUTE * 3, 0, NodeEvent::Tick);
-    assert_eq!(reported_errors(&failing_node.step(START + MINUTE * 3, 0, check_finished(PowerReading::On))), [None]);
+    failing_node.step(START + OVER_A_MINUTE * 3, 0, NodeEvent::Tick);
+    assert_eq!(
+        reported_errors(&failing_node.step(START + OVER_A_MINUTE * 3, 0, check_finished_event(PowerReading::On))),
+        [None]
+    );
 }
 
 #[test]
 fn bad_verdict_is_withdrawn_when_checks_are_disabled() {
-    let bad = UnusableDevice { since_ms: 1, reason: "no answer".into() };
-    let unchecked = two_node_state(|world| {
-        world.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), bad);
-        world.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
+    let unusable_device = UnusableDevice { since_ms: 1, reason: "no answer".into() };
+    let state_without_checks = two_node_state(|cluster| {
+        cluster.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), unusable_device);
+        cluster.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
     });
-    let mut node = node(State::default());
-    assert_eq!(reported_errors(&node.step(START, 0, NodeEvent::Committed(Arc::new(unchecked)))), [None]);
+    let mut node = start_node(State::default());
+    assert_eq!(reported_errors(&node.step(START, 0, NodeEvent::Committed(Arc::new(state_without_checks)))), [None]);
 }
 
 #[test]
 fn device_is_not_checked_during_a_fencing_attempt() {
-    let mut fencing_state = two_node_state(|world| {
-        let attempt = world.add_fence_attempt("n2", 0, "n1");
+    let mut state_with_fence_attempt = two_node_state(|cluster| {
+        let attempt = cluster.add_fence_attempt("n2", 0, "n1");
         attempt.devices = vec!["pdu-n2".into()];
     });
-    fencing_state.attempts.values_mut().for_each(|attempt| attempt.executor.counter = 9);
-    let mut node = node(fencing_state.clone());
-    assert!(started_checks(&node.step(START + MINUTE, 0, NodeEvent::Tick)).is_empty());
-    fencing_state.attempts.clear();
-    fencing_state.index.0 += 1;
-    assert_eq!(started_checks(&node.step(START + MINUTE, 0, NodeEvent::Committed(Arc::new(fencing_state)))).len(), 1);
+    state_with_fence_attempt.attempts.values_mut().for_each(|attempt| attempt.executor.counter = 9);
+    let mut node = start_node(state_with_fence_attempt.clone());
+    assert!(started_checks(&node.step(START + OVER_A_MINUTE, 0, NodeEvent::Tick)).is_empty());
+    state_with_fence_attempt.attempts.clear();
+    state_with_fence_attempt.index.0 += 1;
+    assert_eq!(
+        started_checks(&node.step(START + OVER_A_MINUTE, 0, NodeEvent::Committed(Arc::new(state_with_fence_attempt))))
+            .len(),
+        1
+    );
 }
 
-fn contacts_event(sent: u64, echoed: u64) -> NodeEvent {
+fn contacts_event(last_sent_seq: u64, echoed_seq: u64) -> NodeEvent {
     let contact = PeerContact {
         boot: incarnation("n2").boot,
         age: Duration::ZERO,
-        echoed_seq: Some(echoed),
+        echoed_seq: Some(echoed_seq),
         other_boots: BTreeMap::new(),
         reports: BTreeMap::new(),
     };
-    NodeEvent::Contacts(ContactSnapshot { last_sent_seq: sent, peers: BTreeMap::from([("n2".into(), contact)]) })
+    NodeEvent::Contacts(ContactSnapshot { last_sent_seq, peers: BTreeMap::from([("n2".into(), contact)]) })
 }
 
 fn proposed_verdicts(effects: &[Effect]) -> Vec<FenceDeviceCheckVerdict> {
@@ -187,57 +198,57 @@ fn proposed_verdicts(effects: &[Effect]) -> Vec<FenceDeviceCheckVerdict> {
 
 #[test]
 fn device_that_reads_off_for_a_live_node_is_distrusted() {
-    let mut node = node(two_node_state(|world| world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL));
+    let mut node = start_node(two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL));
     node.step(START, 0, contacts_event(100, 100));
     assert_eq!(
         started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick)).len(),
         1,
         "soon, before it is needed"
     );
-    let at = START + MAX_FIRST_CHECK_DELAY;
-    let reads_off_event = || check_finished(PowerReading::Off);
-    assert!(proposed_verdicts(&node.step(at, 0, reads_off_event())).is_empty(), "it may have gone off a moment ago");
+    let now = START + MAX_FIRST_CHECK_DELAY;
+    let reads_off_event = || check_finished_event(PowerReading::Off);
+    assert!(proposed_verdicts(&node.step(now, 0, reads_off_event())).is_empty(), "it may have gone off a moment ago");
     assert!(
-        proposed_verdicts(&node.step(at, 0, contacts_event(105, 105))).is_empty(),
+        proposed_verdicts(&node.step(now, 0, contacts_event(105, 105))).is_empty(),
         "sent before the reading, perhaps"
     );
-    let verdicts = proposed_verdicts(&node.step(at + Duration::from_secs(1), 0, contacts_event(112, 111)));
+    let verdicts = proposed_verdicts(&node.step(now + Duration::from_secs(1), 0, contacts_event(112, 111)));
     let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
     assert!(reason.contains("it reads off, but n2 is running"), "{reason}");
 }
 
 #[test]
 fn distrusted_device_stays_distrusted_until_it_reads_on() {
-    let mut cluster_state = two_node_state(|world| world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
-    let mut node = node(cluster_state.clone());
-    let mut at = START + MAX_FIRST_CHECK_DELAY;
+    let mut cluster_state = two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let mut node = start_node(cluster_state.clone());
+    let mut now = START + MAX_FIRST_CHECK_DELAY;
     node.step(START, 0, contacts_event(100, 100));
-    node.step(at, 0, NodeEvent::Tick);
-    node.step(at, 0, check_finished(PowerReading::Off));
-    at += Duration::from_secs(1);
-    let verdicts = proposed_verdicts(&node.step(at, 0, contacts_event(200, 200)));
+    node.step(now, 0, NodeEvent::Tick);
+    node.step(now, 0, check_finished_event(PowerReading::Off));
+    now += Duration::from_secs(1);
+    let verdicts = proposed_verdicts(&node.step(now, 0, contacts_event(200, 200)));
     let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
     cluster_state.distrusted_devices.entry("n1".into()).or_default().insert("pdu-n2".into(), reason.clone());
     cluster_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
     cluster_state.index.0 += 1;
-    node.step(at, 0, NodeEvent::Committed(Arc::new(cluster_state)));
-    let effects = node.step(at + MINUTE, 0, NodeEvent::Tick);
+    node.step(now, 0, NodeEvent::Committed(Arc::new(cluster_state)));
+    let effects = node.step(now + OVER_A_MINUTE, 0, NodeEvent::Tick);
     assert_eq!(started_checks(&effects).len(), 1);
     let verdict = |node: &Node| node.device_checks().devices["pdu-n2"].verdict(&node.context().state);
-    node.step(at + MINUTE, 0, check_finished(PowerReading::Off));
+    node.step(now + OVER_A_MINUTE, 0, check_finished_event(PowerReading::Off));
     assert_eq!(verdict(&node), Some(FenceDeviceCheckVerdict::Distrusted(reason.clone())));
-    node.step(at + MINUTE * 3, 0, NodeEvent::Tick);
-    node.step(at + MINUTE * 3, 0, check_finished(PowerReading::On));
+    node.step(now + OVER_A_MINUTE * 3, 0, NodeEvent::Tick);
+    node.step(now + OVER_A_MINUTE * 3, 0, check_finished_event(PowerReading::On));
     assert_eq!(verdict(&node), Some(FenceDeviceCheckVerdict::Usable), "it reads on");
 }
 
 #[test]
 fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
-    let healthy_state = two_node_state(|world| world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
-    let mut node = node(healthy_state.clone());
+    let healthy_state = two_node_state(|cluster| cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL);
+    let mut node = start_node(healthy_state.clone());
     node.step(START, 0, contacts_event(100, 100));
     node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick);
-    node.step(START + MAX_FIRST_CHECK_DELAY, 0, check_finished(PowerReading::Off));
+    node.step(START + MAX_FIRST_CHECK_DELAY, 0, check_finished_event(PowerReading::Off));
     let mut suspect_state = healthy_state;
     suspect_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
     suspect_state.index.0 += 1;
@@ -248,28 +259,28 @@ fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
 
 #[test]
 fn every_target_of_a_device_is_checked() {
-    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-    world.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
-    let mut node = node(state_with_target(&world));
-    let mut at = START;
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
+    let mut node = start_node(state_with_target(&cluster));
+    let mut now = START;
     let mut targets = Vec::new();
     for _ in 0..2 {
-        at += MAX_FIRST_CHECK_DELAY;
-        targets.extend(started_checks(&node.step(at, 0, NodeEvent::Tick)).into_iter().map(|(_, target)| target));
-        node.step(at, 0, check_finished(PowerReading::On));
+        now += MAX_FIRST_CHECK_DELAY;
+        targets.extend(started_checks(&node.step(now, 0, NodeEvent::Tick)).into_iter().map(|(_, target)| target));
+        node.step(now, 0, check_finished_event(PowerReading::On));
     }
     assert_eq!(targets, ["n2".into(), "n3".into()]);
 }
 
 #[test]
 fn device_with_unsafe_stored_parameters_is_distrusted() {
-    let unsafe_state = two_node_state(|world| {
-        world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
-        let device = world.spec.devices.get_mut("pdu-n2").unwrap();
+    let state_with_unsafe_device = two_node_state(|cluster| {
+        cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        let device = cluster.spec.devices.get_mut("pdu-n2").unwrap();
         device.params.insert("missing_as_off".into(), "1".into());
     });
-    let mut node = node(State::default());
-    let verdicts = proposed_verdicts(&node.step(START, 0, NodeEvent::Committed(Arc::new(unsafe_state))));
+    let mut node = start_node(State::default());
+    let verdicts = proposed_verdicts(&node.step(START, 0, NodeEvent::Committed(Arc::new(state_with_unsafe_device))));
     assert!(
         matches!(&verdicts[..], [FenceDeviceCheckVerdict::Distrusted(reason)] if reason.contains("missing_as_off")),
         "{verdicts:?}"

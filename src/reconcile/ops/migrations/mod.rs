@@ -46,7 +46,7 @@ pub(super) enum MigrationAction {
     Run(ActionKind),
     /// Report the migration as failed, because this destination node has not been ready for too long.
     GiveUp {
-        target: NodeId,
+        destination: NodeId,
     },
 }
 
@@ -71,8 +71,8 @@ impl Migrations {
             return self.probe_source(key, cx.now);
         }
         let Some(assignment) = cx.state.assignment.get(&key.instance) else { return MigrationAction::Wait };
-        let target = &assignment.to.node;
-        let is_destination_ready = can_destination_receive(cx, target, claim, log_progress);
+        let destination = &assignment.to.node;
+        let is_destination_ready = can_destination_receive(cx, destination, claim, log_progress);
         if is_destination_ready {
             self.waiting_or_probed_at.remove(key);
         } else {
@@ -85,7 +85,7 @@ impl Migrations {
             if is_destination_ready {
                 return MigrationAction::Run(ActionKind::MigrateTo);
             }
-            return MigrationAction::GiveUp { target: target.clone() };
+            return MigrationAction::GiveUp { destination: destination.clone() };
         }
         if claim.phase != Phase::Running || is_migration_limit_reached(cx, key, proposals) {
             return MigrationAction::Wait;
@@ -94,7 +94,7 @@ impl Migrations {
             key: key.clone(),
             epoch: claim.epoch,
             incarnation: cx.incarnation().clone(),
-            to: target.clone(),
+            to: destination.clone(),
             assignment: assignment.index,
         }))
     }
@@ -119,17 +119,22 @@ pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Clai
 
 /// Whether the instance may be sent to the node `target`. Heartbeats must arrive from the boot that the log records for
 /// that node, because another boot would have no claim on the instance.
-fn can_destination_receive(cx: &Context, target: &NodeId, claim: &Claim, log_progress: &LogProgressTracker) -> bool {
-    let Some(node) = cx.state.nodes.get(target) else { return false };
+fn can_destination_receive(
+    cx: &Context,
+    destination: &NodeId,
+    claim: &Claim,
+    log_progress: &LogProgressTracker,
+) -> bool {
+    let Some(node) = cx.state.nodes.get(destination) else { return false };
     // The destination node must have applied the log entry with its new claim. A node without a quorum stops only the
     // instances whose claims it knows, so it would otherwise leave this instance running.
     if claim.phase == Phase::MigratingTo
-        && !log_progress.has_applied(cx, target, claim.changed_at)
+        && !log_progress.has_applied(cx, destination, claim.changed_at)
         && !planted(Planted::MovesBeforeClaimIsRead)
     {
         return false;
     }
-    cx.contacts.is_boot_heard(target, &node.incarnation.boot, cx.suspect_after())
+    cx.contacts.is_boot_heard(destination, &node.incarnation.boot, cx.suspect_after())
 }
 
 /// Whether a guest's migration must wait, because [`MAX_CONCURRENT_MIGRATIONS`] other guests are already leaving this
@@ -138,17 +143,17 @@ fn is_migration_limit_reached(cx: &Context, key: &ClaimKey, proposals: &Proposal
     if !cx.state.started_guests.contains_key(&key.instance.resource) {
         return false;
     }
-    let mut leaving_count = 0;
+    let mut leaving_guest_count = 0;
     for guest in cx.state.started_guests.keys() {
         let guest_key = ClaimKey { instance: InstanceId::plain(guest.clone()), node: key.node.clone() };
         let Some(claim) = cx.state.claims.get(&guest_key) else { continue };
         let is_about_to_leave = claim.phase == Phase::Running && proposals.has_pending_claim_command(&guest_key);
         let is_leaving = claim.phase == Phase::MigratingTo && claim.failure.is_none();
         if is_about_to_leave || is_leaving {
-            leaving_count += 1;
+            leaving_guest_count += 1;
         }
     }
-    leaving_count >= MAX_CONCURRENT_MIGRATIONS
+    leaving_guest_count >= MAX_CONCURRENT_MIGRATIONS
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A migration that fails, played by real nodes over one state: what they ask of the agents, and which claims are left.
 
-use crate::tests::restarts::join_facts;
+use crate::tests::restarts::join_info;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, OpId, PeerContact, ReconcilerConfig};
 use hafen_model::{ActionKind, Digest, ExecStatus, LogIndex, NodeId, OverrideId, Revision};
 use hafen_state::port::{Applied, Leadership};
@@ -16,26 +16,26 @@ struct MigrationFixture<F> {
     state: State,
     nodes: Vec<Node>,
     now: Duration,
-    agent: F,
+    exit_code_for_request: F,
     /// The requests to agents in order, such as `stop vm@n1`. Monitors are left out, and so are probes of resources
     /// without a claim there.
-    requests: Vec<String>,
+    agent_requests: Vec<String>,
 }
 
 impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
-    fn new(agent: F) -> Self {
-        let mut world = TestCluster::new(&NODES);
-        world.add_resources(&["vm", "other"]).resource_mut("vm").migratable = true;
-        world.add_running(&["vm@n1", "other@n2"]);
-        let mut state = world.state.clone();
+    fn new(exit_code_for_request: F) -> Self {
+        let mut cluster = TestCluster::new(&NODES);
+        cluster.add_resources(&["vm", "other"]).resource_mut("vm").migratable = true;
+        cluster.add_running(&["vm@n1", "other@n2"]);
+        let mut state = cluster.state.clone();
         state.feature_level = FEATURE_LEVEL;
         for node in state.nodes.values_mut() {
             node.feature_level = FEATURE_LEVEL;
         }
         state.last_override = OverrideId(7);
-        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
+        state.specs.insert(Digest::default(), Arc::new(cluster.spec.clone()));
         let (revision, by) = (Revision::new("a".repeat(40)), "ann".to_owned());
-        for (name, resource) in &world.spec.resources {
+        for (name, resource) in &cluster.spec.resources {
             let digest = resource.identity_digest();
             state.current_definitions.insert(name.clone(), digest);
             let definition = hafen_model::InstanceDefinition { resource: resource.clone(), clone: None };
@@ -46,11 +46,11 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         let config = |name: &str| ReconcilerConfig {
             node: name.into(),
             incarnation: incarnation(name),
-            facts: join_facts(),
+            facts: join_info(),
             cores: 2,
         };
         let nodes = NODES.iter().map(|name| Node::new(config(name), now)).collect();
-        let mut fixture = Self { state, nodes, now, agent, requests: Vec::new() };
+        let mut fixture = Self { state, nodes, now, exit_code_for_request, agent_requests: Vec::new() };
         for node_index in 0..NODES.len() {
             let leadership = Leadership {
                 is_self: node_index == 0,
@@ -61,36 +61,37 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
             };
             fixture.step(node_index, NodeEvent::Leadership(leadership));
         }
-        fixture.advance(20);
-        fixture.requests.clear();
+        fixture.advance_rounds(20);
+        fixture.agent_requests.clear();
         fixture
     }
 
     /// Passes one event to a node, and then everything that follows from it at once.
     fn step(&mut self, node_index: usize, event: NodeEvent) {
-        let mut events = vec![(node_index, event)];
-        while let Some((node_index, event)) = events.pop() {
+        let mut pending_events = vec![(node_index, event)];
+        while let Some((node_index, event)) = pending_events.pop() {
             let wall_ms = self.now.as_millis() as u64;
             for effect in self.nodes[node_index].step(self.now, wall_ms, event) {
                 match effect {
                     Effect::Propose { id, commands, .. } => {
                         let index = LogIndex(self.state.index.0 + 1);
                         let (answers, _) = self.state.apply(index, &Entry { at_ms: wall_ms, commands });
-                        events.push((
+                        pending_events.push((
                             node_index,
                             NodeEvent::ProposalAnswered { id, result: Ok(Applied { index, answers }) },
                         ));
                         let state = Arc::new(self.state.clone());
-                        events.extend((0..NODES.len()).map(|node| (node, NodeEvent::Committed(Arc::clone(&state)))));
+                        pending_events
+                            .extend((0..NODES.len()).map(|node| (node, NodeEvent::Committed(Arc::clone(&state)))));
                     }
                     Effect::RunAgent { op, request } => {
                         let request_line = format!("{} {}@{}", request.kind, request.instance, NODES[node_index]);
                         let is_claimed = request.epoch.is_some();
-                        let code = if is_claimed { (self.agent)(&request_line) } else { 7 };
+                        let exit_code = if is_claimed { (self.exit_code_for_request)(&request_line) } else { 7 };
                         if is_claimed && request.kind != ActionKind::Monitor {
-                            self.requests.push(request_line);
+                            self.agent_requests.push(request_line);
                         }
-                        events.insert(0, (node_index, op_finished_event(op, code)));
+                        pending_events.insert(0, (node_index, op_finished_event(op, exit_code)));
                     }
                     _ => {}
                 }
@@ -98,8 +99,8 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         }
     }
 
-    fn advance(&mut self, rounds: u32) {
-        for _ in 0..rounds {
+    fn advance_rounds(&mut self, round_count: u32) {
+        for _ in 0..round_count {
             self.now += Duration::from_millis(200);
             for (node_index, name) in NODES.iter().enumerate() {
                 let contact = |node: &&str| PeerContact {
@@ -122,7 +123,7 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         let (scope, kind) = (OverrideScope::Resource("vm".into()), OverrideKind::Move { to: "n2".into() });
         let commands = vec![hafen_state::Command::SetOverride { scope, kind, by, reason, expires_ms: None }];
         self.state.apply(LogIndex(self.state.index.0 + 1), &Entry { at_ms: 0, commands });
-        self.advance(60);
+        self.advance_rounds(60);
     }
 
     fn runs_on(&self, node: &str) -> bool {
@@ -131,8 +132,8 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
     }
 }
 
-fn op_finished_event(op: OpId, code: i32) -> NodeEvent {
-    let (status, output) = (ExecStatus::Exited(code), String::new());
+fn op_finished_event(op: OpId, exit_code: i32) -> NodeEvent {
+    let (status, output) = (ExecStatus::Exited(exit_code), String::new());
     NodeEvent::OpFinished { op, outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO } }
 }
 
@@ -146,7 +147,7 @@ fn failed_migration_probes_both_ends_and_keeps_the_source_running() {
         _ => 0,
     });
     fixture.request_move_to_n2();
-    assert_eq!(fixture.requests, ["migrate_to vm@n1", "probe vm@n1", "probe vm@n2"]);
+    assert_eq!(fixture.agent_requests, ["migrate_to vm@n1", "probe vm@n1", "probe vm@n2"]);
     assert!(fixture.runs_on("n1"));
     assert_eq!(fixture.state.claims_of(&"vm".into()).count(), 1, "the target has nothing left");
     assert!(fixture.state.overrides.is_empty(), "the wish is over");
@@ -160,23 +161,23 @@ fn a_target_that_cannot_clean_up_is_not_fenced_and_tried_again_after_a_pause() {
     });
     fixture.request_move_to_n2();
     assert!(fixture.runs_on("n1"));
-    let stops = fixture.requests.iter().filter(|request_line| *request_line == "stop vm@n2").count();
-    assert!((1..4).contains(&stops), "{:?}", fixture.requests);
+    let stop_count = fixture.agent_requests.iter().filter(|request_line| *request_line == "stop vm@n2").count();
+    assert!((1..4).contains(&stop_count), "{:?}", fixture.agent_requests);
     assert!(fixture.state.attempts.is_empty());
     assert!(fixture.state.claims.values().flat_map(|claim| &claim.failure).all(|failure| !failure.fence));
 }
 
 #[test]
 fn instance_lost_in_a_failed_migration_is_started_again() {
-    let mut is_gone = false;
+    let mut is_vm_gone = false;
     let mut fixture = MigrationFixture::new(move |request_line| match request_line {
         "migrate_to vm@n1" => {
-            is_gone = true;
+            is_vm_gone = true;
             1
         }
-        "probe vm@n1" if is_gone => 7,
+        "probe vm@n1" if is_vm_gone => 7,
         "start vm@n1" => {
-            is_gone = false;
+            is_vm_gone = false;
             0
         }
         "probe vm@n2" => 7,
@@ -184,9 +185,9 @@ fn instance_lost_in_a_failed_migration_is_started_again() {
     });
     fixture.request_move_to_n2();
     assert!(
-        fixture.requests.iter().any(|request_line| request_line.starts_with("start vm@")),
+        fixture.agent_requests.iter().any(|request_line| request_line.starts_with("start vm@")),
         "{:?}",
-        fixture.requests
+        fixture.agent_requests
     );
     assert!(NODES.iter().any(|node| fixture.runs_on(node)), "{:?}", fixture.state.claims);
 }
