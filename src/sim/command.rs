@@ -299,8 +299,11 @@ fn detect_remaining_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]
                 format!("{fault:?}: seed {}, {}", detection.seed, detection.invariant)
             }
             Some(detection) => format!(
-                "{fault:?}: seed {}, but {} and none of {expected:?}: {}",
-                detection.seed, detection.invariant, detection.message
+                "{fault:?}: seed {}, but {} and none of [{}]: {}",
+                detection.seed,
+                detection.invariant,
+                expected.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+                detection.message
             ),
             None => format!("{fault:?}: NOT FOUND within {seeds} seeds"),
         };

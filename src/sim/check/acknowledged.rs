@@ -10,7 +10,7 @@ impl Sim {
         let committed = self.log.committed_len;
         if entries < committed {
             self.report_violation(
-                Invariant::Acknowledged,
+                Invariant::CommittedEntriesKept,
                 format!("{} committed entries are lost", committed - entries),
             );
         }

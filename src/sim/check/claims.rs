@@ -79,10 +79,13 @@ impl Sim {
             if !claim.found_by_probe
                 && let Some(limit) = state.exceeded_limit(&key.instance.resource)
             {
-                self.report_violation(Invariant::Limits, format!("{key} was granted beyond the limit: {limit}"));
+                self.report_violation(
+                    Invariant::InstanceLimits,
+                    format!("{key} was granted beyond the limit: {limit}"),
+                );
             }
             if state.nodes.get(&key.node).is_none_or(|node| node.fenced_boots.contains(&claim.incarnation.boot)) {
-                self.report_violation(Invariant::Burnt, format!("{key} is claimed by a burnt boot"));
+                self.report_violation(Invariant::FencedBoots, format!("{key} is claimed by a burnt boot"));
             }
             if !claim.found_by_probe && state.open_fence_attempt(&key.node).is_some() {
                 self.report_violation(

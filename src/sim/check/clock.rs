@@ -19,8 +19,10 @@ impl Sim {
         let old_ms = before.now_ms;
         let new_ms = state.now_ms;
         if new_ms < old_ms {
-            return self
-                .report_violation(Invariant::Clock, format!("the agreed time went back by {} ms", old_ms - new_ms));
+            return self.report_violation(
+                Invariant::AgreedTime,
+                format!("the agreed time went back by {} ms", old_ms - new_ms),
+            );
         }
         if new_ms == old_ms {
             return;
@@ -32,7 +34,7 @@ impl Sim {
                 if offset_ms > initial_offset_ms + MAX_CLUSTER_CLOCK_LEAD_MS {
                     let gain_ms = offset_ms - initial_offset_ms;
                     self.report_violation(
-                        Invariant::Clock,
+                        Invariant::AgreedTime,
                         format!("the agreed time gained {gain_ms} ms on the true one"),
                     );
                 }
@@ -60,7 +62,7 @@ impl Sim {
             && self.voters().count() > 2
             && agreeing_clock_count < 2
         {
-            self.report_violation(Invariant::Clock, format!("one clock alone moved the agreed time to {new_ms}"));
+            self.report_violation(Invariant::AgreedTime, format!("one clock alone moved the agreed time to {new_ms}"));
         }
     }
 }

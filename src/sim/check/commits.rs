@@ -21,7 +21,7 @@ impl Sim {
                 target_services.contains(*candidate) && !services_still_overridden.contains(*candidate)
             }) {
                 self.report_violation(
-                    Invariant::Identity,
+                    Invariant::OverridesSurviveCommits,
                     format!("a commit has ended the {} of {service_id}", kind.display_name()),
                 );
             }
@@ -56,7 +56,7 @@ impl Sim {
             }
         }
         if stopped_resources.len() > spec.cluster.max_removals as usize {
-            self.report_violation(Invariant::Trial, format!("the automatic rollback stops {stopped_resources:?}"));
+            self.report_violation(Invariant::Rollbacks, format!("the automatic rollback stops {stopped_resources:?}"));
         }
     }
 
@@ -72,7 +72,7 @@ impl Sim {
             let is_running = claim.is_running() && before.is_online(&key.node);
             if !has_current_params && is_running && before.is_unmanaged_on(&key.instance.resource, &key.node) {
                 self.report_violation(
-                    Invariant::Trial,
+                    Invariant::Rollbacks,
                     format!("the target counts as good, and {key} runs as before it"),
                 );
             }

@@ -21,7 +21,7 @@ impl Sim {
         for (key, record) in &state.history {
             if record.fail_count > 0 && have_params_changed(before, state, &key.instance.resource) {
                 let message = format!("failures of {key} outlive the parameters that it had");
-                return self.report_violation(Invariant::Fixpoint, message);
+                return self.report_violation(Invariant::Convergence, message);
             }
         }
     }
@@ -212,7 +212,7 @@ impl Sim {
     /// Checks that the cluster wrote at most `max_entries` log entries while it was idle.
     pub fn check_idle_log_growth(&mut self, entries: usize, max_entries: usize) {
         if entries > max_entries {
-            self.report_violation(Invariant::Rest, format!("{entries} entries although nothing is to do"));
+            self.report_violation(Invariant::QuietWhenIdle, format!("{entries} entries although nothing is to do"));
         }
     }
 }

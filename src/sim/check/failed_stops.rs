@@ -39,7 +39,7 @@ impl Sim {
                 "{node} is fenced for a failure, and {other_online_voter_count} of {} voters are left",
                 voters.len()
             );
-            self.report_violation(Invariant::Harmless, message);
+            self.report_violation(Invariant::NoNeedlessFencing, message);
         }
         let mut failed_resources: Vec<&ResourceId> = Vec::new();
         for (key, claim) in before.claims_on(node) {
@@ -56,7 +56,7 @@ impl Sim {
                 && before.nodes.get(&previous_node).is_some_and(|member| member.fenced_boots.contains(&previous_boot))
             {
                 self.report_violation(
-                    Invariant::Harmless,
+                    Invariant::NoNeedlessFencing,
                     format!("the failed stops of {resource} fence a second node, {node}"),
                 );
             }

@@ -13,7 +13,7 @@ impl Sim {
         let is_stop_or_demote = matches!(action.request.kind, ActionKind::Stop | ActionKind::Demote);
         if knows_it_is_fenced && !is_stop_or_demote {
             self.report_violation(
-                Invariant::Burnt,
+                Invariant::FencedBoots,
                 format!("{} by {boot}, which knows that it was proven off", action.description),
             );
         }
@@ -27,7 +27,7 @@ impl Sim {
         });
         if let Some((name, node)) = fenced_member {
             let message = format!("{} of {name} was proven off, and is a member again", node.incarnation.boot);
-            self.report_violation(Invariant::Burnt, message);
+            self.report_violation(Invariant::FencedBoots, message);
         }
     }
 }

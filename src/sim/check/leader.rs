@@ -50,7 +50,7 @@ impl Sim {
             }
             if issuing_leader_of(command).is_some_and(|named_leader| current_leader.as_ref() != Some(named_leader)) {
                 let message = format!("taken although {current_leader:?} leads: {command:?}");
-                return self.report_violation(Invariant::Leader, message);
+                return self.report_violation(Invariant::LeaderOnlyCommands, message);
             }
         }
     }
@@ -74,7 +74,8 @@ impl Sim {
             }
             let Some(cause) = SuspicionCause::parse(&suspicion.reason) else { continue };
             if let Some(fact) = self.disprove_suspicion(cause, self.host_index(name), &node.incarnation.boot) {
-                return self.report_violation(Invariant::Suspicion, format!("{name} is suspect although {fact}"));
+                return self
+                    .report_violation(Invariant::JustifiedSuspicions, format!("{name} is suspect although {fact}"));
             }
         }
     }
@@ -143,7 +144,7 @@ impl Sim {
         let name = self.hosts[host].name.clone();
         if self.newest_state().nodes.get(&name).is_some_and(|node| node.membership == Membership::Online) {
             let text = format!("{name} counts as online, and has not followed the log for {} ms", self.now - starts_at);
-            self.report_violation(Invariant::Suspicion, text);
+            self.report_violation(Invariant::JustifiedSuspicions, text);
         }
     }
 

@@ -90,7 +90,7 @@ impl Sim {
         let limit = action.clone_limits().into_iter().map(max_hosts_per_service).max().unwrap_or(1);
         if other_hosts.len() + 1 > limit {
             self.report_violation(
-                Invariant::Limits,
+                Invariant::InstanceLimits,
                 format!("{} while it runs on n{other_hosts:?}", action.description),
             );
         }
@@ -101,7 +101,7 @@ impl Sim {
         let limit = action.clone_limits().iter().filter_map(|clone| clone.promoted_max).max().unwrap_or(1) as usize;
         if other_hosts.len() + 1 > limit {
             self.report_violation(
-                Invariant::Limits,
+                Invariant::InstanceLimits,
                 format!("{} while it is promoted on n{other_hosts:?}", action.description),
             );
         }

@@ -39,61 +39,86 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Invariant {
     /// The number of instances that truly run never exceeds the limit.
-    Limits,
+    InstanceLimits,
     /// Every action has a claim that allows it.
     Claims,
     /// All evidence is true: a service whose claim has ended does not run, and a boot that was proven off is off.
     Evidence,
     /// After a node has proposed to release a claim, it runs no agent action under that claim until it knows the
     /// outcome.
-    Release,
+    NoActionDuringRelease,
     /// A service starts after the services that it needs, and stops before them.
     Order,
     /// A fenced boot gets no claims, and starts nothing once it knows that it was fenced.
-    Burnt,
+    FencedBoots,
     /// A service is stopped, monitored and demoted with the parameters with which it was started.
-    Pinned,
+    StartParameters,
     /// The replicas of a clone with `notify` are notified before each operation.
-    Notices,
+    CloneNotifications,
     /// State machines that apply the same log entries reach byte-identical states.
-    Replicas,
+    SnapshotReplay,
     /// A refused command changes nothing.
-    Refused,
+    RefusalChangesNothing,
     /// Committed entries are never lost, whoever leads next.
-    Acknowledged,
+    CommittedEntriesKept,
     /// The cluster-wide clock in the log never goes back, and never runs faster than real time.
-    Clock,
+    AgreedTime,
     /// The log accepts leader-only commands only from the current leader.
-    Leader,
+    LeaderOnlyCommands,
     /// No node becomes suspect while most of the other voters hear it.
-    Suspicion,
+    JustifiedSuspicions,
     /// A healthy host is never fenced only because an action or a query could not be carried out.
-    Harmless,
+    NoNeedlessFencing,
     /// No configuration file is installed unless it has passed its check, and a service's files are still in place when
     /// it is stopped.
     Files,
     /// Only an up-to-date replica is promoted, and a `rejoin` command discards writes only if an operator has allowed
     /// that.
-    Data,
+    ReplicaData,
     /// A maintenance or stop override still applies to its service after a commit, even if the commit renames the
     /// resource.
-    Identity,
+    OverridesSurviveCommits,
     /// A guest runs once, with all acknowledged writes, on a disk that was created once. DRBD has two primaries only
     /// during a migration.
     Guests,
     /// Without a quorum, a node begins nothing new, and stops in time the services that need a quorum.
     Quorum,
     /// The cluster rolls back a failed commit only to the last good commit.
-    Trial,
+    Rollbacks,
     /// After the faults have ended, the cluster reaches the state that its plan wants.
-    Fixpoint,
+    Convergence,
     /// An idle cluster does nothing.
-    Rest,
+    QuietWhenIdle,
 }
 
+/// Shows the short name under which `hafen sim` reports a violation.
 impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+        f.write_str(match self {
+            Self::InstanceLimits => "Limits",
+            Self::Claims => "Claims",
+            Self::Evidence => "Evidence",
+            Self::NoActionDuringRelease => "Release",
+            Self::Order => "Order",
+            Self::FencedBoots => "Burnt",
+            Self::StartParameters => "Pinned",
+            Self::CloneNotifications => "Notices",
+            Self::SnapshotReplay => "Replicas",
+            Self::RefusalChangesNothing => "Refused",
+            Self::CommittedEntriesKept => "Acknowledged",
+            Self::AgreedTime => "Clock",
+            Self::LeaderOnlyCommands => "Leader",
+            Self::JustifiedSuspicions => "Suspicion",
+            Self::NoNeedlessFencing => "Harmless",
+            Self::Files => "Files",
+            Self::ReplicaData => "Data",
+            Self::OverridesSurviveCommits => "Identity",
+            Self::Guests => "Guests",
+            Self::Quorum => "Quorum",
+            Self::Rollbacks => "Trial",
+            Self::Convergence => "Fixpoint",
+            Self::QuietWhenIdle => "Rest",
+        })
     }
 }
 

@@ -26,7 +26,7 @@ impl Sim {
             let is_running = is_read_only && report.reading == Some(MonitorResult::Running);
             if old_claim.phase == Phase::MigratingTo && is_running && new_claim.phase != Phase::Running {
                 let text = format!("{} runs on after a move that failed, and is not left running", report.key);
-                self.report_violation(Invariant::Harmless, text);
+                self.report_violation(Invariant::NoNeedlessFencing, text);
             }
             let requests_fencing = new_claim.failure.as_ref().is_some_and(|failure| failure.fence);
             let runs_elsewhere = state.claims.iter().any(|(key, claim)| {
@@ -34,7 +34,7 @@ impl Sim {
             });
             if old_claim.is_migration_cleanup() && requests_fencing && runs_elsewhere {
                 let text = format!("{} is to be fenced for a move that failed", report.key.node);
-                self.report_violation(Invariant::Harmless, text);
+                self.report_violation(Invariant::NoNeedlessFencing, text);
             }
         }
     }
@@ -51,7 +51,7 @@ impl Sim {
             let current_boot = before.nodes.get(node).map(|node| &node.incarnation.boot);
             if current_boot.is_some_and(|current_boot| current_boot != boot) {
                 self.report_violation(
-                    Invariant::Harmless,
+                    Invariant::NoNeedlessFencing,
                     format!("{node} is to be fenced for its boot {boot}, and runs {current_boot:?}"),
                 );
             }
@@ -73,7 +73,7 @@ impl Sim {
                 .is_some_and(|failure| failure.fence || failure.kind != FailureKind::NotRun);
             if !had_failed {
                 let text = format!("{} is to be fenced, since nothing could be run for {}", key.node, key.instance);
-                self.report_violation(Invariant::Harmless, text);
+                self.report_violation(Invariant::NoNeedlessFencing, text);
             }
         }
     }

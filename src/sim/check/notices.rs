@@ -30,7 +30,7 @@ impl Sim {
         }
         if notice.stage == CloneNotificationStage::Before {
             let message = format!("{} before {:?} were told", action.description, notice.awaited_answers);
-            return self.report_violation(Invariant::Notices, message);
+            return self.report_violation(Invariant::CloneNotifications, message);
         }
         let notified = self.checker.notified_nodes.get(&(resource.clone(), kind)).cloned().unwrap_or_default();
         let unnotified_replica = notice.copies.active.iter().find(|(id, node)| {
@@ -39,7 +39,7 @@ impl Sim {
         });
         if let Some((id, node)) = unnotified_replica {
             let message = format!("{}, but {id} on {node} was never told", action.description);
-            self.report_violation(Invariant::Notices, message);
+            self.report_violation(Invariant::CloneNotifications, message);
         }
         self.stats.notified_clone_op_count += 1;
     }

@@ -19,7 +19,7 @@ impl Sim {
                 action.committed_state.reloading_definition(&action.key).map(|definition| &definition.resource.params);
             if committed_params != Some(&request.definition.resource.params) {
                 self.report_violation(
-                    Invariant::Pinned,
+                    Invariant::StartParameters,
                     format!("{} with other parameters than were committed", action.description),
                 );
             }
@@ -46,7 +46,7 @@ impl Sim {
             && request.kind != ActionKind::Start
         {
             self.report_violation(
-                Invariant::Pinned,
+                Invariant::StartParameters,
                 format!("{} with other parameters than it was started with", action.description),
             );
         }

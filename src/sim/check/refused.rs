@@ -21,7 +21,7 @@ impl Sim {
             let unchanged = State { index: before.index, ..state.clone() };
             if unchanged != *before {
                 let message = format!("refused commands changed the state: {:?}", entry.commands);
-                self.report_violation(Invariant::Refused, message);
+                self.report_violation(Invariant::RefusalChangesNothing, message);
             }
         }
     }
@@ -31,7 +31,7 @@ impl Sim {
     fn check_refusal_rate(&mut self) {
         if self.checker.refused_entry_rate.record(self.now) > MAX_REFUSALS_PER_SECOND {
             self.report_violation(
-                Invariant::Rest,
+                Invariant::QuietWhenIdle,
                 format!("{MAX_REFUSALS_PER_SECOND} entries were refused within a second"),
             );
         }

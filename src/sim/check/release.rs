@@ -13,7 +13,7 @@ impl Sim {
             action.local_state.claims.get(&action.key).is_none_or(|claim| claim.epoch != release.epoch);
         if !knows_outcome && !has_claim_ended {
             return self.report_violation(
-                Invariant::Release,
+                Invariant::NoActionDuringRelease,
                 format!("{} while its release is under way", action.description),
             );
         }

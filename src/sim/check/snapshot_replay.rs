@@ -18,23 +18,26 @@ impl Sim {
         let replayed_state = snapshot::decode(&snapshot::encode(&self.states[snapshot_index]));
         let mut replayed_state = match replayed_state {
             Ok(replayed_state) => replayed_state,
-            Err(error) => return self.report_violation(Invariant::Replicas, error.to_string()),
+            Err(error) => return self.report_violation(Invariant::SnapshotReplay, error.to_string()),
         };
         for index in snapshot_index..self.log.committed_len {
             let entry = snapshot::decode_entry(&snapshot::encode_entry(&self.log.slots[index].entry));
             match entry {
                 Ok(entry) => _ = replayed_state.apply(LogIndex(index as u64 + 1), &entry),
-                Err(error) => return self.report_violation(Invariant::Replicas, error.to_string()),
+                Err(error) => return self.report_violation(Invariant::SnapshotReplay, error.to_string()),
             }
         }
         // Compare the states themselves, not only their snapshots. If the snapshot format omitted a field, the
         // snapshots would be equal although the states differ.
         if replayed_state != **self.newest_state() {
             return self
-                .report_violation(Invariant::Replicas, "a replica that began with a snapshot is another".into());
+                .report_violation(Invariant::SnapshotReplay, "a replica that began with a snapshot is another".into());
         }
         if snapshot::encode(&replayed_state) != snapshot::encode(self.newest_state()) {
-            self.report_violation(Invariant::Replicas, "a replica that began with a snapshot holds other bytes".into());
+            self.report_violation(
+                Invariant::SnapshotReplay,
+                "a replica that began with a snapshot holds other bytes".into(),
+            );
         }
     }
 }

@@ -28,20 +28,26 @@ impl Sim {
             if !is_rollback
                 && state.spec().is_some_and(|spec| state.rollout.matching_rolled_back_revision(spec).is_some())
             {
-                self.report_violation(Invariant::Trial, format!("{new_revision:?} is followed although it is held"));
+                self.report_violation(
+                    Invariant::Rollbacks,
+                    format!("{new_revision:?} is followed although it is held"),
+                );
             }
             return;
         }
         let last_good = before.last_good.as_ref().map(|target| &target.revision);
         if !is_rollback {
-            self.report_violation(Invariant::Trial, "the target changed, and nobody asked for it".to_owned());
+            self.report_violation(Invariant::Rollbacks, "the target changed, and nobody asked for it".to_owned());
         } else if new_revision != last_good {
             self.report_violation(
-                Invariant::Trial,
+                Invariant::Rollbacks,
                 format!("returned to {new_revision:?}, and {last_good:?} was good"),
             );
         } else if is_automatic_rollback && matches!(before.rollout.trial, Trial::Passed { .. } | Trial::Off) {
-            self.report_violation(Invariant::Trial, format!("{old_revision:?} was returned from although it was good"));
+            self.report_violation(
+                Invariant::Rollbacks,
+                format!("{old_revision:?} was returned from although it was good"),
+            );
         }
     }
 }

@@ -39,18 +39,18 @@ pub enum ManifestChange {
     RenameClone,
     RenameGroup,
     /// Renames the first member of the group.
-    RenameMember,
+    RenameGroupMember,
     /// Renames the service that is in no group.
-    RenameLoner,
+    RenameStandaloneService,
     /// The last member leaves the group, or joins it again.
-    Regroup,
+    ChangeGroupMembers,
     /// Removes the service that is in no group, or adds it again.
-    RemoveLoner,
+    RemoveStandaloneService,
     RemoveDatabase,
     /// The database loses its `promoteIf` and `rejoin`, or gets them back.
     DropPromoteIf,
     /// Changes a parameter of the first member of the group.
-    Parameters,
+    ChangeParameter,
     /// Adds or removes three services, which is more than `maxRemovals` allows one commit to remove.
     AddServices,
 }
@@ -60,15 +60,32 @@ impl ManifestChange {
         Self::RenameDatabase,
         Self::RenameClone,
         Self::RenameGroup,
-        Self::RenameMember,
-        Self::RenameLoner,
-        Self::Regroup,
-        Self::RemoveLoner,
+        Self::RenameGroupMember,
+        Self::RenameStandaloneService,
+        Self::ChangeGroupMembers,
+        Self::RemoveStandaloneService,
         Self::RemoveDatabase,
         Self::DropPromoteIf,
-        Self::Parameters,
+        Self::ChangeParameter,
         Self::AddServices,
     ];
+
+    /// The name that `hafen sim` prints for this change.
+    pub fn display_name(self) -> &'static str {
+        match self {
+            Self::RenameDatabase => "RenameDatabase",
+            Self::RenameClone => "RenameClone",
+            Self::RenameGroup => "RenameGroup",
+            Self::RenameGroupMember => "RenameMember",
+            Self::RenameStandaloneService => "RenameLoner",
+            Self::ChangeGroupMembers => "Regroup",
+            Self::RemoveStandaloneService => "RemoveLoner",
+            Self::RemoveDatabase => "RemoveDatabase",
+            Self::DropPromoteIf => "DropPromoteIf",
+            Self::ChangeParameter => "Parameters",
+            Self::AddServices => "AddServices",
+        }
+    }
 }
 
 /// The simulated manifests: a base spec that no commit changes, and the changes that commits have applied to it.
@@ -101,17 +118,17 @@ impl SimManifests {
 
     fn spec(&self) -> Spec {
         let mut builder = SimSpecBuilder { spec: self.base.clone() };
-        let app = self.choose_by_change(ManifestChange::RenameMember, ["app", "store"]);
+        let app = self.choose_by_change(ManifestChange::RenameGroupMember, ["app", "store"]);
         add_resource(&mut builder, app, GROUP_MEMBER_SERVICE_IDS[0])
             .params
-            .insert("size".into(), self.choose_by_change(ManifestChange::Parameters, ["1", "2"]).into());
+            .insert("size".into(), self.choose_by_change(ManifestChange::ChangeParameter, ["1", "2"]).into());
         add_resource(&mut builder, "vip", GROUP_MEMBER_SERVICE_IDS[1]);
-        let members = if self.is_in_effect(ManifestChange::Regroup) { vec![app] } else { vec![app, "vip"] };
+        let members = if self.is_in_effect(ManifestChange::ChangeGroupMembers) { vec![app] } else { vec![app, "vip"] };
         builder.group(self.choose_by_change(ManifestChange::RenameGroup, ["shop", "market"]), &members);
-        if !self.is_in_effect(ManifestChange::RemoveLoner) {
+        if !self.is_in_effect(ManifestChange::RemoveStandaloneService) {
             add_resource(
                 &mut builder,
-                self.choose_by_change(ManifestChange::RenameLoner, ["cron", "jobs"]),
+                self.choose_by_change(ManifestChange::RenameStandaloneService, ["cron", "jobs"]),
                 STANDALONE_SERVICE_ID,
             );
         }
@@ -269,7 +286,7 @@ fn random_fault_sequence(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
                 duration_ms: rng.range(8_000, 14_000),
             };
             let other = *rng.pick(&ManifestChange::ALL);
-            vec![(0, broken_agent), (50, Fault::Commit(vec![ManifestChange::Parameters, other]))]
+            vec![(0, broken_agent), (50, Fault::Commit(vec![ManifestChange::ChangeParameter, other]))]
         }
         7 => {
             let duration_ms = rng.range(4_000, 14_000);

@@ -124,7 +124,11 @@ fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() 
         let service = sim.hosts[from].services.remove(service_id).unwrap();
         sim.hosts[to].services.insert(service_id.into(), service);
     }
-    sim.commit_changes(&[ManifestChange::RenameGroup, ManifestChange::RenameMember, ManifestChange::Regroup]);
+    sim.commit_changes(&[
+        ManifestChange::RenameGroup,
+        ManifestChange::RenameGroupMember,
+        ManifestChange::ChangeGroupMembers,
+    ]);
     run_for(&mut sim, 10_000);
     let scopes: Vec<String> = sim.newest_state().overrides.values().map(|entry| entry.scope.to_string()).collect();
     assert_eq!((scopes, sim.stats.starts), (vec!["resource market".to_owned(), "resource vip".to_owned()], starts));
@@ -141,7 +145,7 @@ fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() 
 fn a_trial_waits_for_a_maintenance_and_then_has_its_whole_time() {
     let mut sim = converged_sim(WITH_ROLLBACK);
     set_override(&mut sim, "shop", OverrideKind::Maintenance);
-    sim.commit_changes(&[ManifestChange::Parameters]);
+    sim.commit_changes(&[ManifestChange::ChangeParameter]);
     run_for(&mut sim, 10_000);
     let entries = sim.states.len();
     run_for(&mut sim, 10_000);
@@ -158,7 +162,7 @@ fn a_commit_that_never_ran_does_not_become_the_last_good_one() {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
     let first = sim.newest_state().target.clone();
     sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), all_actions: false, duration_ms: 60_000 });
-    for change in [ManifestChange::Parameters, ManifestChange::RemoveLoner] {
+    for change in [ManifestChange::ChangeParameter, ManifestChange::RemoveStandaloneService] {
         sim.commit_changes(&[change]);
         run_for(&mut sim, 5_000);
     }
@@ -169,7 +173,7 @@ fn a_commit_that_never_ran_does_not_become_the_last_good_one() {
 fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
     let mut sim = converged_sim(WITH_ROLLBACK);
     sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), all_actions: false, duration_ms: 60_000 });
-    sim.commit_changes(&[ManifestChange::Parameters, ManifestChange::AddServices]);
+    sim.commit_changes(&[ManifestChange::ChangeParameter, ManifestChange::AddServices]);
     run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Failed { .. }));
     let alarm = &sim.newest_state().alarms.last().unwrap().text;
     assert!(

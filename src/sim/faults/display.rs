@@ -1,6 +1,7 @@
 //! Formats faults as text for the trace of a simulation run.
 
 use super::{FOREVER_MS, Fault};
+use crate::guests::GuestFault;
 use hafen_state::{OverrideKind, OverrideScope};
 use std::fmt;
 
@@ -125,8 +126,11 @@ impl fmt::Display for Fault {
             Self::Override { scope, kind, duration_ms } => {
                 write!(f, "{}{}", DisplayOverride(scope, kind), FaultDurationSuffix(*duration_ms))
             }
-            Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
-            Self::Commit(changes) => write!(f, "a commit has the changes {changes:?}"),
+            Self::Guest(fault) => write!(f, "the guest meets {fault}"),
+            Self::Commit(changes) => {
+                let change_names: Vec<&str> = changes.iter().map(|change| change.display_name()).collect();
+                write!(f, "a commit has the changes [{}]", change_names.join(", "))
+            }
             Self::Revert => write!(f, "a commit undoes the last one"),
             Self::Rollback => write!(f, "an operator rolls back"),
             Self::ReplicasLag { duration_ms, hangs: false } => {
@@ -159,6 +163,22 @@ impl fmt::Display for Fault {
             Self::FenceRequested { host } => write!(f, "somebody asks for {} to be fenced", HostName(*host)),
             Self::LeaveRequested { host } => write!(f, "{} is asked to leave", HostName(*host)),
             Self::Upgrade { host } => write!(f, "{} gets a newer program", HostName(*host)),
+        }
+    }
+}
+
+impl fmt::Display for GuestFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LibvirtHangs { host, duration_ms } => write!(f, "LibvirtHangs {{ host: {host}, ms: {duration_ms} }}"),
+            Self::MigrationAckLost => write!(f, "AnswersLost"),
+            Self::VirshKilled => write!(f, "VirshKilled"),
+            Self::QemuCrashes => write!(f, "Crashes"),
+            Self::SharedDirUnmounted { host, duration_ms } => {
+                write!(f, "Unmounted {{ host: {host}, ms: {duration_ms} }}")
+            }
+            Self::DiskReplicaBreaks { host } => write!(f, "DiskBreaks {{ host: {host} }}"),
+            Self::DiskGrows => write!(f, "Grows"),
         }
     }
 }

@@ -249,7 +249,7 @@ impl Fault {
         match self {
             Self::DiskFull { duration_ms, .. }
             | Self::Guest(
-                GuestFault::LibvirtHangs { ms: duration_ms, .. } | GuestFault::Unmounted { ms: duration_ms, .. },
+                GuestFault::LibvirtHangs { duration_ms, .. } | GuestFault::SharedDirUnmounted { duration_ms, .. },
             ) => *duration_ms,
             Self::ReplicasLag { duration_ms, .. }
             | Self::BrokenAgent { duration_ms, .. }

@@ -20,24 +20,24 @@ use std::time::Duration;
 pub enum GuestFault {
     LibvirtHangs {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
     /// The next migration succeeds, but its acknowledgement does not reach the source.
-    AnswersLost,
+    MigrationAckLost,
     /// The `virsh` process that runs a migration is killed.
     VirshKilled,
     /// The guest's QEMU process dies.
-    Crashes,
-    /// The shared directory is not mounted on the host for `ms` milliseconds.
-    Unmounted {
+    QemuCrashes,
+    /// The shared directory is not mounted on the host for `duration_ms`.
+    SharedDirUnmounted {
         host: usize,
-        ms: u64,
+        duration_ms: u64,
     },
-    DiskBreaks {
+    DiskReplicaBreaks {
         host: usize,
     },
     /// A commit enlarges the guest's disk.
-    Grows,
+    DiskGrows,
 }
 
 /// Builds a cluster of three hosts with one guest. If `is_replicated`, its disk is a DRBD pair on the first two hosts;
@@ -118,31 +118,33 @@ pub fn guest_schedule(seed: u64) -> Schedule {
 
 fn random_guest_fault(is_replicated: bool, rng: &mut Rng) -> Fault {
     let host = rng.index_below(if is_replicated { 2 } else { 3 });
-    let ms = rng.range(300, 9_000);
+    let duration_ms = rng.range(300, 9_000);
     match rng.range(0, 20) {
-        0..=2 => Fault::PowerCut { host, duration_ms: ms },
-        3 => Fault::AllPowerCut { duration_ms: ms },
-        4 | 5 => Fault::DaemonKilled { host, duration_ms: ms / 4 },
-        6 => Fault::Isolated { host, duration_ms: ms },
-        7 | 8 => Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: ms },
-        9 => Fault::MachinePaused { host, duration_ms: ms },
+        0..=2 => Fault::PowerCut { host, duration_ms },
+        3 => Fault::AllPowerCut { duration_ms },
+        4 | 5 => Fault::DaemonKilled { host, duration_ms: duration_ms / 4 },
+        6 => Fault::Isolated { host, duration_ms },
+        7 | 8 => Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms },
+        9 => Fault::MachinePaused { host, duration_ms },
         10 => Fault::LostReplies { count: rng.range(1, 6) as u32 },
-        11 => Fault::Override { scope: OverrideScope::Cluster, kind: OverrideKind::Maintenance, duration_ms: ms },
-        12 | 13 => Fault::Guest(GuestFault::LibvirtHangs { host, ms }),
-        14 | 15 => Fault::Guest(GuestFault::AnswersLost),
+        11 => Fault::Override { scope: OverrideScope::Cluster, kind: OverrideKind::Maintenance, duration_ms },
+        12 | 13 => Fault::Guest(GuestFault::LibvirtHangs { host, duration_ms }),
+        14 | 15 => Fault::Guest(GuestFault::MigrationAckLost),
         16 => Fault::Guest(GuestFault::VirshKilled),
-        17 => Fault::Guest(GuestFault::Crashes),
-        18 if is_replicated => Fault::Guest(GuestFault::DiskBreaks { host }),
-        18 => Fault::Guest(GuestFault::Unmounted { host, ms: 30_000 }),
-        _ => Fault::Guest(GuestFault::Grows),
+        17 => Fault::Guest(GuestFault::QemuCrashes),
+        18 if is_replicated => Fault::Guest(GuestFault::DiskReplicaBreaks { host }),
+        18 => Fault::Guest(GuestFault::SharedDirUnmounted { host, duration_ms: 30_000 }),
+        _ => Fault::Guest(GuestFault::DiskGrows),
     }
 }
 
 impl Sim {
     pub fn apply_guest_fault(&mut self, fault: GuestFault) {
         match fault {
-            GuestFault::LibvirtHangs { host, ms } => self.hypervisor(host).libvirt_hangs_until = self.now + ms,
-            GuestFault::AnswersLost => self.guests.loses_next_migration_ack = true,
+            GuestFault::LibvirtHangs { host, duration_ms } => {
+                self.hypervisor(host).libvirt_hangs_until = self.now + duration_ms
+            }
+            GuestFault::MigrationAckLost => self.guests.loses_next_migration_ack = true,
             GuestFault::VirshKilled => {
                 for (_, state) in
                     self.hosts.iter_mut().filter_map(|host| host.hypervisor.last_migration_progress.as_mut())
@@ -150,17 +152,17 @@ impl Sim {
                     *state = MigrationProgress::Ended(Err(SimHostError::VirshKilled.into()));
                 }
             }
-            GuestFault::Crashes => {
+            GuestFault::QemuCrashes => {
                 if let Some(host) = (0..self.hosts.len()).find(|host| self.guest_runs_on(*host)) {
                     self.set_qemu_process(host, None);
                 }
             }
-            GuestFault::Unmounted { host, ms } if self.guests.boot_count > 0 => {
-                self.hypervisor(host).shared_dir_unmounted_until = self.now + ms;
+            GuestFault::SharedDirUnmounted { host, duration_ms } if self.guests.boot_count > 0 => {
+                self.hypervisor(host).shared_dir_unmounted_until = self.now + duration_ms;
             }
-            GuestFault::Unmounted { .. } => {}
-            GuestFault::DiskBreaks { host } => self.break_disk(host),
-            GuestFault::Grows => {
+            GuestFault::SharedDirUnmounted { .. } => {}
+            GuestFault::DiskReplicaBreaks { host } => self.break_disk(host),
+            GuestFault::DiskGrows => {
                 let disks = self.spec.guests.all.values_mut().flat_map(|guest| Arc::make_mut(guest).disks.values_mut());
                 for disk in disks {
                     disk.size = disk.size.map(|size| SizeMib(size.0 + 1));

@@ -58,9 +58,9 @@ fn guests_keep_their_promises_under_faults() {
 #[test]
 fn no_failed_move_reboots_the_guest_or_fences_its_source() {
     let faults = [
-        Fault::Guest(GuestFault::LibvirtHangs { host: 0, ms: 5_000 }),
+        Fault::Guest(GuestFault::LibvirtHangs { host: 0, duration_ms: 5_000 }),
         // Less than the time-out of the arrival, after which the guest boots elsewhere.
-        Fault::Guest(GuestFault::LibvirtHangs { host: 1, ms: 2_000 }),
+        Fault::Guest(GuestFault::LibvirtHangs { host: 1, duration_ms: 2_000 }),
         Fault::DaemonKilled { host: 0, duration_ms: 300 },
         Fault::DaemonKilled { host: 1, duration_ms: 300 },
         Fault::LostReplies { count: 3 },
@@ -165,7 +165,7 @@ hafen_model::found_by!(
 fn disk_grown_by_hand_is_not_shrunk() {
     let mut sim = sim_with_running_guest(false);
     sim.guests.shared_volume.as_mut().unwrap().size = SizeMib(999);
-    sim.inject_fault(Fault::Guest(GuestFault::Grows));
+    sim.inject_fault(Fault::Guest(GuestFault::DiskGrows));
     run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].size > Some(SizeMib(8)));
     assert_eq!(sim.newest_state().disks[DISK_NAME].size, Some(SizeMib(999)));
 }

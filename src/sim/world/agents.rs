@@ -449,7 +449,7 @@ impl Sim {
             && !service.is_outside_cluster_control()
         {
             self.report_violation(
-                Invariant::Limits,
+                Invariant::InstanceLimits,
                 format!("{service_id} moves from n{} to n{}, where it runs", host + 1, peer + 1),
             );
         }

@@ -416,7 +416,7 @@ impl Sim {
         }
         daemon.wake_at = None;
         if daemon.wake_up_counter.record(now) > MAX_WAKES_PER_SECOND {
-            return self.report_violation(Invariant::Rest, format!("the daemon of n{} spins", host + 1));
+            return self.report_violation(Invariant::QuietWhenIdle, format!("the daemon of n{} spins", host + 1));
         }
         self.step_daemon(host, [NodeEvent::Tick]);
     }

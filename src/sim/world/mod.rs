@@ -497,7 +497,7 @@ impl Sim {
             }
             self.take_violation()?;
         }
-        Err(Violation { at_ms: self.now, invariant: Invariant::Fixpoint, message: "the queue ran dry".into() })
+        Err(Violation { at_ms: self.now, invariant: Invariant::Convergence, message: "the queue ran dry".into() })
     }
 
     /// Runs the final checks of a cluster that has been stable for long enough.
@@ -522,7 +522,7 @@ impl Sim {
         let timeout_ms = self.convergence_timeout_ms();
         if self.now > self.faults_end_at + timeout_ms {
             let message = format!("no rest {} s after the last fault: {problem}", timeout_ms / 1_000);
-            self.report_violation(Invariant::Fixpoint, message);
+            self.report_violation(Invariant::Convergence, message);
         }
     }
 

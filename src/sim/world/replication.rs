@@ -239,11 +239,11 @@ impl Sim {
                 request.instance,
                 host + 1
             );
-            self.report_violation(Invariant::Data, message);
+            self.report_violation(Invariant::ReplicaData, message);
         }
         if rejoins && has_diverged_writes_to_keep {
             let message = format!("{} rejoins on n{}, and nobody has given up its writes", request.instance, host + 1);
-            self.report_violation(Invariant::Data, message);
+            self.report_violation(Invariant::ReplicaData, message);
         }
     }
 
