@@ -17,48 +17,50 @@ impl SimSpecBuilder {
         let mut spec = Spec::new(Cluster::new("test"));
         spec.cluster.fencing.max_fences = 3;
         let mut builder = Self { spec };
-        builder.nodes(nodes, NodeRole::Voter);
+        builder.add_nodes(nodes, NodeRole::Voter);
         builder
     }
 
-    pub fn nodes(&mut self, names: &[&str], role: NodeRole) {
+    pub fn add_nodes(&mut self, names: &[&str], role: NodeRole) {
         for name in names {
-            self.node(name, role);
+            self.add_node(name, role);
         }
     }
 
-    pub fn node(&mut self, name: &str, role: NodeRole) -> &mut NodeDefinition {
+    pub fn add_node(&mut self, name: &str, role: NodeRole) -> &mut NodeDefinition {
         let device = DeviceId::new(format!("pdu-{name}"));
         let node = NodeDefinition {
             labels: BTreeMap::from([("name".to_owned(), name.to_owned())]),
             fencing: vec![vec![device.clone()]],
             ..NodeDefinition::new(role)
         };
-        self.device(&device);
+        self.add_device(&device);
         self.spec.nodes.insert(name.into(), node);
         self.spec.nodes.get_mut(name).expect("it was inserted above")
     }
 
-    fn device(&mut self, name: &DeviceId) {
+    fn add_device(&mut self, name: &DeviceId) {
         self.spec.devices.insert(name.clone(), FencingDevice::new("fence_dummy"));
     }
 
-    /// Gives a node `count` fencing devices. They form one fencing level if `in_one_level` is set, and otherwise one
-    /// fencing level each.
-    pub fn set_fencing_levels(&mut self, node: &str, count: usize, in_one_level: bool) {
-        let names: Vec<DeviceId> = (1..=count).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
+    /// Gives a node `count` fencing devices. They form one fencing level if `are_in_one_level` is set, and otherwise
+    /// one fencing level each.
+    pub fn set_fencing_levels(&mut self, node: &str, device_count: usize, are_in_one_level: bool) {
+        let names: Vec<DeviceId> =
+            (1..=device_count).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
         for name in &names {
-            self.device(name);
+            self.add_device(name);
         }
         if let Some(node) = self.spec.nodes.get_mut(node) {
-            node.fencing = if in_one_level { vec![names] } else { names.into_iter().map(|name| vec![name]).collect() };
+            node.fencing =
+                if are_in_one_level { vec![names] } else { names.into_iter().map(|name| vec![name]).collect() };
         }
     }
 
     /// Makes the node's own watchdog its only fencing device.
-    pub fn watchdog(&mut self, node: &str) {
+    pub fn use_watchdog(&mut self, node: &str) {
         let name = DeviceId::new(format!("dog-{node}"));
-        self.device(&name);
+        self.add_device(&name);
         if let Some(device) = self.spec.devices.get_mut(&name) {
             device.agent = WATCHDOG_AGENT.into();
         }
@@ -67,10 +69,10 @@ impl SimSpecBuilder {
         }
     }
 
-    pub fn resource(&mut self, name: &str) -> &mut Resource {
-        let operation =
+    pub fn add_resource(&mut self, name: &str) -> &mut Resource {
+        let operation_settings =
             OperationSettings { interval: Duration::ZERO, timeout: Duration::from_secs(20), on_fail: OnFail::Restart };
-        let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|op| (op, operation.clone()));
+        let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|op| (op, operation_settings.clone()));
         let resource = Resource {
             params: BTreeMap::from([("state".to_owned(), format!("/run/{name}"))]),
             operations: operations.into(),
@@ -80,13 +82,13 @@ impl SimSpecBuilder {
         self.spec.resources.get_mut(name).expect("it was inserted above")
     }
 
-    pub fn resources(&mut self, names: &[&str]) {
+    pub fn add_resources(&mut self, names: &[&str]) {
         for name in names {
-            self.resource(name);
+            self.add_resource(name);
         }
     }
 
-    pub fn group(&mut self, name: &str, members: &[&str]) {
+    pub fn add_group(&mut self, name: &str, members: &[&str]) {
         let members = members.iter().map(|member| (*member).into()).collect();
         self.spec.groups.insert(name.into(), Group { members, rank: 0 });
     }
@@ -98,13 +100,13 @@ impl SimSpecBuilder {
 
     /// Adds an order constraint: `first` before `then`. Each argument is a resource name, which means the start of that
     /// resource, or `name.Promote` for its promotion.
-    pub fn order(&mut self, first: &str, then: &str) -> &mut Order {
+    pub fn add_order(&mut self, first: &str, then: &str) -> &mut Order {
         let name = format!("{first}-{then}");
         self.spec.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
         self.spec.orders.get_mut(&name).expect("it was inserted above")
     }
 
-    pub fn colocate(&mut self, resource: &str, with: &str, strength: Strength, weight: u32) -> &mut Colocation {
+    pub fn add_colocation(&mut self, resource: &str, with: &str, strength: Strength, weight: u32) -> &mut Colocation {
         let colocation = Colocation { strength, weight, ..Colocation::new(resource, with) };
         let name = format!("{resource}-with-{with}");
         self.spec.colocations.insert(name.clone(), colocation);

@@ -31,7 +31,7 @@ pub enum CommandError {
 #[group(skip)]
 pub struct SimArgs {
     #[command(subcommand)]
-    what: SimCommand,
+    subcommand: SimCommand,
     /// Run with this fault planted in hafen's code
     #[cfg(feature = "mutants")]
     #[arg(long, global = true, value_name = "FAULT", value_parser = injected_bug_parser())]
@@ -85,7 +85,7 @@ enum SimCommand {
 pub fn run(args: &SimArgs, program: &str) -> Result<SimOutcome, CommandError> {
     #[cfg(feature = "mutants")]
     hafen_model::planted::plant(args.plant);
-    match &args.what {
+    match &args.subcommand {
         SimCommand::Replay { seed, only, verbose } => replay(program, *seed, only.as_deref(), *verbose),
         SimCommand::Run { seeds, from, jobs } => run_seeds(program, *seeds, *from, *jobs),
         SimCommand::Script { files } => run_scripts(files),
@@ -94,39 +94,51 @@ pub fn run(args: &SimArgs, program: &str) -> Result<SimOutcome, CommandError> {
     }
 }
 
-fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Result<SimOutcome, CommandError> {
+fn replay(
+    program: &str,
+    seed: u64,
+    selected_fault_indexes: Option<&[usize]>,
+    is_verbose: bool,
+) -> Result<SimOutcome, CommandError> {
     let full_schedule = Schedule::from_seed(seed);
-    let schedule =
-        only.map_or_else(|| full_schedule.clone(), |fault_indexes| full_schedule.with_only_faults(fault_indexes));
+    let schedule = selected_fault_indexes
+        .map_or_else(|| full_schedule.clone(), |fault_indexes| full_schedule.with_only_faults(fault_indexes));
     let mut text = String::new();
-    let header =
+    let header_line =
         format!("seed {seed}: {} nodes, {} faults\n", full_schedule.spec.nodes.len(), full_schedule.faults.len());
-    text.push_str(&header);
+    text.push_str(&header_line);
     for (index, planned_fault) in full_schedule.faults.iter().enumerate() {
-        let left_out_suffix =
-            if only.is_some_and(|fault_indexes| !fault_indexes.contains(&index)) { "  (left out)" } else { "" };
+        let left_out_suffix = if selected_fault_indexes.is_some_and(|fault_indexes| !fault_indexes.contains(&index)) {
+            "  (left out)"
+        } else {
+            ""
+        };
         let at_seconds = planned_fault.at_ms as f64 / 1_000.0;
         text.push_str(&format!("  {index}: at {at_seconds:.1} s {}{left_out_suffix}\n", planned_fault.fault));
     }
-    let (lines, run_result) = crate::run_with_trace(&schedule);
-    let min_level = if verbose { TraceLevel::Detail } else { TraceLevel::Step };
-    for line in lines.iter().filter(|line| line.level >= min_level) {
-        let prefix = match line.level {
+    let (trace_lines, run_result) = crate::run_with_trace(&schedule);
+    let min_level = if is_verbose { TraceLevel::Detail } else { TraceLevel::Step };
+    for line in trace_lines.iter().filter(|line| line.level >= min_level) {
+        let level_prefix = match line.level {
             TraceLevel::Detail | TraceLevel::Step => "    ",
             TraceLevel::Notable => "",
             TraceLevel::Fault => "-- ",
         };
-        text.push_str(&format!("{:>8.3} s  {prefix}{}\n", line.at_ms as f64 / 1_000.0, line.text));
+        text.push_str(&format!("{:>8.3} s  {level_prefix}{}\n", line.at_ms as f64 / 1_000.0, line.text));
     }
     print(&text)?;
     Ok(match run_result {
         Ok(stats) => {
-            eprintln!("nothing is broken: {} entries, {} s simulated", stats.entries, stats.simulated_ms / 1_000);
+            eprintln!(
+                "nothing is broken: {} entries, {} s simulated",
+                stats.log_entry_count,
+                stats.simulated_ms / 1_000
+            );
             SimOutcome::Passed
         }
         Err(violation) => {
             eprintln!("{violation}");
-            if only.is_none() {
+            if selected_fault_indexes.is_none() {
                 print_minimal_faults(program, &schedule, &violation);
             }
             SimOutcome::Failed
@@ -136,23 +148,29 @@ fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Re
 
 fn print_minimal_faults(program: &str, schedule: &Schedule, violation: &Violation) {
     let fault_indexes = crate::shrink(schedule, violation.invariant);
-    let only: Vec<String> = fault_indexes.iter().map(ToString::to_string).collect();
+    let fault_numbers: Vec<String> = fault_indexes.iter().map(ToString::to_string).collect();
     eprintln!("{} of its {} faults do the same:", fault_indexes.len(), schedule.faults.len());
-    eprintln!("  {program} replay {} --only {}", schedule.seed, only.join(","));
+    eprintln!("  {program} replay {} --only {}", schedule.seed, fault_numbers.join(","));
 }
 
-fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Result<SimOutcome, CommandError> {
-    let jobs = jobs.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1);
-    let end_seed = from.saturating_add(seeds);
-    let next_seed = AtomicU64::new(from);
+fn run_seeds(
+    program: &str,
+    seed_count: u64,
+    first_seed: u64,
+    thread_count: Option<usize>,
+) -> Result<SimOutcome, CommandError> {
+    let thread_count =
+        thread_count.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1);
+    let end_seed = first_seed.saturating_add(seed_count);
+    let next_seed = AtomicU64::new(first_seed);
     let passed_count = AtomicU64::new(0);
     let failing_seed = AtomicU64::new(u64::MAX);
-    let faults = AtomicU64::new(0);
-    let entries = AtomicU64::new(0);
-    let fences = AtomicU64::new(0);
+    let fault_count = AtomicU64::new(0);
+    let log_entry_count = AtomicU64::new(0);
+    let fence_attempt_count = AtomicU64::new(0);
     let started_at = Instant::now();
     std::thread::scope(|scope| {
-        for _ in 0..jobs {
+        for _ in 0..thread_count {
             scope.spawn(|| {
                 while failing_seed.load(Ordering::Relaxed) == u64::MAX {
                     let seed = next_seed.fetch_add(1, Ordering::Relaxed);
@@ -161,9 +179,9 @@ fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Resul
                     }
                     match run_seed(seed) {
                         Ok(stats) => {
-                            faults.fetch_add(stats.faults, Ordering::Relaxed);
-                            entries.fetch_add(stats.entries, Ordering::Relaxed);
-                            fences.fetch_add(stats.fences, Ordering::Relaxed);
+                            fault_count.fetch_add(stats.fault_count, Ordering::Relaxed);
+                            log_entry_count.fetch_add(stats.log_entry_count, Ordering::Relaxed);
+                            fence_attempt_count.fetch_add(stats.fence_attempt_count, Ordering::Relaxed);
                             passed_count.fetch_add(1, Ordering::Relaxed);
                         }
                         Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
@@ -178,21 +196,21 @@ fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Resul
                 if last_progress_at.elapsed() >= Duration::from_secs(10) {
                     last_progress_at = Instant::now();
                     let passed_count = passed_count.load(Ordering::Relaxed);
-                    let rate = passed_count as f64 / started_at.elapsed().as_secs_f64();
-                    eprintln!("{passed_count} of {seeds} seeds, {rate:.0} a second");
+                    let seeds_per_second = passed_count as f64 / started_at.elapsed().as_secs_f64();
+                    eprintln!("{passed_count} of {seed_count} seeds, {seeds_per_second:.0} a second");
                 }
             }
         });
     });
-    let seconds = started_at.elapsed().as_secs_f64();
+    let elapsed_seconds = started_at.elapsed().as_secs_f64();
     let passed_count = passed_count.into_inner();
     let text = format!(
-        "{passed_count} schedules from seed {from} in {seconds:.0} s ({:.0} a second and thread): {} faults, \
+        "{passed_count} schedules from seed {first_seed} in {elapsed_seconds:.0} s ({:.0} a second and thread): {} faults, \
          {} entries, {} fencing attempts\n",
-        passed_count as f64 / seconds / jobs as f64,
-        faults.into_inner(),
-        entries.into_inner(),
-        fences.into_inner()
+        passed_count as f64 / elapsed_seconds / thread_count as f64,
+        fault_count.into_inner(),
+        log_entry_count.into_inner(),
+        fence_attempt_count.into_inner()
     );
     print(&text)?;
     let failing_seed = failing_seed.into_inner();
@@ -260,16 +278,17 @@ fn injectable_bugs() -> impl Iterator<Item = Planted> {
 /// Runs mutation tests on the simulator's checkers. First, all seeds must pass with the unmodified code. Then each
 /// injected bug must be detected by an expected checker within the same seeds.
 #[cfg(feature = "mutants")]
-fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
-    let mut outcome = run_seeds(program, seeds, 1, None)?;
+fn run_mutants(program: &str, seed_count: u64, selected_bugs: &[Planted]) -> Result<SimOutcome, CommandError> {
+    let mut outcome = run_seeds(program, seed_count, 1, None)?;
     if outcome != SimOutcome::Passed {
         return Ok(outcome);
     }
     let next_index = AtomicU64::new(0);
-    let jobs = std::thread::available_parallelism().map_or(1, usize::from);
+    let thread_count = std::thread::available_parallelism().map_or(1, usize::from);
     let results: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> =
-            (0..jobs).map(|_| scope.spawn(|| detect_remaining_mutants(&next_index, seeds, only))).collect();
+        let threads: Vec<_> = (0..thread_count)
+            .map(|_| scope.spawn(|| detect_remaining_mutants(&next_index, seed_count, selected_bugs)))
+            .collect();
         threads.into_iter().map(|thread| thread.join().expect("a search does not panic")).collect()
     });
     for result in results {
@@ -283,14 +302,18 @@ fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome
 /// The loop of one worker thread: takes the next bug to inject and runs seeds until a checker detects it. Ends when no
 /// bug is left.
 #[cfg(feature = "mutants")]
-fn detect_remaining_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
+fn detect_remaining_mutants(
+    next_index: &AtomicU64,
+    seed_count: u64,
+    selected_bugs: &[Planted],
+) -> Result<SimOutcome, CommandError> {
     let mut outcome = SimOutcome::Passed;
-    let faults = crate::mutants::EXPECTED_VIOLATIONS_BY_MUTANT;
-    while let Some((fault, expected)) = faults.get(next_index.fetch_add(1, Ordering::Relaxed) as usize) {
-        if !only.is_empty() && !only.contains(fault) {
+    let mutants = crate::mutants::EXPECTED_VIOLATIONS_BY_MUTANT;
+    while let Some((fault, expected_invariants)) = mutants.get(next_index.fetch_add(1, Ordering::Relaxed) as usize) {
+        if !selected_bugs.is_empty() && !selected_bugs.contains(fault) {
             continue;
         }
-        let detection = crate::mutants::detect_mutant(*fault, expected, seeds);
+        let detection = crate::mutants::detect_mutant(*fault, expected_invariants, seed_count);
         if detection.as_ref().is_none_or(|detection| !detection.is_expected) {
             outcome = SimOutcome::Failed;
         }
@@ -302,10 +325,10 @@ fn detect_remaining_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]
                 "{fault:?}: seed {}, but {} and none of [{}]: {}",
                 detection.seed,
                 detection.invariant,
-                expected.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+                expected_invariants.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
                 detection.message
             ),
-            None => format!("{fault:?}: NOT FOUND within {seeds} seeds"),
+            None => format!("{fault:?}: NOT FOUND within {seed_count} seeds"),
         };
         print(&(line + "\n"))?;
     }

@@ -62,8 +62,8 @@ pub fn run(schedule: &Schedule) -> RunResult {
         sim.schedule_faults(schedule);
         return sim.run();
     }
-    let cached = STARTED_CLUSTER_CACHE.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
-    let mut sim = match cached {
+    let cached_sim = STARTED_CLUSTER_CACHE.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
+    let mut sim = match cached_sim {
         Some(sim) => sim,
         None => {
             let mut sim = Sim::new(schedule);
@@ -87,8 +87,8 @@ fn clear_started_cluster_cache() {
 pub fn run_with_trace(schedule: &Schedule) -> (Vec<TraceLine>, RunResult) {
     let mut sim = Sim::new(schedule);
     sim.enable_trace();
-    let startup = if schedule.has_faults_during_startup { Ok(()) } else { sim.run_until(CLUSTER_STARTUP_MS) };
-    let run_result = startup.and_then(|()| {
+    let startup_result = if schedule.has_faults_during_startup { Ok(()) } else { sim.run_until(CLUSTER_STARTUP_MS) };
+    let run_result = startup_result.and_then(|()| {
         sim.schedule_faults(schedule);
         sim.run()
     });

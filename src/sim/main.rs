@@ -10,13 +10,13 @@ use std::process::ExitCode;
 #[command(name = "hafen-sim", version)]
 struct SimCli {
     #[command(flatten)]
-    simulator: command::SimArgs,
+    sim_args: command::SimArgs,
 }
 
 fn main() -> ExitCode {
     let cli = SimCli::parse();
     let program = std::env::args().next().unwrap_or_else(|| "hafen-sim".to_owned());
-    match command::run(&cli.simulator, &program) {
+    match command::run(&cli.sim_args, &program) {
         Ok(SimOutcome::Passed) => ExitCode::SUCCESS,
         Ok(SimOutcome::Failed) => ExitCode::FAILURE,
         Err(CommandError::WriteOutput(error)) if error.kind() == ErrorKind::BrokenPipe => ExitCode::SUCCESS,

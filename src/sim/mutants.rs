@@ -92,12 +92,12 @@ pub struct MutantDetection {
 }
 
 /// Injects a bug, and runs up to `seeds` seeds until a checker reports a violation. Returns `None` if none does.
-pub fn detect_mutant(fault: Planted, expected: &[Invariant], seeds: u64) -> Option<MutantDetection> {
+pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_count: u64) -> Option<MutantDetection> {
     super::clear_started_cluster_cache();
     plant(Some(fault));
-    let detection = (1..=seeds).find_map(|seed| {
+    let detection = (1..=seed_count).find_map(|seed| {
         let violation = run(&Schedule::from_seed(seed)).err()?;
-        let is_expected = expected.contains(&violation.invariant);
+        let is_expected = expected_invariants.contains(&violation.invariant);
         Some(MutantDetection { seed, invariant: violation.invariant, message: violation.message, is_expected })
     });
     plant(None);

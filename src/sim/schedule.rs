@@ -98,10 +98,11 @@ impl Schedule {
 
     /// Adds services that have files, and faults that concern those files.
     fn with_config_file_services(mut self) -> Self {
-        let last_fault_at = self.faults.iter().map(|planned| planned.at_ms).max().unwrap_or(0).max(FIRST_FAULT_MS);
+        let last_fault_at_ms =
+            self.faults.iter().map(|planned_fault| planned_fault.at_ms).max().unwrap_or(0).max(FIRST_FAULT_MS);
         self.faults.extend(super::files::random_file_faults(
             self.spec.nodes.len(),
-            (FIRST_FAULT_MS, last_fault_at + MAX_FAULT_GAP_MS),
+            (FIRST_FAULT_MS, last_fault_at_ms + MAX_FAULT_GAP_MS),
             &mut Rng::new(!self.seed),
         ));
         Self {
@@ -113,16 +114,16 @@ impl Schedule {
 
     fn generate(seed: u64, cluster_id: u64, mut rng: Rng) -> Self {
         let mut cluster_rng = Rng::new(cluster_id);
-        let names = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
+        let node_names = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
         let host_count = *cluster_rng.pick(&[2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7, 9]);
-        let spec = random_cluster(&names[..host_count], &mut cluster_rng);
+        let spec = random_cluster(&node_names[..host_count], &mut cluster_rng);
         let has_faults_during_startup = rng.one_in(STARTUP_FAULTS_ONE_IN);
         let mut feature_levels = BTreeMap::new();
         // Start all nodes with the same old version. A first member with a newer version would raise the cluster's
         // feature level, and the older nodes could then not join.
         if cluster_rng.one_in(10) && !has_faults_during_startup {
             let feature_level = if cluster_id.is_multiple_of(2) { 1 } else { 3 };
-            feature_levels = names[..host_count].iter().map(|name| ((*name).into(), feature_level)).collect();
+            feature_levels = node_names[..host_count].iter().map(|name| ((*name).into(), feature_level)).collect();
         }
         let mut at_ms = if has_faults_during_startup { rng.range(0, FIRST_FAULT_MS) } else { FIRST_FAULT_MS };
         let mut faults = Vec::new();
@@ -161,28 +162,28 @@ impl Schedule {
 /// promotable clone on which the group depends.
 fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     let mut builder = SimSpecBuilder::new(nodes);
-    builder.resources(&["db", "fs", "ip", "web"]);
-    builder.group("g", &["fs", "ip"]);
-    builder.order("db", "web");
+    builder.add_resources(&["db", "fs", "ip", "web"]);
+    builder.add_group("g", &["fs", "ip"]);
+    builder.add_order("db", "web");
     if rng.one_in(3) {
-        builder.colocate("web", "db", Strength::Required, 1);
+        builder.add_colocation("web", "db", Strength::Required, 1);
     }
     if rng.one_in(2) {
-        builder.resource("drbd");
-        let notify = rng.one_in(2);
-        let interleave = rng.one_in(2);
+        builder.add_resource("drbd");
+        let notifies_replicas = rng.one_in(2);
+        let is_interleaved = rng.one_in(2);
         let clone = builder.add_clone("ms", "drbd");
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
-        clone.notify = notify;
-        clone.interleave = interleave;
+        clone.notify = notifies_replicas;
+        clone.interleave = is_interleaved;
         if rng.one_in(2) {
-            builder.order("ms.Promote", "g");
-            builder.colocate("g", "ms", Strength::Required, 1).with.role = Some(Role::Promoted);
+            builder.add_order("ms.Promote", "g");
+            builder.add_colocation("g", "ms", Strength::Required, 1).with.role = Some(Role::Promoted);
         }
     }
     if rng.one_in(4) {
-        builder.resource("pool");
+        builder.add_resource("pool");
         let clone = builder.add_clone("pools", "pool");
         clone.globally_unique = true;
         clone.per_node = 2;
@@ -199,7 +200,7 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     let has_watchdogs = nodes.len() >= 3 && rng.one_in(5);
     if has_watchdogs {
         for node in nodes {
-            builder.watchdog(node);
+            builder.use_watchdog(node);
         }
     }
     // A witness votes but runs no resources.
@@ -211,9 +212,9 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     for device in spec.devices.values_mut() {
         device.check = Duration::from_secs(5);
     }
-    let policy = &mut spec.cluster.fencing;
-    policy.timeout = Duration::from_secs(5);
-    policy.max_fences = 10;
+    let fencing_policy = &mut spec.cluster.fencing;
+    fencing_policy.timeout = Duration::from_secs(5);
+    fencing_policy.max_fences = 10;
     for resource in spec.resources.values_mut() {
         shorten_timeouts(resource);
         if rng.one_in(8) && !has_watchdogs {
@@ -229,15 +230,18 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
         }
     }
     if rng.one_in(4) {
-        let deadline = Duration::from_secs(rng.range(1, 10));
-        spec.cluster.confirmation =
-            Some(CommitConfirmation { deadline, stable: Duration::from_secs(1), by: ConfirmedBy::Health });
+        let confirmation_deadline = Duration::from_secs(rng.range(1, 10));
+        spec.cluster.confirmation = Some(CommitConfirmation {
+            deadline: confirmation_deadline,
+            stable: Duration::from_secs(1),
+            by: ConfirmedBy::Health,
+        });
     }
     if rng.one_in(2) {
-        let reload = Some(ReloadSupport { legacy: false, params: ["size".to_owned()].into() });
+        let reload_support = Some(ReloadSupport { legacy: false, params: ["size".to_owned()].into() });
         let agent = spec.resources["db"].agent.clone();
-        let unique = [("state".to_owned(), ["state".to_owned()].into())].into();
-        spec.agents.insert(agent, AgentTraits { unique, reload });
+        let unique_params = [("state".to_owned(), ["state".to_owned()].into())].into();
+        spec.agents.insert(agent, AgentTraits { unique: unique_params, reload: reload_support });
     }
     spec
 }
@@ -245,10 +249,10 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
 /// Makes a resource migratable.
 pub fn make_migratable(resource: &mut Resource) {
     resource.migratable = true;
-    let operation =
+    let operation_settings =
         OperationSettings { interval: Duration::ZERO, timeout: Duration::from_secs(3), on_fail: OnFail::Restart };
     for name in [OpName::MigrateTo, OpName::MigrateFrom] {
-        resource.operations.entry(name).or_insert_with(|| operation.clone());
+        resource.operations.entry(name).or_insert_with(|| operation_settings.clone());
     }
 }
 
@@ -257,14 +261,14 @@ pub fn shorten_timeouts(resource: &mut Resource) {
     let notify_operation =
         OperationSettings { interval: Duration::ZERO, timeout: Duration::ZERO, on_fail: OnFail::Ignore };
     resource.operations.insert(OpName::Notify, notify_operation);
-    for (name, operation) in &mut resource.operations {
-        operation.timeout = Duration::from_secs(3);
+    for (name, operation_settings) in &mut resource.operations {
+        operation_settings.timeout = Duration::from_secs(3);
         if *name == OpName::Monitor {
-            operation.interval = Duration::from_secs(3);
+            operation_settings.interval = Duration::from_secs(3);
         }
         // Fence after a failed stop, unless a script has chosen another policy than the default.
-        if *name == OpName::Stop && operation.on_fail == OnFail::Restart {
-            operation.on_fail = OnFail::Fence;
+        if *name == OpName::Stop && operation_settings.on_fail == OnFail::Restart {
+            operation_settings.on_fail = OnFail::Fence;
         }
     }
 }
@@ -278,7 +282,7 @@ fn migration_failure_scenario(
     rng: &mut Rng,
 ) -> Vec<PlannedFault> {
     // In this variant the migration fails, and the destination host can neither probe nor stop the service.
-    let is_target_stuck = rng.one_in(4);
+    let is_destination_stuck = rng.one_in(4);
     let mut kind = *rng.pick(&[ActionKind::MigrateTo, ActionKind::MigrateTo, ActionKind::MigrateFrom]);
     let mut behavior = *rng.pick(&[
         SimulatedBehavior::Hangs,
@@ -287,7 +291,7 @@ fn migration_failure_scenario(
         SimulatedBehavior::ReportsFalsely,
         SimulatedBehavior::Slow,
     ]);
-    if is_target_stuck {
+    if is_destination_stuck {
         kind = ActionKind::MigrateTo;
         behavior = SimulatedBehavior::Fails;
     }
@@ -295,11 +299,14 @@ fn migration_failure_scenario(
     for host in 0..host_count {
         faults.push(PlannedFault::new(at_ms + 50, agent_fault(host, resource, kind, behavior)));
     }
-    let target = rng.index_below(host_count);
-    faults.push(PlannedFault::new(at_ms + 100, move_fault(resource, target)));
-    if is_target_stuck {
+    let destination_host = rng.index_below(host_count);
+    faults.push(PlannedFault::new(at_ms + 100, move_fault(resource, destination_host)));
+    if is_destination_stuck {
         for kind in [ActionKind::Probe, ActionKind::Stop] {
-            faults.push(PlannedFault::new(at_ms + 60, agent_fault(target, resource, kind, SimulatedBehavior::Fails)));
+            faults.push(PlannedFault::new(
+                at_ms + 60,
+                agent_fault(destination_host, resource, kind, SimulatedBehavior::Fails),
+            ));
         }
         return faults;
     }
@@ -327,16 +334,16 @@ fn delayed_claim_report_scenario(
 ) -> Vec<PlannedFault> {
     let first_host = rng.index_below(host_count);
     let second_host = rng.index_below(host_count);
-    let return_at = at_ms + rng.range(900, 2_500);
+    let return_at_ms = at_ms + rng.range(900, 2_500);
     let mut faults = vec![
         PlannedFault::new(at_ms + 100, move_fault(resource, first_host)),
         PlannedFault::new(at_ms + rng.range(110, 600), random_lost_replies(rng)),
-        PlannedFault::new(return_at, move_fault(resource, second_host)),
+        PlannedFault::new(return_at_ms, move_fault(resource, second_host)),
     ];
     if rng.one_in(2) {
-        faults.push(PlannedFault::new(return_at + rng.range(20, 600), random_lost_replies(rng)));
+        faults.push(PlannedFault::new(return_at_ms + rng.range(20, 600), random_lost_replies(rng)));
     }
-    faults.push(PlannedFault::new(return_at + rng.range(900, 2_500), move_fault(resource, first_host)));
+    faults.push(PlannedFault::new(return_at_ms + rng.range(900, 2_500), move_fault(resource, first_host)));
     faults
 }
 
@@ -385,15 +392,15 @@ fn partial_fencing_failure_scenario(spec: &Spec, at_ms: u64, rng: &mut Rng) -> O
 /// An admin moves a service by hand, and a second fault happens before the cluster has noticed the move.
 fn manual_move_scenario(resource: &ResourceId, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let host = rng.index_below(host_count);
-    let other = rng.index_below(host_count);
+    let other_host = rng.index_below(host_count);
     let resource = resource.clone();
     let manual_move = Fault::MovedByHand { host, resource: resource.clone() };
     let second_fault = match rng.range(0, 5) {
-        0 => Fault::PowerCut { host: other, duration_ms: rng.range(1_000, 9_000) },
-        1 => Fault::DaemonKilled { host: other, duration_ms: rng.range(100, 3_000) },
+        0 => Fault::PowerCut { host: other_host, duration_ms: rng.range(1_000, 9_000) },
+        1 => Fault::DaemonKilled { host: other_host, duration_ms: rng.range(100, 3_000) },
         2 => Fault::ParameterChangePushed { resource },
         3 => Fault::LeaderStepsDown,
-        _ => Fault::Move { resource, host: other },
+        _ => Fault::Move { resource, host: other_host },
     };
     vec![
         PlannedFault { at_ms: at_ms + 50, fault: manual_move },
@@ -405,27 +412,28 @@ fn manual_move_scenario(resource: &ResourceId, host_count: usize, at_ms: u64, rn
 /// moved elsewhere.
 fn snapshot_restore_scenario(spec: &Spec, host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let duration_ms = rng.range(3_000, 9_000);
-    let drain = drain_fault(spec, host, duration_ms + 6_000);
+    let drain_override = drain_fault(spec, host, duration_ms + 6_000);
     vec![
         PlannedFault { at_ms: at_ms + 50, fault: Fault::SnapshotRestored { host, duration_ms } },
-        PlannedFault { at_ms: at_ms + 100, fault: drain },
+        PlannedFault { at_ms: at_ms + 100, fault: drain_override },
     ]
 }
 
 /// A device reports "off" for a running node, long enough for the cluster to notice. Then the node must be fenced.
 fn false_power_off_report_scenario(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let false_off = Fault::DeviceMisbehaves { host, behavior: SimulatedBehavior::ReportsFalsely, duration_ms: 30_000 };
-    let isolation = Fault::Isolated { host, duration_ms: rng.range(8_000, 16_000) };
+    let false_off_fault =
+        Fault::DeviceMisbehaves { host, behavior: SimulatedBehavior::ReportsFalsely, duration_ms: 30_000 };
+    let isolation_fault = Fault::Isolated { host, duration_ms: rng.range(8_000, 16_000) };
     vec![
-        PlannedFault { at_ms: at_ms + 50, fault: false_off },
-        PlannedFault { at_ms: at_ms + rng.range(6_000, 12_000), fault: isolation },
+        PlannedFault { at_ms: at_ms + 50, fault: false_off_fault },
+        PlannedFault { at_ms: at_ms + rng.range(6_000, 12_000), fault: isolation_fault },
     ]
 }
 
 /// Picks one of the predefined combinations of faults that random choice would rarely produce.
 fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let host = rng.index_below(host_count);
-    let other = rng.index_below(host_count);
+    let other_host = rng.index_below(host_count);
     let names: Vec<&ResourceId> = spec.resources.keys().collect();
     let resource = (*rng.pick(&names)).clone();
     let migratable_resources: Vec<&ResourceId> =
@@ -440,15 +448,15 @@ fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) ->
         return faults;
     }
     if has_watchdogs && rng.one_in(6) {
-        let maintenance = Fault::Override {
+        let maintenance_fault = Fault::Override {
             scope: OverrideScope::Cluster,
             kind: OverrideKind::Maintenance,
             duration_ms: rng.range(3_000, 6_000),
         };
-        let isolation = Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) };
+        let isolation_fault = Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) };
         return vec![
-            PlannedFault::new(at_ms + 50, maintenance),
-            PlannedFault::new(at_ms + rng.range(800, 2_500), isolation),
+            PlannedFault::new(at_ms + 50, maintenance_fault),
+            PlannedFault::new(at_ms + rng.range(800, 2_500), isolation_fault),
         ];
     }
     match scenario_index {
@@ -471,7 +479,7 @@ fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) ->
         0 => slow_links_then_isolation(host, at_ms, rng),
         1 => hanging_stop_while_cut_off(&resource, host, host_count, at_ms, rng),
         2 => daemon_killed_during_start(&resource, host, at_ms, rng),
-        _ => manual_start_without_daemon(&resource, host, other, at_ms, rng),
+        _ => manual_start_without_daemon(&resource, host, other_host, at_ms, rng),
     }
 }
 
@@ -502,9 +510,11 @@ fn hanging_stop_while_cut_off(
         PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, SimulatedBehavior::Hangs)),
         PlannedFault::new(at_ms + 300, slow_links),
     ];
-    for other in (0..host_count).filter(|other| *other != host) {
-        faults
-            .push(PlannedFault::new(at_ms + 300, Fault::LinkCut { host, other, both_directions: false, duration_ms }));
+    for other_host in (0..host_count).filter(|other_host| *other_host != host) {
+        faults.push(PlannedFault::new(
+            at_ms + 300,
+            Fault::LinkCut { host, other_host, cuts_both_directions: false, duration_ms },
+        ));
     }
     faults
 }
@@ -525,7 +535,7 @@ fn daemon_killed_during_start(resource: &ResourceId, host: usize, at_ms: u64, rn
 fn manual_start_without_daemon(
     resource: &ResourceId,
     host: usize,
-    other: usize,
+    other_host: usize,
     at_ms: u64,
     rng: &mut Rng,
 ) -> Vec<PlannedFault> {
@@ -533,7 +543,7 @@ fn manual_start_without_daemon(
         PlannedFault::new(at_ms + 50, Fault::DaemonKilled { host, duration_ms: rng.range(1_200, 3_000) }),
         PlannedFault::new(at_ms + 100, Fault::StartedByHand { host, resource: resource.clone() }),
         PlannedFault::new(at_ms + 150, agent_fault(host, resource, ActionKind::Probe, SimulatedBehavior::Hangs)),
-        PlannedFault::new(at_ms + rng.range(200, 1_500), Fault::PowerCut { host: other, duration_ms: 9_000 }),
+        PlannedFault::new(at_ms + rng.range(200, 1_500), Fault::PowerCut { host: other_host, duration_ms: 9_000 }),
     ]
 }
 
@@ -570,7 +580,7 @@ fn random_override(spec: &Spec, host: usize, resource: ResourceId, rng: &mut Rng
 }
 
 /// Picks a random duration for a fault, in ms. One in six is longer than a watchdog lease.
-fn random_duration(rng: &mut Rng) -> u64 {
+fn random_duration_ms(rng: &mut Rng) -> u64 {
     if rng.one_in(6) { rng.range(15_000, 22_000) } else { rng.range(300, 8_000) }
 }
 
@@ -581,7 +591,7 @@ pub(super) fn random_fault(
     rng: &mut Rng,
 ) -> Fault {
     let host = rng.index_below(host_count);
-    let other = rng.index_below(host_count);
+    let other_host = rng.index_below(host_count);
     let names: Vec<&ResourceId> = spec.resources.keys().collect();
     let resource = (*rng.pick(&names)).clone();
     match rng.range(0, 44) {
@@ -591,21 +601,23 @@ pub(super) fn random_fault(
         6 => Fault::DaemonRestart { host },
         7 | 8 => Fault::MachinePaused { host, duration_ms: rng.range(200, 7_000) },
         9 => Fault::DaemonStalled { host, duration_ms: rng.range(200, 5_000) },
-        10 | 11 => Fault::Isolated { host, duration_ms: random_duration(rng) },
-        12 => Fault::LinkCut { host, other, both_directions: true, duration_ms: random_duration(rng) },
-        13 => Fault::LinkCut { host, other, both_directions: false, duration_ms: random_duration(rng) },
-        14 => Fault::Partition { first_side_host_mask: rng.next_u64(), duration_ms: random_duration(rng) },
-        15 => Fault::InboundBlocked { host, duration_ms: random_duration(rng) },
-        16 => Fault::PacketLoss { percent: rng.range(5, 60), duration_ms: random_duration(rng) },
-        17 => Fault::SlowLinks { host, extra_delay_ms: rng.range(20, 600), duration_ms: random_duration(rng) },
+        10 | 11 => Fault::Isolated { host, duration_ms: random_duration_ms(rng) },
+        12 => Fault::LinkCut { host, other_host, cuts_both_directions: true, duration_ms: random_duration_ms(rng) },
+        13 => Fault::LinkCut { host, other_host, cuts_both_directions: false, duration_ms: random_duration_ms(rng) },
+        14 => Fault::Partition { first_side_host_mask: rng.next_u64(), duration_ms: random_duration_ms(rng) },
+        15 => Fault::InboundBlocked { host, duration_ms: random_duration_ms(rng) },
+        16 => Fault::PacketLoss { percent: rng.range(5, 60), duration_ms: random_duration_ms(rng) },
+        17 => Fault::SlowLinks { host, extra_delay_ms: rng.range(20, 600), duration_ms: random_duration_ms(rng) },
         18 => Fault::LeaderStepsDown,
         19 => Fault::LostReplies { count: rng.range(1, 6) as u32 },
         20 => Fault::DiskStalls { host, duration_ms: rng.range(100, 3_000) },
-        21 => Fault::OldDisk { host, entries: rng.range(1, 60) as usize, duration_ms: rng.range(1_000, 4_000) },
+        21 => {
+            Fault::OldDisk { host, lost_entry_count: rng.range(1, 60) as usize, duration_ms: rng.range(1_000, 4_000) }
+        }
         22 => Fault::ClockJumps { host, jump_ms: rng.range(0, 14_400_000) as i64 - 7_200_000 },
         23 | 24 => Fault::ServiceDies { resource },
         25..=27 => {
-            let kinds = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
+            let common_kinds = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
             let rare_kinds = [
                 ActionKind::Promote,
                 ActionKind::Demote,
@@ -614,7 +626,7 @@ pub(super) fn random_fault(
                 ActionKind::MigrateTo,
                 ActionKind::MigrateFrom,
             ];
-            let kind = if rng.one_in(3) { *rng.pick(&rare_kinds) } else { *rng.pick(&kinds) };
+            let kind = if rng.one_in(3) { *rng.pick(&rare_kinds) } else { *rng.pick(&common_kinds) };
             let behavior = match kind {
                 ActionKind::Probe if rng.one_in(6) => SimulatedBehavior::NotInstalled,
                 ActionKind::Start if rng.one_in(3) => SimulatedBehavior::TakesEffectLate,
@@ -655,12 +667,12 @@ pub(super) fn random_fault(
         },
         37 => Fault::LeaveRequested { host },
         42 => Fault::MovedByHand { host, resource },
-        43 => Fault::BecomesLearner { host, duration_ms: random_duration(rng) },
-        41 => Fault::TcpBlocked { host, duration_ms: random_duration(rng) },
-        38 => Fault::AgentsUnavailable { host_mask: 1 << host, duration_ms: random_duration(rng) },
+        43 => Fault::BecomesLearner { host, duration_ms: random_duration_ms(rng) },
+        41 => Fault::TcpBlocked { host, duration_ms: random_duration_ms(rng) },
+        38 => Fault::AgentsUnavailable { host_mask: 1 << host, duration_ms: random_duration_ms(rng) },
         39 => Fault::AgentsUnavailable {
             host_mask: rng.next_u64() & ((1 << host_count) - 1),
-            duration_ms: random_duration(rng),
+            duration_ms: random_duration_ms(rng),
         },
         _ if !feature_levels.is_empty() => Fault::Upgrade { host },
         _ => Fault::PowerCut { host, duration_ms: rng.range(1_000, 9_000) },

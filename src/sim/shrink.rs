@@ -7,8 +7,8 @@ use super::schedule::Schedule;
 /// means that no single fault can be left out. For n faults, this runs the schedule at most n² times.
 pub fn shrink(schedule: &Schedule, invariant: Invariant) -> Vec<usize> {
     let mut fault_indexes: Vec<usize> = (0..schedule.faults.len()).collect();
-    while let Some(smaller) = remove_one_fault(schedule, &fault_indexes, invariant) {
-        fault_indexes = smaller;
+    while let Some(remaining_indexes) = remove_one_fault(schedule, &fault_indexes, invariant) {
+        fault_indexes = remaining_indexes;
     }
     fault_indexes
 }
@@ -17,11 +17,11 @@ pub fn shrink(schedule: &Schedule, invariant: Invariant) -> Vec<usize> {
 /// faults are needed.
 fn remove_one_fault(schedule: &Schedule, fault_indexes: &[usize], invariant: Invariant) -> Option<Vec<usize>> {
     for position in 0..fault_indexes.len() {
-        let mut candidate = fault_indexes.to_vec();
-        candidate.remove(position);
-        let result = super::run(&schedule.with_only_faults(&candidate));
+        let mut candidate_indexes = fault_indexes.to_vec();
+        candidate_indexes.remove(position);
+        let result = super::run(&schedule.with_only_faults(&candidate_indexes));
         if result.is_err_and(|violation| violation.invariant == invariant) {
-            return Some(candidate);
+            return Some(candidate_indexes);
         }
     }
     None

@@ -13,7 +13,7 @@ const MAX_DURATION: Duration = Duration::from_secs(30);
 #[test]
 fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
     let (next_seed, failing_seed, started_at) = (AtomicU64::new(1), AtomicU64::new(u64::MAX), Instant::now());
-    let (notified_clone_op_count, reloads) = (AtomicU64::new(0), AtomicU64::new(0));
+    let (notified_clone_op_count, reload_count) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
@@ -26,7 +26,7 @@ fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
                     match run(&Schedule::from_seed(seed)) {
                         Ok(stats) => {
                             notified_clone_op_count.fetch_add(stats.notified_clone_op_count, Ordering::Relaxed);
-                            reloads.fetch_add(stats.reloads, Ordering::Relaxed);
+                            reload_count.fetch_add(stats.reload_count, Ordering::Relaxed);
                         }
                         Err(_) => _ = failing_seed.fetch_min(seed, Ordering::Relaxed),
                     }
@@ -34,15 +34,15 @@ fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
             });
         }
     });
-    let seeds_run = next_seed.into_inner().min(SEED_COUNT);
+    let finished_seed_count = next_seed.into_inner().min(SEED_COUNT);
     let failing_seed = failing_seed.into_inner();
     if failing_seed != u64::MAX {
         let violation = run(&Schedule::from_seed(failing_seed)).expect_err("the same seed tells the same story");
         panic!("seed {failing_seed}: {violation}\nagain: hafen sim replay {failing_seed}");
     }
-    let (notified_clone_op_count, reloads) = (notified_clone_op_count.into_inner(), reloads.into_inner());
+    let (notified_clone_op_count, reload_count) = (notified_clone_op_count.into_inner(), reload_count.into_inner());
     assert!(
-        seeds_run < 500 || (notified_clone_op_count > seeds_run / 4 && reloads > 0),
+        finished_seed_count < 500 || (notified_clone_op_count > finished_seed_count / 4 && reload_count > 0),
         "the simulation hardly announces or reloads anything"
     );
 }
@@ -59,7 +59,7 @@ fn same_seed_gives_the_same_trace() {
 /// Runs every script, and compares its story with the one in its file. `UPDATE_EXPECT=1` writes the new story to the
 /// file.
 #[test]
-fn every_script_tells_its_story() {
+fn every_script_produces_its_recorded_trace() {
     let dir = hafen_model::testing::repository_path("src/sim/cases");
     let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "txt"));

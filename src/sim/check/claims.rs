@@ -53,8 +53,10 @@ impl Sim {
         if !is_allowed {
             self.report_violation(Invariant::Claims, format!("{} in phase {phase:?}", action.description));
         }
-        let mut running = self.hosts[action.host].running_actions.values();
-        if running.any(|running| running.request.instance == request.instance && running.request.epoch.is_some()) {
+        let mut running_actions = self.hosts[action.host].running_actions.values();
+        if running_actions.any(|running_action| {
+            running_action.request.instance == request.instance && running_action.request.epoch.is_some()
+        }) {
             self.report_violation(
                 Invariant::Claims,
                 format!("{} while another operation of it runs", action.description),
@@ -67,9 +69,9 @@ impl Sim {
         node.is_some_and(|node| node.lease_expired_boot.as_ref() == Some(&action.incarnation.boot))
     }
 
-    pub(super) fn check_new_claims(&mut self, before: &State, state: &State) {
+    pub(super) fn check_new_claims(&mut self, state_before: &State, state: &State) {
         for (key, claim) in &state.claims {
-            let is_new = before.claims.get(key).is_none_or(|old| old.epoch != claim.epoch);
+            let is_new = state_before.claims.get(key).is_none_or(|old_claim| old_claim.epoch != claim.epoch);
             if !is_new {
                 continue;
             }
@@ -105,10 +107,10 @@ impl Sim {
     }
 
     /// Checks that a claim enters the phase `Running` only after the agent's start action has ended.
-    pub(super) fn check_running_after_start(&mut self, before: &State, state: &State) {
+    pub(super) fn check_running_after_start(&mut self, state_before: &State, state: &State) {
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running) {
-            let previous_claim = before.claims.get(key).filter(|old| old.epoch == claim.epoch);
-            if previous_claim.is_none_or(|old| old.phase != Phase::Starting) {
+            let previous_claim = state_before.claims.get(key).filter(|old_claim| old_claim.epoch == claim.epoch);
+            if previous_claim.is_none_or(|old_claim| old_claim.phase != Phase::Starting) {
                 continue;
             }
             let host = self.host_index(&key.node);

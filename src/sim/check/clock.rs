@@ -15,22 +15,22 @@ fn leader_term_of(state: &State) -> Option<u64> {
 }
 
 impl Sim {
-    pub(super) fn check_cluster_clock(&mut self, before: &State, state: &State) {
-        let old_ms = before.now_ms;
-        let new_ms = state.now_ms;
-        if new_ms < old_ms {
+    pub(super) fn check_cluster_clock(&mut self, state_before: &State, state: &State) {
+        let old_agreed_time_ms = state_before.now_ms;
+        let new_agreed_time_ms = state.now_ms;
+        if new_agreed_time_ms < old_agreed_time_ms {
             return self.report_violation(
                 Invariant::AgreedTime,
-                format!("the agreed time went back by {} ms", old_ms - new_ms),
+                format!("the agreed time went back by {} ms", old_agreed_time_ms - new_agreed_time_ms),
             );
         }
-        if new_ms == old_ms {
+        if new_agreed_time_ms == old_agreed_time_ms {
             return;
         }
-        let may_set_clock = before.leader.as_ref().is_none_or(|leader| leader.may_set_clock);
-        let offset_ms = new_ms as i64 - self.now as i64;
+        let may_set_clock = state_before.leader.as_ref().is_none_or(|leader| leader.may_set_clock);
+        let offset_ms = new_agreed_time_ms as i64 - self.now_ms as i64;
         match self.checker.cluster_clock_offset_ms {
-            Some(initial_offset_ms) if !may_set_clock && leader_term_of(before) == leader_term_of(state) => {
+            Some(initial_offset_ms) if !may_set_clock && leader_term_of(state_before) == leader_term_of(state) => {
                 if offset_ms > initial_offset_ms + MAX_CLUSTER_CLOCK_LEAD_MS {
                     let gain_ms = offset_ms - initial_offset_ms;
                     self.report_violation(
@@ -41,28 +41,32 @@ impl Sim {
             }
             Some(_) | None => {
                 self.checker.cluster_clock_offset_ms = Some(offset_ms);
-                self.check_voters_confirm_clock_jump(before, new_ms);
+                self.check_voters_confirm_clock_jump(state_before, new_agreed_time_ms);
             }
         }
     }
 
     /// Checks that a new leader moves the cluster-wide clock forward only to a time that the clocks of at least two
     /// voters have reached.
-    fn check_voters_confirm_clock_jump(&mut self, before: &State, new_ms: u64) {
+    fn check_voters_confirm_clock_jump(&mut self, state_before: &State, new_agreed_time_ms: u64) {
         let mut agreeing_clock_count = 0;
         for voter in self.voters() {
-            let max_clock_ms = (START_WALL_MS + self.now).saturating_add_signed(self.hosts[voter].max_clock_offset_ms);
-            if max_clock_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64 >= new_ms {
+            let max_clock_ms =
+                (START_WALL_MS + self.now_ms).saturating_add_signed(self.hosts[voter].max_clock_offset_ms);
+            if max_clock_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64 >= new_agreed_time_ms {
                 agreeing_clock_count += 1;
             }
         }
-        let has_jumped_forward = new_ms > before.now_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64;
+        let has_jumped_forward = new_agreed_time_ms > state_before.now_ms + MAX_CLUSTER_CLOCK_LEAD_MS as u64;
         if has_jumped_forward
-            && before.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
+            && state_before.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
             && self.voters().count() > 2
             && agreeing_clock_count < 2
         {
-            self.report_violation(Invariant::AgreedTime, format!("one clock alone moved the agreed time to {new_ms}"));
+            self.report_violation(
+                Invariant::AgreedTime,
+                format!("one clock alone moved the agreed time to {new_agreed_time_ms}"),
+            );
         }
     }
 }

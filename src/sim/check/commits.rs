@@ -10,14 +10,14 @@ use std::collections::BTreeSet;
 
 impl Sim {
     /// Checks that a maintenance or stop override still applies to the same services after the target has changed.
-    pub(super) fn check_overrides_survive_commit(&mut self, before: &State, state: &State) {
-        if before.feature_level < STRICT_CHECKS_FEATURE_LEVEL || before.target == state.target {
+    pub(super) fn check_overrides_survive_commit(&mut self, state_before: &State, state: &State) {
+        if state_before.feature_level < STRICT_CHECKS_FEATURE_LEVEL || state_before.target == state.target {
             return;
         }
         let Some(target_services) = state.spec().map(|spec| service_ids_of(spec)) else { return };
         for kind in [OverrideKind::Maintenance, OverrideKind::Stop] {
             let services_still_overridden = services_under_override(state, &kind);
-            if let Some(service_id) = services_under_override(before, &kind).iter().find(|candidate| {
+            if let Some(service_id) = services_under_override(state_before, &kind).iter().find(|candidate| {
                 target_services.contains(*candidate) && !services_still_overridden.contains(*candidate)
             }) {
                 self.report_violation(
@@ -30,27 +30,27 @@ impl Sim {
 
     /// Checks a committed decision of the leader about a commit on trial: either to roll it back, or that it has taken
     /// effect.
-    pub(super) fn check_commit_trial_decision(&mut self, before: &State, command: &Command) {
+    pub(super) fn check_commit_trial_decision(&mut self, state_before: &State, command: &Command) {
         match command {
-            Command::Overdue { .. } => self.check_automatic_rollback(before),
-            Command::TargetRan { .. } => self.check_target_in_effect(before),
+            Command::Overdue { .. } => self.check_automatic_rollback(state_before),
+            Command::TargetRan { .. } => self.check_target_in_effect(state_before),
             _ => {}
         }
     }
 
     /// Checks that an automatic rollback removes no more running services than `maxRemovals` allows for a push.
-    fn check_automatic_rollback(&mut self, before: &State) {
-        let Some((spec, last_good)) = before.spec().zip(before.last_good_spec()) else { return };
-        let remaining_services = service_ids_of(last_good);
+    fn check_automatic_rollback(&mut self, state_before: &State) {
+        let Some((spec, last_good_spec)) = state_before.spec().zip(state_before.last_good_spec()) else { return };
+        let remaining_services = service_ids_of(last_good_spec);
         // Count only services that ran before the leader decided on the rollback, because the leader could not take
         // later starts into account.
-        let since_ms =
-            crate::world::START_WALL_MS + self.checker.entry_written_at.saturating_sub(MAX_DECISION_TO_LOG_MS);
+        let decision_earliest_ms =
+            crate::world::START_WALL_MS + self.checker.entry_written_at_ms.saturating_sub(MAX_DECISION_TO_LOG_MS);
         let mut stopped_resources = BTreeSet::new();
         for (name, resource) in &spec.resources {
-            let is_running = before
-                .claims_of(name)
-                .any(|(key, claim)| claim.is_running() && claim.since_ms < since_ms && before.is_online(&key.node));
+            let is_running = state_before.claims_of(name).any(|(key, claim)| {
+                claim.is_running() && claim.since_ms < decision_earliest_ms && state_before.is_online(&key.node)
+            });
             if is_running && !remaining_services.contains(&resource_service_id(name, resource)) {
                 stopped_resources.insert(name);
             }
@@ -62,15 +62,20 @@ impl Sim {
 
     /// Checks that the leader does not declare the target in effect while an unmanaged service still runs with its old
     /// parameters.
-    fn check_target_in_effect(&mut self, before: &State) {
-        let exempt_resources = before.rollout.untried.clone().unwrap_or_default();
-        for (key, claim) in before.claims.iter().filter(|(key, _)| !exempt_resources.contains(&key.instance.resource)) {
-            let claim_definition = before.definitions.get(&claim.definition);
-            let current = before.current_definition(&key.instance.resource).map(|(_, definition)| definition);
+    fn check_target_in_effect(&mut self, state_before: &State) {
+        let exempt_resources = state_before.rollout.untried.clone().unwrap_or_default();
+        for (key, claim) in
+            state_before.claims.iter().filter(|(key, _)| !exempt_resources.contains(&key.instance.resource))
+        {
+            let claim_definition = state_before.definitions.get(&claim.definition);
+            let current_definition =
+                state_before.current_definition(&key.instance.resource).map(|(_, definition)| definition);
             let has_current_params =
-                claim_definition.zip(current).is_some_and(|(old, new)| old.resource.params == new.resource.params);
-            let is_running = claim.is_running() && before.is_online(&key.node);
-            if !has_current_params && is_running && before.is_unmanaged_on(&key.instance.resource, &key.node) {
+                claim_definition.zip(current_definition).is_some_and(|(old_definition, new_definition)| {
+                    old_definition.resource.params == new_definition.resource.params
+                });
+            let is_running = claim.is_running() && state_before.is_online(&key.node);
+            if !has_current_params && is_running && state_before.is_unmanaged_on(&key.instance.resource, &key.node) {
                 self.report_violation(
                     Invariant::Rollbacks,
                     format!("the target counts as good, and {key} runs as before it"),

@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 impl Sim {
     /// Checks that a commit which changes the parameters of a resource clears its failures.
-    pub(super) fn check_new_params_clear_failures(&mut self, before: &State, state: &State) {
-        if before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
-            || before.current_definitions == state.current_definitions
+    pub(super) fn check_new_params_clear_failures(&mut self, state_before: &State, state: &State) {
+        if state_before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
+            || state_before.current_definitions == state.current_definitions
         {
             return;
         }
-        for (key, record) in &state.history {
-            if record.fail_count > 0 && have_params_changed(before, state, &key.instance.resource) {
+        for (key, history) in &state.history {
+            if history.fail_count > 0 && have_params_changed(state_before, state, &key.instance.resource) {
                 let message = format!("failures of {key} outlive the parameters that it had");
                 return self.report_violation(Invariant::Convergence, message);
             }
@@ -42,8 +42,8 @@ impl Sim {
         }
         let graph = self.graph(self.states.len() - 1);
         if !graph.is_empty() {
-            let steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();
-            return Some(format!("steps are left: {steps:?} {:?}", graph.verdicts()));
+            let remaining_steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();
+            return Some(format!("steps are left: {remaining_steps:?} {:?}", graph.verdicts()));
         }
         if let Some(problem) = self.describe_leftover_claim(spec, &state) {
             return Some(problem);
@@ -62,9 +62,9 @@ impl Sim {
             }
         }
         let plan = plan::assign(spec, &state);
-        let changes = plan.changes(&state);
-        if !changes.is_empty() || !plan.fence.is_empty() {
-            return Some(format!("to be committed: {changes:?} {:?}", plan.fence));
+        let assignment_changes = plan.changes(&state);
+        if !assignment_changes.is_empty() || !plan.fence.is_empty() {
+            return Some(format!("to be committed: {assignment_changes:?} {:?}", plan.fence));
         }
         self.describe_misplaced_unique_replica(&state)
             .or_else(|| self.file_convergence_problem())
@@ -75,9 +75,9 @@ impl Sim {
     /// Describes a host with the wrong membership: a running host that is not online, or a permanently lost host that
     /// still is.
     fn describe_wrong_membership(&self) -> Option<String> {
-        let not_online = self.hosts_with_other_membership(Membership::Online);
-        if !not_online.is_empty() {
-            return Some(format!("not everybody is online: {not_online:?}"));
+        let hosts_not_online = self.hosts_with_other_membership(Membership::Online);
+        if !hosts_not_online.is_empty() {
+            return Some(format!("not everybody is online: {hosts_not_online:?}"));
         }
         for host in &self.hosts {
             let membership = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
@@ -152,9 +152,9 @@ impl Sim {
             }
             // Both maps say for each node whether the service is promoted there.
             let mut assigned_nodes = BTreeMap::new();
-            for (instance, assigned) in &state.assignment {
+            for (instance, assignment) in &state.assignment {
                 if &instance.resource == resource {
-                    assigned_nodes.insert(&assigned.to.node, assigned.to.role == Role::Promoted);
+                    assigned_nodes.insert(&assignment.to.node, assignment.to.role == Role::Promoted);
                 }
             }
             let service_id = resource_service_id(resource, document);
@@ -163,7 +163,7 @@ impl Sim {
                 if let Some(service) = host.services.get(&service_id)
                     && (!service.is_outside_cluster_control() || assigned_nodes.contains_key(&host.name))
                 {
-                    running_nodes.insert(&host.name, service.promoted);
+                    running_nodes.insert(&host.name, service.is_promoted);
                 }
             }
             if assigned_nodes.is_empty() && has_online_node_with_data(state, resource) {
@@ -179,7 +179,7 @@ impl Sim {
     /// Describes a replica of a globally unique clone that does not run exactly on its assigned node. Several such
     /// replicas may share a node.
     fn describe_misplaced_unique_replica(&self, state: &State) -> Option<String> {
-        for (instance, assigned) in &state.assignment {
+        for (instance, assignment) in &state.assignment {
             let Some((_, definition)) = state.current_definition(&instance.resource) else { continue };
             if !definition.clone.as_ref().is_some_and(|clone| clone.globally_unique) {
                 continue;
@@ -191,8 +191,8 @@ impl Sim {
                 .filter(|host| host.services.contains_key(&service_id))
                 .map(|host| &host.name)
                 .collect();
-            if running_nodes != [&assigned.to.node] {
-                return Some(format!("{instance} is to run on {}, and runs on {running_nodes:?}", assigned.to.node));
+            if running_nodes != [&assignment.to.node] {
+                return Some(format!("{instance} is to run on {}, and runs on {running_nodes:?}", assignment.to.node));
             }
         }
         None
@@ -209,18 +209,21 @@ impl Sim {
         Some(format!("git is not followed: {target_digest:?} instead of {:?}", self.pushed_digest))
     }
 
-    /// Checks that the cluster wrote at most `max_entries` log entries while it was idle.
-    pub fn check_idle_log_growth(&mut self, entries: usize, max_entries: usize) {
-        if entries > max_entries {
-            self.report_violation(Invariant::QuietWhenIdle, format!("{entries} entries although nothing is to do"));
+    /// Checks that the cluster wrote at most `max_entry_count` log entries while it was idle.
+    pub fn check_idle_log_growth(&mut self, written_entry_count: usize, max_entry_count: usize) {
+        if written_entry_count > max_entry_count {
+            self.report_violation(
+                Invariant::QuietWhenIdle,
+                format!("{written_entry_count} entries although nothing is to do"),
+            );
         }
     }
 }
 
-fn have_params_changed(before: &State, after: &State, resource: &ResourceId) -> bool {
-    let Some((_, old)) = before.current_definition(resource) else { return false };
-    let Some((_, new)) = after.current_definition(resource) else { return false };
-    old.resource.params != new.resource.params
+fn have_params_changed(state_before: &State, state_after: &State, resource: &ResourceId) -> bool {
+    let Some((_, old_definition)) = state_before.current_definition(resource) else { return false };
+    let Some((_, new_definition)) = state_after.current_definition(resource) else { return false };
+    old_definition.resource.params != new_definition.resource.params
 }
 
 /// Whether an online node has the data of a replicated resource. If no node has it, the resource is expected to stay

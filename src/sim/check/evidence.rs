@@ -8,26 +8,29 @@ use hafen_model::ResourceId;
 use hafen_state::State;
 
 /// Whether a commit has removed an unmanaged resource. Its services go on running without the cluster.
-fn was_removed_while_unmanaged(before: &State, after: &State, resource: &ResourceId) -> bool {
+fn was_removed_while_unmanaged(state_before: &State, state_after: &State, resource: &ResourceId) -> bool {
     let was_unmanaged =
-        before.spec().and_then(|spec| spec.resources.get(resource)).is_some_and(|document| !document.managed);
-    was_unmanaged && after.spec().is_none_or(|spec| !spec.resources.contains_key(resource))
+        state_before.spec().and_then(|spec| spec.resources.get(resource)).is_some_and(|document| !document.managed);
+    was_unmanaged && state_after.spec().is_none_or(|spec| !spec.resources.contains_key(resource))
 }
 
 impl Sim {
-    pub(super) fn check_ended_claims_not_running(&mut self, before: &State, state: &State) {
-        for (key, claim) in &before.claims {
-            if state.claims.get(key).is_some_and(|new| new.epoch == claim.epoch) {
+    pub(super) fn check_ended_claims_not_running(&mut self, state_before: &State, state: &State) {
+        for (key, claim) in &state_before.claims {
+            if state.claims.get(key).is_some_and(|new_claim| new_claim.epoch == claim.epoch) {
                 continue;
             }
             let host = self.host_index(&key.node);
             let is_same_boot = self.hosts[host].is_up && self.boot_id(host) == claim.incarnation.boot;
-            let Some(definition) = before.definitions.get(&claim.definition) else { continue };
+            let Some(definition) = state_before.definitions.get(&claim.definition) else { continue };
             let service_id = instance_service_id(&key.instance, definition);
-            if was_removed_while_unmanaged(before, state, &key.instance.resource) {
+            if was_removed_while_unmanaged(state_before, state, &key.instance.resource) {
                 // Treat the abandoned service as if an admin had started it at time 0, before any daemon ran. The
                 // cluster must then find it with a probe before it starts the service anywhere else.
-                self.hosts[host].services.entry(service_id).and_modify(|service| service.started_by_hand_at = Some(0));
+                self.hosts[host]
+                    .services
+                    .entry(service_id)
+                    .and_modify(|service| service.started_by_hand_at_ms = Some(0));
                 continue;
             }
             let is_running =
@@ -40,12 +43,12 @@ impl Sim {
 
     /// Checks the exit of a daemon. If `clean` is set, the daemon has reported that all its services are stopped, and
     /// that must be true.
-    pub fn check_daemon_exit(&mut self, host: usize, clean: bool) {
-        self.hosts[host].ignore_recent_manual_moves(self.now);
+    pub fn check_daemon_exit(&mut self, host: usize, is_clean_exit: bool) {
+        self.hosts[host].ignore_recent_manual_moves(self.now_ms);
         let running_services =
             self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_cluster_control());
         let running_services: Vec<_> = running_services.map(|(service_id, _)| service_id.to_string()).collect();
-        if clean && !running_services.is_empty() {
+        if is_clean_exit && !running_services.is_empty() {
             self.report_violation(
                 Invariant::Evidence,
                 format!("n{} left while {running_services:?} run there", host + 1),

@@ -9,12 +9,12 @@ use hafen_state::{Command, OverrideScope, STRICT_CHECKS_FEATURE_LEVEL, State};
 impl Sim {
     /// Tracks which resources have caused fencing by a failed stop, and checks each new fencing attempt. Call it for
     /// every accepted command.
-    pub(super) fn check_fencing_for_failed_stops(&mut self, before: &State, command: &Command) {
+    pub(super) fn check_fencing_for_failed_stops(&mut self, state_before: &State, command: &Command) {
         match command {
             Command::FenceStart { node, .. }
-                if before.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && before.is_online(node) =>
+                if state_before.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && state_before.is_online(node) =>
             {
-                self.check_fence_after_failed_stop(before, node);
+                self.check_fence_after_failed_stop(state_before, node);
             }
             Command::Release { key, .. } => {
                 _ = self.checker.boots_fenced_for_failed_stop.remove(&key.instance.resource)
@@ -27,13 +27,16 @@ impl Sim {
         }
     }
 
-    fn check_fence_after_failed_stop(&mut self, before: &State, node: &NodeId) {
+    fn check_fence_after_failed_stop(&mut self, state_before: &State, node: &NodeId) {
         let scope = OverrideScope::Node(node.clone());
-        if before.overrides_of(&scope).any(|(_, entry)| entry.kind.is_fence()) || before.condemned.contains_key(node) {
+        if state_before.overrides_of(&scope).any(|(_, entry)| entry.kind.is_fence())
+            || state_before.condemned.contains_key(node)
+        {
             return;
         }
-        let voters = before.voters();
-        let other_online_voter_count = voters.iter().filter(|voter| **voter != node && before.is_online(voter)).count();
+        let voters = state_before.voters();
+        let other_online_voter_count =
+            voters.iter().filter(|voter| **voter != node && state_before.is_online(voter)).count();
         if voters.contains(&node) && other_online_voter_count <= voters.len() / 2 {
             let message = format!(
                 "{node} is fenced for a failure, and {other_online_voter_count} of {} voters are left",
@@ -42,7 +45,7 @@ impl Sim {
             self.report_violation(Invariant::NoNeedlessFencing, message);
         }
         let mut failed_resources: Vec<&ResourceId> = Vec::new();
-        for (key, claim) in before.claims_on(node) {
+        for (key, claim) in state_before.claims_on(node) {
             if claim.failure.as_ref().is_some_and(|failure| failure.fence && failure.action == ActionKind::Stop) {
                 failed_resources.push(&key.instance.resource);
             }
@@ -50,10 +53,13 @@ impl Sim {
         let boot =
             self.newest_state().nodes.get(node).map(|member| member.incarnation.boot.clone()).unwrap_or_default();
         for resource in failed_resources {
-            let previous =
+            let previously_fenced_boot =
                 self.checker.boots_fenced_for_failed_stop.insert(resource.clone(), (node.clone(), boot.clone()));
-            if let Some((previous_node, previous_boot)) = previous
-                && before.nodes.get(&previous_node).is_some_and(|member| member.fenced_boots.contains(&previous_boot))
+            if let Some((previous_node, previous_boot)) = previously_fenced_boot
+                && state_before
+                    .nodes
+                    .get(&previous_node)
+                    .is_some_and(|member| member.fenced_boots.contains(&previous_boot))
             {
                 self.report_violation(
                     Invariant::NoNeedlessFencing,

@@ -38,12 +38,12 @@ const REPORT_STALE_AFTER_MS: u64 = 2_000;
 impl Sim {
     pub(super) fn check_leader_only_commands(
         &mut self,
-        before: &State,
+        state_before: &State,
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
         // A log entry can start with `LeaderStart`, followed by commands from that same new leader.
-        let mut current_leader = before.leader.as_ref().map(|leader| leader.incarnation.clone());
+        let mut current_leader = state_before.leader.as_ref().map(|leader| leader.incarnation.clone());
         for command in accepted_commands(entry, answers) {
             if let Command::LeaderStart { incarnation, .. } = command {
                 current_leader = Some(incarnation.clone());
@@ -55,27 +55,30 @@ impl Sim {
         }
     }
 
-    pub(super) fn check_suspicions_are_justified(&mut self, before: &State, state: &State) {
+    pub(super) fn check_suspicions_are_justified(&mut self, state_before: &State, state: &State) {
         // Skip the check in three cases. First, if messages get lost, the leader may have an outdated report from a
         // voter. Second, right after the voters change, a suspicion may count the previous voters. Third, an old
         // suspicion may be committed only under the next leader, which then clears it.
-        let voters_just_changed = self.now - self.voters_changed_at < REPORT_STALE_AFTER_MS;
+        let voters_just_changed = self.now_ms - self.voters_changed_at_ms < REPORT_STALE_AFTER_MS;
         if self.may_heartbeat_reports_be_stale()
             || voters_just_changed
-            || self.now - self.checker.entry_written_at > REPORT_STALE_AFTER_MS
+            || self.now_ms - self.checker.entry_written_at_ms > REPORT_STALE_AFTER_MS
         {
             return;
         }
         for (name, node) in &state.nodes {
-            let previous_membership = before.nodes.get(name).map(|node| node.membership);
+            let previous_membership = state_before.nodes.get(name).map(|node| node.membership);
             let Some(suspicion) = &node.suspicion else { continue };
             if node.membership != Membership::Suspect || previous_membership == Some(Membership::Suspect) {
                 continue;
             }
             let Some(cause) = SuspicionCause::parse(&suspicion.reason) else { continue };
-            if let Some(fact) = self.disprove_suspicion(cause, self.host_index(name), &node.incarnation.boot) {
-                return self
-                    .report_violation(Invariant::JustifiedSuspicions, format!("{name} is suspect although {fact}"));
+            if let Some(disproving_fact) = self.disprove_suspicion(cause, self.host_index(name), &node.incarnation.boot)
+            {
+                return self.report_violation(
+                    Invariant::JustifiedSuspicions,
+                    format!("{name} is suspect although {disproving_fact}"),
+                );
             }
         }
     }
@@ -95,9 +98,9 @@ impl Sim {
             }
             SuspicionCause::PowerReadsOff { .. } => {
                 let is_running = self.hosts[host].is_up && self.boot_id(host) == *boot;
-                let may_device_lie =
-                    self.faults.iter().any(|planned| planned.fault.host_with_lying_devices().is_some());
-                if is_running && !may_device_lie {
+                let may_device_report_falsely =
+                    self.faults.iter().any(|planned_fault| planned_fault.fault.host_with_lying_devices().is_some());
+                if is_running && !may_device_report_falsely {
                     return Some("its power is on");
                 }
             }
@@ -121,16 +124,16 @@ impl Sim {
     /// Checks that a node does not stay online for long if its heartbeats arrive but its TCP port is blocked. The check
     /// applies only if this is the schedule's only fault.
     pub fn check_blocked_node_becomes_suspect(&mut self) {
-        let [.., planned] = self.faults.as_slice() else { return };
-        let Fault::TcpBlocked { host, duration_ms: blocked_ms } = planned.fault else { return };
-        let starts_at = planned.at_ms;
-        let ends_at = planned.at_ms + blocked_ms;
-        let other_awake_voters =
+        let [.., planned_fault] = self.faults.as_slice() else { return };
+        let Fault::TcpBlocked { host, duration_ms: blocked_ms } = planned_fault.fault else { return };
+        let starts_at_ms = planned_fault.at_ms;
+        let ends_at_ms = planned_fault.at_ms + blocked_ms;
+        let other_responsive_voter_count =
             self.voters().filter(|voter| *voter != host && self.is_daemon_responsive(*voter)).count();
-        let is_only_fault = self.faults.len() == 1 && self.is_majority(other_awake_voters);
+        let is_only_fault = self.faults.len() == 1 && self.is_majority(other_responsive_voter_count);
         if !is_only_fault
-            || self.now < starts_at + SUSPECT_LAGGING_NODE_WITHIN_MS
-            || self.now >= ends_at
+            || self.now_ms < starts_at_ms + SUSPECT_LAGGING_NODE_WITHIN_MS
+            || self.now_ms >= ends_at_ms
             || self.newest_state().feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
         {
             return;
@@ -143,7 +146,8 @@ impl Sim {
         }
         let name = self.hosts[host].name.clone();
         if self.newest_state().nodes.get(&name).is_some_and(|node| node.membership == Membership::Online) {
-            let text = format!("{name} counts as online, and has not followed the log for {} ms", self.now - starts_at);
+            let text =
+                format!("{name} counts as online, and has not followed the log for {} ms", self.now_ms - starts_at_ms);
             self.report_violation(Invariant::JustifiedSuspicions, text);
         }
     }
@@ -151,15 +155,15 @@ impl Sim {
     /// Whether the reports of nodes about each other may be outdated, because messages get lost or are very slow, or
     /// did so until a moment ago.
     fn may_heartbeat_reports_be_stale(&self) -> bool {
-        for planned in &self.faults {
-            let stale_for_ms = match planned.fault {
+        for planned_fault in &self.faults {
+            let stale_for_ms = match planned_fault.fault {
                 Fault::SlowLinks { extra_delay_ms, duration_ms, .. } if extra_delay_ms > REPORT_STALE_AFTER_MS => {
                     duration_ms + extra_delay_ms
                 }
                 Fault::PacketLoss { duration_ms, .. } => duration_ms + REPORT_STALE_AFTER_MS,
                 _ => continue,
             };
-            if (planned.at_ms..=planned.at_ms + stale_for_ms).contains(&self.now) {
+            if (planned_fault.at_ms..=planned_fault.at_ms + stale_for_ms).contains(&self.now_ms) {
                 return true;
             }
         }

@@ -51,8 +51,8 @@ impl Sim {
                 .services
                 .get(&service_id)
                 .filter(|service| !self.is_service_unknown_to_cluster(action, host, service));
-            let competes = if action.request.kind == ActionKind::Promote {
-                service.is_some_and(|service| service.promoted)
+            let counts_against_limit = if action.request.kind == ActionKind::Promote {
+                service.is_some_and(|service| service.is_promoted)
             } else {
                 // Count a start in progress too, because its service may exist only when the start ends.
                 service.is_some()
@@ -61,7 +61,7 @@ impl Sim {
                             && running.service_id() == service_id
                     })
             };
-            if competes {
+            if counts_against_limit {
                 hosts.push(host + 1);
             }
         }
@@ -72,7 +72,7 @@ impl Sim {
     /// reported a false state, or an admin started it by hand after the host's daemon had probed. A daemon probes when
     /// it joins the cluster. So its probe counts only if it joined before the claim for `action` was granted.
     fn is_service_unknown_to_cluster(&self, action: &CheckedAction<'_>, host: usize, service: &RunningService) -> bool {
-        let mut probed_at = 0;
+        let mut probed_at_ms = 0;
         if let Some(daemon) = &self.hosts[host].daemon
             && let Some(node) = self.newest_state().nodes.get(&self.hosts[host].name)
             && let Some(claim) = action.committed_state.claims.get(&action.key)
@@ -80,9 +80,9 @@ impl Sim {
             && node.membership != Membership::Left
             && node.joined_at < claim.granted_at
         {
-            probed_at = daemon.started_at;
+            probed_at_ms = daemon.started_at_ms;
         }
-        service.is_ignored_by_checkers || service.started_by_hand_at.is_some_and(|at| at >= probed_at)
+        service.is_ignored_by_checkers || service.started_by_hand_at_ms.is_some_and(|at| at >= probed_at_ms)
     }
 
     pub(super) fn check_start_limit(&mut self, action: &CheckedAction<'_>) {

@@ -5,10 +5,10 @@
 //! agent or a device caused a violation that the cluster cannot prevent, the checkers ignore it. They ignore nothing
 //! else.
 
-mod acknowledged;
 mod claims;
 mod clock;
 mod commits;
+mod committed_entries;
 mod convergence;
 mod evidence;
 mod failed_stops;
@@ -18,11 +18,11 @@ mod limits;
 mod needless_fencing;
 mod notices;
 mod order;
-mod pinned;
 mod quorum;
 mod refused;
 mod release;
 mod snapshot_replay;
+mod start_parameters;
 mod trial;
 
 use super::world::Sim;
@@ -152,9 +152,9 @@ pub struct InvariantChecker {
     /// The nodes that have received a pre-operation notification at any time, by resource and operation.
     pub(super) notified_nodes: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
     /// For each running host that cannot reach a majority: the time since which this has been so.
-    pub(super) without_majority_since: BTreeMap<usize, u64>,
+    pub(super) without_majority_since_ms: BTreeMap<usize, u64>,
     /// The simulated time at which a leader appended the log entry that is now being applied.
-    pub entry_written_at: u64,
+    pub entry_written_at_ms: u64,
     refused_entry_rate: RateCounter,
     /// How far the cluster-wide clock was ahead of the true time when a leader last set it, in ms.
     pub(super) cluster_clock_offset_ms: Option<i64>,
@@ -177,19 +177,19 @@ struct PendingClaimRelease {
 /// Counts how often something happens within one second of simulated time.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RateCounter {
-    second: u64,
-    count: u32,
+    current_second: u64,
+    count_in_second: u32,
 }
 
 impl RateCounter {
     /// Counts one occurrence, and returns how many there were in this second.
     pub fn record(&mut self, now_ms: u64) -> u32 {
-        let second = now_ms / 1_000;
-        if second != self.second {
-            *self = Self { second, count: 0 };
+        let current_second = now_ms / 1_000;
+        if current_second != self.current_second {
+            *self = Self { current_second, count_in_second: 0 };
         }
-        self.count += 1;
-        self.count
+        self.count_in_second += 1;
+        self.count_in_second
     }
 }
 
@@ -210,8 +210,8 @@ impl InvariantChecker {
     }
 
     pub fn record_proposal_result(&mut self, host: usize, id: ProposalId, result: &Result<Applied, ProposeError>) {
-        let keys = self.released_claims_by_proposal.remove(&(host, id)).unwrap_or_default();
-        for key in keys {
+        let released_claim_keys = self.released_claims_by_proposal.remove(&(host, id)).unwrap_or_default();
+        for key in released_claim_keys {
             if let Ok(applied) = result
                 && let Some(release) = self.pending_claim_releases.get_mut(&(host, key))
             {
@@ -223,9 +223,9 @@ impl InvariantChecker {
     /// Forgets what was recorded about a daemon that has exited, because the next daemon knows nothing of its pending
     /// releases.
     pub fn forget_daemon(&mut self, host: usize) {
-        self.pending_claim_releases.retain(|(other, _), _| *other != host);
-        self.released_claims_by_proposal.retain(|(other, _), _| *other != host);
-        self.without_majority_since.remove(&host);
+        self.pending_claim_releases.retain(|(other_host, _), _| *other_host != host);
+        self.released_claims_by_proposal.retain(|(other_host, _), _| *other_host != host);
+        self.without_majority_since_ms.remove(&host);
     }
 
     /// Records a reload that failed, or whose outcome is unknown.
@@ -243,8 +243,8 @@ impl InvariantChecker {
 
     /// Records that a machine lost its power, and with it everything that ran there.
     pub fn record_host_crash(&mut self, host: usize) {
-        self.reloads_with_unknown_outcome.retain(|(other, _)| *other != host);
-        self.services_with_stop_faults.retain(|(other, _)| *other != host);
+        self.reloads_with_unknown_outcome.retain(|(other_host, _)| *other_host != host);
+        self.services_with_stop_faults.retain(|(other_host, _)| *other_host != host);
     }
 
     pub fn record_service_stop(&mut self, host: usize, service_id: &ServiceId) {
@@ -254,7 +254,7 @@ impl InvariantChecker {
     /// Records that a service is started or promoted again. The cluster evidently knows that it had died, so it is
     /// removed from `died_services`.
     pub fn record_service_restart(&mut self, service_id: &ServiceId) {
-        self.died_services.retain(|(_, died)| died != service_id);
+        self.died_services.retain(|(_, died_service_id)| died_service_id != service_id);
     }
 
     pub fn record_service_death(&mut self, host: usize, service_id: &ServiceId) {
@@ -346,25 +346,25 @@ impl Sim {
 
     /// Runs the checks for an applied entry, before any node receives the new state.
     pub fn check_applied_entry(&mut self, state: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
-        let before = Arc::clone(self.newest_state());
-        self.check_refusal_changes_nothing(&before, state, entry, answers);
-        self.check_new_claims(&before, state);
-        self.check_ended_claims_not_running(&before, state);
+        let state_before = Arc::clone(self.newest_state());
+        self.check_refusal_changes_nothing(&state_before, state, entry, answers);
+        self.check_new_claims(&state_before, state);
+        self.check_ended_claims_not_running(&state_before, state);
         self.check_fenced_boots_are_off(state);
         self.check_no_fenced_members(state);
-        self.check_cluster_clock(&before, state);
-        self.check_leader_only_commands(&before, entry, answers);
-        self.check_target_change(&before, state, entry, answers);
-        self.check_suspicions_are_justified(&before, state);
-        self.check_running_after_start(&before, state);
-        self.check_new_params_clear_failures(&before, state);
-        self.check_no_fencing_for_exec_failure(&before, state);
-        self.check_fence_request_boot_is_current(&before, entry, answers);
-        self.check_failed_migrations(&before, state, entry, answers);
-        self.check_overrides_survive_commit(&before, state);
+        self.check_cluster_clock(&state_before, state);
+        self.check_leader_only_commands(&state_before, entry, answers);
+        self.check_target_change(&state_before, state, entry, answers);
+        self.check_suspicions_are_justified(&state_before, state);
+        self.check_running_after_start(&state_before, state);
+        self.check_new_params_clear_failures(&state_before, state);
+        self.check_no_fencing_for_exec_failure(&state_before, state);
+        self.check_fence_request_boot_is_current(&state_before, entry, answers);
+        self.check_failed_migrations(&state_before, state, entry, answers);
+        self.check_overrides_survive_commit(&state_before, state);
         for command in accepted_commands(entry, answers) {
-            self.check_commit_trial_decision(&before, command);
-            self.check_fencing_for_failed_stops(&before, command);
+            self.check_commit_trial_decision(&state_before, command);
+            self.check_fencing_for_failed_stops(&state_before, command);
             self.apply_data_loss_decision(command);
         }
     }

@@ -10,17 +10,17 @@ impl Sim {
     /// that runs on another node.
     pub(super) fn check_failed_migrations(
         &mut self,
-        before: &State,
+        state_before: &State,
         state: &State,
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
-        if before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
+        if state_before.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return;
         }
         for command in accepted_commands(entry, answers) {
             let Command::Report(report) = command else { continue };
-            let Some(old_claim) = before.claims.get(&report.key) else { continue };
+            let Some(old_claim) = state_before.claims.get(&report.key) else { continue };
             let Some(new_claim) = state.claims.get(&report.key) else { continue };
             let is_read_only = matches!(report.action, ActionKind::Monitor | ActionKind::Probe);
             let is_running = is_read_only && report.reading == Some(MonitorResult::Running);
@@ -42,13 +42,13 @@ impl Sim {
     /// Checks that a request to fence one specific boot of a node is not accepted after the node has rebooted.
     pub(super) fn check_fence_request_boot_is_current(
         &mut self,
-        before: &State,
+        state_before: &State,
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
         for command in accepted_commands(entry, answers) {
             let Command::FenceBoot { node, boot, .. } = command else { continue };
-            let current_boot = before.nodes.get(node).map(|node| &node.incarnation.boot);
+            let current_boot = state_before.nodes.get(node).map(|node| &node.incarnation.boot);
             if current_boot.is_some_and(|current_boot| current_boot != boot) {
                 self.report_violation(
                     Invariant::NoNeedlessFencing,
@@ -60,14 +60,14 @@ impl Sim {
 
     /// Checks that a node is not fenced merely because the agent for a stop could not be executed. Fencing is allowed
     /// only if the same claim already had another failure.
-    pub(super) fn check_no_fencing_for_exec_failure(&mut self, before: &State, state: &State) {
+    pub(super) fn check_no_fencing_for_exec_failure(&mut self, state_before: &State, state: &State) {
         for (key, claim) in &state.claims {
             let requests_fencing =
                 claim.failure.as_ref().is_some_and(|failure| failure.fence && failure.kind == FailureKind::NotRun);
             if !requests_fencing {
                 continue;
             }
-            let old_claim = before.claims.get(key).filter(|old_claim| old_claim.epoch == claim.epoch);
+            let old_claim = state_before.claims.get(key).filter(|old_claim| old_claim.epoch == claim.epoch);
             let had_failed = old_claim
                 .and_then(|old_claim| old_claim.failure.as_ref())
                 .is_some_and(|failure| failure.fence || failure.kind != FailureKind::NotRun);

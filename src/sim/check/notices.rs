@@ -32,10 +32,10 @@ impl Sim {
             let message = format!("{} before {:?} were told", action.description, notice.awaited_answers);
             return self.report_violation(Invariant::CloneNotifications, message);
         }
-        let notified = self.checker.notified_nodes.get(&(resource.clone(), kind)).cloned().unwrap_or_default();
+        let notified_nodes = self.checker.notified_nodes.get(&(resource.clone(), kind)).cloned().unwrap_or_default();
         let unnotified_replica = notice.copies.active.iter().find(|(id, node)| {
             let key = ClaimKey { instance: id.clone(), node: node.clone() };
-            self.could_receive_notification(&key, notice_id) && !notified.contains(node)
+            self.could_receive_notification(&key, notice_id) && !notified_nodes.contains(node)
         });
         if let Some((id, node)) = unnotified_replica {
             let message = format!("{}, but {id} on {node} was never told", action.description);

@@ -54,9 +54,9 @@ impl Sim {
     fn is_prerequisite_met(&self, spec: &Spec, prerequisite: &StartPrerequisite) -> bool {
         let Some(document) = spec.resources.get(&prerequisite.resource) else { return true };
         let service_id = resource_service_id(&prerequisite.resource, document);
-        let running = self.hosts.iter().filter_map(|host| host.services.get(&service_id));
-        self.checker.died_services.iter().any(|(_, died)| *died == service_id)
-            || running.into_iter().any(|service| service.promoted || !prerequisite.must_be_promoted)
+        let running_services = self.hosts.iter().filter_map(|host| host.services.get(&service_id));
+        self.checker.died_services.iter().any(|(_, died_service_id)| *died_service_id == service_id)
+            || running_services.into_iter().any(|service| service.is_promoted || !prerequisite.must_be_promoted)
     }
 
     pub(super) fn check_start_order(&mut self, action: &CheckedAction<'_>) {
@@ -80,7 +80,7 @@ impl Sim {
         let Some(spec) = state.spec() else { return };
         let resource = &action.request.instance.resource;
         let is_promoted =
-            self.hosts[action.host].services.get(&action.service_id()).is_some_and(|service| service.promoted);
+            self.hosts[action.host].services.get(&action.service_id()).is_some_and(|service| service.is_promoted);
         // Skip the check if the resource is already active on another node. The dependent services then rely on that
         // node, and this action only cleans up the old one.
         let is_taken_over = state.claims_of(resource).any(|(key, claim)| {

@@ -24,7 +24,7 @@ impl Sim {
     pub fn check_isolated_hosts(&mut self) {
         for host in 0..self.hosts.len() {
             if !self.is_daemon_responsive(host) || !self.hosts[host].is_voter || self.hears_majority(host) {
-                self.checker.without_majority_since.remove(&host);
+                self.checker.without_majority_since_ms.remove(&host);
                 continue;
             }
             let has_joined = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
@@ -33,21 +33,22 @@ impl Sim {
             });
             if !has_joined {
                 // A daemon manages no services until it has joined the cluster, so restart the deadline.
-                self.checker.without_majority_since.insert(host, self.now);
+                self.checker.without_majority_since_ms.insert(host, self.now_ms);
                 continue;
             }
-            let majority_lost_at = *self.checker.without_majority_since.entry(host).or_insert(self.now);
-            self.hosts[host].ignore_recent_manual_moves(majority_lost_at);
-            let in_maintenance = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
+            let majority_lost_at_ms = *self.checker.without_majority_since_ms.entry(host).or_insert(self.now_ms);
+            self.hosts[host].ignore_recent_manual_moves(majority_lost_at_ms);
+            let is_in_maintenance = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
                 let overrides = &self.states[daemon.state_index].overrides;
                 overrides.values().any(|entry| matches!(entry.kind, OverrideKind::Maintenance))
             });
-            if in_maintenance {
+            if is_in_maintenance {
                 // A daemon stops nothing during maintenance, so restart the deadline.
-                self.checker.without_majority_since.insert(host, self.now);
+                self.checker.without_majority_since_ms.insert(host, self.now_ms);
                 continue;
             }
-            if self.now - majority_lost_at <= QUORUM_LOSS_STOP_DEADLINE_MS || self.hosts[host].is_ignored_by_checkers()
+            if self.now_ms - majority_lost_at_ms <= QUORUM_LOSS_STOP_DEADLINE_MS
+                || self.hosts[host].is_ignored_by_checkers()
             {
                 continue;
             }
@@ -59,21 +60,22 @@ impl Sim {
             {
                 continue;
             }
-            let still_running = machine.services.iter().find(|(_, service)| !service.is_outside_cluster_control());
+            let still_running_service =
+                machine.services.iter().find(|(_, service)| !service.is_outside_cluster_control());
             // A daemon that started a short time ago has not had enough time to stop everything.
             let is_daemon_new = machine
                 .daemon
                 .as_ref()
-                .is_some_and(|daemon| self.now - daemon.started_at < QUORUM_LOSS_STOP_DEADLINE_MS);
+                .is_some_and(|daemon| self.now_ms - daemon.started_at_ms < QUORUM_LOSS_STOP_DEADLINE_MS);
             let has_unreliable_stop = self.checker.services_with_stop_faults.iter().any(|(other, _)| *other == host);
-            if let Some((service_id, _)) = still_running
+            if let Some((service_id, _)) = still_running_service
                 && !is_daemon_new
                 && !has_unreliable_stop
             {
                 let message = format!(
                     "{service_id} runs on n{} after {} ms without a quorum",
                     host + 1,
-                    self.now - majority_lost_at
+                    self.now_ms - majority_lost_at_ms
                 );
                 self.report_violation(Invariant::Quorum, message);
             }

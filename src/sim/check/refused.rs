@@ -11,15 +11,15 @@ const MAX_REFUSALS_PER_SECOND: u32 = 40;
 impl Sim {
     pub(super) fn check_refusal_changes_nothing(
         &mut self,
-        before: &State,
+        state_before: &State,
         state: &State,
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
         if !answers.is_empty() && answers.iter().all(Result::is_err) {
             self.check_refusal_rate();
-            let unchanged = State { index: before.index, ..state.clone() };
-            if unchanged != *before {
+            let state_with_previous_index = State { index: state_before.index, ..state.clone() };
+            if state_with_previous_index != *state_before {
                 let message = format!("refused commands changed the state: {:?}", entry.commands);
                 self.report_violation(Invariant::RefusalChangesNothing, message);
             }
@@ -29,7 +29,7 @@ impl Sim {
     /// Checks how often commands are refused. A node must retry a refused command at growing intervals, because each
     /// attempt costs a log entry.
     fn check_refusal_rate(&mut self) {
-        if self.checker.refused_entry_rate.record(self.now) > MAX_REFUSALS_PER_SECOND {
+        if self.checker.refused_entry_rate.record(self.now_ms) > MAX_REFUSALS_PER_SECOND {
             self.report_violation(
                 Invariant::QuietWhenIdle,
                 format!("{MAX_REFUSALS_PER_SECOND} entries were refused within a second"),

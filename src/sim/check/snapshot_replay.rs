@@ -21,7 +21,7 @@ impl Sim {
             Err(error) => return self.report_violation(Invariant::SnapshotReplay, error.to_string()),
         };
         for index in snapshot_index..self.log.committed_len {
-            let entry = snapshot::decode_entry(&snapshot::encode_entry(&self.log.slots[index].entry));
+            let entry = snapshot::decode_entry(&snapshot::encode_entry(&self.log.entries[index].entry));
             match entry {
                 Ok(entry) => _ = replayed_state.apply(LogIndex(index as u64 + 1), &entry),
                 Err(error) => return self.report_violation(Invariant::SnapshotReplay, error.to_string()),

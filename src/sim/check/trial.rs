@@ -9,21 +9,22 @@ use hafen_state::{Command, Entry, Refusal, State};
 impl Sim {
     pub(super) fn check_target_change(
         &mut self,
-        before: &State,
+        state_before: &State,
         state: &State,
         entry: &Entry,
         answers: &[Result<(), Refusal>],
     ) {
-        let old_revision = before.target.as_ref().map(|target| &target.revision);
+        let old_revision = state_before.target.as_ref().map(|target| &target.revision);
         let new_revision = state.target.as_ref().map(|target| &target.revision);
         if old_revision == new_revision {
             return;
         }
-        let accepted: Vec<&Command> = accepted_commands(entry, answers).collect();
-        let is_automatic_rollback = accepted.iter().any(|command| matches!(command, Command::Overdue { .. }));
-        let is_rollback =
-            is_automatic_rollback || accepted.iter().any(|command| matches!(command, Command::Rollback { .. }));
-        let is_push = accepted.iter().any(|command| matches!(command, Command::SetTarget { .. }));
+        let accepted_entry_commands: Vec<&Command> = accepted_commands(entry, answers).collect();
+        let is_automatic_rollback =
+            accepted_entry_commands.iter().any(|command| matches!(command, Command::Overdue { .. }));
+        let is_rollback = is_automatic_rollback
+            || accepted_entry_commands.iter().any(|command| matches!(command, Command::Rollback { .. }));
+        let is_push = accepted_entry_commands.iter().any(|command| matches!(command, Command::SetTarget { .. }));
         if is_push {
             if !is_rollback
                 && state.spec().is_some_and(|spec| state.rollout.matching_rolled_back_revision(spec).is_some())
@@ -35,15 +36,15 @@ impl Sim {
             }
             return;
         }
-        let last_good = before.last_good.as_ref().map(|target| &target.revision);
+        let last_good_revision = state_before.last_good.as_ref().map(|target| &target.revision);
         if !is_rollback {
             self.report_violation(Invariant::Rollbacks, "the target changed, and nobody asked for it".to_owned());
-        } else if new_revision != last_good {
+        } else if new_revision != last_good_revision {
             self.report_violation(
                 Invariant::Rollbacks,
-                format!("returned to {new_revision:?}, and {last_good:?} was good"),
+                format!("returned to {new_revision:?}, and {last_good_revision:?} was good"),
             );
-        } else if is_automatic_rollback && matches!(before.rollout.trial, Trial::Passed { .. } | Trial::Off) {
+        } else if is_automatic_rollback && matches!(state_before.rollout.trial, Trial::Passed { .. } | Trial::Off) {
             self.report_violation(
                 Invariant::Rollbacks,
                 format!("{old_revision:?} was returned from although it was good"),

@@ -91,7 +91,7 @@ impl ManifestChange {
 /// The simulated manifests: a base spec that no commit changes, and the changes that commits have applied to it.
 #[derive(Debug, Clone)]
 pub struct SimManifests {
-    base: Spec,
+    base_spec: Spec,
     changes: Vec<ManifestChange>,
     /// The changes that were in effect before the last commit.
     previous_changes: Vec<ManifestChange>,
@@ -99,13 +99,13 @@ pub struct SimManifests {
 
 impl SimManifests {
     fn new(spec: &Spec) -> Self {
-        let mut base = spec.clone();
-        base.resources.clear();
-        base.groups.clear();
-        base.clones.clear();
-        base.locations.clear();
-        base.files = Arc::default();
-        Self { base, changes: Vec::new(), previous_changes: Vec::new() }
+        let mut base_spec = spec.clone();
+        base_spec.resources.clear();
+        base_spec.groups.clear();
+        base_spec.clones.clear();
+        base_spec.locations.clear();
+        base_spec.files = Arc::default();
+        Self { base_spec, changes: Vec::new(), previous_changes: Vec::new() }
     }
 
     fn is_in_effect(&self, change: ManifestChange) -> bool {
@@ -117,14 +117,18 @@ impl SimManifests {
     }
 
     fn spec(&self) -> Spec {
-        let mut builder = SimSpecBuilder { spec: self.base.clone() };
-        let app = self.choose_by_change(ManifestChange::RenameGroupMember, ["app", "store"]);
-        add_resource(&mut builder, app, GROUP_MEMBER_SERVICE_IDS[0])
+        let mut builder = SimSpecBuilder { spec: self.base_spec.clone() };
+        let first_member_name = self.choose_by_change(ManifestChange::RenameGroupMember, ["app", "store"]);
+        add_resource(&mut builder, first_member_name, GROUP_MEMBER_SERVICE_IDS[0])
             .params
             .insert("size".into(), self.choose_by_change(ManifestChange::ChangeParameter, ["1", "2"]).into());
         add_resource(&mut builder, "vip", GROUP_MEMBER_SERVICE_IDS[1]);
-        let members = if self.is_in_effect(ManifestChange::ChangeGroupMembers) { vec![app] } else { vec![app, "vip"] };
-        builder.group(self.choose_by_change(ManifestChange::RenameGroup, ["shop", "market"]), &members);
+        let members = if self.is_in_effect(ManifestChange::ChangeGroupMembers) {
+            vec![first_member_name]
+        } else {
+            vec![first_member_name, "vip"]
+        };
+        builder.add_group(self.choose_by_change(ManifestChange::RenameGroup, ["shop", "market"]), &members);
         if !self.is_in_effect(ManifestChange::RemoveStandaloneService) {
             add_resource(
                 &mut builder,
@@ -147,20 +151,26 @@ impl SimManifests {
     /// Builds the file sets: one with the database's `promoteIf` and `rejoin` commands, and one with the configuration
     /// file of the standalone service.
     fn file_sets(&self, spec: &Spec) -> FileSets {
-        let mut sets = template_nodes_and_services(spec, &BTreeMap::new());
+        let mut file_sets = template_nodes_and_services(spec, &BTreeMap::new());
         for (name, resource) in &spec.resources {
             let eligible_nodes =
-                sets.services[name].eligible_nodes.iter().map(|node| (node.clone(), Vec::new())).collect();
+                file_sets.services[name].eligible_nodes.iter().map(|node| (node.clone(), Vec::new())).collect();
             let service_id = resource_service_id(name, resource);
             if *service_id == *DATABASE_SERVICE_ID && !self.is_in_effect(ManifestChange::DropPromoteIf) {
-                let promote_if = Some(vec!["in-sync".into()]);
-                let rejoin = Some(vec!["rejoin".into()]);
-                sets.sets.insert(
+                let promote_if_command = Some(vec!["in-sync".into()]);
+                let rejoin_command = Some(vec!["rejoin".into()]);
+                file_sets.sets.insert(
                     name.into(),
-                    FileSet { promotable: true, promote_if, rejoin, eligible_nodes, ..FileSet::default() },
+                    FileSet {
+                        promotable: true,
+                        promote_if: promote_if_command,
+                        rejoin: rejoin_command,
+                        eligible_nodes,
+                        ..FileSet::default()
+                    },
                 );
             } else if *service_id == *STANDALONE_SERVICE_ID {
-                sets.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
+                file_sets.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
                 let files = [(
                     STANDALONE_SERVICE_CONFIG_PATH.into(),
                     FileSource { template: "conf".into(), ..FileSource::default() },
@@ -168,12 +178,13 @@ impl SimManifests {
                 .into();
                 let parts = vec![FileSetPart { files, ..FileSetPart::default() }];
                 let service = Some(name.clone());
-                let set = FileSet { parts, service, eligible_nodes, on_change: OnChange::Ignore, ..FileSet::default() };
-                sets.sets.insert(FileSetId::Files(format!("{name}-conf")), set);
+                let file_set =
+                    FileSet { parts, service, eligible_nodes, on_change: OnChange::Ignore, ..FileSet::default() };
+                file_sets.sets.insert(FileSetId::Files(format!("{name}-conf")), file_set);
             }
         }
-        assert!(analyze_file_sets(&mut sets).values().all(Result::is_ok), "the template is valid");
-        if sets.is_empty() { FileSets::default() } else { sets }
+        assert!(analyze_file_sets(&mut file_sets).values().all(Result::is_ok), "the template is valid");
+        if file_sets.is_empty() { FileSets::default() } else { file_sets }
     }
 
     fn add_database(&self, builder: &mut SimSpecBuilder) {
@@ -206,33 +217,37 @@ fn location_on(resource: &str, nodes: &[&str]) -> Location {
 }
 
 fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &str) -> &'b mut Resource {
-    let resource = builder.resource(name);
+    let resource = builder.add_resource(name);
     resource.params.insert("state".into(), service_id.into());
     shorten_timeouts(resource);
     resource
 }
 
-fn cluster_spec(variant: u64) -> Spec {
-    let names = ["n1", "n2", "n3", "n4", "n5"];
-    let mut base = SimSpecBuilder::new(&names[..if variant.is_multiple_of(3) { 5 } else { 3 }]).spec;
-    base.cluster.fencing.timeout = Duration::from_secs(5);
-    base.cluster.fencing.max_fences = 10;
-    base.cluster.max_removals = 2;
-    for device in base.devices.values_mut() {
+fn cluster_spec(cluster_variant: u64) -> Spec {
+    let node_names = ["n1", "n2", "n3", "n4", "n5"];
+    let mut base_spec = SimSpecBuilder::new(&node_names[..if cluster_variant.is_multiple_of(3) { 5 } else { 3 }]).spec;
+    base_spec.cluster.fencing.timeout = Duration::from_secs(5);
+    base_spec.cluster.fencing.max_fences = 10;
+    base_spec.cluster.max_removals = 2;
+    for device in base_spec.devices.values_mut() {
         device.check = Duration::from_secs(5);
     }
-    if variant % 2 == 1 {
-        let deadline = Duration::from_secs(2 + variant / 2);
-        let stable = Duration::from_secs(1);
-        base.cluster.confirmation = Some(CommitConfirmation { deadline, stable, by: ConfirmedBy::Health });
+    if cluster_variant % 2 == 1 {
+        let confirmation_deadline = Duration::from_secs(2 + cluster_variant / 2);
+        let stable_period = Duration::from_secs(1);
+        base_spec.cluster.confirmation = Some(CommitConfirmation {
+            deadline: confirmation_deadline,
+            stable: stable_period,
+            by: ConfirmedBy::Health,
+        });
     }
-    SimManifests::new(&base).spec()
+    SimManifests::new(&base_spec).spec()
 }
 
 pub fn schedule_with_manifest_changes(seed: u64) -> Schedule {
     let mut rng = Rng::new(seed);
-    let variant = rng.range(0, CLUSTER_VARIANT_COUNT);
-    let spec = cluster_spec(variant);
+    let cluster_variant = rng.range(0, CLUSTER_VARIANT_COUNT);
+    let spec = cluster_spec(cluster_variant);
     let mut fault_at_ms = DATABASE_IN_SYNC_BY_MS;
     let mut faults = Vec::new();
     for _ in 0..rng.range(1, 6) {
@@ -243,7 +258,7 @@ pub fn schedule_with_manifest_changes(seed: u64) -> Schedule {
     }
     Schedule {
         seed,
-        cluster_id: 3 * DISTINCT_CLUSTER_COUNT + variant,
+        cluster_id: 3 * DISTINCT_CLUSTER_COUNT + cluster_variant,
         has_faults_during_startup: false,
         spec,
         feature_levels: BTreeMap::new(),
@@ -262,38 +277,44 @@ fn override_fault(scope: OverrideScope, kind: OverrideKind, rng: &mut Rng) -> Fa
 /// Picks a random sequence of related faults. Each fault comes with its delay in ms from the start of the sequence.
 fn random_fault_sequence(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let host_count = spec.nodes.len();
-    let delay = rng.range(100, 4_000);
+    let follow_up_delay_ms = rng.range(100, 4_000);
     let resource = ResourceId::new(*rng.pick(&["pg", "pgs", "shop", "app", "vip", "cron"]));
     match rng.range(0, 12) {
         0 | 1 => primary_loss_faults(host_count, rng),
         2 => vec![
             (0, override_fault(OverrideScope::Resource(resource), OverrideKind::Maintenance, rng)),
-            (delay, random_commit(rng)),
+            (follow_up_delay_ms, random_commit(rng)),
         ],
         3 => vec![
             (0, override_fault(OverrideScope::Resource(resource), OverrideKind::Stop, rng)),
-            (delay, random_commit(rng)),
+            (follow_up_delay_ms, random_commit(rng)),
         ],
         4 => vec![
             (0, override_fault(OverrideScope::Cluster, OverrideKind::Maintenance, rng)),
-            (delay, random_commit(rng)),
+            (follow_up_delay_ms, random_commit(rng)),
         ],
-        5 => vec![(0, random_commit(rng)), (delay, if rng.one_in(2) { Fault::Revert } else { Fault::Rollback })],
+        5 => vec![
+            (0, random_commit(rng)),
+            (follow_up_delay_ms, if rng.one_in(2) { Fault::Revert } else { Fault::Rollback }),
+        ],
         6 => {
             let broken_agent = Fault::BrokenAgent {
                 resource: "app".into(),
-                all_actions: false,
+                fails_all_actions: false,
                 duration_ms: rng.range(8_000, 14_000),
             };
-            let other = *rng.pick(&ManifestChange::ALL);
-            vec![(0, broken_agent), (50, Fault::Commit(vec![ManifestChange::ChangeParameter, other]))]
+            let other_change = *rng.pick(&ManifestChange::ALL);
+            vec![(0, broken_agent), (50, Fault::Commit(vec![ManifestChange::ChangeParameter, other_change]))]
         }
         7 => {
             let duration_ms = rng.range(4_000, 14_000);
-            let second = ResourceId::new(*rng.pick(&["cron", "app"]));
+            let second_resource = ResourceId::new(*rng.pick(&["cron", "app"]));
             vec![
-                (0, Fault::BrokenAgent { resource: "cron".into(), all_actions: true, duration_ms }),
-                (delay, Fault::BrokenAgent { resource: second, all_actions: true, duration_ms }),
+                (0, Fault::BrokenAgent { resource: "cron".into(), fails_all_actions: true, duration_ms }),
+                (
+                    follow_up_delay_ms,
+                    Fault::BrokenAgent { resource: second_resource, fails_all_actions: true, duration_ms },
+                ),
             ]
         }
         8 => vec![(0, random_commit(rng))],
@@ -311,7 +332,10 @@ fn primary_loss_faults(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let lag_ms = rng.range(1_000, 22_000);
     let lag_duration_ms = lag_ms + rng.range(3_000, 8_000);
     let mut faults = match rng.range(0, 5) {
-        0 => vec![(0, Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: lag_duration_ms })],
+        0 => vec![(
+            0,
+            Fault::LinkCut { host: 0, other_host: 1, cuts_both_directions: true, duration_ms: lag_duration_ms },
+        )],
         1 => vec![
             (0, Fault::Isolated { host: 1, duration_ms: lag_ms }),
             (
@@ -330,7 +354,10 @@ fn primary_loss_faults(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
         3 => vec![(0, Fault::Move { resource: "pgs".into(), host: 1 })],
         _ => Vec::new(),
     };
-    faults.push((rng.range(0, 2_000), Fault::ReplicasLag { duration_ms: lag_duration_ms, hangs: rng.one_in(3) }));
+    faults.push((
+        rng.range(0, 2_000),
+        Fault::ReplicasLag { duration_ms: lag_duration_ms, does_sync_check_hang: rng.one_in(3) },
+    ));
     let downtime_ms = rng.range(3_000, 12_000);
     let primary_loss = match rng.range(0, 6) {
         0 => Fault::Commit(vec![ManifestChange::RenameDatabase]),
@@ -389,12 +416,12 @@ impl Sim {
     pub fn roll_back(&mut self) {
         let state = Arc::clone(self.newest_state());
         let Some(target) = &state.target else { return };
-        let Some(last_good) = state.last_good_spec() else { return };
-        if self.would_accept_as_target(last_good) {
-            let from = target.revision.clone();
+        let Some(last_good_spec) = state.last_good_spec() else { return };
+        if self.would_accept_as_target(last_good_spec) {
+            let current_revision = target.revision.clone();
             let by = "ann".into();
             let reason = "a test".into();
-            _ = self.submit_as_operator(vec![Command::Rollback { from, by, reason }]);
+            _ = self.submit_as_operator(vec![Command::Rollback { from: current_revision, by, reason }]);
         }
     }
 
@@ -417,12 +444,12 @@ impl Sim {
             return;
         }
         let machine = &mut self.hosts[host];
-        let on_disk = machine.disk.memory.read_files_with_prefix(STANDALONE_SERVICE_CONFIG_PATH);
+        let config_on_disk = machine.disk.memory.read_files_with_prefix(STANDALONE_SERVICE_CONFIG_PATH);
         let is_running =
             machine.services.get(STANDALONE_SERVICE_ID).is_some_and(|service| !service.is_outside_cluster_control());
         match request.kind {
             ActionKind::Start if !is_running => {
-                _ = machine.disk.config_last_read_by_service.insert(resource.clone(), on_disk)
+                _ = machine.disk.config_last_read_by_service.insert(resource.clone(), config_on_disk)
             }
             ActionKind::Stop
                 if is_running
@@ -430,11 +457,11 @@ impl Sim {
                         .disk
                         .config_last_read_by_service
                         .get(resource)
-                        .is_some_and(|read_at_start| *read_at_start != on_disk) =>
+                        .is_some_and(|read_at_start| *read_at_start != config_on_disk) =>
             {
                 self.report_violation(
                     Invariant::Files,
-                    format!("{resource} is stopped on n{} with {on_disk:?}", host + 1),
+                    format!("{resource} is stopped on n{} with {config_on_disk:?}", host + 1),
                 );
             }
             _ => {}

@@ -10,11 +10,11 @@ use hafen_state::{ClaimKey, State};
 const WITHOUT_ROLLBACK: u64 = 2;
 const WITH_ROLLBACK: u64 = 5;
 
-fn converged_sim(variant: u64) -> Sim {
-    let (spec, levels) = (cluster_spec(variant), BTreeMap::new());
+fn converged_sim(cluster_variant: u64) -> Sim {
+    let (spec, levels) = (cluster_spec(cluster_variant), BTreeMap::new());
     let mut sim = Sim::new(&Schedule {
         seed: 1,
-        cluster_id: variant,
+        cluster_id: cluster_variant,
         has_faults_during_startup: false,
         spec,
         feature_levels: levels,
@@ -28,16 +28,16 @@ fn converged_sim(variant: u64) -> Sim {
 
 #[track_caller]
 fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
-    let end = sim.now + 60_000;
+    let deadline_ms = sim.now_ms + 60_000;
     while !is_done(sim) {
-        assert!(sim.now < end, "{:?}", sim.convergence_problem());
+        assert!(sim.now_ms < deadline_ms, "{:?}", sim.convergence_problem());
         run_for(sim, 100);
     }
 }
 
 #[track_caller]
-fn run_for(sim: &mut Sim, ms: u64) {
-    sim.run_until(sim.now + ms).unwrap();
+fn run_for(sim: &mut Sim, duration_ms: u64) {
+    sim.run_until(sim.now_ms + duration_ms).unwrap();
 }
 
 fn is_in_sync(sim: &Sim, node: &str) -> bool {
@@ -45,7 +45,7 @@ fn is_in_sync(sim: &Sim, node: &str) -> bool {
 }
 
 fn primary_host(sim: &Sim) -> Option<usize> {
-    sim.hosts.iter().position(|host| host.services.get(DATABASE_SERVICE_ID).is_some_and(|service| service.promoted))
+    sim.hosts.iter().position(|host| host.services.get(DATABASE_SERVICE_ID).is_some_and(|service| service.is_promoted))
 }
 
 fn power_off_for_good(sim: &mut Sim, host: usize) {
@@ -67,9 +67,9 @@ fn set_override(sim: &mut Sim, name: &str, kind: OverrideKind) {
 
 #[test]
 fn a_replica_that_lags_or_hangs_is_promoted_only_when_an_operator_accepts_the_loss() {
-    for hangs in [false, true] {
+    for does_sync_check_hang in [false, true] {
         let mut sim = converged_sim(WITHOUT_ROLLBACK);
-        sim.inject_fault(Fault::ReplicasLag { duration_ms: 12_000, hangs });
+        sim.inject_fault(Fault::ReplicasLag { duration_ms: 12_000, does_sync_check_hang });
         run_for(&mut sim, 11_000);
         power_off_for_good(&mut sim, 0);
         run_for(&mut sim, 20_000);
@@ -88,9 +88,9 @@ fn a_replica_that_lags_or_hangs_is_promoted_only_when_an_operator_accepts_the_lo
 
 #[test]
 fn failed_sync_check_caused_by_the_primary_dying_does_not_block_failover() {
-    for delay in (0..3_000).step_by(500) {
+    for delay_ms in (0..3_000).step_by(500) {
         let mut sim = converged_sim(WITHOUT_ROLLBACK);
-        run_for(&mut sim, delay);
+        run_for(&mut sim, delay_ms);
         // Only the service dies, nobody watches its process, and it cannot start again.
         sim.hosts[0]
             .permanent_action_faults
@@ -102,14 +102,14 @@ fn failed_sync_check_caused_by_the_primary_dying_does_not_block_failover() {
 
 #[test]
 fn after_recover_only_a_primary_that_never_left_is_promoted() {
-    for (host, promoted) in [(0, Some(0)), (1, None)] {
+    for (host, expected_primary_host) in [(0, Some(0)), (1, None)] {
         let mut sim = converged_sim(WITHOUT_ROLLBACK);
         sim.inject_fault(Fault::Recover { host, duration_ms: 100_000 });
         run_for(&mut sim, 30_000);
         assert_eq!(sim.newest_state().generation, 1);
         assert_eq!(
             sim.newest_state().healthy_primary(&"pg".into()).map(|(key, _)| sim.host_index(&key.node)),
-            promoted
+            expected_primary_host
         );
     }
 }
@@ -118,11 +118,12 @@ fn after_recover_only_a_primary_that_never_left_is_promoted() {
 fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
     set_override(&mut sim, "shop", OverrideKind::Maintenance);
-    let from = sim.hosts.iter().position(|host| host.services.contains_key(GROUP_MEMBER_SERVICE_IDS[0])).unwrap();
-    let (to, starts) = ((from + 1) % 3, sim.stats.starts);
+    let source_host =
+        sim.hosts.iter().position(|host| host.services.contains_key(GROUP_MEMBER_SERVICE_IDS[0])).unwrap();
+    let (destination_host, start_count_before) = ((source_host + 1) % 3, sim.stats.start_count);
     for service_id in GROUP_MEMBER_SERVICE_IDS {
-        let service = sim.hosts[from].services.remove(service_id).unwrap();
-        sim.hosts[to].services.insert(service_id.into(), service);
+        let service = sim.hosts[source_host].services.remove(service_id).unwrap();
+        sim.hosts[destination_host].services.insert(service_id.into(), service);
     }
     sim.commit_changes(&[
         ManifestChange::RenameGroup,
@@ -130,8 +131,12 @@ fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() 
         ManifestChange::ChangeGroupMembers,
     ]);
     run_for(&mut sim, 10_000);
-    let scopes: Vec<String> = sim.newest_state().overrides.values().map(|entry| entry.scope.to_string()).collect();
-    assert_eq!((scopes, sim.stats.starts), (vec!["resource market".to_owned(), "resource vip".to_owned()], starts));
+    let override_scopes: Vec<String> =
+        sim.newest_state().overrides.values().map(|entry| entry.scope.to_string()).collect();
+    assert_eq!(
+        (override_scopes, sim.stats.start_count),
+        (vec!["resource market".to_owned(), "resource vip".to_owned()], start_count_before)
+    );
 
     assert!(sim.clear_overrides(|_, _| true));
     run_for(&mut sim, 10_000);
@@ -147,10 +152,10 @@ fn a_trial_waits_for_a_maintenance_and_then_has_its_whole_time() {
     set_override(&mut sim, "shop", OverrideKind::Maintenance);
     sim.commit_changes(&[ManifestChange::ChangeParameter]);
     run_for(&mut sim, 10_000);
-    let entries = sim.states.len();
+    let state_count_before = sim.states.len();
     run_for(&mut sim, 10_000);
     assert!(matches!(sim.newest_state().rollout.trial, Trial::On { is_rollback: false, .. }));
-    assert!(sim.states.len() <= entries + 1, "a trial that waits writes nothing to the log");
+    assert!(sim.states.len() <= state_count_before + 1, "a trial that waits writes nothing to the log");
 
     assert!(sim.clear_overrides(|_, _| true));
     run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Passed { .. }));
@@ -160,25 +165,25 @@ fn a_trial_waits_for_a_maintenance_and_then_has_its_whole_time() {
 #[test]
 fn a_commit_that_never_ran_does_not_become_the_last_good_one() {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
-    let first = sim.newest_state().target.clone();
-    sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), all_actions: false, duration_ms: 60_000 });
+    let first_target = sim.newest_state().target.clone();
+    sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), fails_all_actions: false, duration_ms: 60_000 });
     for change in [ManifestChange::ChangeParameter, ManifestChange::RemoveStandaloneService] {
         sim.commit_changes(&[change]);
         run_for(&mut sim, 5_000);
     }
-    assert_eq!(sim.newest_state().last_good, first);
+    assert_eq!(sim.newest_state().last_good, first_target);
 }
 
 #[test]
 fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
     let mut sim = converged_sim(WITH_ROLLBACK);
-    sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), all_actions: false, duration_ms: 60_000 });
+    sim.inject_fault(Fault::BrokenAgent { resource: "app".into(), fails_all_actions: false, duration_ms: 60_000 });
     sim.commit_changes(&[ManifestChange::ChangeParameter, ManifestChange::AddServices]);
     run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Failed { .. }));
-    let alarm = &sim.newest_state().alarms.last().unwrap().text;
+    let alarm_text = &sim.newest_state().alarms.last().unwrap().text;
     assert!(
-        alarm.ends_with("the automatic rollback is refused: it stops 3 resources (extra1, extra2, extra3)"),
-        "{alarm}"
+        alarm_text.ends_with("the automatic rollback is refused: it stops 3 resources (extra1, extra2, extra3)"),
+        "{alarm_text}"
     );
     assert!(sim.hosts.iter().any(|host| host.services.contains_key("/run/extra1")));
 }
@@ -186,7 +191,7 @@ fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
 #[test]
 fn an_agent_that_is_broken_everywhere_fences_one_node() {
     let mut sim = converged_sim(WITHOUT_ROLLBACK);
-    sim.inject_fault(Fault::BrokenAgent { resource: "cron".into(), all_actions: true, duration_ms: 60_000 });
+    sim.inject_fault(Fault::BrokenAgent { resource: "cron".into(), fails_all_actions: true, duration_ms: 60_000 });
     run_for(&mut sim, 50_000);
     assert_eq!(sim.newest_state().attempts.len(), 1);
     let name = "cron".into();
@@ -198,17 +203,21 @@ fn an_agent_that_is_broken_everywhere_fences_one_node() {
 }
 
 /// What happened to claims between two states, as the steps of a plan.
-fn steps_between(before: &State, after: &State) -> Vec<String> {
+fn steps_between(state_before: &State, state_after: &State) -> Vec<String> {
     let is_promoted =
         |state: &State, key: &ClaimKey| state.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted);
     let mut steps = Vec::new();
-    for key in before.claims.keys().chain(after.claims.keys().filter(|key| !before.claims.contains_key(*key))) {
-        match (before.claims.contains_key(key), after.claims.contains_key(key)) {
+    for key in state_before
+        .claims
+        .keys()
+        .chain(state_after.claims.keys().filter(|key| !state_before.claims.contains_key(*key)))
+    {
+        match (state_before.claims.contains_key(key), state_after.claims.contains_key(key)) {
             (false, _) => steps.push(format!("Start {key}")),
             (_, false) => steps.push(format!("Stop {key}")),
             (true, true) => {}
         }
-        match (is_promoted(before, key), is_promoted(after, key)) {
+        match (is_promoted(state_before, key), is_promoted(state_after, key)) {
             (false, true) => steps.push(format!("Promote {key}")),
             (true, false) => steps.push(format!("Demote {key}")),
             _ => {}
@@ -245,16 +254,16 @@ fn without_further_faults_a_commit_does_exactly_what_its_plan_says() {
             run_for(&mut sim, 2_000);
         }
         for _ in 0..3 {
-            let (before, first_index, fault) =
+            let (state_before, first_index, fault) =
                 (Arc::clone(sim.newest_state()), sim.states.len() - 1, random_commit(&mut rng));
             sim.inject_fault(fault.clone());
             run_for(&mut sim, 8_000);
-            let mut printed = printed_steps(&sim.spec, &before);
-            let mut performed: Vec<String> =
+            let mut planned_steps = printed_steps(&sim.spec, &state_before);
+            let mut performed_steps: Vec<String> =
                 sim.states[first_index..].windows(2).flat_map(|pair| steps_between(&pair[0], &pair[1])).collect();
-            printed.sort();
-            performed.sort();
-            assert_eq!(performed, printed, "seed {seed}: {fault}");
+            planned_steps.sort();
+            performed_steps.sort();
+            assert_eq!(performed_steps, planned_steps, "seed {seed}: {fault}");
         }
     }
 }

@@ -28,21 +28,21 @@ impl fmt::Display for Fault {
             Self::Isolated { host, duration_ms } => {
                 write!(f, "{} loses its network{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
-            Self::LinkCut { host, other, both_directions: true, duration_ms } => {
+            Self::LinkCut { host, other_host, cuts_both_directions: true, duration_ms } => {
                 write!(
                     f,
                     "the link between {} and {} is cut{}",
                     HostName(*host),
-                    HostName(*other),
+                    HostName(*other_host),
                     FaultDurationSuffix(*duration_ms)
                 )
             }
-            Self::LinkCut { host, other, both_directions: false, duration_ms } => {
+            Self::LinkCut { host, other_host, cuts_both_directions: false, duration_ms } => {
                 write!(
                     f,
                     "nothing comes through from {} to {}{}",
                     HostName(*host),
-                    HostName(*other),
+                    HostName(*other_host),
                     FaultDurationSuffix(*duration_ms)
                 )
             }
@@ -73,10 +73,10 @@ impl fmt::Display for Fault {
             Self::DiskStalls { host, duration_ms } => {
                 write!(f, "the disk of {} stalls{}", HostName(*host), FaultDurationSuffix(*duration_ms))
             }
-            Self::OldDisk { host, entries, duration_ms } => {
+            Self::OldDisk { host, lost_entry_count, duration_ms } => {
                 write!(
                     f,
-                    "{} boots after {duration_ms} ms from a disk that is {entries} entries older",
+                    "{} boots after {duration_ms} ms from a disk that is {lost_entry_count} entries older",
                     HostName(*host)
                 )
             }
@@ -133,18 +133,18 @@ impl fmt::Display for Fault {
             }
             Self::Revert => write!(f, "a commit undoes the last one"),
             Self::Rollback => write!(f, "an operator rolls back"),
-            Self::ReplicasLag { duration_ms, hangs: false } => {
+            Self::ReplicasLag { duration_ms, does_sync_check_hang: false } => {
                 write!(f, "the replicas lag{}", FaultDurationSuffix(*duration_ms))
             }
-            Self::ReplicasLag { duration_ms, hangs: true } => {
+            Self::ReplicasLag { duration_ms, does_sync_check_hang: true } => {
                 write!(f, "the replicas hang{}", FaultDurationSuffix(*duration_ms))
             }
             Self::AcceptLoss => write!(f, "an operator accepts the loss of writes"),
-            Self::BrokenAgent { resource, all_actions, duration_ms } => {
+            Self::BrokenAgent { resource, fails_all_actions, duration_ms } => {
                 write!(
                     f,
                     "every {} of {resource} fails{}",
-                    if *all_actions { "action" } else { "start" },
+                    if *fails_all_actions { "action" } else { "start" },
                     FaultDurationSuffix(*duration_ms)
                 )
             }
@@ -155,8 +155,8 @@ impl fmt::Display for Fault {
             Self::DiskFull { host, duration_ms } => {
                 write!(f, "{} has no room for files for {duration_ms} ms", HostName(*host))
             }
-            Self::CrashWhileWriting { host, steps, .. } => {
-                write!(f, "{} will die after {steps} steps with files", HostName(*host))
+            Self::CrashWhileWriting { host, file_operation_count, .. } => {
+                write!(f, "{} will die after {file_operation_count} steps with files", HostName(*host))
             }
             Self::Move { resource, host } => write!(f, "{resource} is moved to {}", HostName(*host)),
             Self::Cleanup => write!(f, "failures are cleaned up"),

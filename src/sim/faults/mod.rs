@@ -31,15 +31,15 @@ pub enum Fault {
     /// hang instead of failing.
     ReplicasLag {
         duration_ms: u64,
-        hangs: bool,
+        does_sync_check_hang: bool,
     },
     /// An operator accepts the loss of writes and promotes an outdated replica, for each database that has no
     /// up-to-date replica online.
     AcceptLoss,
-    /// The starts of a resource fail on all hosts. With `all_actions`, all its actions do.
+    /// The starts of a resource fail on all hosts. With `fails_all_actions`, all its actions do.
     BrokenAgent {
         resource: ResourceId,
-        all_actions: bool,
+        fails_all_actions: bool,
         duration_ms: u64,
     },
     /// A machine loses its power together with its fencing devices.
@@ -58,7 +58,7 @@ pub enum Fault {
     /// instead.
     CrashWhileWriting {
         host: usize,
-        steps: u32,
+        file_operation_count: u32,
         cuts_power: bool,
     },
     PowerCut {
@@ -95,11 +95,11 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// No message from `host` reaches `other`. With `both_directions`, none comes back either.
+    /// No message from `host` reaches `other`. With `cuts_both_directions`, none comes back either.
     LinkCut {
         host: usize,
-        other: usize,
-        both_directions: bool,
+        other_host: usize,
+        cuts_both_directions: bool,
         duration_ms: u64,
     },
     /// The hosts whose bit is set in `first_side_host_mask` and the other hosts cannot reach each other.
@@ -133,7 +133,7 @@ pub enum Fault {
     /// The machine loses its power, and boots from an older copy of its disk that lacks the last `entries` log entries.
     OldDisk {
         host: usize,
-        entries: usize,
+        lost_entry_count: usize,
         duration_ms: u64,
     },
     ClockJumps {
@@ -307,8 +307,8 @@ fn enclosing_group_or_resource(spec: &Spec, resource: &ResourceId) -> ResourceId
 
 impl Sim {
     /// Carries out a planned fault.
-    pub fn apply_fault(&mut self, index: usize) {
-        let fault = self.faults[index].fault.clone();
+    pub fn apply_fault(&mut self, fault_index: usize) {
+        let fault = self.faults[fault_index].fault.clone();
         self.trace_fault(|| fault.to_string());
         match fault {
             Fault::PowerCut { host, duration_ms } => self.cut_power(host, duration_ms),
@@ -320,10 +320,12 @@ impl Sim {
             Fault::Commit(changes) => self.commit_changes(&changes),
             Fault::Revert => self.revert_last_commit(),
             Fault::Rollback => self.roll_back(),
-            Fault::ReplicasLag { duration_ms, hangs } => self.lag_replicas(duration_ms, hangs),
+            Fault::ReplicasLag { duration_ms, does_sync_check_hang } => {
+                self.lag_replicas(duration_ms, does_sync_check_hang)
+            }
             Fault::AcceptLoss => self.operator_accepts_write_loss(),
-            Fault::BrokenAgent { resource, all_actions, duration_ms } => {
-                self.break_agent_everywhere(&resource, all_actions, duration_ms)
+            Fault::BrokenAgent { resource, fails_all_actions, duration_ms } => {
+                self.break_agent_everywhere(&resource, fails_all_actions, duration_ms)
             }
             Fault::PowerCutWithDevices { host, duration_ms } => {
                 self.hosts[host].device_behavior = SimulatedBehavior::Fails;
@@ -332,37 +334,39 @@ impl Sim {
             }
             Fault::AllPowerCut { duration_ms } => {
                 for host in 0..self.hosts.len() {
-                    let extra_delay = self.rng.range(0, 2_000);
-                    self.cut_power(host, duration_ms + extra_delay);
+                    let extra_downtime_ms = self.rng.range(0, 2_000);
+                    self.cut_power(host, duration_ms + extra_downtime_ms);
                 }
             }
             Fault::DaemonKilled { host, duration_ms } => {
                 if self.hosts[host].daemon.is_some() {
                     self.kill_daemon(host);
-                    let boot = self.hosts[host].boot_count;
-                    self.enqueue(duration_ms, SimEvent::DaemonStart { host, boot });
+                    let boot_count = self.hosts[host].boot_count;
+                    self.enqueue(duration_ms, SimEvent::DaemonStart { host, boot_count });
                 }
             }
             Fault::DaemonRestart { host } => self.send_to_daemon(host, NodeEvent::Restart),
             Fault::MachinePaused { host, duration_ms } => {
-                self.hosts[host].machine_paused_until = self.now + duration_ms
+                self.hosts[host].machine_paused_until_ms = self.now_ms + duration_ms
             }
             Fault::DaemonStalled { host, duration_ms } => {
-                self.hosts[host].daemon_stalled_until = self.now + duration_ms
+                self.hosts[host].daemon_stalled_until_ms = self.now_ms + duration_ms
             }
-            Fault::Isolated { host, duration_ms } => self.cut_links_where(duration_ms, |a, b| a == host || b == host),
-            Fault::LinkCut { host, other, both_directions, duration_ms } => {
-                self.cut_links_where(duration_ms, |a, b| {
-                    (a, b) == (host, other) || (both_directions && (b, a) == (host, other))
+            Fault::Isolated { host, duration_ms } => {
+                self.cut_links_where(duration_ms, |from, to| from == host || to == host)
+            }
+            Fault::LinkCut { host, other_host, cuts_both_directions, duration_ms } => {
+                self.cut_links_where(duration_ms, |from, to| {
+                    (from, to) == (host, other_host) || (cuts_both_directions && (to, from) == (host, other_host))
                 });
             }
-            Fault::Partition { first_side_host_mask, duration_ms } => self.cut_links_where(duration_ms, |a, b| {
-                (first_side_host_mask >> a) & 1 != (first_side_host_mask >> b) & 1
+            Fault::Partition { first_side_host_mask, duration_ms } => self.cut_links_where(duration_ms, |from, to| {
+                (first_side_host_mask >> from) & 1 != (first_side_host_mask >> to) & 1
             }),
-            Fault::InboundBlocked { host, duration_ms } => self.cut_links_where(duration_ms, |_, b| b == host),
+            Fault::InboundBlocked { host, duration_ms } => self.cut_links_where(duration_ms, |_, to| to == host),
             Fault::PacketLoss { percent, duration_ms } => {
-                let pairs = self.host_pairs();
-                self.lossy_links = pairs.map(|pair| (pair, percent)).collect();
+                let links = self.host_pairs();
+                self.lossy_links = links.map(|link| (link, percent)).collect();
                 self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::EndPacketLoss));
             }
             Fault::SlowLinks { host, extra_delay_ms, duration_ms } => {
@@ -371,10 +375,12 @@ impl Sim {
             }
             Fault::LeaderStepsDown => self.drop_leader(),
             Fault::LostReplies { count } => self.proposal_replies_to_lose = count,
-            Fault::DiskStalls { host, duration_ms } => self.hosts[host].disk_stalled_until = self.now + duration_ms,
-            Fault::OldDisk { host, entries, duration_ms } => {
+            Fault::DiskStalls { host, duration_ms } => {
+                self.hosts[host].disk_stalled_until_ms = self.now_ms + duration_ms
+            }
+            Fault::OldDisk { host, lost_entry_count, duration_ms } => {
                 self.cut_power(host, duration_ms);
-                self.restore_old_disk(host, entries);
+                self.restore_old_disk(host, lost_entry_count);
             }
             Fault::ClockJumps { host, jump_ms } => {
                 let machine = &mut self.hosts[host];
@@ -383,9 +389,9 @@ impl Sim {
             }
             Fault::ServiceDies { resource } => {
                 if let Some(service_id) = self.spec_service_id(&resource) {
-                    let running = self.hosts_running(&service_id);
-                    if !running.is_empty() {
-                        let host = *self.rng.pick(&running);
+                    let running_hosts = self.hosts_running(&service_id);
+                    if !running_hosts.is_empty() {
+                        let host = *self.rng.pick(&running_hosts);
                         self.kill_service(host, &service_id);
                     }
                 }
@@ -396,13 +402,15 @@ impl Sim {
                 }
             }
             Fault::TcpBlocked { host, duration_ms } => {
-                let pairs: Vec<_> = self.host_pairs().filter(|(a, b)| *a == host || *b == host).collect();
-                self.tcp_cut_links.extend(pairs.iter().copied());
-                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreTcp(pairs)));
+                let links: Vec<_> = self.host_pairs().filter(|(from, to)| *from == host || *to == host).collect();
+                self.tcp_cut_links.extend(links.iter().copied());
+                self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreTcp(links)));
             }
             Fault::AgentsUnavailable { host_mask, duration_ms } => {
-                for (_, host) in self.hosts.iter_mut().enumerate().filter(|(index, _)| (host_mask >> index) & 1 == 1) {
-                    host.agent_exec_fails_until = host.agent_exec_fails_until.max(self.now + duration_ms);
+                for (_, host) in
+                    self.hosts.iter_mut().enumerate().filter(|(fault_index, _)| (host_mask >> fault_index) & 1 == 1)
+                {
+                    host.agent_exec_fails_until_ms = host.agent_exec_fails_until_ms.max(self.now_ms + duration_ms);
                 }
             }
             Fault::DeviceMisbehaves { host, behavior, duration_ms } => {
@@ -419,7 +427,7 @@ impl Sim {
                 }
             }
             Fault::ParameterChangePushed { resource } => {
-                let unique_value = self.now.to_string();
+                let unique_value = self.now_ms.to_string();
                 if let Some(resource) = self.spec.resources.get_mut(&resource) {
                     resource.params.insert("size".into(), unique_value);
                 }
@@ -469,16 +477,16 @@ impl Sim {
                 super::files::set_shared_template_text(&mut self.spec, &text);
                 self.push();
             }
-            Fault::DiskFull { host, duration_ms } => self.hosts[host].disk.full_until = self.now + duration_ms,
-            Fault::CrashWhileWriting { host, steps, cuts_power } => {
+            Fault::DiskFull { host, duration_ms } => self.hosts[host].disk.full_until_ms = self.now_ms + duration_ms,
+            Fault::CrashWhileWriting { host, file_operation_count, cuts_power } => {
                 let disk = &mut self.hosts[host].disk;
-                disk.memory.steps_until_crash = Some(steps);
+                disk.memory.steps_until_crash = Some(file_operation_count);
                 disk.cuts_power = cuts_power;
             }
             Fault::Move { resource, host } => {
                 let name = enclosing_group_or_resource(&self.spec, &resource);
-                let to = self.hosts[host].name.clone();
-                _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to });
+                let destination_node = self.hosts[host].name.clone();
+                _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to: destination_node });
             }
             Fault::Cleanup => self.clear_failures(),
             Fault::FenceRequested { host } => self.request_fencing(host),
@@ -495,8 +503,8 @@ impl Sim {
         if !self.spec.resources.contains_key("web") || self.spec.clones.contains_key("webs") {
             return;
         }
-        let template = self.spec.clones.get("ms").cloned().unwrap_or_else(|| CloneSpec::new("web"));
-        let clone = CloneSpec { resource: "web".into(), promotable: None, notify: false, ..template };
+        let clone_settings = self.spec.clones.get("ms").cloned().unwrap_or_else(|| CloneSpec::new("web"));
+        let clone = CloneSpec { resource: "web".into(), promotable: None, notify: false, ..clone_settings };
         self.spec.clones.insert("webs".into(), clone);
         self.push();
         self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RemoveClone));
@@ -519,11 +527,11 @@ impl Sim {
         }]);
     }
 
-    fn break_agent_everywhere(&mut self, resource: &ResourceId, all_actions: bool, duration_ms: u64) {
+    fn break_agent_everywhere(&mut self, resource: &ResourceId, fails_all_actions: bool, duration_ms: u64) {
         let Some(service_id) = self.service_id_by_original_name(resource) else { return };
         let all_kinds = [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor, ActionKind::Probe];
         for host in &mut self.hosts {
-            for kind in if all_actions { &all_kinds[..] } else { &all_kinds[..1] } {
+            for kind in if fails_all_actions { &all_kinds[..] } else { &all_kinds[..1] } {
                 host.permanent_action_faults.insert((service_id.clone(), *kind), SimulatedBehavior::Fails);
             }
         }
@@ -538,22 +546,22 @@ impl Sim {
 
     fn host_pairs(&self) -> impl Iterator<Item = (usize, usize)> + use<> {
         let count = self.hosts.len();
-        (0..count).flat_map(move |a| (0..count).filter(move |b| a != *b).map(move |b| (a, b)))
+        (0..count).flat_map(move |from| (0..count).filter(move |to| from != *to).map(move |to| (from, to)))
     }
 
     fn cut_links_where(&mut self, duration_ms: u64, is_cut: impl Fn(usize, usize) -> bool) {
-        let pairs: Vec<_> = self.host_pairs().filter(|(a, b)| is_cut(*a, *b)).collect();
-        for pair in &pairs {
-            *self.cut_links.entry(*pair).or_default() += 1;
+        let links: Vec<_> = self.host_pairs().filter(|(from, to)| is_cut(*from, *to)).collect();
+        for link in &links {
+            *self.cut_links.entry(*link).or_default() += 1;
         }
-        self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreLinks(pairs)));
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::RestoreLinks(links)));
     }
 
     pub(super) fn cut_power(&mut self, host: usize, duration_ms: u64) {
         if self.hosts[host].is_up {
             self.crash(host);
-            let boot = self.hosts[host].boot_count;
-            self.enqueue(duration_ms, SimEvent::Boot { host, boot });
+            let boot_count = self.hosts[host].boot_count;
+            self.enqueue(duration_ms, SimEvent::Boot { host, boot_count });
         }
     }
 
@@ -569,43 +577,43 @@ impl Sim {
         let is_probed = self.spec.nodes.get(&self.hosts[host].name).is_some_and(|node| node.role != NodeRole::Witness);
         if self.hosts[host].is_up && is_probed {
             let service = RunningService {
-                promoted: false,
+                is_promoted: false,
                 definition,
                 is_ignored_by_checkers: false,
-                started_by_hand_at: Some(self.now),
-                moved_by_hand_at: None,
+                started_by_hand_at_ms: Some(self.now_ms),
+                moved_by_hand_at_ms: None,
             };
             self.hosts[host].services.entry(service_id).or_insert(service);
         }
     }
 
     /// An admin migrates a running service without telling the cluster.
-    fn move_by_hand(&mut self, resource: &ResourceId, to: usize) {
+    fn move_by_hand(&mut self, resource: &ResourceId, destination_host: usize) {
         let Some(service_id) = self.spec_service_id(resource) else { return };
         let is_migratable = self.spec.resources.get(resource).is_some_and(|resource| resource.migratable);
         let state = self.newest_state();
-        let [from] = self.hosts_running(&service_id)[..] else { return };
+        let [source_host] = self.hosts_running(&service_id)[..] else { return };
         let can_move = is_migratable
-            && from != to
-            && self.allows_manual_move(from, &service_id)
-            && self.allows_manual_move(to, &service_id);
+            && source_host != destination_host
+            && self.allows_manual_move(source_host, &service_id)
+            && self.allows_manual_move(destination_host, &service_id);
         let is_claimed_at_source = state.claims_of(resource).all(|(key, claim)| {
-            key.node == self.hosts[from].name && claim.is_running() && key.instance.number.is_none()
+            key.node == self.hosts[source_host].name && claim.is_running() && key.instance.number.is_none()
         });
         if !can_move
             || !is_claimed_at_source
             || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
-            || !self.can_reach(from, to)
+            || !self.can_reach(source_host, destination_host)
         {
             return;
         }
-        if let Some(service) = self.hosts[from].services.remove(&service_id) {
-            let moved_at = Some(self.now.max(self.hosts[from].agent_exec_fails_until));
-            self.hosts[to]
+        if let Some(service) = self.hosts[source_host].services.remove(&service_id) {
+            let moved_at_ms = Some(self.now_ms.max(self.hosts[source_host].agent_exec_fails_until_ms));
+            self.hosts[destination_host]
                 .services
-                .insert(service_id.clone(), RunningService { moved_by_hand_at: moved_at, ..service });
-            self.checker.record_migration(from, to, &service_id);
-            self.checker.record_service_death(from, &service_id);
+                .insert(service_id.clone(), RunningService { moved_by_hand_at_ms: moved_at_ms, ..service });
+            self.checker.record_migration(source_host, destination_host, &service_id);
+            self.checker.record_service_death(source_host, &service_id);
         }
     }
 
@@ -649,7 +657,7 @@ impl Sim {
     }
 
     pub(super) fn clear_failures(&mut self) {
-        self.last_operator_action_at = self.now + 500;
+        self.last_operator_action_at_ms = self.now_ms + 500;
         let mut commands = vec![Command::ClearFailures { resource: None, node: None, by: "ann".into() }];
         commands.extend(self.promotion_score_commands());
         _ = self.submit_as_operator(commands);
@@ -664,11 +672,11 @@ impl Sim {
         self.reset_spec_if_renames_refused();
         let (digest, chunks) = spec_to_chunks(&self.spec);
         self.pushed_digest = Some(digest);
-        let total = chunks.len() as u32;
-        let parent = self.newest_state().target.as_ref().map(|target| target.revision.clone());
+        let chunk_count = chunks.len() as u32;
+        let parent_revision = self.newest_state().target.as_ref().map(|target| target.revision.clone());
         let mut commands = Vec::new();
         for (number, bytes) in (0..).zip(chunks) {
-            commands.push(Command::SpecChunk { digest, number, total, bytes });
+            commands.push(Command::SpecChunk { digest, number, total: chunk_count, bytes });
         }
         let revision = Revision::new(format!("{:010x}{:030x}", self.last_unique_id, 0));
         commands.extend(self.promotion_score_commands());
@@ -677,7 +685,7 @@ impl Sim {
         if is_already_target || self.newest_state().rollout.matching_rolled_back_revision(&self.spec).is_some() {
             return;
         }
-        commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
+        commands.push(Command::SetTarget { revision, parent: parent_revision, spec: digest, by: "ann".into() });
         if self.spec.files.is_empty()
             || self.newest_state().feature_level >= hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL
         {
@@ -707,9 +715,9 @@ impl Sim {
     pub fn hosts_with_other_membership(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
         let mut hosts = BTreeMap::new();
         for host in &self.hosts {
-            let actual = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
-            if !host.stays_off && host.exclusion.is_none() && actual != Some(membership) {
-                hosts.insert(&host.name, actual);
+            let actual_membership = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
+            if !host.stays_off && host.exclusion.is_none() && actual_membership != Some(membership) {
+                hosts.insert(&host.name, actual_membership);
             }
         }
         hosts

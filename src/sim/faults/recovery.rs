@@ -39,15 +39,15 @@ pub enum FaultRecoveryStep {
 impl Sim {
     pub fn apply_recovery(&mut self, step: FaultRecoveryStep) {
         match step {
-            FaultRecoveryStep::RestoreLinks(pairs) => {
-                for pair in &pairs {
-                    if let Some(fault_count) = self.cut_links.get_mut(pair) {
+            FaultRecoveryStep::RestoreLinks(links) => {
+                for link in &links {
+                    if let Some(fault_count) = self.cut_links.get_mut(link) {
                         *fault_count -= 1;
                     }
                 }
                 self.cut_links.retain(|_, fault_count| *fault_count > 0);
             }
-            FaultRecoveryStep::RestoreTcp(pairs) => self.tcp_cut_links.retain(|pair| !pairs.contains(pair)),
+            FaultRecoveryStep::RestoreTcp(links) => self.tcp_cut_links.retain(|link| !links.contains(link)),
             FaultRecoveryStep::EndPacketLoss => self.lossy_links.clear(),
             FaultRecoveryStep::EndSlowLinks(host) => self.hosts[host].extra_delay_ms = 0,
             FaultRecoveryStep::FixDevices(host) => self.hosts[host].device_behavior = SimulatedBehavior::Works,
@@ -71,7 +71,7 @@ impl Sim {
                 self.trace_fault(|| format!("git has {name} again"));
                 self.spec.resources.insert(name, *resource);
                 let mut builder = crate::build::SimSpecBuilder { spec: self.spec.clone() };
-                builder.order("db", "web");
+                builder.add_order("db", "web");
                 self.spec = builder.spec;
                 self.push();
             }
@@ -149,7 +149,7 @@ impl Sim {
         let name = &self.hosts[host].name;
         let node = self.newest_state().nodes.get(name);
         if self.hosts[host].falsely_fenced_boot.is_some()
-            || self.faults.iter().any(|planned| planned.fault.host_with_lying_devices() == Some(host))
+            || self.faults.iter().any(|planned_fault| planned_fault.fault.host_with_lying_devices() == Some(host))
             || node.is_some_and(|node| !node.contradicted_boots.is_empty())
         {
             return false;
@@ -165,7 +165,7 @@ impl Sim {
     pub fn end_all_faults(&mut self) {
         self.trace_fault(|| "the faults end".into());
         self.have_faults_ended = true;
-        self.faults_end_at = self.now;
+        self.faults_end_at_ms = self.now_ms;
         self.cut_links.clear();
         self.tcp_cut_links.clear();
         self.lossy_links.clear();
@@ -177,22 +177,22 @@ impl Sim {
             machine.next_action_faults.clear();
             machine.device_behavior = SimulatedBehavior::Works;
             machine.extra_delay_ms = 0;
-            machine.agent_exec_fails_until = 0;
-            machine.machine_paused_until = 0;
-            machine.daemon_stalled_until = 0;
-            machine.disk_stalled_until = 0;
-            let boot = machine.boot_count;
+            machine.agent_exec_fails_until_ms = 0;
+            machine.machine_paused_until_ms = 0;
+            machine.daemon_stalled_until_ms = 0;
+            machine.disk_stalled_until_ms = 0;
+            let boot_count = machine.boot_count;
             if !machine.is_up && !machine.stays_off {
                 self.power_on(host);
             }
-            self.enqueue(3_000, SimEvent::DaemonStart { host, boot });
+            self.enqueue(3_000, SimEvent::DaemonStart { host, boot_count });
         }
-        for delay in [6_000, 20_000, 45_000, 70_000, 95_000] {
-            self.enqueue(delay, SimEvent::ApplyRecovery(FaultRecoveryStep::Cleanup));
-            self.enqueue(delay + 10, SimEvent::ApplyRecovery(FaultRecoveryStep::ClearAllOverrides));
+        for delay_ms in [6_000, 20_000, 45_000, 70_000, 95_000] {
+            self.enqueue(delay_ms, SimEvent::ApplyRecovery(FaultRecoveryStep::Cleanup));
+            self.enqueue(delay_ms + 10, SimEvent::ApplyRecovery(FaultRecoveryStep::ClearAllOverrides));
             // An earlier push that was still in progress may have overwritten the newest spec as the target, so push
             // again.
-            self.enqueue(delay + 20, SimEvent::PushPendingSpec);
+            self.enqueue(delay_ms + 20, SimEvent::PushPendingSpec);
         }
     }
 }
@@ -207,13 +207,13 @@ mod tests {
     fn a_node_that_withdraws_its_watchdog_report_is_not_lost_for_good() {
         let names = ["n1", "n2", "n3"];
         let mut builder = SimSpecBuilder::new(&names);
-        names.iter().for_each(|node| builder.watchdog(node));
+        names.iter().for_each(|node| builder.use_watchdog(node));
         let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
         sim.run_until(10_000).unwrap();
         assert!(sim.can_cluster_survive_loss_of(1));
         let incarnation = sim.newest_state().nodes["n2"].incarnation.clone();
         let commands = vec![Command::Watchdog { node: "n2".into(), incarnation, report: None }];
-        sim.enqueue(3_000, SimEvent::ProposalArrives { to: 0, commands, term: None, proposer: None });
+        sim.enqueue(3_000, SimEvent::ProposalArrives { receiving_host: 0, commands, term: None, proposer: None });
         assert!(!sim.can_cluster_survive_loss_of(1));
     }
 }

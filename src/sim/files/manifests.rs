@@ -34,7 +34,7 @@ pub fn file_set_ids() -> [FileSetId; 3] {
 pub fn add_services_with_config_files(spec: Spec) -> Spec {
     let mut builder = SimSpecBuilder { spec };
     for name in ["dir", "site"] {
-        let resource = builder.resource(name);
+        let resource = builder.add_resource(name);
         resource.agent = AgentRef::Systemd { unit: name.into() };
         shorten_timeouts(resource);
     }
@@ -67,14 +67,14 @@ pub fn set_shared_template_text(spec: &mut Spec, shared_text: &str) {
         let files =
             [(format!("{dir}1"), file_source(SHARED_TEMPLATE)), (format!("{dir}2"), file_source(id.name()))].into();
         let command = vec![dir];
-        let promotable = id.name() == "dir";
-        let role_command = if promotable { Some(command.clone()) } else { None };
+        let is_promotable = id.name() == "dir";
+        let role_command = if is_promotable { Some(command.clone()) } else { None };
         let file_set = FileSet {
             parts: vec![FileSetPart { files, check: Some(command.clone()), ..FileSetPart::default() }],
-            promotable,
+            promotable: is_promotable,
             promote_if: role_command.clone(),
             rejoin: role_command,
-            on_change: if promotable { OnChange::Restart } else { OnChange::Command(command) },
+            on_change: if is_promotable { OnChange::Restart } else { OnChange::Command(command) },
             eligible_nodes: eligible_nodes.into_iter().map(|node| (node, Vec::new())).collect(),
             ..FileSet::default()
         };
@@ -112,22 +112,22 @@ pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeI
     if spec.files.sets.get(id).is_none_or(|set| !set.eligible_nodes.contains_key(node)) {
         return Some(String::new());
     }
-    let primary = state.healthy_primary(&"dir".into()).map(|(key, _)| key.node.clone());
-    let node_text = match id.name() {
-        "dir" if primary.as_ref() == Some(node) => "primary",
+    let primary_node = state.healthy_primary(&"dir".into()).map(|(key, _)| key.node.clone());
+    let node_specific_line = match id.name() {
+        "dir" if primary_node.as_ref() == Some(node) => "primary",
         "dir" => "secondary",
         "site" => node.as_str(),
-        _ => primary.as_ref()?.as_str(),
+        _ => primary_node.as_ref()?.as_str(),
     };
-    Some(format!("{}{node_text}\n", spec.files.templates[SHARED_TEMPLATE]))
+    Some(format!("{}{node_specific_line}\n", spec.files.templates[SHARED_TEMPLATE]))
 }
 
 /// Picks random faults that affect file sets, at times between `from` and `to` (in ms).
-pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut Rng) -> Vec<PlannedFault> {
+pub fn random_file_faults(host_count: usize, (earliest_ms, latest_ms): (u64, u64), rng: &mut Rng) -> Vec<PlannedFault> {
     let mut faults = Vec::new();
     for fault_number in 0..rng.range(1, 7) {
         let host = rng.index_below(host_count);
-        let at = rng.range(from, to);
+        let at_ms = rng.range(earliest_ms, latest_ms);
         let fault = match rng.range(0, 10) {
             0 => Fault::TemplateChange(format!("{MARKER_THAT_FAILS_CHECK} {fault_number}")),
             1 => Fault::TemplateChange(format!("{MARKER_THAT_FAILS_SERVICE} {fault_number}")),
@@ -136,24 +136,24 @@ pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut R
             4 => Fault::Move { resource: rng.pick(&["dir", "site"]).to_string().into(), host },
             5 => Fault::PowerCut { host, duration_ms: rng.range(200, 4_000) },
             _ => {
-                let crash =
-                    Fault::CrashWhileWriting { host, steps: rng.range(1, 40) as u32, cuts_power: rng.one_in(3) };
-                faults.push(PlannedFault { at_ms: at, fault: crash });
+                let crash_fault = Fault::CrashWhileWriting {
+                    host,
+                    file_operation_count: rng.range(1, 40) as u32,
+                    cuts_power: rng.one_in(3),
+                };
+                faults.push(PlannedFault { at_ms, fault: crash_fault });
                 Fault::TemplateChange(format!("good {fault_number}"))
             }
         };
-        faults.push(PlannedFault { at_ms: at, fault });
+        faults.push(PlannedFault { at_ms, fault });
     }
     if rng.one_in(TWO_FAILOVERS_ONE_IN) {
         // Cut the power of the primary twice in quick succession, so that the new primary is lost before the old one
         // has caught up as its replica.
-        let first_at = rng.range(from, to);
-        let second_at = first_at + rng.range(1_500, 5_000);
-        for at in [first_at, second_at] {
-            faults.push(PlannedFault {
-                at_ms: at,
-                fault: Fault::PrimaryPowerCut { duration_ms: rng.range(2_000, 9_000) },
-            });
+        let first_at_ms = rng.range(earliest_ms, latest_ms);
+        let second_at_ms = first_at_ms + rng.range(1_500, 5_000);
+        for at_ms in [first_at_ms, second_at_ms] {
+            faults.push(PlannedFault { at_ms, fault: Fault::PrimaryPowerCut { duration_ms: rng.range(2_000, 9_000) } });
         }
     }
     faults

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 pub struct SimDisk {
     pub memory: InMemoryFileHost,
     /// The simulated time until which the disk is full.
-    pub full_until: u64,
+    pub full_until_ms: u64,
     /// What happens when `memory.steps_until_crash` reaches zero: if true, the machine loses its power; if false, only
     /// the daemon dies.
     pub cuts_power: bool,
@@ -40,7 +40,7 @@ impl Sim {
     /// work.
     fn with_disk<T>(&mut self, host: usize, work: impl FnOnce(&mut InMemoryFileHost) -> T) -> Option<T> {
         let disk = &mut self.hosts[host].disk;
-        disk.memory.is_full = disk.full_until > self.now;
+        disk.memory.is_full = disk.full_until_ms > self.now_ms;
         let result = work(&mut disk.memory);
         let has_daemon_died = disk.memory.steps_until_crash.take_if(|steps| *steps == 0).is_some();
         let cuts_power = disk.cuts_power;
@@ -61,9 +61,9 @@ impl Sim {
     pub fn run_file_job(&mut self, host: usize, daemon_id: u64, job: &Job) {
         let Some(result) = self.with_disk(host, |memory| job.run(memory)) else { return };
         self.trace_detail(|| format!("n{} tends {} ({:?}): {:?}", host + 1, job.set, job.activity, result.status));
-        let delay = self.rng.range(1, 60);
+        let delay_ms = self.rng.range(1, 60);
         self.enqueue(
-            delay,
+            delay_ms,
             SimEvent::DeliverEvent { host, daemon_id, event: Box::new(NodeEvent::FileJobFinished(result)) },
         );
     }
@@ -78,46 +78,51 @@ impl Sim {
     ) -> Result<Option<LoadedFilesDigest>, ()> {
         let Some(files) = &request.files else { return Ok(None) };
         let resource = &request.instance.resource;
-        let id = FileSetId::from(resource);
+        let file_set_id = FileSetId::from(resource);
         let is_running =
             self.hosts[host].services.contains_key(&instance_service_id(&request.instance, &request.definition));
         let reads_files = request.kind != ActionKind::Start || !is_running;
-        let installed = self.with_disk(host, |memory| {
-            let installed =
-                Installer::open(memory, id.clone())?.install_files_for_action(request.kind, request.epoch, files)?;
-            let rejects_files =
-                reads_files && memory.read_files_with_prefix(&file_set_dir(&id)).contains(MARKER_THAT_FAILS_SERVICE);
-            let mut installer = Installer::open(memory, id.clone())?;
+        let installed_files = self.with_disk(host, |memory| {
+            let installed_files = Installer::open(memory, file_set_id.clone())?.install_files_for_action(
+                request.kind,
+                request.epoch,
+                files,
+            )?;
+            let rejects_files = reads_files
+                && memory.read_files_with_prefix(&file_set_dir(&file_set_id)).contains(MARKER_THAT_FAILS_SERVICE);
+            let mut installer = Installer::open(memory, file_set_id.clone())?;
             if rejects_files && installer.revert_to_previous_files(MARKER_THAT_FAILS_SERVICE)? {
                 installer.install_files_for_action(request.kind, request.epoch, files)
             } else {
-                Ok(installed)
+                Ok(installed_files)
             }
         });
-        let installed = installed.ok_or(())?.map_err(drop)?;
+        let installed_files = installed_files.ok_or(())?.map_err(drop)?;
         let disk = &mut self.hosts[host].disk;
-        let text = disk.memory.read_files_with_prefix(&file_set_dir(&id));
+        let installed_content = disk.memory.read_files_with_prefix(&file_set_dir(&file_set_id));
         if reads_files {
-            if text.contains(MARKER_THAT_FAILS_SERVICE) {
+            if installed_content.contains(MARKER_THAT_FAILS_SERVICE) {
                 *behavior = SimulatedBehavior::Fails;
             }
-            disk.config_last_read_by_service.insert(resource.clone(), text);
+            disk.config_last_read_by_service.insert(resource.clone(), installed_content);
         }
-        Ok(Some(installed))
+        Ok(Some(installed_files))
     }
 
     /// Records that a service has loaded its configuration files, as the real agent runner does after a successful
     /// action.
     pub fn confirm_files_loaded(&mut self, host: usize, action: &RunningAction) {
-        let (Some(installed), Some(files)) = (action.installed_files, &action.request.files) else { return };
-        let id = FileSetId::from(&action.request.instance.resource);
-        self.with_disk(host, |memory| Installer::open(memory, id)?.mark_files_as_loaded(installed, files.role));
+        let (Some(installed_files), Some(files)) = (action.installed_files, &action.request.files) else { return };
+        let file_set_id = FileSetId::from(&action.request.instance.resource);
+        self.with_disk(host, |memory| {
+            Installer::open(memory, file_set_id)?.mark_files_as_loaded(installed_files, files.role)
+        });
     }
 
     /// Ends the faults of all disks, and fixes a bad template.
     pub fn end_file_faults(&mut self) {
         for host in &mut self.hosts {
-            host.disk.full_until = 0;
+            host.disk.full_until_ms = 0;
             host.disk.memory.steps_until_crash = None;
         }
         if manifests::has_bad_template(&self.spec) {
@@ -133,8 +138,12 @@ impl Sim {
         let spec = state.spec().filter(|spec| manifests::has_templates(spec) && !manifests::has_bad_template(spec))?;
         // If a service crashes while new files are on trial, the cluster refuses those files until an operator or a
         // commit intervenes. Differences are then expected.
-        let failed_on_trial = FileStatus::Refused(FAILED_WITH_NEW_FILES_MESSAGE.into());
-        if state.file_reports.values().flat_map(BTreeMap::values).any(|record| record.report.status == failed_on_trial)
+        let failed_on_trial_status = FileStatus::Refused(FAILED_WITH_NEW_FILES_MESSAGE.into());
+        if state
+            .file_reports
+            .values()
+            .flat_map(BTreeMap::values)
+            .any(|record| record.report.status == failed_on_trial_status)
         {
             return None;
         }
@@ -144,20 +153,24 @@ impl Sim {
             return Some(files.to_string());
         }
         for host in self.hosts.iter().filter(|host| host.is_up && host.exclusion.is_none()) {
-            for id in manifests::file_set_ids() {
+            for file_set_id in manifests::file_set_ids() {
                 let disk = &host.disk;
-                let Some(expected) = manifests::expected_content(spec, state, &id, &host.name) else { continue };
-                let loaded = match id.resource() {
-                    None => disk.memory.last_on_change_input.get(&id),
-                    Some(resource) => match state.claim_using_files(&id, &host.name) {
+                let Some(expected_content) = manifests::expected_content(spec, state, &file_set_id, &host.name) else {
+                    continue;
+                };
+                let loaded_content = match file_set_id.resource() {
+                    None => disk.memory.last_on_change_input.get(&file_set_id),
+                    Some(resource) => match state.claim_using_files(&file_set_id, &host.name) {
                         Some((_, claim)) if !claim.found_by_probe => disk.config_last_read_by_service.get(resource),
                         Some(_) | None => None,
                     },
                 };
-                let on_disk = disk.memory.read_files_with_prefix(&file_set_dir(&id));
-                if on_disk != expected || loaded.is_some_and(|loaded| *loaded != expected) {
+                let content_on_disk = disk.memory.read_files_with_prefix(&file_set_dir(&file_set_id));
+                if content_on_disk != expected_content
+                    || loaded_content.is_some_and(|loaded_content| *loaded_content != expected_content)
+                {
                     return Some(format!(
-                        "{id} on {} is {on_disk:?}, was read as {loaded:?}, and should be {expected:?}",
+                        "{file_set_id} on {} is {content_on_disk:?}, was read as {loaded_content:?}, and should be {expected_content:?}",
                         host.name
                     ));
                 }

@@ -7,10 +7,10 @@ use hafen_model::{NodeRole, Role};
 use hafen_state::{OverrideKind, OverrideScope};
 
 /// A cluster at rest.
-fn converged_sim(nodes: usize) -> Sim {
+fn converged_sim(node_count: usize) -> Sim {
     let mut builder = SimSpecBuilder::new(&[]);
-    for number in 1..=nodes {
-        builder.node(&format!("n{number:02}"), if number <= 5 { NodeRole::Voter } else { NodeRole::Agent });
+    for number in 1..=node_count {
+        builder.add_node(&format!("n{number:02}"), if number <= 5 { NodeRole::Voter } else { NodeRole::Agent });
     }
     let spec = add_services_with_config_files(builder.spec);
     let mut sim = Sim::new(&Schedule {
@@ -30,17 +30,17 @@ fn converged_sim(nodes: usize) -> Sim {
 
 #[track_caller]
 fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
-    let end = sim.now + 60_000;
+    let deadline_ms = sim.now_ms + 60_000;
     while !is_done(sim) {
-        assert!(sim.now < end, "{:?}", sim.convergence_problem());
-        sim.run_until(sim.now + 10).unwrap();
+        assert!(sim.now_ms < deadline_ms, "{:?}", sim.convergence_problem());
+        sim.run_until(sim.now_ms + 10).unwrap();
     }
 }
 
 fn host_with_role(sim: &Sim, role: Role) -> Option<usize> {
     let name = "dir".into();
-    let instance = sim.newest_state().claims_of(&name).find(|(_, claim)| claim.role == role && claim.is_running());
-    instance.map(|(key, _)| sim.host_index(&key.node))
+    let running_claim = sim.newest_state().claims_of(&name).find(|(_, claim)| claim.role == role && claim.is_running());
+    running_claim.map(|(key, _)| sim.host_index(&key.node))
 }
 
 #[test]
@@ -48,25 +48,26 @@ fn fifty_nodes_follow_the_primary_once_and_not_all_at_once() {
     let mut sim = converged_sim(50);
     let (old_primary, new_primary) =
         (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
-    let [before, after] = [old_primary, new_primary].map(|host| format!("first\n{}\n", sim.hosts[host].name));
+    let [old_content, new_content] =
+        [old_primary, new_primary].map(|host| format!("first\n{}\n", sim.hosts[host].name));
     sim.hosts[old_primary].stays_off = true;
     sim.power_off(old_primary);
-    let mut reacted_at = BTreeMap::new();
+    let mut reacted_at_ms = BTreeMap::new();
     run_until_condition(&mut sim, |sim| {
         for (index, host) in sim.hosts.iter().enumerate() {
             let text = &host.disk.memory.last_on_change_input[&FileSetId::Files("hosts".into())];
-            if *text != before {
-                assert_eq!((text, host_with_role(sim, Role::Promoted)), (&after, Some(new_primary)));
-                reacted_at.entry(index).or_insert(sim.now);
+            if *text != old_content {
+                assert_eq!((text, host_with_role(sim, Role::Promoted)), (&new_content, Some(new_primary)));
+                reacted_at_ms.entry(index).or_insert(sim.now_ms);
             }
         }
-        reacted_at.len() == 49
+        reacted_at_ms.len() == 49
     });
-    let max_per_second = reacted_at
+    let max_reactions_per_second = reacted_at_ms
         .values()
-        .map(|from| reacted_at.values().filter(|at| (*from..from + 1_000).contains(*at)).count())
+        .map(|from| reacted_at_ms.values().filter(|at| (*from..from + 1_000).contains(*at)).count())
         .max();
-    assert!(max_per_second <= Some(12), "{max_per_second:?} nodes reacted within one second");
+    assert!(max_reactions_per_second <= Some(12), "{max_reactions_per_second:?} nodes reacted within one second");
 }
 
 #[test]
@@ -84,11 +85,11 @@ fn replicas_take_a_change_in_turn_and_stop_after_a_failure() {
     });
     assert!(has_loaded(&sim, primary, "second\nprimary"));
 
-    for (bad_marker, starts) in [(MARKER_THAT_FAILS_CHECK, 0), (MARKER_THAT_FAILS_SERVICE, 1)] {
-        let before = sim.stats.starts;
+    for (bad_marker, expected_start_count) in [(MARKER_THAT_FAILS_CHECK, 0), (MARKER_THAT_FAILS_SERVICE, 1)] {
+        let start_count_before = sim.stats.start_count;
         sim.inject_fault(Fault::TemplateChange(bad_marker.into()));
-        sim.run_until(sim.now + 30_000).unwrap();
-        assert_eq!(sim.stats.starts - before, starts, "{bad_marker}");
+        sim.run_until(sim.now_ms + 30_000).unwrap();
+        assert_eq!(sim.stats.start_count - start_count_before, expected_start_count, "{bad_marker}");
         assert!(has_loaded(&sim, primary, "second\nprimary") && has_loaded(&sim, secondary, "second\nsecondary"));
         assert!(sim.newest_state().out_of_date_file_sets().iter().any(|files| files.to_string().contains(bad_marker)));
     }
@@ -103,7 +104,7 @@ fn second_failover_waits_for_the_replica_that_has_the_data() {
     run_until_condition(&mut sim, |sim| host_with_role(sim, Role::Promoted) == Some(new_primary));
     sim.hosts[new_primary].stays_off = true;
     sim.power_off(new_primary);
-    sim.run_until(sim.now + 40_000).unwrap();
+    sim.run_until(sim.now_ms + 40_000).unwrap();
     assert!(sim.hosts[old_primary].is_up);
     assert_eq!(host_with_role(&sim, Role::Promoted), None);
 
@@ -122,9 +123,9 @@ fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
         sim.hosts[secondary].disk.config_last_read_by_service["dir"].starts_with("second")
             && host_with_role(sim, Role::Unpromoted).is_some()
     });
-    sim.run_until(sim.now + 200).unwrap();
+    sim.run_until(sim.now_ms + 200).unwrap();
     sim.hosts[secondary].services.remove("/run/dir");
-    sim.run_until(sim.now + 30_000).unwrap();
+    sim.run_until(sim.now_ms + 30_000).unwrap();
     assert_eq!(
         [primary, secondary].map(|host| &sim.hosts[host].disk.config_last_read_by_service["dir"]),
         ["first\nprimary\n", "first\nsecondary\n"]
@@ -153,19 +154,19 @@ fn a_resource_that_returns_to_git_is_promoted_where_its_data_is() {
 #[test]
 fn replica_promoted_by_hand_during_maintenance_becomes_the_primary() {
     // The short maintenance ends before any monitor has seen the change.
-    for ms in [10_000, 1_020] {
+    for maintenance_ms in [10_000, 1_020] {
         let mut sim = converged_sim(3);
         let (old_primary, new_primary) =
             (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
         sim.inject_fault(Fault::Override {
             scope: OverrideScope::Cluster,
             kind: OverrideKind::Maintenance,
-            duration_ms: ms,
+            duration_ms: maintenance_ms,
         });
-        sim.run_until(sim.now + 1_000).unwrap();
+        sim.run_until(sim.now_ms + 1_000).unwrap();
         sim.hosts[old_primary].services.remove("/run/dir");
-        sim.hosts[new_primary].services.get_mut("/run/dir").unwrap().promoted = true;
-        sim.run_until(sim.now + ms + 5_000).unwrap();
+        sim.hosts[new_primary].services.get_mut("/run/dir").unwrap().is_promoted = true;
+        sim.run_until(sim.now_ms + maintenance_ms + 5_000).unwrap();
         sim.operator_allows_replica_rejoins();
         run_until_condition(&mut sim, |sim| {
             sim.newest_state().overrides.is_empty() && sim.convergence_problem().is_none()

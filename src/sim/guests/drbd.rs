@@ -14,7 +14,7 @@ pub(super) struct SimVolume {
     pub stage: VolumeCreationStage,
     pub size: SizeMib,
     /// The sequence number of the last write that this volume has stored.
-    pub last_write: u64,
+    pub last_write_number: u64,
     /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,
     /// Whether the metadata records that this volume has writes that the peer's volume lacks.
@@ -29,7 +29,7 @@ impl SimVolume {
         Self {
             stage: VolumeCreationStage::Allocated,
             size,
-            last_write: 0,
+            last_write_number: 0,
             disk_state: DrbdDiskState::Inconsistent,
             has_writes_peer_lacks: false,
             is_peer_outdated: false,
@@ -43,12 +43,13 @@ pub(super) struct SimDrbdDevice {
     pub allows_two_primaries: bool,
     pub is_suspended: bool,
     pub is_detached: bool,
-    /// The state that the peer last reported, at `peer_heard_at`. `None` if this device considers itself disconnected.
+    /// The state that the peer last reported, at `peer_heard_at_ms`. `None` if this device considers itself
+    /// disconnected.
     peer: Option<DrbdPeer>,
-    peer_heard_at: u64,
+    peer_heard_at_ms: u64,
     is_standalone: bool,
     discards_data_on_connect: bool,
-    sync_ends_at: Option<u64>,
+    sync_ends_at_ms: Option<u64>,
 }
 
 /// One end of a connection that is being established.
@@ -82,8 +83,8 @@ impl DrbdEndpoint {
 impl Sim {
     /// The other host of the DRBD pair. `None` if `host` has no disk replica.
     pub(super) fn drbd_peer(&self, host: usize) -> Option<usize> {
-        let storage = &self.spec.guests.all.values().next()?.disks.get(&disk_id())?.location;
-        storage.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
+        let disk_location = &self.spec.guests.all.values().next()?.disks.get(&disk_id())?.location;
+        disk_location.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
     }
 
     fn disk_state_on(&self, host: usize) -> DrbdDiskState {
@@ -106,7 +107,7 @@ impl Sim {
         self.drbd_peer(host).filter(|peer| {
             let is_up = self.hosts[*peer].hypervisor.drbd.is_some_and(|replica| !replica.is_standalone);
             is_up
-                && self.hosts[*peer].machine_paused_until <= self.now
+                && self.hosts[*peer].machine_paused_until_ms <= self.now_ms
                 && self.can_reach(host, *peer)
                 && self.can_reach(*peer, host)
         })
@@ -119,7 +120,7 @@ impl Sim {
     }
 
     fn update_drbd(&mut self, host: usize, update: impl FnOnce(&mut SimDrbdDevice, &mut SimVolume)) {
-        let hypervisor = self.hypervisor(host);
+        let hypervisor = self.hypervisor_mut(host);
         if let Some((replica, volume)) = hypervisor.drbd.as_mut().zip(hypervisor.volume.as_mut()) {
             update(replica, volume);
         }
@@ -142,27 +143,27 @@ impl Sim {
     /// disk here.
     pub(super) fn newest_readable_write(&self, host: usize) -> Option<u64> {
         if self.drbd_peer(host).is_none() {
-            return self.guests.shared_volume.map(|volume| volume.last_write);
+            return self.guests.shared_volume.map(|volume| volume.last_write_number);
         }
         if !self.drbd_status(host)?.is_primary {
             return None;
         }
-        let source = [Some(host), self.connected_drbd_peer(host)]
+        let source_host = [Some(host), self.connected_drbd_peer(host)]
             .into_iter()
             .flatten()
             .find(|host| self.is_disk_up_to_date(*host))?;
-        self.hosts[source].hypervisor.volume.map(|volume| volume.last_write)
+        self.hosts[source_host].hypervisor.volume.map(|volume| volume.last_write_number)
     }
 
     /// Stores a write of the guest on all up-to-date disk replicas. Returns whether DRBD acknowledges the write to the
     /// guest.
-    pub(super) fn store_guest_write(&mut self, host: usize, write: u64) -> bool {
-        let Some(replica) = self.drbd_status(host) else {
-            return self.guests.shared_volume.as_mut().map(|volume| volume.last_write = write).is_some();
+    pub(super) fn store_guest_write(&mut self, host: usize, write_number: u64) -> bool {
+        let Some(drbd_status) = self.drbd_status(host) else {
+            return self.guests.shared_volume.as_mut().map(|volume| volume.last_write_number = write_number).is_some();
         };
         let peer = self.connected_drbd_peer(host);
-        if replica.is_suspended
-            || replica.peer.is_some() && peer.is_none()
+        if drbd_status.is_suspended
+            || drbd_status.peer.is_some() && peer.is_none()
             || self.newest_readable_write(host).is_none()
         {
             return false;
@@ -171,7 +172,7 @@ impl Sim {
             [Some(host), peer].into_iter().flatten().filter(|candidate| self.is_disk_up_to_date(*candidate)).collect();
         for host in &up_to_date_hosts {
             self.update_drbd(*host, |_, volume| {
-                volume.last_write = write;
+                volume.last_write_number = write_number;
                 volume.has_writes_peer_lacks |= up_to_date_hosts.len() == 1;
             });
         }
@@ -180,9 +181,9 @@ impl Sim {
 
     pub(super) fn break_disk(&mut self, host: usize) {
         // Never break the last up-to-date disk replica, because the data would then be lost whatever hafen does.
-        let in_sync = self.connected_drbd_peer(host).is_some()
+        let is_pair_in_sync = self.connected_drbd_peer(host).is_some()
             && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
-        if in_sync && self.newest_state().disks.values().all(|record| record.behind.is_empty()) {
+        if is_pair_in_sync && self.newest_state().disks.values().all(|record| record.behind.is_empty()) {
             self.update_drbd(host, |replica, _| replica.is_detached = true);
             self.exchange_drbd_state(host);
         }
@@ -195,29 +196,29 @@ impl Sim {
             let sender_state = self
                 .drbd_status(sender)
                 .map(|status| DrbdPeer { is_primary: status.is_primary, disk_state: status.disk_state });
-            let now = self.now;
+            let now_ms = self.now_ms;
             self.update_drbd(receiver, |replica, _| {
                 replica.peer = sender_state;
-                replica.peer_heard_at = now;
+                replica.peer_heard_at_ms = now_ms;
             });
         }
     }
 
     /// Starts a resync from the peer, or completes one that is due.
     fn tick_resync(&mut self, host: usize, peer: usize) {
-        let Some(source) = self.hypervisor(peer).volume else { return };
-        let Some(device) = self.hypervisor(host).drbd else { return };
-        let now = self.now;
+        let Some(source_volume) = self.hypervisor_mut(peer).volume else { return };
+        let Some(device) = self.hypervisor_mut(host).drbd else { return };
+        let now_ms = self.now_ms;
         let duration_ms = self.rng.range(100, 2_500);
-        let Some(ends_at) = device.sync_ends_at else {
-            return self.update_drbd(host, |replica, _| replica.sync_ends_at = Some(now + duration_ms));
+        let Some(ends_at_ms) = device.sync_ends_at_ms else {
+            return self.update_drbd(host, |replica, _| replica.sync_ends_at_ms = Some(now_ms + duration_ms));
         };
-        if ends_at > now {
+        if ends_at_ms > now_ms {
             return;
         }
         self.update_drbd(host, |replica, volume| {
-            replica.sync_ends_at = None;
-            volume.last_write = source.last_write;
+            replica.sync_ends_at_ms = None;
+            volume.last_write_number = source_volume.last_write_number;
             volume.disk_state = DrbdDiskState::UpToDate;
         });
         self.update_drbd(peer, |_, volume| {
@@ -228,19 +229,19 @@ impl Sim {
 
     /// Advances DRBD on a host by one tick: it resyncs, notices the loss of its peer, or connects to the peer.
     pub(super) fn tick_drbd(&mut self, host: usize) {
-        let Some(own_device) = self.hypervisor(host).drbd else { return };
+        let Some(own_device) = self.hypervisor_mut(host).drbd else { return };
         if let Some(peer) = self.connected_drbd_peer(host) {
             if self.is_disk_up_to_date(peer) && self.disk_state_on(host) == DrbdDiskState::Inconsistent {
                 self.tick_resync(host, peer);
             }
             self.exchange_drbd_state(host);
         } else if own_device.peer.is_some() {
-            if self.now > own_device.peer_heard_at + self.rng.range(500, 4_000) {
+            if self.now_ms > own_device.peer_heard_at_ms + self.rng.range(500, 4_000) {
                 self.handle_drbd_peer_loss(host);
             }
         } else if !own_device.is_standalone
             && let Some(peer) = self.reachable_drbd_peer(host)
-            && self.hypervisor(peer).drbd.is_some_and(|peer_device| peer_device.peer.is_none())
+            && self.hypervisor_mut(peer).drbd.is_some_and(|peer_device| peer_device.peer.is_none())
         {
             self.connect_drbd([host, peer]);
         }
@@ -253,7 +254,7 @@ impl Sim {
             && self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
         self.update_drbd(host, |replica, _| {
             replica.peer = None;
-            replica.sync_ends_at = None;
+            replica.sync_ends_at_ms = None;
             replica.is_suspended |= suspends_io;
         });
         if suspends_io {
@@ -315,22 +316,22 @@ impl Sim {
     pub(super) fn run_drbd_request(&mut self, host: usize, request: DrbdRequest) -> GuestResult {
         let replica = self.drbd_status(host);
         let peer = self.connected_drbd_peer(host);
-        let in_use = self.hypervisor(host).process.is_some();
+        let is_used_by_guest = self.hypervisor_mut(host).qemu_process.is_some();
         match (request, replica) {
             (DrbdRequest::Format, None) => {
-                if let Some(volume) = &mut self.hypervisor(host).volume {
+                if let Some(volume) = &mut self.hypervisor_mut(host).volume {
                     *volume = SimVolume { stage: volume.stage, ..SimVolume::new(volume.size) };
                 }
             }
             (DrbdRequest::Up, None) => {
-                self.hypervisor(host).drbd = Some(SimDrbdDevice::default());
+                self.hypervisor_mut(host).drbd = Some(SimDrbdDevice::default());
                 self.update_drbd(host, |_, volume| {
                     if volume.disk_state == DrbdDiskState::UpToDate && !volume.is_peer_outdated {
                         volume.disk_state = DrbdDiskState::Consistent;
                     }
                 });
             }
-            (DrbdRequest::Down, Some(_)) if !in_use => {
+            (DrbdRequest::Down, Some(_)) if !is_used_by_guest => {
                 if let Some(peer) =
                     peer.filter(|peer| self.drbd_status(*peer).is_some_and(|peer_status| peer_status.is_primary))
                 {
@@ -341,7 +342,7 @@ impl Sim {
                     });
                     self.update_drbd(peer, |replica, _| replica.peer = None);
                 }
-                self.hypervisor(host).drbd = None;
+                self.hypervisor_mut(host).drbd = None;
             }
             (DrbdRequest::Connect { discard }, Some(_)) => {
                 self.update_drbd(host, |replica, _| {
@@ -357,7 +358,7 @@ impl Sim {
                 });
             }
             (DrbdRequest::Promote { force }, Some(replica)) => self.promote_drbd(host, replica, force)?,
-            (DrbdRequest::Demote, Some(replica)) if !in_use && !replica.is_suspended => {
+            (DrbdRequest::Demote, Some(replica)) if !is_used_by_guest && !replica.is_suspended => {
                 self.update_drbd(host, |replica, _| replica.is_primary = false);
             }
             (DrbdRequest::AllowTwoPrimaries(allowed), Some(device))
@@ -383,19 +384,19 @@ impl Sim {
 
     /// Simulates `drbdadm primary`. Without a connected peer, real DRBD would ask the `fence-peer` handler; the
     /// simulation reads the handler's answer directly from the cluster state.
-    fn promote_drbd(&mut self, host: usize, replica: DrbdStatus, force: bool) -> GuestResult {
+    fn promote_drbd(&mut self, host: usize, drbd_status: DrbdStatus, force: bool) -> GuestResult {
         let is_peer_recorded_as_behind =
             self.newest_state().disks.values().all(|record| record.is_peer_replica_outdated(&self.hosts[host].name));
-        let has_data = match replica.disk_state {
+        let has_data = match drbd_status.disk_state {
             DrbdDiskState::UpToDate => true,
             DrbdDiskState::Consistent => is_peer_recorded_as_behind || force,
-            DrbdDiskState::Outdated | DrbdDiskState::Inconsistent => force || replica.is_peer_up_to_date(),
+            DrbdDiskState::Outdated | DrbdDiskState::Inconsistent => force || drbd_status.is_peer_up_to_date(),
             DrbdDiskState::Diskless => false,
         };
-        let is_second_primary = replica.peer.is_some_and(|peer| peer.is_primary);
+        let is_second_primary = drbd_status.peer.is_some_and(|peer| peer.is_primary);
         if !has_data
-            || is_second_primary && !replica.allows_two_primaries
-            || replica.peer.is_some() && self.connected_drbd_peer(host).is_none()
+            || is_second_primary && !drbd_status.allows_two_primaries
+            || drbd_status.peer.is_some() && self.connected_drbd_peer(host).is_none()
         {
             return Err(SimHostError::DrbdRefusesPromotion.into());
         }
@@ -404,7 +405,7 @@ impl Sim {
         }
         self.update_drbd(host, |own_device, volume| {
             own_device.is_primary = true;
-            if !replica.is_peer_up_to_date() {
+            if !drbd_status.is_peer_up_to_date() {
                 volume.disk_state = DrbdDiskState::UpToDate;
                 volume.has_writes_peer_lacks = true;
                 volume.is_peer_outdated = true;

@@ -19,7 +19,7 @@ use std::time::Duration;
 impl Sim {
     fn stored_volume_mut(&mut self, host: usize, volume: &GuestVolume) -> &mut Option<SimVolume> {
         if volume.record.place.is_drbd_pair() {
-            &mut self.hypervisor(host).volume
+            &mut self.hypervisor_mut(host).volume
         } else {
             &mut self.guests.shared_volume
         }
@@ -33,7 +33,7 @@ impl Sim {
     }
 
     fn is_storage_mounted(&self, host: usize) -> bool {
-        self.hosts[host].hypervisor.shared_dir_unmounted_until <= self.now
+        self.hosts[host].hypervisor.shared_dir_unmounted_until_ms <= self.now_ms
     }
 
     fn check_disk_not_yet_created(&mut self, host: usize, verb: &str) {
@@ -47,31 +47,32 @@ impl GuestTaskReplay<'_> {
     /// Waits for the reply to the task's last proposal or request. Returns `None` on a timeout, or if the task's
     /// current step must end first.
     fn await_reply(&self) -> Option<GuestTaskReply> {
-        let deadline = self.query(|sim| sim.now + GUEST_TASK_REPLY_TIMEOUT_MS).ok()?;
-        let received = self.recorded_result_or_call(|sim| match sim.guests.tasks.get(&self.task_id)?.reply.clone() {
-            _ if sim.now > deadline => Some(None),
-            Some(GuestTaskReply::Log(Ok(applied))) if applied.index > sim.local_state(self.host).index => None,
-            reply => reply.map(Some),
-        });
-        received.flatten()
+        let deadline_ms = self.query(|sim| sim.now_ms + GUEST_TASK_REPLY_TIMEOUT_MS).ok()?;
+        let received_reply =
+            self.recorded_result_or_call(|sim| match sim.guests.tasks.get(&self.task_id)?.reply.clone() {
+                _ if sim.now_ms > deadline_ms => Some(None),
+                Some(GuestTaskReply::Log(Ok(applied))) if applied.index > sim.local_state(self.host).index => None,
+                reply => reply.map(Some),
+            });
+        received_reply.flatten()
     }
 
     fn call_libvirt(&self, request: SimLibvirtRequest) -> GuestResult {
-        let (result, hangs) = self.perform(|sim| {
+        let (result, is_libvirt_hanging) = self.perform(|sim| {
             (
                 sim.run_libvirt_request(self.host, request),
-                !sim.hypervisor(self.host).delayed_libvirt_requests.is_empty(),
+                !sim.hypervisor_mut(self.host).delayed_libvirt_requests.is_empty(),
             )
         })?;
-        if hangs {
+        if is_libvirt_hanging {
             self.sleep(700)?;
         }
         result
     }
 
     fn update_volume(&self, volume: &GuestVolume, update: impl FnOnce(&mut SimVolume)) -> GuestResult {
-        let updated = self.perform(|sim| sim.stored_volume_mut(self.host, volume).as_mut().map(update))?;
-        Ok(updated.ok_or(SimHostError::NoVolume)?)
+        let update_result = self.perform(|sim| sim.stored_volume_mut(self.host, volume).as_mut().map(update))?;
+        Ok(update_result.ok_or(SimHostError::NoVolume)?)
     }
 }
 
@@ -89,9 +90,9 @@ impl GuestClusterView for GuestTaskReplay<'_> {
         let send_result = self.perform(|sim| {
             let node = sim.hosts[self.host].name.clone();
             let boot = sim.boot_id(self.host);
-            let id = sim.register_awaited_proposal(self.task_id);
+            let proposal_id = sim.register_awaited_proposal(self.task_id);
             let command = Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report });
-            sim.propose(self.host, 0, id, vec![command], None);
+            sim.propose(self.host, 0, proposal_id, vec![command], None);
         });
         match send_result.ok().and_then(|()| self.await_reply()) {
             Some(GuestTaskReply::Log(Ok(applied))) => {
@@ -101,12 +102,17 @@ impl GuestClusterView for GuestTaskReplay<'_> {
         }
     }
 
-    fn ask_peer(&self, node: &NodeId, _: &ResourceId, question: GuestPeerRequest) -> GuestResult<GuestPeerResponse> {
+    fn ask_peer(
+        &self,
+        node: &NodeId,
+        _: &ResourceId,
+        peer_request: GuestPeerRequest,
+    ) -> GuestResult<GuestPeerResponse> {
         self.perform(|sim| {
-            let other = sim.host_index(node);
+            let peer_host = sim.host_index(node);
             sim.register_awaited_proposal(self.task_id);
-            if sim.can_reach(self.host, other) && sim.hosts[other].daemon.is_some() {
-                sim.begin_guest_task(other, GuestTaskKind::AnswerPeer(self.task_id, question));
+            if sim.can_reach(self.host, peer_host) && sim.hosts[peer_host].daemon.is_some() {
+                sim.begin_guest_task(peer_host, GuestTaskKind::AnswerPeer(self.task_id, peer_request));
             }
         })?;
         match self.await_reply() {
@@ -118,7 +124,7 @@ impl GuestClusterView for GuestTaskReplay<'_> {
 
 impl GuestHost for GuestTaskReplay<'_> {
     fn now(&self) -> Duration {
-        Duration::from_millis(self.query(|sim| sim.now).unwrap_or_default())
+        Duration::from_millis(self.query(|sim| sim.now_ms).unwrap_or_default())
     }
 
     fn sleep(&self, time: Duration) -> GuestResult {
@@ -128,7 +134,7 @@ impl GuestHost for GuestTaskReplay<'_> {
     }
 
     fn has_process(&self, _: &Guest) -> GuestResult<bool> {
-        self.query(|sim| sim.hypervisor(self.host).process.is_some())
+        self.query(|sim| sim.hypervisor_mut(self.host).qemu_process.is_some())
     }
 
     fn kill(&self, _: &Guest) -> GuestResult {
@@ -136,15 +142,15 @@ impl GuestHost for GuestTaskReplay<'_> {
     }
 
     fn has_never_resumed_marker(&self) -> GuestResult<bool> {
-        self.query(|sim| sim.hypervisor(self.host).is_marked_as_unresumed)
+        self.query(|sim| sim.hypervisor_mut(self.host).is_marked_as_unresumed)
     }
 
-    fn set_never_resumed_marker(&self, marked: bool) -> GuestResult {
-        self.perform(|sim| sim.hypervisor(self.host).is_marked_as_unresumed = marked)
+    fn set_never_resumed_marker(&self, is_marked: bool) -> GuestResult {
+        self.perform(|sim| sim.hypervisor_mut(self.host).is_marked_as_unresumed = is_marked)
     }
 
     fn prepare_host(&self, _: &Guest, _: GuestStartKind) -> GuestResult {
-        self.call_libvirt(SimLibvirtRequest::Ask)
+        self.call_libvirt(SimLibvirtRequest::Query)
     }
 
     fn libvirt(&self, _: &Guest, request: LibvirtRequest<'_>) -> GuestResult {
@@ -153,14 +159,14 @@ impl GuestHost for GuestTaskReplay<'_> {
             LibvirtRequest::Resume => self.call_libvirt(SimLibvirtRequest::Resume),
             LibvirtRequest::Shutdown => self.call_libvirt(SimLibvirtRequest::Shutdown),
             LibvirtRequest::AbortMove => self.call_libvirt(SimLibvirtRequest::AbortMove),
-            LibvirtRequest::Resize(..) => self.call_libvirt(SimLibvirtRequest::Ask),
+            LibvirtRequest::Resize(..) => self.call_libvirt(SimLibvirtRequest::Query),
             LibvirtRequest::Undefine => Ok(()),
         }
     }
 
     fn is_paused(&self, _: &Guest) -> GuestResult<bool> {
-        self.call_libvirt(SimLibvirtRequest::Ask)?;
-        self.query(|sim| sim.hypervisor(self.host).process.map(|process| process.is_paused))?
+        self.call_libvirt(SimLibvirtRequest::Query)?;
+        self.query(|sim| sim.hypervisor_mut(self.host).qemu_process.map(|process| process.is_paused))?
             .ok_or(SimHostError::NoDomain.into())
     }
 
@@ -169,11 +175,11 @@ impl GuestHost for GuestTaskReplay<'_> {
     }
 
     fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>> {
-        self.query(|sim| sim.hypervisor(self.host).last_migration_progress.clone())
+        self.query(|sim| sim.hypervisor_mut(self.host).last_migration_progress.clone())
     }
 
     fn forget_migration(&self) -> GuestResult {
-        self.query(|sim| sim.hypervisor(self.host).last_migration_progress = None)
+        self.query(|sim| sim.hypervisor_mut(self.host).last_migration_progress = None)
     }
 
     fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>> {

@@ -41,7 +41,7 @@ enum SimHostError {
     /// Not a real failure: it interrupts a task at the end of its current step. The task's result is discarded, and the
     /// next step replays the task.
     #[error("the step is over")]
-    StepOver,
+    StepEnded,
     #[error("it does not answer")]
     PeerSilent,
     #[error("it is not there")]
@@ -79,7 +79,7 @@ pub struct SharedGuestState {
     /// The number that one host has written to the shared directory, so that the others can verify that they share it.
     shared_dir_token: Option<LogIndex>,
     /// The sequence number of the last disk write that was acknowledged to the guest.
-    last_acked_write: u64,
+    last_acked_write_number: u64,
     /// How often the guest has booted.
     pub boot_count: u64,
     /// If set, the next migration succeeds at its destination, but the acknowledgement does not reach the source.
@@ -89,16 +89,16 @@ pub struct SharedGuestState {
 /// The state of libvirt and DRBD on one host.
 #[derive(Debug, Clone, Default)]
 pub struct Hypervisor {
-    process: Option<libvirt::SimulatedQemu>,
+    qemu_process: Option<libvirt::SimulatedQemu>,
     is_marked_as_unresumed: bool,
     last_migration_progress: Option<(LogIndex, MigrationProgress)>,
-    transfer: Option<libvirt::MemoryTransfer>,
+    memory_transfer: Option<libvirt::MemoryTransfer>,
     /// The time until which libvirt hangs. It queues the requests that it receives meanwhile, and carries them out
     /// afterwards.
-    libvirt_hangs_until: u64,
+    libvirt_hangs_until_ms: u64,
     delayed_libvirt_requests: Vec<libvirt::SimLibvirtRequest>,
     /// The time until which the shared directory is not mounted on this host.
-    shared_dir_unmounted_until: u64,
+    shared_dir_unmounted_until_ms: u64,
     /// The host's disk replica. It is the only field that survives a reboot.
     volume: Option<drbd::SimVolume>,
     drbd: Option<drbd::SimDrbdDevice>,
@@ -109,13 +109,13 @@ impl Sim {
         !self.spec.guests.all.is_empty()
     }
 
-    fn hypervisor(&mut self, host: usize) -> &mut Hypervisor {
+    fn hypervisor_mut(&mut self, host: usize) -> &mut Hypervisor {
         &mut self.hosts[host].hypervisor
     }
 
     pub fn crash_hypervisor(&mut self, host: usize) {
-        let volume = self.hypervisor(host).volume;
-        *self.hypervisor(host) = Hypervisor { volume, ..Hypervisor::default() };
+        let volume = self.hypervisor_mut(host).volume;
+        *self.hypervisor_mut(host) = Hypervisor { volume, ..Hypervisor::default() };
     }
 
     /// Advances libvirt, DRBD and the guest by one tick on every running host.
@@ -124,7 +124,7 @@ impl Sim {
             return;
         }
         for host in 0..self.hosts.len() {
-            if self.hosts[host].is_up && self.hosts[host].machine_paused_until <= self.now {
+            if self.hosts[host].is_up && self.hosts[host].machine_paused_until_ms <= self.now_ms {
                 self.tick_libvirt(host);
                 self.tick_drbd(host);
                 self.write_from_guest(host);
@@ -135,18 +135,18 @@ impl Sim {
     /// Sets or removes the guest's QEMU process on a host. Once the process has been resumed, it is also listed as a
     /// running service, so that the checkers for services cover it.
     fn set_qemu_process(&mut self, host: usize, process: Option<libvirt::SimulatedQemu>) {
-        self.hypervisor(host).process = process;
+        self.hypervisor_mut(host).qemu_process = process;
         let service_id = ServiceId::from(GUEST_NAME);
         let definition = self.newest_state().current_definition(&guest_id()).map(|(_, definition)| definition.clone());
         if process.is_some_and(|process| process.has_been_resumed)
             && let Some(definition) = definition
         {
             let service = RunningService {
-                promoted: false,
+                is_promoted: false,
                 definition,
                 is_ignored_by_checkers: false,
-                started_by_hand_at: None,
-                moved_by_hand_at: None,
+                started_by_hand_at_ms: None,
+                moved_by_hand_at_ms: None,
             };
             self.hosts[host].services.insert(service_id, service);
         } else if self.hosts[host].services.contains_key(&service_id) {
@@ -156,32 +156,36 @@ impl Sim {
 
     /// Whether a host has a process of the guest that is not paused.
     fn guest_runs_on(&self, host: usize) -> bool {
-        self.hosts[host].hypervisor.process.is_some_and(|process| !process.is_paused)
+        self.hosts[host].hypervisor.qemu_process.is_some_and(|process| !process.is_paused)
     }
 
     /// Resumes the guest's QEMU process on a host. Checks that the guest runs nowhere else, and that it sees all
     /// acknowledged writes.
     fn resume_guest(&mut self, host: usize) {
-        let Some(process) = self.hypervisor(host).process else { return };
+        let Some(process) = self.hypervisor_mut(host).qemu_process else { return };
         let host_number = host + 1;
-        let last_acked_write = self.guests.last_acked_write;
-        if let Some(other) = (0..self.hosts.len()).find(|other| *other != host && self.guest_runs_on(*other)) {
+        let last_acked_write_number = self.guests.last_acked_write_number;
+        if let Some(other_host) =
+            (0..self.hosts.len()).find(|other_host| *other_host != host && self.guest_runs_on(*other_host))
+        {
             self.report_violation(
                 Invariant::Guests,
-                format!("the guest goes on on n{host_number} while it runs on n{}", other + 1),
+                format!("the guest goes on on n{host_number} while it runs on n{}", other_host + 1),
             );
         }
-        if process.last_write_known_to_guest.is_some_and(|write| write != last_acked_write) {
+        if process.last_write_known_to_guest.is_some_and(|write_number| write_number != last_acked_write_number) {
             self.report_violation(
                 Invariant::Guests,
                 format!("the guest goes on on n{host_number} with memory older than its disk"),
             );
         }
         let newest_readable_write = self.newest_readable_write(host);
-        if newest_readable_write.is_some_and(|write| write < last_acked_write) {
+        if newest_readable_write.is_some_and(|write_number| write_number < last_acked_write_number) {
             self.report_violation(
                 Invariant::Guests,
-                format!("n{host_number} has write {newest_readable_write:?}, and {last_acked_write} was acknowledged"),
+                format!(
+                    "n{host_number} has write {newest_readable_write:?}, and {last_acked_write_number} was acknowledged"
+                ),
             );
         }
         self.guests.boot_count += u64::from(process.last_write_known_to_guest.is_none());
@@ -189,18 +193,18 @@ impl Sim {
         let process = libvirt::SimulatedQemu {
             is_paused: false,
             has_been_resumed: true,
-            last_write_known_to_guest: Some(last_acked_write),
+            last_write_known_to_guest: Some(last_acked_write_number),
             ..process
         };
         self.set_qemu_process(host, Some(process));
     }
 
     fn write_from_guest(&mut self, host: usize) {
-        let write = self.guests.last_acked_write + 1;
-        if self.guest_runs_on(host) && self.store_guest_write(host, write) {
-            self.guests.last_acked_write = write;
-            if let Some(process) = &mut self.hypervisor(host).process {
-                process.last_write_known_to_guest = Some(write);
+        let write_number = self.guests.last_acked_write_number + 1;
+        if self.guest_runs_on(host) && self.store_guest_write(host, write_number) {
+            self.guests.last_acked_write_number = write_number;
+            if let Some(process) = &mut self.hypervisor_mut(host).qemu_process {
+                process.last_write_known_to_guest = Some(write_number);
             }
         }
     }
@@ -225,21 +229,24 @@ impl Sim {
     /// Describes a leftover in libvirt or DRBD that the cluster has yet to clean up. `None` if there is none.
     pub fn guest_convergence_problem(&self) -> Option<String> {
         let are_all_hosts_intact = self.hosts.iter().all(|host| !host.stays_off && !has_failed_disk_in_use(host));
-        if let Some(record) =
-            self.newest_state().disks.values().find(|record| are_all_hosts_intact && !record.behind.is_empty())
+        if let Some(disk_record) = self
+            .newest_state()
+            .disks
+            .values()
+            .find(|disk_record| are_all_hosts_intact && !disk_record.behind.is_empty())
         {
-            return Some(format!("a copy stays behind: {:?}", record.behind));
+            return Some(format!("a copy stays behind: {:?}", disk_record.behind));
         }
         self.hosts.iter().find_map(|host| {
-            let Hypervisor { process, drbd: replica, .. } = &host.hypervisor;
-            let leftover = match replica {
+            let Hypervisor { qemu_process: process, drbd: replica, .. } = &host.hypervisor;
+            let leftover_description = match replica {
                 _ if process.is_some_and(|process| process.is_paused) => "a process that stands still",
                 Some(replica) if replica.allows_two_primaries => "the option for two primaries",
                 Some(replica) if replica.is_primary && process.is_none() => "a primary without a guest",
                 Some(replica) if replica.is_suspended => "writes that wait",
                 _ => return None,
             };
-            Some(format!("{} has {leftover}", host.name))
+            Some(format!("{} has {leftover_description}", host.name))
         })
     }
 }

@@ -44,24 +44,27 @@ pub enum GuestFault {
 /// otherwise it is a file in a shared directory.
 pub(super) fn guest_cluster(is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
     let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
-    let resource = builder.resource(GUEST_NAME);
+    let resource = builder.add_resource(GUEST_NAME);
     resource.agent = GUEST_AGENT.parse().expect("it is an agent");
     resource.params = [("uuid".to_owned(), "1".to_owned())].into();
     resource.multiple_active = MultipleActive::StopUnexpected;
     resource.quorum_loss = if freezes_on_quorum_loss { QuorumLoss::Freeze } else { QuorumLoss::Stop };
     make_migratable(resource);
     shorten_timeouts(resource);
-    let nodes: Vec<NodeId> = vec!["n1".into(), "n2".into()];
+    let drbd_nodes: Vec<NodeId> = vec!["n1".into(), "n2".into()];
     if is_replicated {
-        builder.spec.locations.insert("disks".into(), Location::new(GUEST_NAME, NodeSelector::Names(nodes.clone())));
+        builder
+            .spec
+            .locations
+            .insert("disks".into(), Location::new(GUEST_NAME, NodeSelector::Names(drbd_nodes.clone())));
     }
-    let storage = if is_replicated {
-        DiskLocation::Volume { group: "vg0".into(), nodes }
+    let disk_location = if is_replicated {
+        DiskLocation::Volume { group: "vg0".into(), nodes: drbd_nodes }
     } else {
         DiskLocation::Folder("/srv".into())
     };
     let image = Some(DiskImage { from: "/image".into(), sha256: String::new() });
-    let disks = [(disk_id(), GuestDisk { location: storage, size: Some(SizeMib(8)), image })].into();
+    let disks = [(disk_id(), GuestDisk { location: disk_location, size: Some(SizeMib(8)), image })].into();
     let guest_spec = Guest { uuid: "1".into(), disks, shutdown_timeout: Duration::from_secs(2), ..Guest::default() };
     builder.spec.guests.all.insert(guest_id(), Arc::new(guest_spec));
     builder.spec.cluster.fencing.timeout = Duration::from_secs(5);
@@ -96,7 +99,7 @@ pub fn guest_schedule(seed: u64) -> Schedule {
             fault_at_ms += 3_000;
             faults.push(PlannedFault {
                 at_ms: fault_at_ms,
-                fault: Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: 9_000 },
+                fault: Fault::LinkCut { host: 0, other_host: 1, cuts_both_directions: true, duration_ms: 9_000 },
             });
             faults.push(PlannedFault {
                 at_ms: fault_at_ms + rng.range(1_000, 7_000),
@@ -124,7 +127,7 @@ fn random_guest_fault(is_replicated: bool, rng: &mut Rng) -> Fault {
         3 => Fault::AllPowerCut { duration_ms },
         4 | 5 => Fault::DaemonKilled { host, duration_ms: duration_ms / 4 },
         6 => Fault::Isolated { host, duration_ms },
-        7 | 8 => Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms },
+        7 | 8 => Fault::LinkCut { host: 0, other_host: 1, cuts_both_directions: true, duration_ms },
         9 => Fault::MachinePaused { host, duration_ms },
         10 => Fault::LostReplies { count: rng.range(1, 6) as u32 },
         11 => Fault::Override { scope: OverrideScope::Cluster, kind: OverrideKind::Maintenance, duration_ms },
@@ -142,7 +145,7 @@ impl Sim {
     pub fn apply_guest_fault(&mut self, fault: GuestFault) {
         match fault {
             GuestFault::LibvirtHangs { host, duration_ms } => {
-                self.hypervisor(host).libvirt_hangs_until = self.now + duration_ms
+                self.hypervisor_mut(host).libvirt_hangs_until_ms = self.now_ms + duration_ms
             }
             GuestFault::MigrationAckLost => self.guests.loses_next_migration_ack = true,
             GuestFault::VirshKilled => {
@@ -158,7 +161,7 @@ impl Sim {
                 }
             }
             GuestFault::SharedDirUnmounted { host, duration_ms } if self.guests.boot_count > 0 => {
-                self.hypervisor(host).shared_dir_unmounted_until = self.now + duration_ms;
+                self.hypervisor_mut(host).shared_dir_unmounted_until_ms = self.now_ms + duration_ms;
             }
             GuestFault::SharedDirUnmounted { .. } => {}
             GuestFault::DiskReplicaBreaks { host } => self.break_disk(host),

@@ -37,7 +37,7 @@ pub(super) enum GuestTaskReply {
 #[derive(Clone)]
 pub struct GuestTask {
     host: usize,
-    boot: u64,
+    boot_count: u64,
     /// The daemon that runs this task. `None` for DRBD's `fence-peer` handler, which is independent of any daemon.
     daemon_id: Option<u64>,
     kind: GuestTaskKind,
@@ -83,7 +83,7 @@ impl GuestTaskReplay<'_> {
 
     /// Reads from the simulation, or returns the recorded result if an earlier step has already made this call.
     pub fn query<T: Clone + Send + Sync + 'static>(&self, read: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
-        Ok(self.recorded_result_or_call(|sim| Some(read(sim))).ok_or(SimHostError::StepOver)?)
+        Ok(self.recorded_result_or_call(|sim| Some(read(sim))).ok_or(SimHostError::StepEnded)?)
     }
 
     /// Like [`Self::query`], but for a call with a side effect. Each step performs only one new side effect; a second
@@ -92,19 +92,19 @@ impl GuestTaskReplay<'_> {
         let result = self.recorded_result_or_call(|sim| {
             if self.has_performed_effect.replace(true) { None } else { Some(effect(sim)) }
         });
-        Ok(result.ok_or(SimHostError::StepOver)?)
+        Ok(result.ok_or(SimHostError::StepEnded)?)
     }
 
     /// Ends the task's current step, and delays its next step by `ms` milliseconds.
-    pub fn sleep(&self, ms: u64) -> GuestResult {
+    pub fn sleep(&self, duration_ms: u64) -> GuestResult {
         let is_new_call = self.call_index.get() == self.recorded_results.borrow().len() && !self.is_interrupted.get();
         self.query(|_| ())?;
         if is_new_call {
-            self.delay_ms.set(ms);
+            self.delay_ms.set(duration_ms);
             self.is_interrupted.set(true);
         }
         if self.is_interrupted.get() {
-            return Err(SimHostError::StepOver.into());
+            return Err(SimHostError::StepEnded.into());
         }
         Ok(())
     }
@@ -116,8 +116,8 @@ impl GuestTaskReplay<'_> {
 
 enum GuestTaskResult {
     ActionFinished(OpId, (ExecStatus, String)),
-    Reconciled(Option<Duration>),
-    Answered(u64, GuestPeerResponse),
+    GuestReconciled(Option<Duration>),
+    PeerAnswered(u64, GuestPeerResponse),
     HandlerDecided(DrbdFencePeerVerdict),
 }
 
@@ -135,10 +135,10 @@ impl Sim {
             Some(daemon) if !matches!(kind, GuestTaskKind::FencePeerHandler) => Some(daemon.id),
             Some(_) | None => None,
         };
-        let boot = self.hosts[host].boot_count;
+        let boot_count = self.hosts[host].boot_count;
         let new_task = GuestTask {
             host,
-            boot,
+            boot_count,
             daemon_id,
             kind,
             holds_guest_lock: false,
@@ -148,43 +148,46 @@ impl Sim {
         };
         let task_id = self.last_unique_id + 1;
         self.guests.tasks.insert(task_id, new_task);
-        self.enqueue(1, SimEvent::GuestTaskStep { host, task: task_id });
+        self.enqueue(1, SimEvent::GuestTaskStep { host, task_id });
     }
 
     /// Allocates a new proposal id, and marks the task as waiting for the outcome of that proposal.
     pub(super) fn register_awaited_proposal(&mut self, task_id: u64) -> ProposalId {
         self.last_unique_id += 1;
-        let id = ProposalId(FIRST_TASK_PROPOSAL_ID + self.last_unique_id);
+        let proposal_id = ProposalId(FIRST_TASK_PROPOSAL_ID + self.last_unique_id);
         if let Some(task) = self.guests.tasks.get_mut(&task_id) {
-            task.awaited_proposal = Some(id);
+            task.awaited_proposal = Some(proposal_id);
             task.reply = None;
         }
-        id
+        proposal_id
     }
 
     /// Passes the result of a proposal to the task that waits for it. Returns whether a task made the proposal.
-    pub fn deliver_result_to_guest_task(&mut self, id: ProposalId, result: &Result<Applied, ProposeError>) -> bool {
+    pub fn deliver_result_to_guest_task(
+        &mut self,
+        proposal_id: ProposalId,
+        result: &Result<Applied, ProposeError>,
+    ) -> bool {
         for task in self.guests.tasks.values_mut() {
-            if task.awaited_proposal == Some(id) {
+            if task.awaited_proposal == Some(proposal_id) {
                 task.reply = Some(GuestTaskReply::Log(result.clone()));
             }
         }
-        id.0 >= FIRST_TASK_PROPOSAL_ID
+        proposal_id.0 >= FIRST_TASK_PROPOSAL_ID
     }
 
     fn is_task_alive(&self, task: &GuestTask) -> bool {
         let host = &self.hosts[task.host];
         host.is_up
-            && host.boot_count == task.boot
+            && host.boot_count == task.boot_count
             && task.daemon_id.is_none_or(|daemon_id| host.daemon.as_ref().is_some_and(|daemon| daemon.id == daemon_id))
     }
 
     /// Whether another task holds the lock of the guest on a host.
     fn is_guest_locked(&self, host: usize, task_id: u64) -> bool {
-        self.guests
-            .tasks
-            .iter()
-            .any(|(id, task)| *id != task_id && task.host == host && task.holds_guest_lock && self.is_task_alive(task))
+        self.guests.tasks.iter().any(|(other_task_id, task)| {
+            *other_task_id != task_id && task.host == host && task.holds_guest_lock && self.is_task_alive(task)
+        })
     }
 
     /// Runs a task up to its next effect, or to its end.
@@ -201,14 +204,14 @@ impl Sim {
             GuestTaskKind::FencePeerHandler => false,
         };
         if (needs_lock && self.is_guest_locked(host, task_id)) || self.hosts[host].daemon.is_none() {
-            return self.enqueue(20, SimEvent::GuestTaskStep { host, task: task_id });
+            return self.enqueue(20, SimEvent::GuestTaskStep { host, task_id });
         }
         let Some(task) = self.guests.tasks.get_mut(&task_id) else { return };
         task.holds_guest_lock = needs_lock;
         let recorded_results = std::mem::take(&mut task.recorded_results).into();
         let node = self.hosts[host].name.clone();
         let delay_ms = Cell::new(self.rng.range(2, 30));
-        let replay = GuestTaskReplay {
+        let task_replay = GuestTaskReplay {
             sim: RefCell::new(self),
             host,
             task_id,
@@ -218,21 +221,21 @@ impl Sim {
             is_interrupted: Cell::new(false),
             delay_ms,
         };
-        let work = Work { host: &replay, cluster: &replay, name: &guest_id(), node: &node };
+        let guest_work = Work { host: &task_replay, cluster: &task_replay, name: &guest_id(), node: &node };
         let result = match &kind {
-            GuestTaskKind::Action(op, request) => GuestTaskResult::ActionFinished(*op, work.run_action(request)),
-            GuestTaskKind::Reconcile => GuestTaskResult::Reconciled(work.reconcile()),
-            GuestTaskKind::AnswerPeer(requesting_task_id, question) => {
-                GuestTaskResult::Answered(*requesting_task_id, work.answer(question))
+            GuestTaskKind::Action(op, request) => GuestTaskResult::ActionFinished(*op, guest_work.run_action(request)),
+            GuestTaskKind::Reconcile => GuestTaskResult::GuestReconciled(guest_work.reconcile()),
+            GuestTaskKind::AnswerPeer(requesting_task_id, peer_request) => {
+                GuestTaskResult::PeerAnswered(*requesting_task_id, guest_work.answer(peer_request))
             }
             GuestTaskKind::FencePeerHandler => {
-                GuestTaskResult::HandlerDecided(DrbdFencePeerVerdict::request(&replay, &node, &disk_id()))
+                GuestTaskResult::HandlerDecided(DrbdFencePeerVerdict::request(&task_replay, &node, &disk_id()))
             }
         };
-        let GuestTaskReplay { recorded_results, is_interrupted, delay_ms, .. } = replay;
+        let GuestTaskReplay { recorded_results, is_interrupted, delay_ms, .. } = task_replay;
         if is_interrupted.get() {
             self.guests.tasks.entry(task_id).and_modify(|task| task.recorded_results = recorded_results.into_inner());
-            return self.enqueue(delay_ms.get(), SimEvent::GuestTaskStep { host, task: task_id });
+            return self.enqueue(delay_ms.get(), SimEvent::GuestTaskStep { host, task_id });
         }
         self.finish_guest_task(host, task_id, result);
     }
@@ -241,13 +244,13 @@ impl Sim {
     fn finish_guest_task(&mut self, host: usize, task_id: u64, result: GuestTaskResult) {
         match result {
             GuestTaskResult::HandlerDecided(DrbdFencePeerVerdict::AskAgain) => {
-                return self.enqueue(300, SimEvent::GuestTaskStep { host, task: task_id });
+                return self.enqueue(300, SimEvent::GuestTaskStep { host, task_id });
             }
             GuestTaskResult::HandlerDecided(verdict) => self.apply_fence_peer_result(host, verdict),
-            GuestTaskResult::Reconciled(requeue_delay) => {
+            GuestTaskResult::GuestReconciled(requeue_delay) => {
                 self.step_daemon(host, [NodeEvent::GuestReconciled { guest: guest_id(), requeue_after: requeue_delay }])
             }
-            GuestTaskResult::Answered(requesting_task_id, answer) => {
+            GuestTaskResult::PeerAnswered(requesting_task_id, answer) => {
                 self.guests
                     .tasks
                     .entry(requesting_task_id)

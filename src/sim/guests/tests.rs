@@ -25,15 +25,15 @@ fn sim_with_running_guest(is_replicated: bool) -> Sim {
 }
 
 fn guest_host(sim: &Sim) -> Option<usize> {
-    sim.hosts.iter().position(|host| host.hypervisor.process.is_some_and(|process| !process.is_paused))
+    sim.hosts.iter().position(|host| host.hypervisor.qemu_process.is_some_and(|process| !process.is_paused))
 }
 
 #[track_caller]
 fn run_until_condition(sim: &mut Sim, mut is_done: impl FnMut(&mut Sim) -> bool) {
-    let end = sim.now + 90_000;
+    let deadline_ms = sim.now_ms + 90_000;
     while !is_done(sim) {
-        assert!(sim.now < end, "{:?} {:?}", sim.convergence_problem(), sim.newest_state().disks);
-        sim.run_until(sim.now + 10).unwrap();
+        assert!(sim.now_ms < deadline_ms, "{:?} {:?}", sim.convergence_problem(), sim.newest_state().disks);
+        sim.run_until(sim.now_ms + 10).unwrap();
     }
 }
 
@@ -65,15 +65,15 @@ fn no_failed_move_reboots_the_guest_or_fences_its_source() {
         Fault::DaemonKilled { host: 1, duration_ms: 300 },
         Fault::LostReplies { count: 3 },
     ];
-    for converged in [sim_with_running_guest(false), sim_with_running_guest(true)] {
+    for converged_sim in [sim_with_running_guest(false), sim_with_running_guest(true)] {
         for (fault, delay_ms) in faults.iter().flat_map(|fault| (0..12).map(move |step| (fault, step * 170))) {
-            let mut sim = converged.clone();
+            let mut sim = converged_sim.clone();
             sim.inject_fault(Fault::Move { resource: guest_id(), host: 1 });
-            sim.run_until(sim.now + delay_ms).unwrap();
+            sim.run_until(sim.now_ms + delay_ms).unwrap();
             sim.inject_fault(fault.clone());
-            sim.run_until(sim.now + 6_000).unwrap();
+            sim.run_until(sim.now_ms + 6_000).unwrap();
             run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none());
-            assert_eq!((sim.guests.boot_count, sim.stats.fences), (1, 0), "{fault} after {delay_ms} ms");
+            assert_eq!((sim.guests.boot_count, sim.stats.fence_attempt_count), (1, 0), "{fault} after {delay_ms} ms");
         }
     }
 }
@@ -82,27 +82,27 @@ fn no_failed_move_reboots_the_guest_or_fences_its_source() {
 fn outdated_replica_waits_for_its_peer_or_for_an_operator() {
     let mut sim = sim_with_running_guest(true);
     power_off_for_good(&mut sim, 1);
-    let before = sim.guests.last_acked_write;
-    run_until_condition(&mut sim, |sim| sim.guests.last_acked_write > before + 3);
+    let write_number_before = sim.guests.last_acked_write_number;
+    run_until_condition(&mut sim, |sim| sim.guests.last_acked_write_number > write_number_before + 3);
     power_off_for_good(&mut sim, 0);
     bring_back(&mut sim, 1);
-    sim.run_until(sim.now + 30_000).unwrap();
+    sim.run_until(sim.now_ms + 30_000).unwrap();
     assert_eq!(
         (guest_host(&sim), sim.newest_state().disks[DISK_NAME].unusable_reason(&"n2".into())),
         (None, Some(hafen_state::DiskUnusableReason::Behind))
     );
 
-    let mut with_accepted_loss = sim.clone();
+    let mut sim_with_accepted_loss = sim.clone();
     bring_back(&mut sim, 0);
     run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
 
-    let order =
+    let disk_command =
         DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Accept("n2".into()) };
-    assert!(with_accepted_loss.submit_as_operator(vec![Command::Disk(order)]));
-    with_accepted_loss.guests.last_acked_write = before;
-    run_until_condition(&mut with_accepted_loss, |sim| guest_host(sim) == Some(1));
-    bring_back(&mut with_accepted_loss, 0);
-    run_until_condition(&mut with_accepted_loss, |sim| {
+    assert!(sim_with_accepted_loss.submit_as_operator(vec![Command::Disk(disk_command)]));
+    sim_with_accepted_loss.guests.last_acked_write_number = write_number_before;
+    run_until_condition(&mut sim_with_accepted_loss, |sim| guest_host(sim) == Some(1));
+    bring_back(&mut sim_with_accepted_loss, 0);
+    run_until_condition(&mut sim_with_accepted_loss, |sim| {
         sim.newest_state().disks[DISK_NAME].behind.is_empty() && sim.convergence_problem().is_none()
     });
 }
@@ -119,7 +119,7 @@ fn replaced_or_restored_host_gets_a_full_resync() {
         run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind["n1"].doubted);
         bring_back(&mut sim, 0);
         run_until_condition(&mut sim, |sim| {
-            sim.hosts[0].hypervisor.volume.is_some_and(|volume| volume.last_write == 0)
+            sim.hosts[0].hypervisor.volume.is_some_and(|volume| volume.last_write_number == 0)
         });
         run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind.is_empty());
         power_off_for_good(&mut sim, 1);
@@ -129,7 +129,7 @@ fn replaced_or_restored_host_gets_a_full_resync() {
 
 #[test]
 fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
-    const OWN_SIZE: SizeMib = SizeMib(99);
+    const ADOPTED_DISK_SIZE: SizeMib = SizeMib(99);
     let (spec, levels) = (guest_cluster(false, true), BTreeMap::new());
     let mut sim = Sim::new(&Schedule {
         seed: 1,
@@ -148,11 +148,11 @@ fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     let filling_host = sim.host_index(&sim.newest_state().claims.keys().next().unwrap().node.clone());
     power_off_for_good(&mut sim, filling_host);
     // An operator copies a disk over the unfinished one, which leaves the mark of the attempt in place.
-    sim.guests.shared_volume.as_mut().unwrap().size = OWN_SIZE;
-    let order = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Adopt };
-    run_until_condition(&mut sim, |sim| sim.submit_as_operator(vec![Command::Disk(order.clone())]));
+    sim.guests.shared_volume.as_mut().unwrap().size = ADOPTED_DISK_SIZE;
+    let disk_command = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Adopt };
+    run_until_condition(&mut sim, |sim| sim.submit_as_operator(vec![Command::Disk(disk_command.clone())]));
     run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
-    assert_eq!(sim.guests.shared_volume.as_ref().unwrap().size, OWN_SIZE);
+    assert_eq!(sim.guests.shared_volume.as_ref().unwrap().size, ADOPTED_DISK_SIZE);
 }
 
 hafen_model::found_by!(

@@ -14,9 +14,12 @@ pub(super) fn run_action(runner: &mut ScriptRunner, words: &[&str]) -> Result<()
     }
     match words {
         ["settle"] => runner.settle()?,
-        ["wait", seconds, "s"] => sim.run_until(sim.now + parse_seconds_as_ms(seconds)?)?,
+        ["wait", seconds, "s"] => sim.run_until(sim.now_ms + parse_seconds_as_ms(seconds)?)?,
         ["remember"] => {
-            runner.remembered_counts = StartAndFenceCounts { starts: sim.stats.starts, fences: sim.stats.fences }
+            runner.remembered_counts = StartAndFenceCounts {
+                start_count: sim.stats.start_count,
+                fence_attempt_count: sim.stats.fence_attempt_count,
+            }
         }
         _ => apply_simulation_change(sim, words)?,
     }
@@ -94,13 +97,13 @@ fn set_permanent_agent_behavior(
         return Err(ScriptError::UnknownResource(resource.to_owned()));
     };
     let machine = &mut sim.hosts[host];
-    let key = (service_id, kind);
+    let fault_key = (service_id, kind);
     let behavior = parse_behavior(behavior)?;
     if behavior == SimulatedBehavior::Works {
-        machine.next_action_faults.remove(&key);
-        machine.permanent_action_faults.remove(&key);
+        machine.next_action_faults.remove(&fault_key);
+        machine.permanent_action_faults.remove(&fault_key);
     } else {
-        machine.permanent_action_faults.insert(key, behavior);
+        machine.permanent_action_faults.insert(fault_key, behavior);
     }
     Ok(())
 }
@@ -130,16 +133,16 @@ fn parse_fault(sim: &Sim, words: &[&str]) -> Result<Fault, ScriptError> {
         [node, "loses", "its", "network", "for", number, "s"] => {
             Fault::Isolated { host: parse_host(sim, node)?, duration_ms: parse_seconds_as_ms(number)? }
         }
-        [a, "and", b, "do", "not", "hear", "each", "other"] => Fault::LinkCut {
-            host: parse_host(sim, a)?,
-            other: parse_host(sim, b)?,
-            both_directions: true,
+        [first_node, "and", second_node, "do", "not", "hear", "each", "other"] => Fault::LinkCut {
+            host: parse_host(sim, first_node)?,
+            other_host: parse_host(sim, second_node)?,
+            cuts_both_directions: true,
             duration_ms: FOREVER_MS,
         },
-        ["nothing", "gets", "from", a, "to", b] => Fault::LinkCut {
-            host: parse_host(sim, a)?,
-            other: parse_host(sim, b)?,
-            both_directions: false,
+        ["nothing", "gets", "from", first_node, "to", second_node] => Fault::LinkCut {
+            host: parse_host(sim, first_node)?,
+            other_host: parse_host(sim, second_node)?,
+            cuts_both_directions: false,
             duration_ms: FOREVER_MS,
         },
         [node, "hears", "nothing"] => Fault::InboundBlocked { host: parse_host(sim, node)?, duration_ms: FOREVER_MS },
@@ -170,8 +173,8 @@ fn parse_fault(sim: &Sim, words: &[&str]) -> Result<Fault, ScriptError> {
             Fault::DiskStalls { host: parse_host(sim, node)?, duration_ms: parse_seconds_as_ms(number)? }
         }
         ["disk", "of", node, "is", number, "entries", "older"] => {
-            let entries = parse_fault_number(number)?;
-            Fault::OldDisk { host: parse_host(sim, node)?, entries, duration_ms: 1_000 }
+            let lost_entry_count = parse_fault_number(number)?;
+            Fault::OldDisk { host: parse_host(sim, node)?, lost_entry_count, duration_ms: 1_000 }
         }
         ["clock", "of", node, "jumps", "by", number, "s"] => {
             let seconds: i64 = parse_fault_number(number)?;
@@ -218,11 +221,11 @@ fn parse_host(sim: &Sim, name: &str) -> Result<usize, ScriptError> {
 
 /// A mask in which the bits of these hosts are set.
 fn parse_host_mask(sim: &Sim, names: &[&str]) -> Result<u64, ScriptError> {
-    let mut mask = 0;
+    let mut host_mask = 0;
     for name in names {
-        mask |= 1 << parse_host(sim, name)?;
+        host_mask |= 1 << parse_host(sim, name)?;
     }
-    Ok(mask)
+    Ok(host_mask)
 }
 
 fn parse_fault_number<T: std::str::FromStr>(text: &str) -> Result<T, ScriptError> {

@@ -5,10 +5,10 @@ use crate::world::machines::MachineReplacementError;
 
 /// A script that did not run to its end.
 #[derive(Debug, thiserror::Error)]
-#[error("line {line}: {sentence}: {error}\n\n{output}")]
+#[error("line {line_number}: {sentence}: {error}\n\n{output}")]
 pub struct ScriptFailure {
     /// The number of the line that failed, counted from 1.
-    pub line: usize,
+    pub line_number: usize,
     pub sentence: String,
     pub error: ScriptError,
     /// The script up to that line, with its trace.
@@ -21,10 +21,10 @@ pub enum ScriptError {
     // The cluster did not behave as the script says.
     #[error(transparent)]
     Violation(#[from] Violation),
-    #[error("{actual}")]
-    Unmet { actual: String },
-    #[error("{actual}, {} s after it began", *waited_ms as f64 / 1_000.0)]
-    UnmetInTime { actual: String, waited_ms: u64 },
+    #[error("{actual_state}")]
+    Unmet { actual_state: String },
+    #[error("{actual_state}, {} s after it began", *waited_ms as f64 / 1_000.0)]
+    UnmetInTime { actual_state: String, waited_ms: u64 },
     #[error("it does not come to rest: {problem}")]
     NotSettled { problem: String },
 
@@ -63,8 +63,8 @@ pub enum ScriptError {
     UnknownCloneOption(String),
     #[error("`{text}` is none of [{}]", choices.join(", "))]
     UnknownChoice { text: String, choices: Vec<String> },
-    #[error("no node `{name}`, only {}", known.join(", "))]
-    UnknownHost { name: String, known: Vec<String> },
+    #[error("no node `{name}`, only {}", known_hosts.join(", "))]
+    UnknownHost { name: String, known_hosts: Vec<String> },
     #[error("no node `{0}`")]
     UnknownNode(String),
     #[error("no resource `{0}`")]

@@ -10,15 +10,15 @@ use hafen_state::{FenceOutcome, Membership, Phase};
 /// Whether an expectation is true.
 pub(super) enum ExpectationResult {
     Met,
-    /// `actual` describes what is the case instead.
+    /// `actual_state` describes what is the case instead.
     Unmet {
-        actual: String,
+        actual_state: String,
     },
 }
 
 impl ExpectationResult {
-    fn met_if(is_met: bool, actual: impl Into<String>) -> Self {
-        if is_met { Self::Met } else { Self::Unmet { actual: actual.into() } }
+    fn met_if(is_met: bool, actual_state: impl Into<String>) -> Self {
+        if is_met { Self::Met } else { Self::Unmet { actual_state: actual_state.into() } }
     }
 }
 
@@ -64,22 +64,22 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
             let claims: Vec<String> = claims.map(ToString::to_string).collect();
             ExpectationResult::met_if(claims.is_empty(), format!("there is {claims:?}"))
         }
-        ["node", name, expected] => {
+        ["node", name, expected_value] => {
             let node = sim.hosts[find_host(sim, name)?].name.clone();
             let membership = sim.newest_state().nodes.get(&node).map(|node| node.membership);
-            let actual = membership
+            let actual_state = membership
                 .map_or("unknown".to_owned(), |member_state: Membership| format!("{member_state:?}").to_lowercase());
-            ExpectationResult::met_if(actual == *expected, format!("{name} is {actual}"))
+            ExpectationResult::met_if(actual_state == *expected_value, format!("{name} is {actual_state}"))
         }
         [name, "failed", number, "times", "on", node] => {
-            let expected: u32 = parse_number(number)?;
-            let records = sim
+            let expected_value: u32 = parse_number(number)?;
+            let histories = sim
                 .newest_state()
                 .history
                 .iter()
                 .filter(|(key, _)| key.instance.resource.as_str() == *name && key.node.as_str() == *node);
-            let count: u32 = records.map(|(_, record)| record.fail_count).sum();
-            ExpectationResult::met_if(count == expected, format!("it failed {count} times"))
+            let fail_count: u32 = histories.map(|(_, history)| history.fail_count).sum();
+            ExpectationResult::met_if(fail_count == expected_value, format!("it failed {fail_count} times"))
         }
         [name, "blocked"] => {
             let verdicts = verdicts_of(sim, name);
@@ -97,33 +97,36 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
             ExpectationResult::met_if(assigned_nodes.is_empty(), format!("{name} is assigned to {assigned_nodes:?}"))
         }
         ["no", "start", "since"] => {
-            let starts = sim.stats.starts - remembered_counts.starts;
-            ExpectationResult::met_if(starts == 0, format!("{starts} starts since"))
+            let new_start_count = sim.stats.start_count - remembered_counts.start_count;
+            ExpectationResult::met_if(new_start_count == 0, format!("{new_start_count} starts since"))
         }
         [number, "starts", "since"] => {
-            let starts = sim.stats.starts - remembered_counts.starts;
-            let expected: u64 = parse_number(number)?;
-            ExpectationResult::met_if(starts == expected, format!("{starts} starts since"))
+            let new_start_count = sim.stats.start_count - remembered_counts.start_count;
+            let expected_value: u64 = parse_number(number)?;
+            ExpectationResult::met_if(new_start_count == expected_value, format!("{new_start_count} starts since"))
         }
         ["no", "fencing", "since"] => {
-            let fences = sim.stats.fences - remembered_counts.fences;
-            ExpectationResult::met_if(fences == 0, format!("{fences} attempts since"))
+            let new_attempt_count = sim.stats.fence_attempt_count - remembered_counts.fence_attempt_count;
+            ExpectationResult::met_if(new_attempt_count == 0, format!("{new_attempt_count} attempts since"))
         }
         [number, "attempts", "since"] => {
-            let fences = sim.stats.fences - remembered_counts.fences;
-            let expected: u64 = parse_number(number)?;
-            ExpectationResult::met_if(fences == expected, format!("{fences} attempts since"))
+            let new_attempt_count = sim.stats.fence_attempt_count - remembered_counts.fence_attempt_count;
+            let expected_value: u64 = parse_number(number)?;
+            ExpectationResult::met_if(
+                new_attempt_count == expected_value,
+                format!("{new_attempt_count} attempts since"),
+            )
         }
-        ["last", "attempt", expected] => {
-            let last = sim.newest_state().attempts.values().next_back().map(|attempt| attempt.outcome.clone());
-            let actual = match last {
+        ["last", "attempt", expected_value] => {
+            let last_outcome = sim.newest_state().attempts.values().next_back().map(|attempt| attempt.outcome.clone());
+            let actual_state = match last_outcome {
                 None => "none",
                 Some(None) => "open",
                 Some(Some(FenceOutcome::Off)) => "succeeded",
                 Some(Some(FenceOutcome::Failed(_))) => "failed",
                 Some(Some(FenceOutcome::Unknown(_))) => "unknown",
             };
-            ExpectationResult::met_if(actual == *expected, format!("the last attempt: {actual}"))
+            ExpectationResult::met_if(actual_state == *expected_value, format!("the last attempt: {actual_state}"))
         }
         [name, "is", "up"] => {
             let host = find_host(sim, name)?;
@@ -142,55 +145,61 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
                 format!("{:?} leads", sim.log.leader),
             )
         }
-        ["the", "commit", expected] => {
+        ["the", "commit", expected_value] => {
             let rollout = &sim.newest_state().rollout;
-            let actual = match &rollout.trial {
+            let actual_state = match &rollout.trial {
                 _ if rollout.git_tip.is_some() => "returned",
                 Trial::Off => "good",
                 Trial::On { .. } => "tried",
                 Trial::Passed { .. } => "confirmed",
                 Trial::Failed { .. } => "unconfirmed",
             };
-            ExpectationResult::met_if(actual == *expected, format!("it is {actual}"))
+            ExpectationResult::met_if(actual_state == *expected_value, format!("it is {actual_state}"))
         }
         ["an", "alarm"] => ExpectationResult::met_if(!sim.newest_state().alarms.is_empty(), "there is no alarm"),
         ["no", "alarm"] => {
-            let last = sim.newest_state().alarms.last().map(|alarm| alarm.text.clone()).unwrap_or_default();
-            ExpectationResult::met_if(sim.newest_state().alarms.is_empty(), format!("there is an alarm: {last}"))
+            let last_alarm_text = sim.newest_state().alarms.last().map(|alarm| alarm.text.clone()).unwrap_or_default();
+            ExpectationResult::met_if(
+                sim.newest_state().alarms.is_empty(),
+                format!("there is an alarm: {last_alarm_text}"),
+            )
         }
         ["everything", "settled"] => match sim.convergence_problem() {
             None => ExpectationResult::Met,
-            Some(actual) => ExpectationResult::Unmet { actual },
+            Some(actual_state) => ExpectationResult::Unmet { actual_state },
         },
         ["forge", "shows", state] => {
-            let target = sim.newest_state().target.as_ref().map(|target| target.revision.clone());
-            let shown_status = target.and_then(|revision| sim.forge.statuses.get(&revision).copied());
+            let target_revision =
+                sim.newest_state().target.as_ref().map(|target_revision| target_revision.revision.clone());
+            let shown_status = target_revision.and_then(|revision| sim.forge.statuses.get(&revision).copied());
             let shown_status = shown_status.map_or("nothing".to_owned(), |state| state.to_string());
             ExpectationResult::met_if(shown_status == *state, format!("it shows {shown_status}"))
         }
         ["forge", "shows", "another", "as", state] => {
-            let target = sim.newest_state().target.as_ref().map(|target| target.revision.clone());
-            let others = sim.forge.statuses.iter().filter(|(revision, _)| Some(*revision) != target.as_ref());
-            let shown_status: Vec<String> = others.map(|(_, state)| state.to_string()).collect();
+            let target_revision =
+                sim.newest_state().target.as_ref().map(|target_revision| target_revision.revision.clone());
+            let statuses_of_other_commits =
+                sim.forge.statuses.iter().filter(|(revision, _)| Some(*revision) != target_revision.as_ref());
+            let shown_status: Vec<String> = statuses_of_other_commits.map(|(_, state)| state.to_string()).collect();
             ExpectationResult::met_if(
                 shown_status.iter().any(|shown_status| shown_status == state),
                 format!("it shows {shown_status:?}"),
             )
         }
         ["forge", "was", "asked", number, "times"] => {
-            let expected: u64 = parse_number(number)?;
+            let expected_value: u64 = parse_number(number)?;
             ExpectationResult::met_if(
-                sim.forge.request_count == expected,
+                sim.forge.request_count == expected_value,
                 format!("it was asked {} times", sim.forge.request_count),
             )
         }
         ["reports", "fail"] => ExpectationResult::met_if(sim.newest_state().outbox.failing.is_some(), "they do not"),
         ["nothing", "is", "left", "to", "report"] => {
             let unsent_count = sim.newest_state().outbox.unsent().len();
-            let failing = sim.newest_state().outbox.failing.clone();
+            let forge_failure = sim.newest_state().outbox.failing.clone();
             ExpectationResult::met_if(
-                unsent_count == 0 && failing.is_none(),
-                format!("{unsent_count} words wait, failing: {failing:?}"),
+                unsent_count == 0 && forge_failure.is_none(),
+                format!("{unsent_count} words wait, failing: {forge_failure:?}"),
             )
         }
         _ => return Err(ScriptError::UnknownExpectation),
@@ -198,13 +207,13 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
 }
 
 /// The hosts on which a resource truly runs.
-fn hosts_running(sim: &Sim, name: &str, instances: InstanceFilter) -> Vec<String> {
+fn hosts_running(sim: &Sim, name: &str, instance_filter: InstanceFilter) -> Vec<String> {
     // A resource that was removed from git may still run.
     let service_id = sim.spec_service_id(&ResourceId::from(name)).unwrap_or_else(|| format!("/run/{name}").into());
     let mut hosts = Vec::new();
     for host in &sim.hosts {
         if let Some(service) = host.services.get(&service_id)
-            && (instances == InstanceFilter::All || service.promoted)
+            && (instance_filter == InstanceFilter::All || service.is_promoted)
         {
             hosts.push(host.name.to_string());
         }
@@ -218,13 +227,13 @@ fn check_placement(
     sim: &Sim,
     name: &str,
     words: &[&str],
-    instances: InstanceFilter,
+    instance_filter: InstanceFilter,
 ) -> Result<ExpectationResult, ScriptError> {
     let expected_hosts: Vec<&str> = words.iter().copied().filter(|word| *word != "or").collect();
     for host in &expected_hosts {
         find_host(sim, host)?;
     }
-    let running_hosts = hosts_running(sim, name, instances);
+    let running_hosts = hosts_running(sim, name, instance_filter);
     let runs_as_expected = if words.contains(&"or") {
         running_hosts.len() == 1 && expected_hosts.contains(&running_hosts[0].as_str())
     } else {
@@ -236,7 +245,7 @@ fn check_placement(
     for (key, claim) in sim.newest_state().claims_of(&resource) {
         let is_promoted = claim.role == Role::Promoted;
         claims.push(format!("{key} {:?}{}", claim.phase, if is_promoted { " promoted" } else { "" }));
-        if claim.phase == Phase::Running && (instances == InstanceFilter::All || is_promoted) {
+        if claim.phase == Phase::Running && (instance_filter == InstanceFilter::All || is_promoted) {
             running_claim_count += 1;
         }
     }
@@ -253,6 +262,6 @@ fn verdicts_of(sim: &mut Sim, name: &str) -> Vec<InstanceVerdict> {
 }
 
 fn describe_verdicts(name: &str, verdicts: &[InstanceVerdict]) -> String {
-    let texts: Vec<String> = verdicts.iter().map(|verdict| format!("{verdict:?}")).collect();
-    format!("{name}: {texts:?}")
+    let verdict_texts: Vec<String> = verdicts.iter().map(|verdict| format!("{verdict:?}")).collect();
+    format!("{name}: {verdict_texts:?}")
 }

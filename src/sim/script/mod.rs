@@ -47,7 +47,7 @@ pub(super) struct ScriptRunner {
     /// The number of trace lines that were already appended to the script's output.
     printed_trace_line_count: usize,
     /// The simulated time of the script's last action. Times in the output are relative to it.
-    last_action_at: u64,
+    last_action_at_ms: u64,
     /// The hosts that are off at the beginning.
     initially_off_hosts: Vec<String>,
     /// The numbers of starts and fencing attempts at the script's last `remember` line. Expectations with `since` count
@@ -57,8 +57,8 @@ pub(super) struct ScriptRunner {
 
 #[derive(Default, Clone, Copy)]
 pub(super) struct StartAndFenceCounts {
-    pub starts: u64,
-    pub fences: u64,
+    pub start_count: u64,
+    pub fence_attempt_count: u64,
 }
 
 /// Runs a script. Returns its text with the new trace.
@@ -78,7 +78,12 @@ pub fn play(text: &str) -> Result<String, Box<ScriptFailure>> {
         let result = runner.run_statement(sentence);
         runner.append_trace(&mut output);
         if let Err(error) = result {
-            return Err(Box::new(ScriptFailure { line: line_index + 1, sentence: sentence.to_owned(), error, output }));
+            return Err(Box::new(ScriptFailure {
+                line_number: line_index + 1,
+                sentence: sentence.to_owned(),
+                error,
+                output,
+            }));
         }
     }
     Ok(output)
@@ -92,7 +97,7 @@ impl ScriptRunner {
             builder,
             sim: None,
             printed_trace_line_count: 0,
-            last_action_at: 0,
+            last_action_at_ms: 0,
             initially_off_hosts: Vec::new(),
             remembered_counts: StartAndFenceCounts::default(),
         }
@@ -103,9 +108,9 @@ impl ScriptRunner {
         match words.as_slice() {
             ["begin"] => self.start_and_settle(),
             ["begin", "cold"] => self.start_without_waiting(),
-            ["git:", rest @ ..] => {
+            ["git:", remaining_words @ ..] => {
                 // `git: a only on n1 ; b only on n2` makes both changes in one push.
-                for sentence in rest.split(|word| *word == ";") {
+                for sentence in remaining_words.split(|word| *word == ";") {
                     self.apply_setup(sentence)?;
                 }
                 self.finalize_spec();
@@ -113,17 +118,17 @@ impl ScriptRunner {
                 let sim = self.started_sim()?;
                 sim.spec = spec;
                 sim.push();
-                self.last_action_at = self.now();
+                self.last_action_at_ms = self.now_ms();
                 Ok(())
             }
-            ["within", number, "s", "expect", rest @ ..] => self.expect_within(number, rest),
-            ["expect", rest @ ..] => match expect::check_expectation(self, rest)? {
+            ["within", number, "s", "expect", remaining_words @ ..] => self.expect_within(number, remaining_words),
+            ["expect", remaining_words @ ..] => match expect::check_expectation(self, remaining_words)? {
                 ExpectationResult::Met => Ok(()),
-                ExpectationResult::Unmet { actual } => Err(ScriptError::Unmet { actual }),
+                ExpectationResult::Unmet { actual_state } => Err(ScriptError::Unmet { actual_state }),
             },
             _ if self.sim.is_none() => self.apply_setup(&words),
             _ => {
-                self.last_action_at = self.now();
+                self.last_action_at_ms = self.now_ms();
                 actions::run_action(self, &words)
             }
         }
@@ -134,8 +139,8 @@ impl ScriptRunner {
         self.sim.as_mut().ok_or(ScriptError::NotStarted)
     }
 
-    pub(super) fn now(&self) -> u64 {
-        self.sim.as_ref().map_or(0, |sim| sim.now)
+    pub(super) fn now_ms(&self) -> u64 {
+        self.sim.as_ref().map_or(0, |sim| sim.now_ms)
     }
 
     fn apply_setup(&mut self, words: &[&str]) -> Result<(), ScriptError> {
@@ -185,15 +190,15 @@ impl ScriptRunner {
     /// Runs until the cluster has nothing left to do, and a moment longer.
     pub(super) fn settle(&mut self) -> Result<(), ScriptError> {
         let sim = self.started_sim()?;
-        let deadline = sim.now + CONVERGENCE_TIMEOUT_MS;
-        let mut stable_polls = 0;
-        sim.run_until(sim.now + 1_500)?;
-        while stable_polls < REQUIRED_CONVERGED_POLLS {
-            sim.run_until(sim.now + 250)?;
+        let deadline_ms = sim.now_ms + CONVERGENCE_TIMEOUT_MS;
+        let mut converged_poll_count = 0;
+        sim.run_until(sim.now_ms + 1_500)?;
+        while converged_poll_count < REQUIRED_CONVERGED_POLLS {
+            sim.run_until(sim.now_ms + 250)?;
             match sim.convergence_problem() {
-                None => stable_polls += 1,
-                Some(problem) if sim.now > deadline => return Err(ScriptError::NotSettled { problem }),
-                Some(_) => stable_polls = 0,
+                None => converged_poll_count += 1,
+                Some(problem) if sim.now_ms > deadline_ms => return Err(ScriptError::NotSettled { problem }),
+                Some(_) => converged_poll_count = 0,
             }
         }
         Ok(())
@@ -201,14 +206,14 @@ impl ScriptRunner {
 
     /// Runs until an expectation is met. The time limit counts from the last action.
     fn expect_within(&mut self, seconds: &str, words: &[&str]) -> Result<(), ScriptError> {
-        let started_at = self.now();
-        let deadline = self.last_action_at + parse_seconds_as_ms(seconds)?;
-        while let ExpectationResult::Unmet { actual } = expect::check_expectation(self, words)? {
+        let started_at_ms = self.now_ms();
+        let deadline_ms = self.last_action_at_ms + parse_seconds_as_ms(seconds)?;
+        while let ExpectationResult::Unmet { actual_state } = expect::check_expectation(self, words)? {
             let sim = self.started_sim()?;
-            if sim.now >= deadline {
-                return Err(ScriptError::UnmetInTime { actual, waited_ms: sim.now - started_at });
+            if sim.now_ms >= deadline_ms {
+                return Err(ScriptError::UnmetInTime { actual_state, waited_ms: sim.now_ms - started_at_ms });
             }
-            sim.run_until(sim.now + EXPECTATION_POLL_INTERVAL_MS)?;
+            sim.run_until(sim.now_ms + EXPECTATION_POLL_INTERVAL_MS)?;
         }
         Ok(())
     }
@@ -218,8 +223,9 @@ impl ScriptRunner {
         let Some(sim) = &self.sim else { return };
         for line in &sim.trace()[self.printed_trace_line_count..] {
             if line.level >= TraceLevel::Notable {
-                let at = line.at_ms.saturating_sub(self.last_action_at) as f64 / 1_000.0;
-                writeln!(output, "  {at:>6.1} s  {}", line.text).expect("writing to a string cannot fail");
+                let seconds_since_action = line.at_ms.saturating_sub(self.last_action_at_ms) as f64 / 1_000.0;
+                writeln!(output, "  {seconds_since_action:>6.1} s  {}", line.text)
+                    .expect("writing to a string cannot fail");
             }
         }
         self.printed_trace_line_count = sim.trace().len();
@@ -231,8 +237,8 @@ pub(super) fn find_host(sim: &Sim, name: &str) -> Result<usize, ScriptError> {
     if let Some(index) = sim.hosts.iter().position(|host| host.name.as_str() == name) {
         return Ok(index);
     }
-    let known = sim.hosts.iter().map(|host| host.name.to_string()).collect();
-    Err(ScriptError::UnknownHost { name: name.to_owned(), known })
+    let known_hosts = sim.hosts.iter().map(|host| host.name.to_string()).collect();
+    Err(ScriptError::UnknownHost { name: name.to_owned(), known_hosts })
 }
 
 /// Converts seconds, such as `3` or `0.5`, to ms.

@@ -14,7 +14,7 @@ const OPERATOR_REASON: &str = "a test";
 /// something else.
 pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Command>>, ScriptError> {
     let state = sim.newest_state();
-    let by = OPERATOR_NAME.to_owned();
+    let operator_name = OPERATOR_NAME.to_owned();
     let reason = OPERATOR_REASON.to_owned();
     let commands = match words {
         ["drain", name] => commands_to_set_override(node_scope(sim, name)?, OverrideKind::Drain),
@@ -27,7 +27,7 @@ pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Com
         ["move", name, "to", to, "for", seconds, "s"] => {
             let kind = OverrideKind::Move { to: node_id(sim, to)? };
             let expires_ms = Some(state.now_ms + parse_seconds_as_ms(seconds)?);
-            vec![Command::SetOverride { scope: resource_scope(name), kind, by, reason, expires_ms }]
+            vec![Command::SetOverride { scope: resource_scope(name), kind, by: operator_name, reason, expires_ms }]
         }
         ["ban", name, "from", from] => {
             commands_to_set_override(resource_scope(name), OverrideKind::Ban { node: node_id(sim, from)? })
@@ -50,21 +50,23 @@ pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Com
             commands_to_clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Maintenance)?
         }
         ["fence", name] => commands_to_set_override(node_scope(sim, name)?, OverrideKind::Fence),
-        ["cleanup"] => vec![Command::ClearFailures { resource: None, node: None, by }],
+        ["cleanup"] => vec![Command::ClearFailures { resource: None, node: None, by: operator_name }],
         ["suspend"] => commands_to_set_override(OverrideScope::Cluster, OverrideKind::Suspend),
         ["resume"] => {
             commands_to_clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Suspend)?
         }
-        ["confirm", "the", "target"] => vec![Command::Confirm { leader: None, revision: target_revision(state)?, by }],
-        ["roll", "back"] => vec![Command::Rollback { from: target_revision(state)?, by, reason }],
+        ["confirm", "the", "target"] => {
+            vec![Command::Confirm { leader: None, revision: target_revision(state)?, by: operator_name }]
+        }
+        ["roll", "back"] => vec![Command::Rollback { from: target_revision(state)?, by: operator_name, reason }],
         ["release", "the", "hold"] => {
-            let hold = state.rollout.held.last().ok_or(ScriptError::NoHold)?;
-            vec![Command::ReleaseHold { revision: hold.revision.clone(), by }]
+            let last_held_commit = state.rollout.held.last().ok_or(ScriptError::NoHold)?;
+            vec![Command::ReleaseHold { revision: last_held_commit.revision.clone(), by: operator_name }]
         }
         ["confirm", name, "is", "off"] => {
             let node = node_id(sim, name)?;
             let boot = joined_node(state, &node)?.incarnation.boot.clone();
-            vec![Command::ConfirmOff { node, boot, by, reason }]
+            vec![Command::ConfirmOff { node, boot, by: operator_name, reason }]
         }
         ["trust", "devices", "of", name] => commands_to_trust_fencing_levels(state, &node_id(sim, name)?)?,
         _ => return Ok(None),

@@ -9,20 +9,23 @@ use std::time::Duration;
 /// Applies one script line that describes the cluster, given as its words, to the spec.
 pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Result<(), ScriptError> {
     match words {
-        ["nodes", names @ ..] => builder.nodes(names, NodeRole::Voter),
-        ["witness", name] => _ = builder.node(name, NodeRole::Witness),
-        ["agents", names @ ..] => builder.nodes(names, NodeRole::Agent),
-        ["resources", names @ ..] => builder.resources(names),
+        ["nodes", names @ ..] => builder.add_nodes(names, NodeRole::Voter),
+        ["witness", name] => _ = builder.add_node(name, NodeRole::Witness),
+        ["agents", names @ ..] => builder.add_nodes(names, NodeRole::Agent),
+        ["resources", names @ ..] => builder.add_resources(names),
         ["removes", name] => remove_resource_or_node(builder, name)?,
-        ["renames", old, "to", new] => {
-            let resource =
-                builder.spec.resources.remove(*old).ok_or_else(|| ScriptError::UnknownResource((*old).to_owned()))?;
-            builder.spec.resources.insert((*new).into(), resource);
+        ["renames", old_name, "to", new_name] => {
+            let resource = builder
+                .spec
+                .resources
+                .remove(*old_name)
+                .ok_or_else(|| ScriptError::UnknownResource((*old_name).to_owned()))?;
+            builder.spec.resources.insert((*new_name).into(), resource);
         }
-        ["group", name, "of", members @ ..] => builder.group(name, members),
-        ["clone", name, "of", resource, rest @ ..] => add_clone(builder, name, resource, rest)?,
+        ["group", name, "of", members @ ..] => builder.add_group(name, members),
+        ["clone", name, "of", resource, remaining_words @ ..] => add_clone(builder, name, resource, remaining_words)?,
         ["commits", "are", "reported"] => {
-            let report = ForgeStatusDestination {
+            let status_destination = ForgeStatusDestination {
                 provider: Provider::Gitea,
                 url: "https://git.example.com".into(),
                 project: "ops/cluster".into(),
@@ -37,7 +40,7 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
                 path: String::new(),
                 interval: Duration::from_secs(60),
                 webhook: None,
-                report: Some(report),
+                report: Some(status_destination),
             });
         }
         ["no", "fencing"] => builder.spec.cluster.fencing.enabled = false,
@@ -69,26 +72,26 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         [node, "has", "a", "level", "of", number, "devices"] => {
             builder.set_fencing_levels(node, parse_number(number)?, true)
         }
-        [node, "has", "a", "watchdog"] => builder.watchdog(node),
+        [node, "has", "a", "watchdog"] => builder.use_watchdog(node),
         [node, "has", number, capacity_name] => {
-            let amount = parse_number(number)?;
+            let capacity_amount = parse_number(number)?;
             let node = builder.spec.nodes.get_mut(*node).ok_or_else(|| ScriptError::UnknownNode((*node).to_owned()))?;
-            node.capacity.insert((*capacity_name).into(), amount);
+            node.capacity.insert((*capacity_name).into(), capacity_amount);
         }
         [resource, "takes", number, capacity_name] => {
-            let amount = parse_number(number)?;
-            self::resource_mut(builder, resource)?.utilization.insert((*capacity_name).into(), amount);
+            let capacity_amount = parse_number(number)?;
+            self::resource_mut(builder, resource)?.utilization.insert((*capacity_name).into(), capacity_amount);
         }
-        [first, "before", then] => _ = builder.order(first, then),
-        [first, "promoted", "before", then] => _ = builder.order(&format!("{first}.Promote"), then),
-        [first, "preferably", "before", then] => builder.order(first, then).strength = OrderStrength::Advisory,
-        [subject, "with", other] => _ = builder.colocate(subject, other, Strength::Required, 1),
+        [first, "before", then] => _ = builder.add_order(first, then),
+        [first, "promoted", "before", then] => _ = builder.add_order(&format!("{first}.Promote"), then),
+        [first, "preferably", "before", then] => builder.add_order(first, then).strength = OrderStrength::Advisory,
+        [subject, "with", other] => _ = builder.add_colocation(subject, other, Strength::Required, 1),
         [subject, "with", other, "promoted"] => {
-            builder.colocate(subject, other, Strength::Required, 1).with.role = Some(Role::Promoted);
+            builder.add_colocation(subject, other, Strength::Required, 1).with.role = Some(Role::Promoted);
         }
-        [subject, "rather", "with", other] => _ = builder.colocate(subject, other, Strength::Preferred, 100),
-        [subject, "apart", "from", other] => _ = builder.colocate(subject, other, Strength::Forbidden, 1),
-        [subject, "rather", "apart", "from", other] => _ = builder.colocate(subject, other, Strength::Avoid, 100),
+        [subject, "rather", "with", other] => _ = builder.add_colocation(subject, other, Strength::Preferred, 100),
+        [subject, "apart", "from", other] => _ = builder.add_colocation(subject, other, Strength::Forbidden, 1),
+        [subject, "rather", "apart", "from", other] => _ = builder.add_colocation(subject, other, Strength::Avoid, 100),
         [subject, "rather", "on", node] => builder.add_location(subject, node, Strength::Preferred, 100),
         [subject, "rather", "on", node, "by", weight] => {
             builder.add_location(subject, node, Strength::Preferred, parse_number(weight)?)
@@ -112,9 +115,9 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         }
         [subject, "takes", "over", name, "while", "it", "runs"] => {
             let agent = resource_mut(builder, subject)?.agent.clone();
-            let unique = [("state".to_owned(), ["state".to_owned()].into())].into();
-            let reload = Some(ReloadSupport { legacy: false, params: [(*name).to_owned()].into() });
-            builder.spec.agents.insert(agent, AgentTraits { unique, reload });
+            let unique_params = [("state".to_owned(), ["state".to_owned()].into())].into();
+            let reload_support = Some(ReloadSupport { legacy: false, params: [(*name).to_owned()].into() });
+            builder.spec.agents.insert(agent, AgentTraits { unique: unique_params, reload: reload_support });
         }
         [subject, "fails", "at", "most", number, "times"] => {
             resource_mut(builder, subject)?.failure.threshold = parse_number(number)?
@@ -149,8 +152,9 @@ fn set_commit_confirmation(
     deadline_seconds: &str,
     by: ConfirmedBy,
 ) -> Result<(), ScriptError> {
-    let deadline = Duration::from_millis(parse_seconds_as_ms(deadline_seconds)?);
-    builder.spec.cluster.confirmation = Some(CommitConfirmation { deadline, stable: Duration::from_secs(1), by });
+    let confirmation_deadline = Duration::from_millis(parse_seconds_as_ms(deadline_seconds)?);
+    builder.spec.cluster.confirmation =
+        Some(CommitConfirmation { deadline: confirmation_deadline, stable: Duration::from_secs(1), by });
     Ok(())
 }
 
@@ -159,7 +163,7 @@ const QUORUM_LOSS_POLICIES: [QuorumLoss; 4] =
 
 fn remove_resource_or_node(builder: &mut SimSpecBuilder, name: &str) -> Result<(), ScriptError> {
     let spec = &mut builder.spec;
-    let existed = spec.resources.remove(name).is_some() | spec.nodes.remove(name).is_some();
+    let was_in_spec = spec.resources.remove(name).is_some() | spec.nodes.remove(name).is_some();
     spec.groups.retain(|_, group| {
         group.members.retain(|member| member.as_str() != name);
         !group.members.is_empty()
@@ -170,29 +174,34 @@ fn remove_resource_or_node(builder: &mut SimSpecBuilder, name: &str) -> Result<(
         colocation.resource.resource.as_str() != name && colocation.with.resource.as_str() != name
     });
     spec.locations.retain(|_, location| location.resource.as_str() != name);
-    if existed { Ok(()) } else { Err(ScriptError::UnknownName(name.to_owned())) }
+    if was_in_spec { Ok(()) } else { Err(ScriptError::UnknownName(name.to_owned())) }
 }
 
-fn add_clone(builder: &mut SimSpecBuilder, name: &str, resource: &str, mut rest: &[&str]) -> Result<(), ScriptError> {
+fn add_clone(
+    builder: &mut SimSpecBuilder,
+    name: &str,
+    resource: &str,
+    mut remaining_words: &[&str],
+) -> Result<(), ScriptError> {
     let clone = builder.add_clone(name, resource);
     loop {
-        rest = match rest {
+        remaining_words = match remaining_words {
             [] => return Ok(()),
-            [number, "copies", rest @ ..] => {
+            [number, "copies", remaining_words @ ..] => {
                 clone.max = Some(parse_number(number)?);
-                rest
+                remaining_words
             }
-            [number, "promoted", rest @ ..] => {
+            [number, "promoted", remaining_words @ ..] => {
                 clone.promotable = Some(Promotable { max: parse_number(number)?, per_node: 1 });
-                rest
+                remaining_words
             }
-            ["notified", rest @ ..] => {
+            ["notified", remaining_words @ ..] => {
                 clone.notify = true;
-                rest
+                remaining_words
             }
-            ["interleaved", rest @ ..] => {
+            ["interleaved", remaining_words @ ..] => {
                 clone.interleave = true;
-                rest
+                remaining_words
             }
             [other, ..] => return Err(ScriptError::UnknownCloneOption((*other).to_owned())),
         };

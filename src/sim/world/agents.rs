@@ -66,7 +66,7 @@ impl fmt::Display for SimulatedBehavior {
 /// A running service.
 #[derive(Debug, Clone)]
 pub struct RunningService {
-    pub promoted: bool,
+    pub is_promoted: bool,
     /// The definition with which it was started or last reloaded.
     pub definition: Arc<InstanceDefinition>,
     /// Whether the checkers ignore this service because the cluster cannot know its real state, for example after its
@@ -74,27 +74,27 @@ pub struct RunningService {
     pub is_ignored_by_checkers: bool,
     /// The time at which an admin started this service by hand, if one did. The cluster finds it only when a daemon
     /// joins on this node and probes.
-    pub started_by_hand_at: Option<u64>,
+    pub started_by_hand_at_ms: Option<u64>,
     /// Set if an admin migrated this service here without telling the cluster. It is the earliest time at which a
     /// monitor on the previous host can notice the move.
-    pub moved_by_hand_at: Option<u64>,
+    pub moved_by_hand_at_ms: Option<u64>,
 }
 
 impl RunningService {
     fn started_by(request: &AgentRequest) -> Self {
         Self {
-            promoted: false,
+            is_promoted: false,
             definition: Arc::clone(&request.definition),
             is_ignored_by_checkers: false,
-            started_by_hand_at: None,
-            moved_by_hand_at: None,
+            started_by_hand_at_ms: None,
+            moved_by_hand_at_ms: None,
         }
     }
 
     /// Whether the cluster is not responsible for this service, because an admin started it by hand or its agent
     /// reported a false state.
     pub fn is_outside_cluster_control(&self) -> bool {
-        self.is_ignored_by_checkers || self.started_by_hand_at.is_some()
+        self.is_ignored_by_checkers || self.started_by_hand_at_ms.is_some()
     }
 }
 
@@ -123,7 +123,7 @@ pub struct RunningAction {
     pub behavior: SimulatedBehavior,
     pub installed_files: Option<hafen_files::LoadedFilesDigest>,
     /// The agent could not be executed, so the action has no effect and no result.
-    exec_failed: bool,
+    has_exec_failed: bool,
     /// The state of the service when this probe or monitor began, if the action will report that state. `None` if it
     /// reports the state at its end.
     service_state_at_action_start: Option<ServiceState>,
@@ -164,12 +164,12 @@ impl RunningAction {
     /// that hides a running service.
     fn reports_falsely(&self) -> bool {
         let hides_service = self.behavior == SimulatedBehavior::NotInstalled && is_read_only(self.request.kind);
-        !self.exec_failed && (self.behavior == SimulatedBehavior::ReportsFalsely || hides_service)
+        !self.has_exec_failed && (self.behavior == SimulatedBehavior::ReportsFalsely || hides_service)
     }
 
     /// The exit status of the action, given the state in which the agent has observed the service.
     fn exit_status(&self, observed_state: ServiceState) -> ExecStatus {
-        if self.exec_failed {
+        if self.has_exec_failed {
             return ExecStatus::NotRun;
         }
         let kind = self.request.kind;
@@ -210,9 +210,9 @@ pub fn is_read_only(kind: ActionKind) -> bool {
 impl Sim {
     /// Begins an action of an agent, and schedules its end.
     pub fn run_agent(&mut self, host: usize, daemon_id: u64, op: OpId, request: AgentRequest) {
-        let is_quiet = is_read_only(request.kind) || request.kind == ActionKind::Notify;
-        let level = if is_quiet { TraceLevel::Detail } else { TraceLevel::Step };
-        self.trace_at(level, || format!("n{} begins to {} {}", host + 1, request.kind, request.instance));
+        let is_routine_action = is_read_only(request.kind) || request.kind == ActionKind::Notify;
+        let trace_level = if is_routine_action { TraceLevel::Detail } else { TraceLevel::Step };
+        self.trace_at(trace_level, || format!("n{} begins to {} {}", host + 1, request.kind, request.instance));
         self.check_agent_action(host, &request);
         if request.definition.resource.agent.is_guest() {
             return self.run_guest_action(host, op, request);
@@ -224,7 +224,7 @@ impl Sim {
             .remove(&fault_key)
             .or(self.hosts[host].permanent_action_faults.get(&fault_key).copied());
         let mut behavior = behavior.unwrap_or(SimulatedBehavior::Works);
-        let installed_files = if self.hosts[host].agent_exec_fails_until > self.now {
+        let installed_files = if self.hosts[host].agent_exec_fails_until_ms > self.now_ms {
             Err(())
         } else {
             self.install_files(host, &request, &mut behavior)
@@ -232,42 +232,42 @@ impl Sim {
         if self.daemon(host, daemon_id).is_none() {
             return;
         }
-        let exec_failed = installed_files.is_err();
+        let has_exec_failed = installed_files.is_err();
         let installed_files = installed_files.unwrap_or_default();
         let is_needed_for_stopping = matches!(request.kind, ActionKind::Stop | ActionKind::Demote | ActionKind::Probe);
-        if (exec_failed || !behavior.succeeds()) && is_needed_for_stopping {
+        if (has_exec_failed || !behavior.succeeds()) && is_needed_for_stopping {
             self.checker.services_with_stop_faults.insert((host, service_id.clone()));
         }
         self.last_unique_id += 1;
-        let serial = self.last_unique_id;
-        let service_starts_when_action_ends = serial.is_multiple_of(2);
+        let action_id = self.last_unique_id;
+        let service_starts_when_action_ends = action_id.is_multiple_of(2);
         let services = &mut self.hosts[host].services;
         match request.kind {
-            _ if exec_failed => {}
+            _ if has_exec_failed => {}
             ActionKind::Start
                 if behavior != SimulatedBehavior::ReportsFalsely && behavior != SimulatedBehavior::NotInstalled =>
             {
                 if !service_starts_when_action_ends && behavior != SimulatedBehavior::TakesEffectLate {
                     services.entry(service_id.clone()).or_insert_with(|| RunningService::started_by(&request));
                 }
-                self.stats.starts += 1;
+                self.stats.start_count += 1;
             }
             ActionKind::Promote if behavior != SimulatedBehavior::ReportsFalsely => {
-                services.entry(service_id.clone()).and_modify(|service| service.promoted = true);
+                services.entry(service_id.clone()).and_modify(|service| service.is_promoted = true);
             }
             // The agent will falsely report success. Record the service as dead, so that the order check excuses the
             // services that depend on it.
             ActionKind::Start | ActionKind::Promote => self.checker.record_service_death(host, &service_id),
             _ => {}
         }
-        let reads_at_start = is_read_only(request.kind) && self.rng.one_in(2);
+        let reads_state_at_start = is_read_only(request.kind) && self.rng.one_in(2);
         let action = RunningAction {
             daemon_id,
             op,
             behavior,
             installed_files,
-            exec_failed,
-            service_state_at_action_start: if reads_at_start {
+            has_exec_failed,
+            service_state_at_action_start: if reads_state_at_start {
                 Some(self.service_state(host, &service_id))
             } else {
                 None
@@ -276,15 +276,15 @@ impl Sim {
             migration_destination: self.migration_destination(host, &request),
             request,
         };
-        let delay = self.action_duration_ms(&action);
-        self.hosts[host].running_actions.insert(serial, action);
-        self.enqueue(delay, SimEvent::AgentDone { host, boot: self.hosts[host].boot_count, serial });
+        let delay_ms = self.action_duration_ms(&action);
+        self.hosts[host].running_actions.insert(action_id, action);
+        self.enqueue(delay_ms, SimEvent::AgentDone { host, boot_count: self.hosts[host].boot_count, action_id });
     }
 
     fn service_state(&self, host: usize, service_id: &ServiceId) -> ServiceState {
         match self.hosts[host].services.get(service_id) {
             None => ServiceState::Stopped,
-            Some(service) if service.promoted => ServiceState::Promoted,
+            Some(service) if service.is_promoted => ServiceState::Promoted,
             Some(_) => ServiceState::Running,
         }
     }
@@ -304,7 +304,7 @@ impl Sim {
             action.request.timeout.as_millis() as u64
         } else if action.behavior == SimulatedBehavior::Slow {
             self.rng.range(500, MAX_SLOW_ACTION_MS)
-        } else if action.exec_failed {
+        } else if action.has_exec_failed {
             1
         } else if is_read_only(action.request.kind) {
             self.rng.range(2, 20)
@@ -323,7 +323,7 @@ impl Sim {
         was_killed: bool,
     ) {
         let service_id = action.service_id();
-        if action.exec_failed {
+        if action.has_exec_failed {
             return;
         }
         if action.request.kind == ActionKind::Start && action.behavior == SimulatedBehavior::TakesEffectLate {
@@ -359,10 +359,10 @@ impl Sim {
                 }
             }
             ActionKind::Demote if took_effect => {
-                _ = services.entry(service_id).and_modify(|service| service.promoted = false)
+                _ = services.entry(service_id).and_modify(|service| service.is_promoted = false)
             }
             ActionKind::Promote if !took_effect => {
-                _ = services.entry(service_id).and_modify(|service| service.promoted = false)
+                _ = services.entry(service_id).and_modify(|service| service.is_promoted = false)
             }
             ActionKind::Reload if took_effect => {
                 let definition = Arc::clone(&action.request.definition);
@@ -391,17 +391,17 @@ impl Sim {
             service_id.clone(),
             OrphanedStartProcesses { service: RunningService::started_by(&action.request), is_unkillable },
         );
-        let delay = self.rng.range(500, 6_000);
-        let boot = self.hosts[host].boot_count;
-        self.enqueue(delay, SimEvent::OrphanedStartCompletes { host, boot, service_id });
+        let delay_ms = self.rng.range(500, 6_000);
+        let boot_count = self.hosts[host].boot_count;
+        self.enqueue(delay_ms, SimEvent::OrphanedStartCompletes { host, boot_count, service_id });
     }
 
     /// An interrupted start completes, unless its processes were killed before.
-    pub fn complete_orphaned_start(&mut self, host: usize, boot: u64, service_id: &ServiceId) {
-        if self.hosts[host].boot_count != boot || !self.hosts[host].is_up {
+    pub fn complete_orphaned_start(&mut self, host: usize, boot_count: u64, service_id: &ServiceId) {
+        if self.hosts[host].boot_count != boot_count || !self.hosts[host].is_up {
             return;
         }
-        let Some(orphan) = self.hosts[host].orphaned_starts.remove(service_id) else { return };
+        let Some(orphaned_start) = self.hosts[host].orphaned_starts.remove(service_id) else { return };
         self.trace_step(|| format!("{service_id} is up on n{} after all", host + 1));
         let state = self.newest_state();
         let is_claimed = state
@@ -413,33 +413,37 @@ impl Sim {
                 format!("{service_id} comes up on n{}, whose claim has ended", host + 1),
             );
         }
-        self.hosts[host].services.entry(service_id.clone()).or_insert(orphan.service);
+        self.hosts[host].services.entry(service_id.clone()).or_insert(orphaned_start.service);
     }
 
     /// Kills the leftover processes of an interrupted start, which must be gone before the service counts as stopped.
     /// Returns false if they cannot be killed.
     fn kill_orphaned_start(&mut self, host: usize, service_id: &ServiceId) -> bool {
-        let orphans = &mut self.hosts[host].orphaned_starts;
-        if orphans.get(service_id).is_some_and(|orphan| orphan.is_unkillable) {
+        let orphaned_starts = &mut self.hosts[host].orphaned_starts;
+        if orphaned_starts.get(service_id).is_some_and(|orphaned_start| orphaned_start.is_unkillable) {
             return false;
         }
-        orphans.remove(service_id);
+        orphaned_starts.remove(service_id);
         true
     }
 
     /// The destination host of a migration, if it has not rebooted and the source can reach it.
     fn reachable_migration_destination(&self, host: usize, action: &RunningAction) -> Option<usize> {
-        let (peer, boot) = action.migration_destination.clone()?;
-        let are_hosts_connected = self.can_reach(host, peer) && self.can_reach(peer, host);
-        if self.hosts[peer].is_up && self.boot_id(peer) == boot && are_hosts_connected { Some(peer) } else { None }
+        let (destination_host, boot_id) = action.migration_destination.clone()?;
+        let are_hosts_connected = self.can_reach(host, destination_host) && self.can_reach(destination_host, host);
+        if self.hosts[destination_host].is_up && self.boot_id(destination_host) == boot_id && are_hosts_connected {
+            Some(destination_host)
+        } else {
+            None
+        }
     }
 
     /// Moves the running service to the target host, with its state.
     fn migrate_service(&mut self, host: usize, action: &RunningAction) {
         let service_id = action.service_id();
-        let Some(peer) = self.reachable_migration_destination(host, action) else { return };
+        let Some(destination_host) = self.reachable_migration_destination(host, action) else { return };
         let Some(service) = self.hosts[host].services.remove(&service_id) else { return };
-        let service_at_destination = self.hosts[peer].services.get(&service_id);
+        let service_at_destination = self.hosts[destination_host].services.get(&service_id);
         // If a device reported this host as off although it runs, the host still completes its actions. The cluster
         // cannot prevent that, so it is no violation.
         let is_host_exempt = self.hosts[host].is_ignored_by_checkers();
@@ -450,21 +454,21 @@ impl Sim {
         {
             self.report_violation(
                 Invariant::InstanceLimits,
-                format!("{service_id} moves from n{} to n{}, where it runs", host + 1, peer + 1),
+                format!("{service_id} moves from n{} to n{}, where it runs", host + 1, destination_host + 1),
             );
         }
-        self.stats.migrations += 1;
-        self.trace_step(|| format!("{service_id} goes on on n{}", peer + 1));
-        self.checker.record_migration(host, peer, &service_id);
-        self.hosts[peer].services.insert(service_id, service);
+        self.stats.migration_count += 1;
+        self.trace_step(|| format!("{service_id} goes on on n{}", destination_host + 1));
+        self.checker.record_migration(host, destination_host, &service_id);
+        self.hosts[destination_host].services.insert(service_id, service);
     }
 
     /// Ends an action, and passes its result to the daemon that began it.
-    pub fn finish_action(&mut self, host: usize, boot: u64, serial: u64) {
-        if self.hosts[host].boot_count != boot || !self.hosts[host].is_up {
+    pub fn finish_action(&mut self, host: usize, boot_count: u64, action_id: u64) {
+        if self.hosts[host].boot_count != boot_count || !self.hosts[host].is_up {
             return;
         }
-        let Some(mut action) = self.hosts[host].running_actions.remove(&serial) else { return };
+        let Some(mut action) = self.hosts[host].running_actions.remove(&action_id) else { return };
         let failure_took_effect = self.rng.one_in(2);
         let kind = action.request.kind;
         let service_id = action.service_id();
@@ -502,8 +506,9 @@ impl Sim {
                 self.checker.record_service_death(host, &service_id);
             }
         }
-        let level = if status == OCF_SUCCESS || is_read_only(kind) { TraceLevel::Detail } else { TraceLevel::Step };
-        self.trace_at(level, || format!("n{} ended {kind} {}: {status:?}", host + 1, action.request.instance));
+        let trace_level =
+            if status == OCF_SUCCESS || is_read_only(kind) { TraceLevel::Detail } else { TraceLevel::Step };
+        self.trace_at(trace_level, || format!("n{} ended {kind} {}: {status:?}", host + 1, action.request.instance));
         if status == OCF_SUCCESS && self.daemon(host, action.daemon_id).is_some() {
             self.confirm_files_loaded(host, &action);
         }
@@ -528,8 +533,8 @@ impl Sim {
             }
         }
         for instance in affected_instances {
-            let delay = self.rng.range(1, 50);
-            self.enqueue(delay, SimEvent::ProcessDied { host, daemon_id, instance });
+            let delay_ms = self.rng.range(1, 50);
+            self.enqueue(delay_ms, SimEvent::ProcessDied { host, daemon_id, instance });
         }
     }
 }

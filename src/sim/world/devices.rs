@@ -43,40 +43,42 @@ impl Sim {
         self.trace_step(|| {
             format!("n{} fences n{} (attempt {attempt}), whose devices: {behavior}", host + 1, target + 1)
         });
-        self.stats.fences += 1;
-        let timeout = (timeout.as_millis() as u64).min(MAX_FENCE_ATTEMPT_MS);
-        let off_delay = self.rng.range(50, 500);
-        let read_delay = off_delay + self.rng.range(0, 200);
-        let (done_delay, report) = match behavior {
+        self.stats.fence_attempt_count += 1;
+        let timeout_ms = (timeout.as_millis() as u64).min(MAX_FENCE_ATTEMPT_MS);
+        let power_off_delay_ms = self.rng.range(50, 500);
+        let read_delay_ms = power_off_delay_ms + self.rng.range(0, 200);
+        let (done_delay_ms, report) = match behavior {
             // The second of several devices fails, so a host with two power supplies keeps running.
             SimulatedBehavior::PartlyWorks if devices.len() > 1 && planted(Planted::OneDeviceOfLevel) => {
-                (read_delay, FenceDeviceReport::Off)
+                (read_delay_ms, FenceDeviceReport::Off)
             }
-            SimulatedBehavior::PartlyWorks if devices.len() > 1 => (read_delay, FenceDeviceReport::NotOff),
+            SimulatedBehavior::PartlyWorks if devices.len() > 1 => (read_delay_ms, FenceDeviceReport::NotOff),
             SimulatedBehavior::Works | SimulatedBehavior::Slow | SimulatedBehavior::PartlyWorks => {
-                self.enqueue(off_delay, SimEvent::PowerOff { target });
-                (read_delay, FenceDeviceReport::Off)
+                self.enqueue(power_off_delay_ms, SimEvent::PowerOff { target });
+                (read_delay_ms, FenceDeviceReport::Off)
             }
-            SimulatedBehavior::Fails | SimulatedBehavior::NotInstalled => (off_delay, FenceDeviceReport::NotOff),
-            SimulatedBehavior::Hangs => (timeout, FenceDeviceReport::NotOff),
+            SimulatedBehavior::Fails | SimulatedBehavior::NotInstalled => {
+                (power_off_delay_ms, FenceDeviceReport::NotOff)
+            }
+            SimulatedBehavior::Hangs => (timeout_ms, FenceDeviceReport::NotOff),
             // The attempt is reported as failed, and the host is switched off after that.
             SimulatedBehavior::TakesEffectLate => {
-                let late_delay = timeout + self.rng.range(0, 4_000);
-                self.enqueue(late_delay, SimEvent::PowerOff { target });
-                (timeout, FenceDeviceReport::NotOff)
+                let late_delay_ms = timeout_ms + self.rng.range(0, 4_000);
+                self.enqueue(late_delay_ms, SimEvent::PowerOff { target });
+                (timeout_ms, FenceDeviceReport::NotOff)
             }
-            SimulatedBehavior::ReportsFalsely => (read_delay, FenceDeviceReport::FalseOff),
+            SimulatedBehavior::ReportsFalsely => (read_delay_ms, FenceDeviceReport::FalseOff),
         };
-        self.enqueue(done_delay, SimEvent::FenceDone { host, daemon_id, attempt, target, report });
+        self.enqueue(done_delay_ms, SimEvent::FenceDone { host, daemon_id, attempt, target, report });
     }
 
     /// Whether the cluster trusts all devices of a fencing attempt. It distrusts a device that has reported a false
     /// state, and must ignore further reports from it.
     fn has_no_known_lying_device(&self, attempt: AttemptId) -> bool {
-        let untrusted_devices_by_id = self.newest_state().unreliable_fence_devices();
-        let attempt_record = self.newest_state().attempts.get(&attempt);
-        attempt_record.is_none_or(|attempt_record| {
-            !attempt_record.devices.iter().any(|device| untrusted_devices_by_id.contains_key(device))
+        let unreliable_devices = self.newest_state().unreliable_fence_devices();
+        let fence_attempt = self.newest_state().attempts.get(&attempt);
+        fence_attempt.is_none_or(|fence_attempt| {
+            !fence_attempt.devices.iter().any(|device| unreliable_devices.contains_key(device))
         })
     }
 
@@ -121,8 +123,8 @@ impl Sim {
             | SimulatedBehavior::PartlyWorks
             | SimulatedBehavior::NotInstalled => PowerReading::Failed("no answer".to_owned()),
         };
-        let delay = self.rng.range(100, 1_000);
-        self.enqueue(delay, SimEvent::DeviceChecked { host, daemon_id, device, reading });
+        let delay_ms = self.rng.range(100, 1_000);
+        self.enqueue(delay_ms, SimEvent::DeviceChecked { host, daemon_id, device, reading });
     }
 }
 
@@ -154,20 +156,20 @@ mod tests {
     use hafen_state::Membership;
 
     /// Three nodes that have checked their devices, and one of them that does not lead.
-    fn three_node_sim(cluster: u64) -> (Sim, usize) {
+    fn three_node_sim(cluster_id: u64) -> (Sim, usize) {
         let mut spec = SimSpecBuilder::new(&["n1", "n2", "n3"]).spec;
         spec.cluster.detection.suspect_after = Duration::from_secs(5);
         spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(20));
-        let mut sim = Sim::new(&Schedule::without_faults(cluster, spec));
+        let mut sim = Sim::new(&Schedule::without_faults(cluster_id, spec));
         sim.run_until(15_000).unwrap();
         let host = (sim.log.leader.unwrap() + 1) % 3;
         (sim, host)
     }
 
     /// The memberships that a node passes through in the next time.
-    fn memberships_during(sim: &mut Sim, host: usize, ms: u64) -> Vec<Membership> {
+    fn memberships_during(sim: &mut Sim, host: usize, duration_ms: u64) -> Vec<Membership> {
         let first_index = sim.states.len() - 1;
-        sim.run_until(sim.now + ms).unwrap();
+        sim.run_until(sim.now_ms + duration_ms).unwrap();
         let mut memberships: Vec<_> =
             sim.states[first_index..].iter().map(|state| state.nodes[&sim.hosts[host].name].membership).collect();
         memberships.dedup();
@@ -176,8 +178,8 @@ mod tests {
 
     #[test]
     fn a_node_without_power_is_suspect_early_and_one_without_network_is_not() {
-        for cluster in 0..5 {
-            let (mut sim, host) = three_node_sim(cluster);
+        for cluster_id in 0..5 {
+            let (mut sim, host) = three_node_sim(cluster_id);
             sim.inject_fault(Fault::Isolated { host, duration_ms: 3_000 });
             assert_eq!(memberships_during(&mut sim, host, 10_000), [Membership::Online]);
             let host = (sim.log.leader.unwrap() + 1) % 3;
@@ -195,7 +197,7 @@ mod tests {
             behavior: SimulatedBehavior::ReportsFalsely,
             duration_ms: 30_000,
         });
-        sim.run_until(sim.now + 90_000).unwrap();
+        sim.run_until(sim.now_ms + 90_000).unwrap();
         assert!(sim.newest_state().unreliable_fence_devices().is_empty());
         sim.inject_fault(Fault::PowerCut { host, duration_ms: 60_000 });
         assert_eq!(memberships_during(&mut sim, host, 4_000), [Membership::Online]);

@@ -68,14 +68,14 @@ impl Sim {
         machine.stays_off = true;
         machine.heartbeat_inbox.clear();
         machine.heartbeats_by_peer.clear();
-        let boot = machine.boot_count;
-        let action_serials: Vec<u64> = machine.running_actions.keys().copied().collect();
+        let boot_count = machine.boot_count;
+        let action_ids: Vec<u64> = machine.running_actions.keys().copied().collect();
         let daemon_id = machine.daemon.as_mut().map(|daemon| {
             daemon.reset_wake_time();
             daemon.id
         });
-        for serial in action_serials {
-            self.enqueue(50, SimEvent::AgentDone { host, boot, serial });
+        for action_id in action_ids {
+            self.enqueue(50, SimEvent::AgentDone { host, boot_count, action_id });
         }
         if let Some(daemon_id) = daemon_id {
             self.enqueue(1, SimEvent::WakeDaemon { host, daemon_id });
@@ -87,8 +87,8 @@ impl Sim {
         if self.log.leader == Some(host) {
             self.drop_leader();
         }
-        let delay = self.rng.range(100, 1_500);
-        self.enqueue(delay, SimEvent::NotifyExcludedHost { host, boot });
+        let delay_ms = self.rng.range(100, 1_500);
+        self.enqueue(delay_ms, SimEvent::NotifyExcludedHost { host, boot_count });
     }
 
     /// Simulates `hafen recover` on `host`, which continues alone. The other hosts are switched off or suspended, and
@@ -102,21 +102,21 @@ impl Sim {
         // Skip this for a cluster that is still starting, because it does not know yet what must run.
         if !can_recover
             || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL
-            || self.hosts.iter().any(|other| other.exclusion.is_some())
+            || self.hosts.iter().any(|other_host| other_host.exclusion.is_some())
         {
             return;
         }
         let generation = state.generation + 1;
-        for other in (0..self.hosts.len()).filter(|other| *other != host) {
-            if self.rng.one_in(3) && self.hosts[other].is_up {
-                self.hosts[other].machine_paused_until = self.now + downtime_ms;
+        for other_host in (0..self.hosts.len()).filter(|other_host| *other_host != host) {
+            if self.rng.one_in(3) && self.hosts[other_host].is_up {
+                self.hosts[other_host].machine_paused_until_ms = self.now_ms + downtime_ms;
             } else {
-                self.cut_power(other, downtime_ms);
+                self.cut_power(other_host, downtime_ms);
             }
-            self.hosts[other].exclusion = Some(RetirementReason::LeftBehind);
-            self.hosts[other].is_voter = false;
-            let boot = self.hosts[other].boot_count;
-            self.enqueue(downtime_ms + 100, SimEvent::NotifyExcludedHost { host: other, boot });
+            self.hosts[other_host].exclusion = Some(RetirementReason::LeftBehind);
+            self.hosts[other_host].is_voter = false;
+            let boot_count = self.hosts[other_host].boot_count;
+            self.enqueue(downtime_ms + 100, SimEvent::NotifyExcludedHost { host: other_host, boot_count });
         }
         self.update_voter_names();
         self.drop_leader();
@@ -131,7 +131,7 @@ impl Sim {
         if self.newest_state().generation >= generation {
             return;
         }
-        let names = self.hosts.iter().map(|other| other.name.clone());
+        let names = self.hosts.iter().map(|other_host| other_host.name.clone());
         let off_nodes: Vec<NodeId> = names.filter(|name| *name != self.hosts[host].name).collect();
         let node = self.hosts[host].name.clone();
         let by = "ann".into();
@@ -142,17 +142,18 @@ impl Sim {
 
     /// Lets an excluded host learn of its exclusion once it reaches a member. A host that was restored from a snapshot
     /// also reports that to the leader.
-    pub(crate) fn notify_excluded_host(&mut self, host: usize, boot: u64) {
+    pub(crate) fn notify_excluded_host(&mut self, host: usize, boot_count: u64) {
         let Some(reason) = self.hosts[host].exclusion else { return };
         // A machine that was restored from a snapshot needs no more notifications once that boot has ended. A host that
         // `hafen recover` has left out stays excluded even after a reboot.
-        if reason == RetirementReason::DiskRestored && (self.hosts[host].boot_count != boot || !self.hosts[host].is_up)
+        if reason == RetirementReason::DiskRestored
+            && (self.hosts[host].boot_count != boot_count || !self.hosts[host].is_up)
         {
             return;
         }
-        self.enqueue(EXCLUDED_HOST_CONTACT_INTERVAL_MS, SimEvent::NotifyExcludedHost { host, boot });
+        self.enqueue(EXCLUDED_HOST_CONTACT_INTERVAL_MS, SimEvent::NotifyExcludedHost { host, boot_count });
         let reachable_members: Vec<usize> =
-            (0..self.hosts.len()).filter(|other| self.can_exchange_raft_messages(host, *other)).collect();
+            (0..self.hosts.len()).filter(|other_host| self.can_exchange_raft_messages(host, *other_host)).collect();
         if !self.is_daemon_responsive(host) || reachable_members.is_empty() {
             return;
         }

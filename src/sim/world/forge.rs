@@ -24,17 +24,23 @@ pub struct SimForge {
 }
 
 impl Sim {
-    pub(crate) fn send_commit_status(&mut self, host: usize, daemon_id: u64, number: u64, status: CommitStatus) {
-        let delay = if self.forge.latency_ms > 0 { self.forge.latency_ms } else { DEFAULT_LATENCY_MS };
-        self.enqueue(delay, SimEvent::StatusArrivesAtForge { host, daemon_id, index: number, status });
+    pub(crate) fn send_commit_status(&mut self, host: usize, daemon_id: u64, status_number: u64, status: CommitStatus) {
+        let delay_ms = if self.forge.latency_ms > 0 { self.forge.latency_ms } else { DEFAULT_LATENCY_MS };
+        self.enqueue(delay_ms, SimEvent::StatusArrivesAtForge { host, daemon_id, status_number, status });
     }
 
     /// A request arrives at the forge. This happens even if the daemon that sent it has ended; only the answer is then
     /// lost.
-    pub(crate) fn receive_commit_status(&mut self, host: usize, daemon_id: u64, number: u64, status: CommitStatus) {
+    pub(crate) fn receive_commit_status(
+        &mut self,
+        host: usize,
+        daemon_id: u64,
+        status_number: u64,
+        status: CommitStatus,
+    ) {
         self.forge.request_count += 1;
         let delivery = self.store_commit_status(&status);
-        self.enqueue(0, SimEvent::ForgeAnswered { host, daemon_id, index: number, status, delivery });
+        self.enqueue(0, SimEvent::ForgeAnswered { host, daemon_id, status_number, status, delivery });
     }
 
     /// Stores a status if the forge accepts it. Returns what the sender learns.
@@ -46,8 +52,8 @@ impl Sim {
             return StatusDelivery::GivenUp("the commit is not known there".into());
         }
         let CommitStatus { revision, state, description } = status;
-        let previous = self.forge.statuses.insert(revision.clone(), *state);
-        if previous != Some(*state) {
+        let previous_state = self.forge.statuses.insert(revision.clone(), *state);
+        if previous_state != Some(*state) {
             self.trace_notable(|| format!("the forge shows commit {} as {state} ({description})", revision.short()));
         }
         if self.forge.drops_responses {

@@ -5,7 +5,7 @@
 //! get lost, or may be committed much later with the next leader. Answers may never arrive. This is not Raft: it
 //! simulates the result of elections, but not their messages.
 //!
-//! Invariant, checked in `check::acknowledged`: committed entries are never lost, whoever leads next.
+//! Invariant, checked in `check::committed_entries`: committed entries are never lost, whoever leads next.
 
 use super::{Sim, SimEvent, TraceLevel};
 use hafen_model::LogIndex;
@@ -28,7 +28,7 @@ pub struct Proposer {
 pub struct LogEntryRecord {
     pub entry: Arc<Entry>,
     /// The simulated time at which a leader appended the entry. A later leader may commit it much later.
-    pub written_at: u64,
+    pub written_at_ms: u64,
     /// The daemon to notify when the entry is committed. `None` if no daemon waits for the outcome, or if the reply
     /// gets lost.
     pub proposer: Option<Proposer>,
@@ -37,7 +37,7 @@ pub struct LogEntryRecord {
 /// The log with all entries that a leader has written.
 #[derive(Debug, Clone, Default)]
 pub struct SimLog {
-    pub slots: Vec<LogEntryRecord>,
+    pub entries: Vec<LogEntryRecord>,
     /// The number of committed entries.
     pub committed_len: usize,
     /// The number of entries that each host has acknowledged.
@@ -50,7 +50,7 @@ pub struct SimLog {
     pub has_rolled_back_disk: Vec<bool>,
     pub leader: Option<usize>,
     pub term: u64,
-    pub next_election_at: u64,
+    pub next_election_at_ms: u64,
     pub known_leader_by_host: Vec<Option<KnownLeader>>,
 }
 
@@ -59,7 +59,7 @@ pub struct SimLog {
 pub struct KnownLeader {
     leader: usize,
     term: u64,
-    last_contact_at: u64,
+    last_contact_at_ms: u64,
 }
 
 /// Whether an event is important enough for the trace of a script.
@@ -140,18 +140,19 @@ impl Sim {
 
     /// Sends a daemon's proposal to the leader. The proposal and its answer may be delayed or get lost.
     pub fn propose(&mut self, host: usize, daemon_id: u64, id: ProposalId, commands: Vec<Command>, term: Option<u64>) {
-        let to = self.log.known_leader_by_host[host].map(|view| view.leader);
-        let reachable_leader = to.filter(|to| self.can_reach(host, *to) && self.is_log_participant(*to));
-        let delay = self.message_delay_ms(host, to.unwrap_or(host));
-        let Some(to) = reachable_leader else {
+        let receiving_host = self.log.known_leader_by_host[host].map(|known_leader| known_leader.leader);
+        let reachable_leader = receiving_host
+            .filter(|receiving_host| self.can_reach(host, *receiving_host) && self.is_log_participant(*receiving_host));
+        let delay_ms = self.message_delay_ms(host, receiving_host.unwrap_or(host));
+        let Some(receiving_host) = reachable_leader else {
             let result = Err(if self.rng.one_in(2) { ProposeError::NoLeader } else { lost_proposal_reply_error() });
-            let delay = if self.rng.one_in(3) { 1_000 } else { delay };
-            return self.enqueue(delay, SimEvent::ProposalAnswered { host, daemon_id, id, result });
+            let delay_ms = if self.rng.one_in(3) { 1_000 } else { delay_ms };
+            return self.enqueue(delay_ms, SimEvent::ProposalAnswered { host, daemon_id, id, result });
         };
-        let is_answer_lost = self.drops_message(host, to) || self.proposal_replies_to_lose > 0;
+        let is_answer_lost = self.drops_message(host, receiving_host) || self.proposal_replies_to_lose > 0;
         if !is_answer_lost {
             let proposer = Some(Proposer { host, daemon_id, id });
-            return self.enqueue(delay, SimEvent::ProposalArrives { to, commands, term, proposer });
+            return self.enqueue(delay_ms, SimEvent::ProposalArrives { receiving_host, commands, term, proposer });
         }
         // The proposer never learns the outcome. The proposal may still be appended to the log, possibly late or twice.
         self.proposal_replies_to_lose = self.proposal_replies_to_lose.saturating_sub(1);
@@ -160,21 +161,21 @@ impl Sim {
             SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_proposal_reply_error()) },
         );
         for _ in 0..self.rng.range(0, if term.is_none() { 3 } else { 2 }) {
-            let delay = self.rng.range(1, 3_000);
+            let delay_ms = self.rng.range(1, 3_000);
             let commands = commands.clone();
-            self.enqueue(delay, SimEvent::ProposalArrives { to, commands, term, proposer: None });
+            self.enqueue(delay_ms, SimEvent::ProposalArrives { receiving_host, commands, term, proposer: None });
         }
     }
 
     /// Handles the arrival of a proposal at host `to`, which the sender believed to be the leader.
     pub fn receive_proposal(
         &mut self,
-        to: usize,
+        receiving_host: usize,
         commands: Vec<Command>,
         term: Option<u64>,
         proposer: Option<Proposer>,
     ) {
-        let is_leader = self.log.leader == Some(to) && self.is_log_participant(to);
+        let is_leader = self.log.leader == Some(receiving_host) && self.is_log_participant(receiving_host);
         let is_right_term = term.is_none_or(|term| term == self.log.term || planted(Planted::OtherTermAccepted));
         if !is_leader || !is_right_term {
             if let Some(Proposer { host, daemon_id, id }) = proposer {
@@ -183,18 +184,18 @@ impl Sim {
             }
             return;
         }
-        let entry = Arc::new(Entry { at_ms: self.wall_clock_ms(to), commands });
-        self.log.slots.push(LogEntryRecord { entry, written_at: self.now, proposer });
-        self.replicate(to);
+        let entry = Arc::new(Entry { at_ms: self.wall_clock_ms(receiving_host), commands });
+        self.log.entries.push(LogEntryRecord { entry, written_at_ms: self.now_ms, proposer });
+        self.replicate(receiving_host);
     }
 
     /// The leader sends its entries to all hosts that it reaches, including itself.
     pub fn replicate(&mut self, leader: usize) {
-        let entry_count = self.log.slots.len();
+        let entry_count = self.log.entries.len();
         let term = self.log.term;
         for host in 0..self.hosts.len() {
             if self.log.acked_len[host] < entry_count && self.can_reach(leader, host) && self.is_log_participant(host) {
-                let stall_ms = self.hosts[host].disk_stalled_until.saturating_sub(self.now);
+                let stall_ms = self.hosts[host].disk_stalled_until_ms.saturating_sub(self.now_ms);
                 let travel_ms = if host == leader { 0 } else { self.message_delay_ms(leader, host) };
                 let write_ms = self.rng.range(1, 6) + stall_ms;
                 if self.drops_message(leader, host) && self.rng.one_in(2) {
@@ -219,7 +220,7 @@ impl Sim {
     /// Records that a host has acknowledged the first `entry_count` log entries. `is_synced` says whether it has also
     /// synced them to disk.
     pub fn acknowledge_entries(&mut self, host: usize, entry_count: usize, term: u64, is_synced: bool) {
-        if !self.hosts[host].is_up || term != self.log.term || entry_count > self.log.slots.len() {
+        if !self.hosts[host].is_up || term != self.log.term || entry_count > self.log.entries.len() {
             return;
         }
         let log = &mut self.log;
@@ -252,14 +253,14 @@ impl Sim {
         acked_lengths.sort_unstable();
         let entry_count = acked_lengths[(acked_lengths.len() - 1) / 2];
         while self.log.committed_len < entry_count {
-            let slot = self.log.slots[self.log.committed_len].clone();
+            let entry_record = self.log.entries[self.log.committed_len].clone();
             self.log.committed_len += 1;
-            self.checker.entry_written_at = slot.written_at;
-            let applied = self.apply_entry(&slot.entry);
-            if let Some(Proposer { host, daemon_id, id }) = slot.proposer {
+            self.checker.entry_written_at_ms = entry_record.written_at_ms;
+            let applied_result = self.apply_entry(&entry_record.entry);
+            if let Some(Proposer { host, daemon_id, id }) = entry_record.proposer {
                 // The proposer may receive the outcome before or after the new state.
-                let delay = self.message_delay_ms(leader, host) + self.rng.range(0, 25);
-                self.enqueue(delay, SimEvent::ProposalAnswered { host, daemon_id, id, result: Ok(applied) });
+                let delay_ms = self.message_delay_ms(leader, host) + self.rng.range(0, 25);
+                self.enqueue(delay_ms, SimEvent::ProposalAnswered { host, daemon_id, id, result: Ok(applied_result) });
             }
         }
     }
@@ -270,8 +271,8 @@ impl Sim {
         let index = LogIndex(state.index.0 + 1);
         let (answers, events) = state.apply(index, entry);
         for event in events {
-            let level = if is_shown_in_script_trace(&event) { TraceLevel::Notable } else { TraceLevel::Step };
-            self.trace_at(level, || event.text);
+            let trace_level = if is_shown_in_script_trace(&event) { TraceLevel::Notable } else { TraceLevel::Step };
+            self.trace_at(trace_level, || event.text);
         }
         for (command, answer) in entry.commands.iter().zip(&answers) {
             if let Err(refusal) = answer {
@@ -288,8 +289,8 @@ impl Sim {
                 continue;
             }
             let delivery_ms = if self.rng.one_in(20) { self.rng.range(1, 400) } else { self.rng.range(1, 20) };
-            let delay = delivery_ms + self.hosts[host].extra_delay_ms;
-            self.enqueue(delay, SimEvent::DeliverState { host, daemon_id });
+            let delay_ms = delivery_ms + self.hosts[host].extra_delay_ms;
+            self.enqueue(delay_ms, SimEvent::DeliverState { host, daemon_id });
         }
         Applied { index, answers }
     }
@@ -300,14 +301,14 @@ impl Sim {
             self.trace_step(|| format!("n{} leads no more", leader + 1));
             self.drop_leader();
         }
-        if self.log.leader.is_none() && self.now >= self.log.next_election_at {
+        if self.log.leader.is_none() && self.now_ms >= self.log.next_election_at_ms {
             let candidates: Vec<usize> = (0..self.hosts.len()).filter(|host| self.would_win_election(*host)).collect();
             if !candidates.is_empty() {
                 let leader = *self.rng.pick(&candidates);
                 self.become_leader(leader);
             }
         }
-        let now = self.now;
+        let now_ms = self.now_ms;
         for host in 0..self.hosts.len() {
             if let Some(leader) = self.log.leader
                 && self.hosts[host].exclusion.is_none()
@@ -315,9 +316,10 @@ impl Sim {
                 && self.is_log_participant(leader)
             {
                 self.log.known_leader_by_host[host] =
-                    Some(KnownLeader { leader, term: self.log.term, last_contact_at: now });
+                    Some(KnownLeader { leader, term: self.log.term, last_contact_at_ms: now_ms });
             } else {
-                self.log.known_leader_by_host[host].take_if(|view| now > view.last_contact_at + LEADER_TIMEOUT_MS);
+                self.log.known_leader_by_host[host]
+                    .take_if(|known_leader| now_ms > known_leader.last_contact_at_ms + LEADER_TIMEOUT_MS);
             }
         }
         if let Some(leader) = self.log.leader {
@@ -330,14 +332,14 @@ impl Sim {
         if !self.hosts[host].is_voter || !self.is_log_participant(host) || self.log.has_rolled_back_disk[host] {
             return false;
         }
-        let mut votes = 0;
+        let mut vote_count = 0;
         for voter in self.voters() {
             let is_up_to_date = self.log.synced_len[voter] <= self.log.synced_len[host];
             if is_up_to_date && !self.log.has_rolled_back_disk[voter] && self.can_exchange_raft_messages(host, voter) {
-                votes += 1;
+                vote_count += 1;
             }
         }
-        self.is_majority(votes)
+        self.is_majority(vote_count)
     }
 
     fn become_leader(&mut self, leader: usize) {
@@ -348,8 +350,8 @@ impl Sim {
         self.trace_step(|| format!("n{} is elected (term {term})", leader + 1));
         self.check_new_leader_log(entry_count);
         // Entries that the new leader does not have are overwritten.
-        for slot in self.log.slots.split_off(entry_count) {
-            if let Some(Proposer { host, daemon_id, id }) = slot.proposer {
+        for entry_record in self.log.entries.split_off(entry_count) {
+            if let Some(Proposer { host, daemon_id, id }) = entry_record.proposer {
                 self.enqueue(
                     500,
                     SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_proposal_reply_error()) },
@@ -366,7 +368,7 @@ impl Sim {
 
     pub fn drop_leader(&mut self) {
         self.log.leader = None;
-        self.log.next_election_at = self.now + self.rng.range(200, 1_500);
+        self.log.next_election_at_ms = self.now_ms + self.rng.range(200, 1_500);
     }
 
     /// A machine has lost its power, so entries that were not on its disk are gone.
@@ -375,9 +377,9 @@ impl Sim {
         self.log.known_leader_by_host[host] = None;
     }
 
-    /// Replaces a machine's disk by a copy that lacks the last `older_by` log entries. Does nothing unless the other
-    /// voters with intact disks form a majority.
-    pub fn restore_old_disk(&mut self, host: usize, older_by: usize) {
+    /// Replaces a machine's disk by a copy that lacks the last `lost_entry_count` log entries. Does nothing unless the
+    /// other voters with intact disks form a majority.
+    pub fn restore_old_disk(&mut self, host: usize, lost_entry_count: usize) {
         // If a majority lost its entries, the cluster could not know what was committed, and an operator would have to
         // decide.
         let other_intact_voter_count =
@@ -385,7 +387,7 @@ impl Sim {
         if !self.is_majority(other_intact_voter_count) {
             return;
         }
-        let remaining_len = self.log.synced_len[host].saturating_sub(older_by);
+        let remaining_len = self.log.synced_len[host].saturating_sub(lost_entry_count);
         let acknowledged_len = self.log.acked_len[host].min(self.log.committed_len);
         self.log.synced_len[host] = remaining_len;
         self.log.acked_len[host] = remaining_len;
@@ -397,11 +399,11 @@ impl Sim {
 
     /// The current leader, term and voters, as the Raft log on a host would report them to its daemon.
     pub fn leadership(&self, host: usize) -> Leadership {
-        let view = self.log.known_leader_by_host[host];
+        let known_leader = self.log.known_leader_by_host[host];
         Leadership {
-            leader: view.map(|view| self.hosts[view.leader].name.clone()),
-            term: view.map_or(0, |view| view.term),
-            is_self: view.is_some_and(|view| view.leader == host),
+            leader: known_leader.map(|known_leader| self.hosts[known_leader.leader].name.clone()),
+            term: known_leader.map_or(0, |known_leader| known_leader.term),
+            is_self: known_leader.is_some_and(|known_leader| known_leader.leader == host),
             voters: self.voter_names.clone(),
             ..Leadership::default()
         }
@@ -419,16 +421,16 @@ impl Sim {
 
     /// Makes a host a voter if `votes` is true, and otherwise a learner. Returns false and changes nothing if there is
     /// no leader, or if no majority of the new voters has all committed entries.
-    pub(crate) fn set_voter_status(&mut self, host: usize, votes: bool) -> bool {
-        let previous_vote = std::mem::replace(&mut self.hosts[host].is_voter, votes);
+    pub(crate) fn set_voter_status(&mut self, host: usize, is_voter: bool) -> bool {
+        let was_voter = std::mem::replace(&mut self.hosts[host].is_voter, is_voter);
         let up_to_date_voter_count = self.voters().filter(|voter| self.log.has_all_committed_entries(*voter)).count();
         let has_leader = self.log.leader.is_some_and(|leader| self.has_majority(leader));
         if !has_leader || !self.is_majority(up_to_date_voter_count) {
-            self.hosts[host].is_voter = previous_vote;
+            self.hosts[host].is_voter = was_voter;
             return false;
         }
         self.update_voter_names();
-        if self.log.leader == Some(host) && !votes {
+        if self.log.leader == Some(host) && !is_voter {
             self.drop_leader();
         }
         true
@@ -436,7 +438,7 @@ impl Sim {
 
     /// Updates the list of voters that the daemons see.
     pub(crate) fn update_voter_names(&mut self) {
-        self.voters_changed_at = self.now;
+        self.voters_changed_at_ms = self.now_ms;
         self.voter_names = self.hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect();
     }
 }

@@ -49,16 +49,16 @@ pub struct SimHost {
     pub boot_count: u64,
     boot_id: BootId,
     /// The simulated time at which the machine last booted.
-    booted_at: u64,
+    booted_at_ms: u64,
     previous_boot_id: BootId,
     pub daemon_start_count: u64,
     /// Until when the whole machine is suspended, including its services. After that it continues as if nothing had
     /// happened.
-    pub machine_paused_until: u64,
+    pub machine_paused_until_ms: u64,
     /// Until when only the daemon is suspended.
-    pub daemon_stalled_until: u64,
+    pub daemon_stalled_until_ms: u64,
     /// Until when the disk accepts no writes.
-    pub disk_stalled_until: u64,
+    pub disk_stalled_until_ms: u64,
     /// The additional delay of all messages to and from this host, in ms.
     pub extra_delay_ms: u64,
     /// The offset of this host's wall clock from the true time, in ms.
@@ -81,7 +81,7 @@ pub struct SimHost {
     /// The leftover processes of interrupted start actions, by service.
     pub orphaned_starts: BTreeMap<ServiceId, OrphanedStartProcesses>,
     /// Until when no agent can be executed on this machine.
-    pub agent_exec_fails_until: u64,
+    pub agent_exec_fails_until_ms: u64,
     /// Injected faults that apply once: how the next agent action of a kind behaves for a service.
     pub next_action_faults: BTreeMap<(ServiceId, ActionKind), SimulatedBehavior>,
     /// Injected faults that last: how every agent action of a kind behaves for a service.
@@ -120,8 +120,8 @@ pub struct SimDaemon {
     pub last_lease_start: Option<Duration>,
     /// The index in `Sim::states` of the newest state that this daemon has received.
     pub state_index: usize,
-    wake_at: Option<u64>,
-    pub started_at: u64,
+    wake_at_ms: Option<u64>,
+    pub started_at_ms: u64,
     pub watched_instances: BTreeSet<InstanceId>,
     wake_up_counter: RateCounter,
 }
@@ -129,7 +129,7 @@ pub struct SimDaemon {
 impl SimDaemon {
     /// Lets the daemon wake up at the next opportunity, whatever time it was waiting for.
     pub fn reset_wake_time(&mut self) {
-        self.wake_at = Some(0);
+        self.wake_at_ms = Some(0);
     }
 }
 
@@ -137,7 +137,7 @@ impl SimHost {
     pub fn new(name: NodeId, is_voter: bool, feature_level: Option<u32>, rng: &mut Rng) -> Self {
         Self {
             boot_id: BootId::new(format!("{name}-b0")),
-            booted_at: 0,
+            booted_at_ms: 0,
             previous_boot_id: BootId::new(format!("{name}-b0")),
             name,
             is_voter,
@@ -145,9 +145,9 @@ impl SimHost {
             is_powered: true,
             boot_count: 0,
             daemon_start_count: 0,
-            machine_paused_until: 0,
-            daemon_stalled_until: 0,
-            disk_stalled_until: 0,
+            machine_paused_until_ms: 0,
+            daemon_stalled_until_ms: 0,
+            disk_stalled_until_ms: 0,
             extra_delay_ms: 0,
             clock_offset_ms: 0,
             max_clock_offset_ms: 0,
@@ -160,7 +160,7 @@ impl SimHost {
             hypervisor: Hypervisor::default(),
             running_actions: BTreeMap::new(),
             orphaned_starts: BTreeMap::new(),
-            agent_exec_fails_until: 0,
+            agent_exec_fails_until_ms: 0,
             next_action_faults: BTreeMap::new(),
             permanent_action_faults: BTreeMap::new(),
             device_behavior: SimulatedBehavior::Works,
@@ -181,23 +181,23 @@ impl SimHost {
         self.falsely_fenced_boot == Some(self.boot_count) || self.exclusion.is_some()
     }
 
-    /// Makes the checkers ignore services that an admin moved here by hand shortly before `lost_at`. The cluster could
-    /// not have noticed such a move, because only the next monitor on the previous host would show it.
-    pub fn ignore_recent_manual_moves(&mut self, lost_at: u64) {
+    /// Makes the checkers ignore services that an admin moved here by hand shortly before `lost_at_ms`. The cluster
+    /// could not have noticed such a move, because only the next monitor on the previous host would show it.
+    pub fn ignore_recent_manual_moves(&mut self, lost_at_ms: u64) {
         for service in self.services.values_mut() {
             service.is_ignored_by_checkers |=
-                service.moved_by_hand_at.is_some_and(|at| lost_at < at + MANUAL_MOVE_DETECTION_MS);
+                service.moved_by_hand_at_ms.is_some_and(|at| lost_at_ms < at + MANUAL_MOVE_DETECTION_MS);
         }
     }
 
     /// The value of this host's monotonic clock at the simulated time `now`.
-    pub fn monotonic_clock(&self, now: u64) -> Duration {
-        let micros = i128::from(now) * i128::from(1_000_000 + self.drift_ppm) / 1_000;
+    pub fn monotonic_clock(&self, now_ms: u64) -> Duration {
+        let micros = i128::from(now_ms) * i128::from(1_000_000 + self.drift_ppm) / 1_000;
         Duration::from_micros(micros as u64)
     }
 
     /// The earliest simulated time, in ms, at which this host's monotonic clock shows at least `at`.
-    pub fn to_simulated_time(&self, at: Duration) -> u64 {
+    pub fn to_simulated_ms(&self, at: Duration) -> u64 {
         let micros = at.as_micros() as i128 * 1_000;
         (micros / i128::from(1_000_000 + self.drift_ppm)) as u64 + 1
     }
@@ -211,36 +211,36 @@ impl Sim {
     /// The boot of a host as a simulated operator sees it, in a status that is [`OPERATOR_STATUS_STALENESS_MS`] old.
     pub fn boot_seen_by_operator(&self, host: usize) -> BootId {
         let machine = &self.hosts[host];
-        let rebooted_since = machine.booted_at + OPERATOR_STATUS_STALENESS_MS > self.now;
-        if rebooted_since { machine.previous_boot_id.clone() } else { machine.boot_id.clone() }
+        let has_rebooted_since_status = machine.booted_at_ms + OPERATOR_STATUS_STALENESS_MS > self.now_ms;
+        if has_rebooted_since_status { machine.previous_boot_id.clone() } else { machine.boot_id.clone() }
     }
 
     /// The wall clock of a host.
     pub fn wall_clock_ms(&self, host: usize) -> u64 {
-        (START_WALL_MS + self.now).saturating_add_signed(self.hosts[host].clock_offset_ms)
+        (START_WALL_MS + self.now_ms).saturating_add_signed(self.hosts[host].clock_offset_ms)
     }
 
     pub fn daemon(&mut self, host: usize, daemon_id: u64) -> Option<&mut SimDaemon> {
         self.hosts[host].daemon.as_mut().filter(|daemon| daemon.id == daemon_id)
     }
 
-    pub fn boot_machine(&mut self, host: usize, previous_boot: u64) {
+    pub fn boot_machine(&mut self, host: usize, previous_boot_count: u64) {
         let machine = &mut self.hosts[host];
-        if machine.is_up || !machine.is_powered || machine.boot_count != previous_boot || machine.stays_off {
+        if machine.is_up || !machine.is_powered || machine.boot_count != previous_boot_count || machine.stays_off {
             return;
         }
         machine.is_up = true;
-        machine.boot_count = previous_boot + 1;
+        machine.boot_count = previous_boot_count + 1;
         machine.daemon_start_count = 0;
         let boot_id = BootId::new(format!("{}-b{}", machine.name, machine.boot_count))
             .with_machine_number(machine.machine_number);
         machine.previous_boot_id = std::mem::replace(&mut machine.boot_id, boot_id);
-        machine.booted_at = self.now;
-        machine.machine_paused_until = 0;
-        machine.daemon_stalled_until = 0;
-        self.trace_notable(|| format!("n{} boots ({})", host + 1, previous_boot + 1));
-        let delay = self.rng.range(50, 500);
-        self.enqueue(delay, SimEvent::DaemonStart { host, boot: previous_boot + 1 });
+        machine.booted_at_ms = self.now_ms;
+        machine.machine_paused_until_ms = 0;
+        machine.daemon_stalled_until_ms = 0;
+        self.trace_notable(|| format!("n{} boots ({})", host + 1, previous_boot_count + 1));
+        let delay_ms = self.rng.range(50, 500);
+        self.enqueue(delay_ms, SimEvent::DaemonStart { host, boot_count: previous_boot_count + 1 });
     }
 
     /// The machine stops immediately, without a shutdown.
@@ -257,8 +257,8 @@ impl Sim {
         machine.orphaned_starts.clear();
         machine.heartbeats_by_peer.clear();
         machine.watchdog = None;
-        machine.machine_paused_until = 0;
-        machine.daemon_stalled_until = 0;
+        machine.machine_paused_until_ms = 0;
+        machine.daemon_stalled_until_ms = 0;
         self.crash_hypervisor(host);
         self.drop_unsynced_log_entries(host);
         self.checker.forget_daemon(host);
@@ -275,7 +275,7 @@ impl Sim {
             return Err(MachineReplacementError::NotProvenOff);
         }
         let admission_index = self.newest_state().index.0;
-        let token = StoredToken {
+        let join_token = StoredToken {
             secret_hash: Digest::default(),
             role: StoredTokenRole::Node,
             expires_ms: u64::MAX,
@@ -284,7 +284,7 @@ impl Sim {
         };
         let commands = vec![
             Command::Vacate { node: node.clone() },
-            Command::PutToken { id: admission_index, token },
+            Command::PutToken { id: admission_index, token: join_token },
             Command::Admit { token: admission_index, node, addresses: Vec::new(), port: 7443 },
         ];
         if !self.submit_as_operator(commands) {
@@ -311,9 +311,9 @@ impl Sim {
 
     pub fn power_on(&mut self, host: usize) {
         self.hosts[host].is_powered = true;
-        let delay = self.rng.range(1_500, 4_000);
-        let boot = self.hosts[host].boot_count;
-        self.enqueue(delay, SimEvent::Boot { host, boot });
+        let delay_ms = self.rng.range(1_500, 4_000);
+        let boot_count = self.hosts[host].boot_count;
+        self.enqueue(delay_ms, SimEvent::Boot { host, boot_count });
     }
 
     pub fn kill_daemon(&mut self, host: usize) {
@@ -322,8 +322,8 @@ impl Sim {
         self.checker.forget_daemon(host);
     }
 
-    pub fn start_daemon(&mut self, host: usize, boot: u64) {
-        if !self.hosts[host].is_up || self.hosts[host].boot_count != boot || self.hosts[host].daemon.is_some() {
+    pub fn start_daemon(&mut self, host: usize, boot_count: u64) {
+        if !self.hosts[host].is_up || self.hosts[host].boot_count != boot_count || self.hosts[host].daemon.is_some() {
             return;
         }
         // First kill the agent actions that the previous daemon left running.
@@ -336,24 +336,29 @@ impl Sim {
         self.mark_interrupted_reloads(host);
         self.last_unique_id += 1;
         let daemon_id = self.last_unique_id;
-        let boot = self.boot_id(host);
-        let now = self.now;
+        let boot_id = self.boot_id(host);
+        let now_ms = self.now_ms;
         let heartbeat_table = self.new_heartbeat_table(host, self.hosts[host].daemon_start_count + 1);
         let machine = &mut self.hosts[host];
         machine.daemon_start_count += 1;
         machine.heartbeats_by_peer.clear();
         // Drop the heartbeats that arrived while no daemon was listening.
-        machine.heartbeat_inbox.retain(|(at, _)| *at > now);
-        let incarnation = Incarnation { boot, counter: machine.daemon_start_count };
-        let facts = NodeJoinInfo {
+        machine.heartbeat_inbox.retain(|(at, _)| *at > now_ms);
+        let incarnation = Incarnation { boot: boot_id, counter: machine.daemon_start_count };
+        let join_info = NodeJoinInfo {
             addresses: Vec::new(),
             port: 7443,
             version: "sim".into(),
             feature_level: machine.feature_level,
             recipient: None,
         };
-        let config = ReconcilerConfig { node: machine.name.clone(), incarnation: incarnation.clone(), facts, cores: 2 };
-        let node = Node::new(config, machine.monotonic_clock(now));
+        let config = ReconcilerConfig {
+            node: machine.name.clone(),
+            incarnation: incarnation.clone(),
+            facts: join_info,
+            cores: 2,
+        };
+        let node = Node::new(config, machine.monotonic_clock(now_ms));
         let state_index = machine.applied_index;
         machine.daemon = Some(SimDaemon {
             id: daemon_id,
@@ -362,8 +367,8 @@ impl Sim {
             heartbeat_table,
             last_lease_start: None,
             state_index,
-            wake_at: None,
-            started_at: now,
+            wake_at_ms: None,
+            started_at_ms: now_ms,
             watched_instances: BTreeSet::new(),
             wake_up_counter: RateCounter::default(),
         });
@@ -383,8 +388,9 @@ impl Sim {
     /// which the service was started, whether or not the reload took effect.
     fn mark_interrupted_reloads(&mut self, host: usize) {
         let state = Arc::clone(self.newest_state());
-        let claims = state.claims_on(&self.hosts[host].name).filter(|(_, claim)| claim.phase == Phase::Reloading);
-        for (key, claim) in claims {
+        let reloading_claims =
+            state.claims_on(&self.hosts[host].name).filter(|(_, claim)| claim.phase == Phase::Reloading);
+        for (key, claim) in reloading_claims {
             if let Some(definition) = state.definitions.get(&claim.definition) {
                 self.checker.record_reload_with_unknown_outcome(host, &instance_service_id(&key.instance, definition));
             }
@@ -409,13 +415,13 @@ impl Sim {
     }
 
     pub fn wake_daemon(&mut self, host: usize, daemon_id: u64) {
-        let now = self.now;
+        let now_ms = self.now_ms;
         let Some(daemon) = self.daemon(host, daemon_id) else { return };
-        if daemon.wake_at.is_none_or(|at| at > now) {
+        if daemon.wake_at_ms.is_none_or(|at| at > now_ms) {
             return;
         }
-        daemon.wake_at = None;
-        if daemon.wake_up_counter.record(now) > MAX_WAKES_PER_SECOND {
+        daemon.wake_at_ms = None;
+        if daemon.wake_up_counter.record(now_ms) > MAX_WAKES_PER_SECOND {
             return self.report_violation(Invariant::QuietWhenIdle, format!("the daemon of n{} spins", host + 1));
         }
         self.step_daemon(host, [NodeEvent::Tick]);
@@ -430,21 +436,21 @@ impl Sim {
 
     /// Runs one step of the daemon of a host, and performs its effects.
     pub fn step_daemon(&mut self, host: usize, events: impl IntoIterator<Item = NodeEvent>) {
-        let now = self.now;
+        let now_ms = self.now_ms;
         let wall_ms = self.wall_clock_ms(host);
         let machine = &mut self.hosts[host];
-        let clock = machine.monotonic_clock(now);
+        let monotonic_now = machine.monotonic_clock(now_ms);
         let Some(daemon) = &mut machine.daemon else { return };
         let daemon_id = daemon.id;
-        let effects = daemon.node.step_all(clock, wall_ms, events);
+        let effects = daemon.node.step_all(monotonic_now, wall_ms, events);
         let wake_at = daemon.node.next_wake();
-        let wake_at = wake_at.map(|at| machine.to_simulated_time(at).max(now + 1));
+        let wake_at_ms = wake_at.map(|at| machine.to_simulated_ms(at).max(now_ms + 1));
         let daemon = machine.daemon.as_mut().expect("the daemon has just made a step");
-        if let Some(at) = wake_at
-            && daemon.wake_at.is_none_or(|scheduled_at| at < scheduled_at)
+        if let Some(at_ms) = wake_at_ms
+            && daemon.wake_at_ms.is_none_or(|scheduled_at_ms| at_ms < scheduled_at_ms)
         {
-            daemon.wake_at = Some(at);
-            self.enqueue(at - now, SimEvent::WakeDaemon { host, daemon_id });
+            daemon.wake_at_ms = Some(at_ms);
+            self.enqueue(at_ms - now_ms, SimEvent::WakeDaemon { host, daemon_id });
         }
         for effect in effects {
             // Drop the remaining effects if one of them has ended the daemon.
@@ -504,9 +510,9 @@ impl Sim {
                 if self.hosts[host].exclusion == Some(RetirementReason::LeftBehind) {
                     return;
                 }
-                let delay = self.rng.range(500, 3_000);
-                let boot = self.hosts[host].boot_count;
-                self.enqueue(delay, SimEvent::DaemonStart { host, boot });
+                let delay_ms = self.rng.range(500, 3_000);
+                let boot_count = self.hosts[host].boot_count;
+                self.enqueue(delay_ms, SimEvent::DaemonStart { host, boot_count });
             }
         }
     }

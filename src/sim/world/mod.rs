@@ -66,7 +66,7 @@ pub enum SimEvent {
         daemon_id: u64,
     },
     ProposalArrives {
-        to: usize,
+        receiving_host: usize,
         commands: Vec<Command>,
         term: Option<u64>,
         proposer: Option<Proposer>,
@@ -85,12 +85,12 @@ pub enum SimEvent {
     },
     AgentDone {
         host: usize,
-        boot: u64,
-        serial: u64,
+        boot_count: u64,
+        action_id: u64,
     },
     OrphanedStartCompletes {
         host: usize,
-        boot: u64,
+        boot_count: u64,
         service_id: ServiceId,
     },
     ProcessDied {
@@ -128,44 +128,44 @@ pub enum SimEvent {
     StatusArrivesAtForge {
         host: usize,
         daemon_id: u64,
-        index: u64,
+        status_number: u64,
         status: CommitStatus,
     },
     ForgeAnswered {
         host: usize,
         daemon_id: u64,
-        index: u64,
+        status_number: u64,
         status: CommitStatus,
         delivery: StatusDelivery,
     },
     WatchdogArmed {
         host: usize,
         daemon_id: u64,
-        facts: WatchdogInfo,
+        watchdog_info: WatchdogInfo,
     },
     WatchdogFires {
         host: usize,
-        boot: u64,
+        boot_count: u64,
         pet_request_id: u64,
     },
     Boot {
         host: usize,
-        boot: u64,
+        boot_count: u64,
     },
     NotifyExcludedHost {
         host: usize,
-        boot: u64,
+        boot_count: u64,
     },
     DaemonStart {
         host: usize,
-        boot: u64,
+        boot_count: u64,
     },
     InjectFault(usize),
     ApplyRecovery(FaultRecoveryStep),
     /// Runs the next step of a guest task, such as a start or a migration.
     GuestTaskStep {
         host: usize,
-        task: u64,
+        task_id: u64,
     },
     PushPendingSpec,
     EndAllFaults,
@@ -188,7 +188,7 @@ impl SimEvent {
             | Self::WatchdogArmed { host, .. }
             | Self::ForgeAnswered { host, .. }
             | Self::DeviceChecked { host, .. } => Some(*host),
-            Self::ProposalArrives { to, .. } => Some(*to),
+            Self::ProposalArrives { receiving_host, .. } => Some(*receiving_host),
             Self::SendHeartbeats
             | Self::PollDaemons
             | Self::StatusArrivesAtForge { .. }
@@ -209,17 +209,16 @@ impl SimEvent {
 /// Statistics of one simulation run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunStats {
-    pub faults: u64,
-    pub entries: u64,
+    pub fault_count: u64,
+    pub log_entry_count: u64,
     pub simulated_ms: u64,
-    pub fences: u64,
-    pub starts: u64,
+    pub fence_attempt_count: u64,
+    pub start_count: u64,
     /// The number of operations on clones with `notify` that ran after the replicas had been notified.
     pub notified_clone_op_count: u64,
-    pub reloads: u64,
-    pub contradictions: u64,
+    pub reload_count: u64,
     /// The number of live migrations.
-    pub migrations: u64,
+    pub migration_count: u64,
 }
 
 /// One simulated cluster.
@@ -227,14 +226,14 @@ pub struct RunStats {
 pub struct Sim {
     pub rng: Rng,
     /// The simulated time, in ms since the start.
-    pub now: u64,
+    pub now_ms: u64,
     /// A counter that provides unique ids, and that orders events with the same time.
     pub(super) last_unique_id: u64,
-    queue: BTreeMap<(u64, u64), SimEvent>,
+    event_queue: BTreeMap<(u64, u64), SimEvent>,
     pub hosts: Vec<SimHost>,
     pub(super) voter_names: Vec<NodeId>,
     /// When the set of voters last changed.
-    pub(super) voters_changed_at: u64,
+    pub(super) voters_changed_at_ms: u64,
     /// Directions (from, to) in which no message passes, with the number of faults that block each.
     pub cut_links: BTreeMap<(usize, usize), usize>,
     /// Directions in which heartbeats pass but requests do not.
@@ -265,10 +264,10 @@ pub struct Sim {
     first_violation: Option<Violation>,
     trace: Option<Vec<TraceLine>>,
     /// The simulated time at which all faults end.
-    pub(super) faults_end_at: u64,
+    pub(super) faults_end_at_ms: u64,
     pub(super) have_faults_ended: bool,
     /// When an operator last did something after the end of the faults.
-    pub(super) last_operator_action_at: u64,
+    pub(super) last_operator_action_at_ms: u64,
     uses_long_stable_period: bool,
 }
 
@@ -296,7 +295,7 @@ pub struct TraceLine {
 /// A period in which the cluster has had nothing left to do.
 #[derive(Clone, Copy)]
 struct StablePeriod {
-    started_at: u64,
+    started_at_ms: u64,
     /// The number of committed states at the start of the period.
     state_count: usize,
 }
@@ -321,12 +320,12 @@ impl Sim {
             .collect();
         let mut sim = Self {
             rng,
-            now: 0,
+            now_ms: 0,
             last_unique_id: 0,
-            queue: BTreeMap::new(),
+            event_queue: BTreeMap::new(),
             log: SimLog::new(hosts.len()),
             voter_names: hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect(),
-            voters_changed_at: 0,
+            voters_changed_at_ms: 0,
             hosts,
             cut_links: BTreeMap::new(),
             tcp_cut_links: BTreeSet::new(),
@@ -346,14 +345,14 @@ impl Sim {
             stats: RunStats::default(),
             first_violation: None,
             trace: None,
-            faults_end_at: 0,
+            faults_end_at_ms: 0,
             have_faults_ended: false,
-            last_operator_action_at: 0,
+            last_operator_action_at_ms: 0,
             uses_long_stable_period: false,
         };
         for host in 0..sim.hosts.len() {
-            let at = sim.rng.range(0, 500);
-            sim.enqueue(at, SimEvent::Boot { host, boot: 0 });
+            let at_ms = sim.rng.range(0, 500);
+            sim.enqueue(at_ms, SimEvent::Boot { host, boot_count: 0 });
         }
         sim.enqueue(0, SimEvent::SendHeartbeats);
         sim.enqueue(1_200, SimEvent::PushPendingSpec);
@@ -364,16 +363,20 @@ impl Sim {
     pub fn schedule_faults(&mut self, schedule: &Schedule) {
         self.rng = Rng::new(schedule.seed ^ 0xFA17);
         self.faults = schedule.faults.clone();
-        self.stats.faults = schedule.faults.len() as u64;
+        self.stats.fault_count = schedule.faults.len() as u64;
         self.uses_long_stable_period = self.rng.chance_percent(LONG_STABLE_PERIOD_RUN_PERCENT);
-        let now = self.now;
-        for (index, planned) in schedule.faults.iter().enumerate() {
-            self.enqueue(planned.at_ms.saturating_sub(now), SimEvent::InjectFault(index));
+        let now_ms = self.now_ms;
+        for (fault_index, planned_fault) in schedule.faults.iter().enumerate() {
+            self.enqueue(planned_fault.at_ms.saturating_sub(now_ms), SimEvent::InjectFault(fault_index));
         }
-        let last_fault_end_ms =
-            schedule.faults.iter().map(|planned| planned.at_ms + planned.fault.duration_ms()).max().unwrap_or(0);
-        self.faults_end_at = last_fault_end_ms.max(now) + 1_000;
-        self.enqueue(self.faults_end_at - now, SimEvent::EndAllFaults);
+        let last_fault_end_ms = schedule
+            .faults
+            .iter()
+            .map(|planned_fault| planned_fault.at_ms + planned_fault.fault.duration_ms())
+            .max()
+            .unwrap_or(0);
+        self.faults_end_at_ms = last_fault_end_ms.max(now_ms) + 1_000;
+        self.enqueue(self.faults_end_at_ms - now_ms, SimEvent::EndAllFaults);
     }
 
     /// Records the trace from now on.
@@ -404,28 +407,28 @@ impl Sim {
     /// Adds a line to the trace. The text is built only if the trace is enabled.
     pub fn trace_at(&mut self, level: TraceLevel, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
-            trace.push(TraceLine { at_ms: self.now, text: text(), level });
+            trace.push(TraceLine { at_ms: self.now_ms, text: text(), level });
         }
     }
 
     pub fn report_violation(&mut self, invariant: Invariant, message: String) {
         self.trace_notable(|| format!("VIOLATED {invariant}: {message}"));
-        let at = self.now;
-        self.first_violation.get_or_insert(Violation { at_ms: at, invariant, message });
+        let at_ms = self.now_ms;
+        self.first_violation.get_or_insert(Violation { at_ms, invariant, message });
     }
 
     pub fn enqueue(&mut self, delay_ms: u64, sim_event: SimEvent) {
         self.last_unique_id += 1;
-        self.queue.insert((self.now + delay_ms, self.last_unique_id), sim_event);
+        self.event_queue.insert((self.now_ms + delay_ms, self.last_unique_id), sim_event);
     }
 
     /// Whether a command for which `matches` returns true has been proposed and may still be committed.
     pub(super) fn is_command_in_flight(&self, matches: impl Fn(&Command) -> bool) -> bool {
-        let sent_commands = self.queue.values().filter_map(|sim_event| {
+        let sent_commands = self.event_queue.values().filter_map(|sim_event| {
             let SimEvent::ProposalArrives { commands, .. } = sim_event else { return None };
             Some(commands)
         });
-        let uncommitted_commands = self.log.slots[self.log.committed_len..].iter().map(|slot| &slot.entry.commands);
+        let uncommitted_commands = self.log.entries[self.log.committed_len..].iter().map(|slot| &slot.entry.commands);
         sent_commands.chain(uncommitted_commands).flatten().any(matches)
     }
 
@@ -470,12 +473,12 @@ impl Sim {
     /// Runs until the end: first the faults, then until the cluster has nothing left to do.
     pub fn run(&mut self) -> Result<RunStats, Violation> {
         let mut stable_period: Option<StablePeriod> = None;
-        while let Some(((at, _), sim_event)) = self.queue.pop_first() {
-            self.now = at;
+        while let Some(((at_ms, _), sim_event)) = self.event_queue.pop_first() {
+            self.now_ms = at_ms;
             let is_heartbeat = matches!(sim_event, SimEvent::SendHeartbeats);
             self.handle_event(sim_event);
             self.take_violation()?;
-            if !is_heartbeat || !self.have_faults_ended || self.now < self.faults_end_at + 1_000 {
+            if !is_heartbeat || !self.have_faults_ended || self.now_ms < self.faults_end_at_ms + 1_000 {
                 continue;
             }
             if let Some(problem) = self.convergence_problem() {
@@ -486,26 +489,26 @@ impl Sim {
             }
             let required_ms = if self.uses_long_stable_period { LONG_STABLE_PERIOD_MS } else { STABLE_PERIOD_MS };
             match stable_period {
-                Some(period) if period.started_at >= self.last_operator_action_at => {
-                    if self.now > period.started_at + required_ms {
-                        return self.finish(period);
+                Some(period) if period.started_at_ms >= self.last_operator_action_at_ms => {
+                    if self.now_ms > period.started_at_ms + required_ms {
+                        return self.run_final_checks(period);
                     }
                 }
                 Some(_) | None => {
-                    stable_period = Some(StablePeriod { started_at: self.now, state_count: self.states.len() })
+                    stable_period = Some(StablePeriod { started_at_ms: self.now_ms, state_count: self.states.len() })
                 }
             }
             self.take_violation()?;
         }
-        Err(Violation { at_ms: self.now, invariant: Invariant::Convergence, message: "the queue ran dry".into() })
+        Err(Violation { at_ms: self.now_ms, invariant: Invariant::Convergence, message: "the queue ran dry".into() })
     }
 
     /// Runs the final checks of a cluster that has been stable for long enough.
-    fn finish(&mut self, stable_period: StablePeriod) -> Result<RunStats, Violation> {
+    fn run_final_checks(&mut self, stable_period: StablePeriod) -> Result<RunStats, Violation> {
         self.check_idle_log_growth(self.states.len() - stable_period.state_count, MAX_IDLE_LOG_ENTRIES);
         self.check_snapshot_replay();
-        self.stats.entries = self.states.len() as u64;
-        self.stats.simulated_ms = self.now;
+        self.stats.log_entry_count = self.states.len() as u64;
+        self.stats.simulated_ms = self.now_ms;
         self.take_violation()?;
         Ok(self.stats.clone())
     }
@@ -520,7 +523,7 @@ impl Sim {
 
     fn check_convergence_deadline(&mut self, problem: &str) {
         let timeout_ms = self.convergence_timeout_ms();
-        if self.now > self.faults_end_at + timeout_ms {
+        if self.now_ms > self.faults_end_at_ms + timeout_ms {
             let message = format!("no rest {} s after the last fault: {problem}", timeout_ms / 1_000);
             self.report_violation(Invariant::Convergence, message);
         }
@@ -532,17 +535,17 @@ impl Sim {
     }
 
     /// Runs the simulation until the simulated time `until`. Returns an error if an invariant is violated.
-    pub fn run_until(&mut self, until: u64) -> Result<(), Violation> {
-        while let Some(entry) = self.queue.first_entry() {
-            if entry.key().0 > until {
+    pub fn run_until(&mut self, until_ms: u64) -> Result<(), Violation> {
+        while let Some(entry) = self.event_queue.first_entry() {
+            if entry.key().0 > until_ms {
                 break;
             }
-            let ((at, _), sim_event) = entry.remove_entry();
-            self.now = at;
+            let ((at_ms, _), sim_event) = entry.remove_entry();
+            self.now_ms = at_ms;
             self.handle_event(sim_event);
             self.take_violation()?;
         }
-        self.now = self.now.max(until);
+        self.now_ms = self.now_ms.max(until_ms);
         Ok(())
     }
 
@@ -550,14 +553,14 @@ impl Sim {
         if let Some(host) = sim_event.handling_host() {
             let machine = &self.hosts[host];
             // If only the daemon of a host is suspended, its kernel continues: agents end, and the disk works.
-            let suspended_until = match &sim_event {
+            let suspended_until_ms = match &sim_event {
                 SimEvent::AgentDone { .. }
                 | SimEvent::OrphanedStartCompletes { .. }
-                | SimEvent::EntriesStored { .. } => machine.machine_paused_until,
-                _ => machine.machine_paused_until.max(machine.daemon_stalled_until),
+                | SimEvent::EntriesStored { .. } => machine.machine_paused_until_ms,
+                _ => machine.machine_paused_until_ms.max(machine.daemon_stalled_until_ms),
             };
-            if suspended_until > self.now {
-                return self.enqueue(suspended_until - self.now, sim_event);
+            if suspended_until_ms > self.now_ms {
+                return self.enqueue(suspended_until_ms - self.now_ms, sim_event);
             }
         }
         match sim_event {
@@ -566,12 +569,12 @@ impl Sim {
                 self.tick_guests();
                 self.write_to_databases();
             }
-            SimEvent::GuestTaskStep { task, .. } => self.step_guest_task(task),
+            SimEvent::GuestTaskStep { task_id, .. } => self.step_guest_task(task_id),
             SimEvent::PollDaemons => self.poll_daemons(),
             SimEvent::DeliverState { host, daemon_id } => self.deliver_state(host, daemon_id),
             SimEvent::WakeDaemon { host, daemon_id } => self.wake_daemon(host, daemon_id),
-            SimEvent::ProposalArrives { to, commands, term, proposer } => {
-                self.receive_proposal(to, commands, term, proposer)
+            SimEvent::ProposalArrives { receiving_host, commands, term, proposer } => {
+                self.receive_proposal(receiving_host, commands, term, proposer)
             }
             SimEvent::EntriesStored { host, entry_count, term, is_synced } => {
                 self.acknowledge_entries(host, entry_count, term, is_synced)
@@ -582,9 +585,9 @@ impl Sim {
                     self.step_daemon(host, [NodeEvent::ProposalAnswered { id, result }]);
                 }
             }
-            SimEvent::AgentDone { host, boot, serial } => self.finish_action(host, boot, serial),
-            SimEvent::OrphanedStartCompletes { host, boot, service_id } => {
-                self.complete_orphaned_start(host, boot, &service_id)
+            SimEvent::AgentDone { host, boot_count, action_id } => self.finish_action(host, boot_count, action_id),
+            SimEvent::OrphanedStartCompletes { host, boot_count, service_id } => {
+                self.complete_orphaned_start(host, boot_count, &service_id)
             }
             SimEvent::ProcessDied { host, daemon_id, instance } => {
                 self.deliver_event(host, daemon_id, NodeEvent::ProcessDied { instance });
@@ -603,24 +606,26 @@ impl Sim {
             SimEvent::DeviceChecked { host, daemon_id, device, reading } => {
                 self.deliver_event(host, daemon_id, NodeEvent::DeviceChecked { device, reading });
             }
-            SimEvent::StatusArrivesAtForge { host, daemon_id, index, status } => {
-                self.receive_commit_status(host, daemon_id, index, status)
+            SimEvent::StatusArrivesAtForge { host, daemon_id, status_number, status } => {
+                self.receive_commit_status(host, daemon_id, status_number, status)
             }
-            SimEvent::ForgeAnswered { host, daemon_id, index, status, delivery } => {
+            SimEvent::ForgeAnswered { host, daemon_id, status_number, status, delivery } => {
                 self.deliver_event(
                     host,
                     daemon_id,
-                    NodeEvent::CommitStatusSent { number: index, status, delivery, retry_after: None },
+                    NodeEvent::CommitStatusSent { number: status_number, status, delivery, retry_after: None },
                 );
             }
-            SimEvent::WatchdogArmed { host, daemon_id, facts } => {
-                self.deliver_event(host, daemon_id, NodeEvent::WatchdogArmed(Ok(facts)));
+            SimEvent::WatchdogArmed { host, daemon_id, watchdog_info } => {
+                self.deliver_event(host, daemon_id, NodeEvent::WatchdogArmed(Ok(watchdog_info)));
             }
-            SimEvent::WatchdogFires { host, boot, pet_request_id } => self.fire_watchdog(host, boot, pet_request_id),
-            SimEvent::Boot { host, boot } => self.boot_machine(host, boot),
-            SimEvent::NotifyExcludedHost { host, boot } => self.notify_excluded_host(host, boot),
-            SimEvent::DaemonStart { host, boot } => self.start_daemon(host, boot),
-            SimEvent::InjectFault(index) => self.apply_fault(index),
+            SimEvent::WatchdogFires { host, boot_count, pet_request_id } => {
+                self.fire_watchdog(host, boot_count, pet_request_id)
+            }
+            SimEvent::Boot { host, boot_count } => self.boot_machine(host, boot_count),
+            SimEvent::NotifyExcludedHost { host, boot_count } => self.notify_excluded_host(host, boot_count),
+            SimEvent::DaemonStart { host, boot_count } => self.start_daemon(host, boot_count),
+            SimEvent::InjectFault(fault_index) => self.apply_fault(fault_index),
             SimEvent::ApplyRecovery(recovery) => self.apply_recovery(recovery),
             SimEvent::PushPendingSpec => self.push(),
             SimEvent::EndAllFaults => self.end_all_faults(),
@@ -640,7 +645,7 @@ impl Sim {
 
     /// Injects a fault immediately.
     pub fn inject_fault(&mut self, fault: Fault) {
-        self.faults.push(PlannedFault { at_ms: self.now, fault });
+        self.faults.push(PlannedFault { at_ms: self.now_ms, fault });
         self.apply_fault(self.faults.len() - 1);
     }
 }

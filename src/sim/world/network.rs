@@ -16,9 +16,9 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct PeerHeartbeatRecord {
     boot: BootId,
-    last_heard_at: u64,
+    last_heard_at_ms: u64,
     /// The time since which the peer's heartbeats have arrived without a gap.
-    uninterrupted_since: u64,
+    uninterrupted_since_ms: u64,
 }
 
 /// The maximum time between two heartbeats, in ms, that still counts as uninterrupted contact.
@@ -68,7 +68,7 @@ impl Sim {
         let machine = &self.hosts[host];
         machine.is_up
             && machine.daemon.is_some()
-            && machine.machine_paused_until.max(machine.daemon_stalled_until) <= self.now
+            && machine.machine_paused_until_ms.max(machine.daemon_stalled_until_ms) <= self.now_ms
     }
 
     /// Holds elections and sends the heartbeats of all hosts.
@@ -81,27 +81,27 @@ impl Sim {
             // Read the inbox first, as the heartbeat thread does, so that the beat contains current information about
             // the other nodes.
             self.read_heartbeat_inbox(from);
-            let now = self.hosts[from].monotonic_clock(self.now);
+            let monotonic_now = self.hosts[from].monotonic_clock(self.now_ms);
             let name = self.hosts[from].name.clone();
             let wall_ms = self.wall_clock_ms(from);
             let Some(daemon) = &mut self.hosts[from].daemon else { continue };
             daemon.heartbeat_table.set_log_progress(daemon.node.own_log_progress());
-            let beat = Heartbeat {
+            let heartbeat = Heartbeat {
                 from: name,
                 incarnation: daemon.incarnation.clone(),
-                seq: daemon.heartbeat_table.next_seq(now),
+                seq: daemon.heartbeat_table.next_seq(monotonic_now),
                 link: 0,
-                log_progress: daemon.heartbeat_table.log_progress_at(now, wall_ms),
+                log_progress: daemon.heartbeat_table.log_progress_at(monotonic_now, wall_ms),
                 heard: daemon.heartbeat_table.last_heard_entries(),
             };
-            let beat = Arc::new(beat);
+            let heartbeat = Arc::new(heartbeat);
             for to in 0..self.hosts.len() {
                 if from != to
                     && self.heartbeats_reach(from, to)
                     && !self.is_excluded_by_recovery(from)
                     && !self.is_excluded_by_recovery(to)
                 {
-                    self.send_heartbeat(from, to, &beat);
+                    self.send_heartbeat(from, to, &heartbeat);
                 }
             }
         }
@@ -110,16 +110,16 @@ impl Sim {
     }
 
     /// Sends a heartbeat. It may be lost, or arrive twice.
-    fn send_heartbeat(&mut self, from: usize, to: usize, beat: &Arc<Heartbeat>) {
+    fn send_heartbeat(&mut self, from: usize, to: usize, heartbeat: &Arc<Heartbeat>) {
         let is_lossy_link = self.lossy_links.contains_key(&(from, to));
         if self.drops_message(from, to) {
             return;
         }
-        let arrives_at = self.now + self.message_delay_ms(from, to);
-        self.hosts[to].queue_heartbeat(arrives_at, beat);
+        let arrives_at_ms = self.now_ms + self.message_delay_ms(from, to);
+        self.hosts[to].queue_heartbeat(arrives_at_ms, heartbeat);
         if is_lossy_link && self.rng.chance_percent(DUPLICATE_HEARTBEAT_PERCENT) {
-            let duplicate_at = arrives_at + self.rng.range(1, MAX_DUPLICATE_DELAY_MS);
-            self.hosts[to].queue_heartbeat(duplicate_at, beat);
+            let duplicate_at_ms = arrives_at_ms + self.rng.range(1, MAX_DUPLICATE_DELAY_MS);
+            self.hosts[to].queue_heartbeat(duplicate_at_ms, heartbeat);
         }
     }
 
@@ -135,7 +135,7 @@ impl Sim {
                 self.enqueue(20, SimEvent::DeliverState { host, daemon_id: daemon.id });
             }
             self.read_heartbeat_inbox(host);
-            let lease = self.lease_renewal_event(host);
+            let lease_renewal = self.lease_renewal_event(host);
             let (contacts, progress) = self.heartbeat_snapshots(host);
             let mut events = vec![
                 NodeEvent::Leadership(self.leadership(host)),
@@ -143,7 +143,7 @@ impl Sim {
                 NodeEvent::Contacts(contacts),
             ];
             if self.has_watchdogs {
-                events.extend(lease);
+                events.extend(lease_renewal);
                 events.extend(self.leadership_confirmation(host));
             }
             self.step_daemon(host, events);
@@ -165,65 +165,71 @@ impl Sim {
 
     /// Makes a daemon read the heartbeats that have arrived.
     fn read_heartbeat_inbox(&mut self, host: usize) {
-        let now = self.now;
-        let resumed_at = self.hosts[host].machine_paused_until;
-        let mut arrived_beats = Vec::new();
-        self.hosts[host].heartbeat_inbox.retain(|(at, beat)| {
-            let has_arrived = *at <= now;
+        let now_ms = self.now_ms;
+        let resumed_at_ms = self.hosts[host].machine_paused_until_ms;
+        let mut arrived_heartbeats = Vec::new();
+        self.hosts[host].heartbeat_inbox.retain(|(arrived_at_ms, heartbeat)| {
+            let has_arrived = *arrived_at_ms <= now_ms;
             if has_arrived {
                 // A suspended machine receives nothing until it resumes.
-                arrived_beats.push(((*at).max(resumed_at), Arc::clone(beat)));
+                arrived_heartbeats.push(((*arrived_at_ms).max(resumed_at_ms), Arc::clone(heartbeat)));
             }
             !has_arrived
         });
-        arrived_beats.sort_by_key(|(at, _)| *at);
-        let clock = self.hosts[host].monotonic_clock(now);
+        arrived_heartbeats.sort_by_key(|(arrived_at_ms, _)| *arrived_at_ms);
+        let monotonic_now = self.hosts[host].monotonic_clock(now_ms);
         let Some(daemon) = &mut self.hosts[host].daemon else { return };
-        daemon.heartbeat_table.begin_receive_batch(clock);
-        for (at, beat) in arrived_beats {
-            let arrived_at = self.hosts[host].monotonic_clock(at);
+        daemon.heartbeat_table.begin_receive_batch(monotonic_now);
+        for (arrived_at_ms, heartbeat) in arrived_heartbeats {
+            let arrived_at = self.hosts[host].monotonic_clock(arrived_at_ms);
             let Some(daemon) = &mut self.hosts[host].daemon else { return };
             // Like the real heartbeat thread, never date a heartbeat earlier than the previous read of the inbox.
             let arrived_at = arrived_at.max(daemon.heartbeat_table.contacts().as_of);
-            if daemon.heartbeat_table.accept(&beat, arrived_at).is_err() {
+            if daemon.heartbeat_table.accept(&heartbeat, arrived_at).is_err() {
                 continue;
             }
             // Record the heartbeat only if it comes from the boot that the table regards as the peer's current one. The
             // table prefers a boot whose heartbeats confirm that it hears this host, because heartbeats without that
             // confirmation may be replays of old packets.
-            let peer = daemon.heartbeat_table.contacts().peers.get(&beat.from);
-            if peer.and_then(|peer| peer.current_boot()).is_some_and(|boot| boot.incarnation == beat.incarnation) {
-                let from = self.host_index(&beat.from);
-                self.hosts[host].record_heartbeat(from, &beat.incarnation.boot, at);
+            let peer = daemon.heartbeat_table.contacts().peers.get(&heartbeat.from);
+            if peer.and_then(|peer| peer.current_boot()).is_some_and(|boot| boot.incarnation == heartbeat.incarnation) {
+                let sending_host = self.host_index(&heartbeat.from);
+                self.hosts[host].record_heartbeat(sending_host, &heartbeat.incarnation.boot, arrived_at_ms);
             }
         }
         if let Some(daemon) = &mut self.hosts[host].daemon {
-            daemon.heartbeat_table.finish_receive_batch(clock);
+            daemon.heartbeat_table.finish_receive_batch(monotonic_now);
         }
     }
 
     /// Creates the heartbeat table for a daemon that is starting. All other hosts are its peers.
-    pub fn new_heartbeat_table(&self, host: usize, counter: u64) -> HeartbeatTable {
+    pub fn new_heartbeat_table(&self, host: usize, daemon_start_count: u64) -> HeartbeatTable {
         let machine = &self.hosts[host];
-        let now = machine.monotonic_clock(self.now);
-        let interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
-        let incarnation = hafen_model::Incarnation { boot: self.boot_id(host), counter };
+        let monotonic_now = machine.monotonic_clock(self.now_ms);
+        let heartbeat_interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
+        let incarnation = hafen_model::Incarnation { boot: self.boot_id(host), counter: daemon_start_count };
         let stall_threshold = FailureDetection::DEFAULT.suspect_after / 2;
         let mut heartbeat_table =
-            HeartbeatTable::new(machine.name.clone(), incarnation, interval, stall_threshold, now);
+            HeartbeatTable::new(machine.name.clone(), incarnation, heartbeat_interval, stall_threshold, monotonic_now);
         let peers: BTreeMap<NodeId, usize> = self.hosts.iter().map(|host| (host.name.clone(), 1)).collect();
-        heartbeat_table.set_peers(&peers, now);
+        heartbeat_table.set_peers(&peers, monotonic_now);
         heartbeat_table
     }
 
     /// Whether `host` is running and has received heartbeats from this boot of `other` without a gap for at least `ms`
     /// milliseconds.
-    pub fn has_uninterrupted_heartbeats_from(&self, host: usize, other: usize, boot: &BootId, ms: u64) -> bool {
-        let Some(heard_peer) = self.hosts[host].heartbeats_by_peer.get(&other) else { return false };
+    pub fn has_uninterrupted_heartbeats_from(
+        &self,
+        host: usize,
+        other: usize,
+        boot: &BootId,
+        min_duration_ms: u64,
+    ) -> bool {
+        let Some(heartbeat_record) = self.hosts[host].heartbeats_by_peer.get(&other) else { return false };
         self.is_daemon_responsive(host)
-            && heard_peer.boot == *boot
-            && self.now - heard_peer.last_heard_at <= MAX_HEARTBEAT_GAP_MS
-            && self.now - heard_peer.uninterrupted_since >= ms
+            && heartbeat_record.boot == *boot
+            && self.now_ms - heartbeat_record.last_heard_at_ms <= MAX_HEARTBEAT_GAP_MS
+            && self.now_ms - heartbeat_record.uninterrupted_since_ms >= min_duration_ms
     }
 
     fn heartbeat_snapshots(&self, host: usize) -> (ContactSnapshot, ProgressSnapshot) {
@@ -234,19 +240,23 @@ impl Sim {
 }
 
 impl super::machines::SimHost {
-    fn queue_heartbeat(&mut self, arrives_at: u64, beat: &Arc<Heartbeat>) {
+    fn queue_heartbeat(&mut self, arrives_at_ms: u64, heartbeat: &Arc<Heartbeat>) {
         if self.heartbeat_inbox.len() < MAX_HEARTBEAT_INBOX_LEN {
-            self.heartbeat_inbox.push((arrives_at, Arc::clone(beat)));
+            self.heartbeat_inbox.push((arrives_at_ms, Arc::clone(heartbeat)));
         }
     }
 
-    fn record_heartbeat(&mut self, from: usize, boot: &BootId, at: u64) {
-        let recent_contact = self.heartbeats_by_peer.get(&from).filter(|previous| {
-            &previous.boot == boot && at.saturating_sub(previous.last_heard_at) <= MAX_HEARTBEAT_GAP_MS
+    fn record_heartbeat(&mut self, from: usize, boot: &BootId, arrived_at_ms: u64) {
+        let recent_contact = self.heartbeats_by_peer.get(&from).filter(|previous_record| {
+            &previous_record.boot == boot
+                && arrived_at_ms.saturating_sub(previous_record.last_heard_at_ms) <= MAX_HEARTBEAT_GAP_MS
         });
-        let uninterrupted_since = recent_contact.map_or(at, |previous| previous.uninterrupted_since);
-        self.heartbeats_by_peer
-            .insert(from, PeerHeartbeatRecord { boot: boot.clone(), last_heard_at: at, uninterrupted_since });
+        let uninterrupted_since_ms =
+            recent_contact.map_or(arrived_at_ms, |previous_record| previous_record.uninterrupted_since_ms);
+        self.heartbeats_by_peer.insert(
+            from,
+            PeerHeartbeatRecord { boot: boot.clone(), last_heard_at_ms: arrived_at_ms, uninterrupted_since_ms },
+        );
     }
 }
 
@@ -260,7 +270,7 @@ mod tests {
     /// Three nodes on which db has run for a long time. It prefers n2.
     fn three_node_sim() -> Sim {
         let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
-        builder.resources(&["db"]);
+        builder.add_resources(&["db"]);
         builder.add_location("db", "n2", Strength::Preferred, 5);
         builder.spec.resources.values_mut().for_each(shorten_timeouts);
         let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
@@ -275,17 +285,17 @@ mod tests {
 
     /// Blocks all requests between this host and the others. Heartbeats still pass.
     fn cut_tcp(sim: &mut Sim, host: usize) {
-        let others: Vec<usize> = (0..3).filter(|other| *other != host).collect();
-        sim.tcp_cut_links.extend(others.iter().flat_map(|other| [(host, *other), (*other, host)]));
+        let other_hosts: Vec<usize> = (0..3).filter(|other| *other != host).collect();
+        sim.tcp_cut_links.extend(other_hosts.iter().flat_map(|other| [(host, *other), (*other, host)]));
     }
 
     #[test]
     fn services_fail_over_from_a_node_that_is_heard_but_unreachable() {
         let mut sim = three_node_sim();
         cut_tcp(&mut sim, 1);
-        sim.run_until(sim.now + 12_000).unwrap();
+        sim.run_until(sim.now_ms + 12_000).unwrap();
         assert_eq!(hosts_with_services(&sim), [1], "it may be back at any moment");
-        sim.run_until(sim.now + 13_000).unwrap();
+        sim.run_until(sim.now_ms + 13_000).unwrap();
         assert!(matches!(hosts_with_services(&sim)[..], [0 | 2]), "{:?}", hosts_with_services(&sim));
     }
 
@@ -293,10 +303,10 @@ mod tests {
     fn nothing_moves_when_all_tcp_connections_fail() {
         let mut sim = three_node_sim();
         (0..3).for_each(|host| cut_tcp(&mut sim, host));
-        sim.run_until(sim.now + 60_000).unwrap();
+        sim.run_until(sim.now_ms + 60_000).unwrap();
         assert_eq!(hosts_with_services(&sim), [1]);
         sim.tcp_cut_links.clear();
-        sim.run_until(sim.now + 60_000).unwrap();
-        assert_eq!((hosts_with_services(&sim), sim.stats.fences), (vec![1], 0));
+        sim.run_until(sim.now_ms + 60_000).unwrap();
+        assert_eq!((hosts_with_services(&sim), sim.stats.fence_attempt_count), (vec![1], 0));
     }
 }

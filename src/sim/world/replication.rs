@@ -26,7 +26,7 @@ pub struct SimDatabases(BTreeMap<ServiceId, SimDatabase>);
 #[derive(Debug, Clone, Default)]
 struct SimDatabase {
     /// The sequence number of the last write to this database.
-    last_write: u64,
+    last_write_number: u64,
     /// The host whose primary accepted the last write.
     last_primary_host: Option<usize>,
     replicas: BTreeMap<usize, DatabaseReplica>,
@@ -36,7 +36,7 @@ struct SimDatabase {
 struct DatabaseReplica {
     /// The sequence number of the last write that this replica has received.
     last_replicated_write: u64,
-    lags_until: u64,
+    lags_until_ms: u64,
     /// Whether the replica's `promoteIf` command hangs, instead of failing, while the replica lags.
     sync_check_hangs: bool,
     /// How long this replica has missed writes while the cluster was able to notice that, in ms.
@@ -51,15 +51,15 @@ struct DatabaseReplica {
 }
 
 impl SimDatabase {
-    fn replica(&mut self, host: usize) -> &mut DatabaseReplica {
+    fn replica_mut(&mut self, host: usize) -> &mut DatabaseReplica {
         self.replicas.entry(host).or_default()
     }
 }
 
 impl DatabaseReplica {
-    fn catch_up(&mut self, last_write: u64) {
+    fn catch_up(&mut self, last_write_number: u64) {
         *self = Self {
-            last_replicated_write: last_write,
+            last_replicated_write: last_write_number,
             has_diverged_writes_to_keep: self.has_diverged_writes_to_keep,
             ..Self::default()
         };
@@ -71,8 +71,8 @@ impl Sim {
     pub fn write_to_databases(&mut self) {
         let service_ids: Vec<ServiceId> = self.databases.0.keys().cloned().collect();
         for service_id in service_ids {
-            if let Some(primary) = self.primary_of(&service_id) {
-                self.write_to_primary(&service_id, primary);
+            if let Some(primary_host) = self.primary_of(&service_id) {
+                self.write_to_primary(&service_id, primary_host);
             }
         }
     }
@@ -88,11 +88,11 @@ impl Sim {
             let is_running = machine
                 .services
                 .get(service_id)
-                .is_some_and(|service| service.promoted && !service.is_outside_cluster_control());
+                .is_some_and(|service| service.is_promoted && !service.is_outside_cluster_control());
             if is_same_service
                 && is_running
                 && claim.is_running()
-                && machine.machine_paused_until <= self.now
+                && machine.machine_paused_until_ms <= self.now_ms
                 && machine.exclusion.is_none()
             {
                 return Some(host);
@@ -101,20 +101,21 @@ impl Sim {
         None
     }
 
-    fn write_to_primary(&mut self, service_id: &ServiceId, primary: usize) {
-        let is_new_primary = self.database(service_id).last_primary_host.replace(primary) != Some(primary);
-        self.database(service_id).last_write += 1;
-        let last_write = self.database(service_id).last_write;
-        let can_primary_report = self.can_commit_without_delay(primary);
+    fn write_to_primary(&mut self, service_id: &ServiceId, primary_host: usize) {
+        let is_new_primary =
+            self.database_mut(service_id).last_primary_host.replace(primary_host) != Some(primary_host);
+        self.database_mut(service_id).last_write_number += 1;
+        let last_write_number = self.database_mut(service_id).last_write_number;
+        let can_primary_report = self.can_commit_without_delay(primary_host);
         for host in 0..self.hosts.len() {
-            if host == primary || self.is_replicating(service_id, host, primary) {
-                self.database(service_id).replica(host).catch_up(last_write);
+            if host == primary_host || self.is_replicating(service_id, host, primary_host) {
+                self.database_mut(service_id).replica_mut(host).catch_up(last_write_number);
                 continue;
             }
-            let member = self.newest_state().nodes.get(&self.hosts[host].name);
-            let is_suspect = member.is_some_and(|node| node.membership != Membership::Online);
+            let node_state = self.newest_state().nodes.get(&self.hosts[host].name);
+            let is_suspect = node_state.is_some_and(|node| node.membership != Membership::Online);
             let can_report = self.can_commit_without_delay(host);
-            let replica = self.database(service_id).replica(host);
+            let replica = self.database_mut(service_id).replica_mut(host);
             replica.detectable_replication_lag_ms = if can_primary_report && can_report {
                 replica.detectable_replication_lag_ms + HEARTBEAT_INTERVAL_MS
             } else {
@@ -125,20 +126,20 @@ impl Sim {
             replica.is_stale |= replica.detectable_replication_lag_ms > MAX_WRITE_LOSS_MS
                 || replica.lag_while_suspect_ms > MAX_SUSPECT_WRITE_LOSS_MS;
             // A replica that misses the first write of a new primary is stale until it catches up.
-            replica.is_stale |= is_new_primary && last_write > 1;
+            replica.is_stale |= is_new_primary && last_write_number > 1;
         }
     }
 
-    fn database(&mut self, service_id: &ServiceId) -> &mut SimDatabase {
+    fn database_mut(&mut self, service_id: &ServiceId) -> &mut SimDatabase {
         self.databases.0.entry(service_id.clone()).or_default()
     }
 
-    fn is_replicating(&self, service_id: &ServiceId, host: usize, primary: usize) -> bool {
+    fn is_replicating(&self, service_id: &ServiceId, host: usize, primary_host: usize) -> bool {
         let replica = self.databases.0.get(service_id).and_then(|database| database.replicas.get(&host));
         self.hosts[host].services.contains_key(service_id)
-            && self.hosts[host].machine_paused_until <= self.now
-            && self.can_reach(primary, host)
-            && replica.is_none_or(|replica| replica.lags_until <= self.now)
+            && self.hosts[host].machine_paused_until_ms <= self.now_ms
+            && self.can_reach(primary_host, host)
+            && replica.is_none_or(|replica| replica.lags_until_ms <= self.now_ms)
     }
 
     /// Whether a report from this host would be committed without delay. Only while this is true does a replica's lag
@@ -146,11 +147,12 @@ impl Sim {
     fn can_commit_without_delay(&self, host: usize) -> bool {
         let Some(leader) = self.log.leader.filter(|leader| self.has_majority(*leader)) else { return false };
         let machine = &self.hosts[host];
-        let member = self.newest_state().nodes.get(&machine.name).filter(|node| node.membership == Membership::Online);
+        let node_state =
+            self.newest_state().nodes.get(&machine.name).filter(|node| node.membership == Membership::Online);
         let daemon = machine.daemon.as_ref().filter(|daemon| !daemon.node.is_isolated());
         let has_no_delays =
-            self.hosts.iter().all(|other| other.extra_delay_ms == 0 && other.disk_stalled_until <= self.now);
-        member.zip(daemon).is_some_and(|(node, daemon)| node.incarnation == daemon.incarnation)
+            self.hosts.iter().all(|other| other.extra_delay_ms == 0 && other.disk_stalled_until_ms <= self.now_ms);
+        node_state.zip(daemon).is_some_and(|(node, daemon)| node.incarnation == daemon.incarnation)
             && self.newest_state().feature_level >= STRICT_CHECKS_FEATURE_LEVEL
             && self.is_daemon_responsive(host)
             && self.is_daemon_responsive(leader)
@@ -164,19 +166,20 @@ impl Sim {
     /// Simulates the `promoteIf` command on a host. It succeeds if the replica receives the primary's writes.
     pub fn run_sync_check(&mut self, host: usize, daemon_id: u64, resource: ResourceId) {
         let Some(service_id) = self.target_service_id(&resource) else { return };
-        let is_in_sync =
-            self.primary_of(&service_id).is_some_and(|primary| self.is_replicating(&service_id, host, primary));
+        let is_in_sync = self
+            .primary_of(&service_id)
+            .is_some_and(|primary_host| self.is_replicating(&service_id, host, primary_host));
         if is_in_sync {
             // Simulate a write first, so that the replica has really caught up with the current primary when the check
             // succeeds.
             self.write_to_databases();
         }
-        let now = self.now;
-        let replica = self.database(&service_id).replica(host);
-        let delay =
-            if replica.sync_check_hangs && replica.lags_until > now { 3_000 } else { self.rng.range(10, 1_200) };
+        let now_ms = self.now_ms;
+        let replica = self.database_mut(&service_id).replica_mut(host);
+        let delay_ms =
+            if replica.sync_check_hangs && replica.lags_until_ms > now_ms { 3_000 } else { self.rng.range(10, 1_200) };
         let event = Box::new(NodeEvent::SyncChecked { resource, in_sync: Some(is_in_sync) });
-        self.enqueue(delay, SimEvent::DeliverEvent { host, daemon_id, event });
+        self.enqueue(delay_ms, SimEvent::DeliverEvent { host, daemon_id, event });
     }
 
     fn target_service_id(&self, resource: &ResourceId) -> Option<ServiceId> {
@@ -188,14 +191,14 @@ impl Sim {
     /// Makes the replicas of all services lag, wherever they run.
     pub fn lag_replicas(&mut self, duration_ms: u64, sync_check_hangs: bool) {
         let host_count = self.hosts.len();
-        let until = self.now + duration_ms;
+        let lag_ends_at_ms = self.now_ms + duration_ms;
         for database in self.databases.0.values_mut() {
             for host in 0..host_count {
                 if database.last_primary_host == Some(host) {
                     continue;
                 }
-                let replica = database.replica(host);
-                replica.lags_until = until;
+                let replica = database.replica_mut(host);
+                replica.lags_until_ms = lag_ends_at_ms;
                 replica.sync_check_hangs = sync_check_hangs;
             }
         }
@@ -225,23 +228,23 @@ impl Sim {
             if request.kind == ActionKind::Promote
                 && let Some(database) = self.databases.0.get_mut(&service_id)
             {
-                database.replica(host).is_stale = false;
+                database.replica_mut(host).is_stale = false;
             }
             return;
         }
-        let last_write = self.database(&service_id).last_write;
+        let last_write_number = self.database_mut(&service_id).last_write_number;
         let DatabaseReplica { last_replicated_write, is_stale, has_diverged_writes_to_keep, .. } =
-            self.database(&service_id).replica(host).clone();
-        let rejoins = request.files.as_ref().is_some_and(|files| files.rejoin.is_some());
+            self.database_mut(&service_id).replica_mut(host).clone();
+        let runs_rejoin_command = request.files.as_ref().is_some_and(|files| files.rejoin.is_some());
         if request.kind == ActionKind::Promote && is_stale {
             let message = format!(
-                "{} is promoted on n{} with {last_replicated_write} of {last_write} writes",
+                "{} is promoted on n{} with {last_replicated_write} of {last_write_number} writes",
                 request.instance,
                 host + 1
             );
             self.report_violation(Invariant::ReplicaData, message);
         }
-        if rejoins && has_diverged_writes_to_keep {
+        if runs_rejoin_command && has_diverged_writes_to_keep {
             let message = format!("{} rejoins on n{}, and nobody has given up its writes", request.instance, host + 1);
             self.report_violation(Invariant::ReplicaData, message);
         }
@@ -254,15 +257,15 @@ impl Sim {
         };
         let Some(service_id) = self.target_service_id(resource) else { return };
         let host = self.host_index(node);
-        let database = self.database(&service_id);
-        database.replica(host).has_diverged_writes_to_keep = false;
+        let database = self.database_mut(&service_id);
+        database.replica_mut(host).has_diverged_writes_to_keep = false;
         if matches!(command, Command::AcceptLoss { .. }) {
             if let Some(last_primary_host) =
                 database.last_primary_host.filter(|last_primary_host| *last_primary_host != host)
             {
-                database.replica(last_primary_host).has_diverged_writes_to_keep = true;
+                database.replica_mut(last_primary_host).has_diverged_writes_to_keep = true;
             }
-            database.replica(host).is_stale = false;
+            database.replica_mut(host).is_stale = false;
         }
     }
 
@@ -291,8 +294,8 @@ impl Sim {
     /// Simulates an operator who allows all diverged replicas to discard their extra writes and rejoin.
     pub fn operator_allows_replica_rejoins(&mut self) {
         let mut commands = Vec::new();
-        for (resource, primary) in &self.newest_state().primaries {
-            for node in &primary.diverged {
+        for (resource, primary_record) in &self.newest_state().primaries {
+            for node in &primary_record.diverged {
                 commands.push(Command::AllowRejoin {
                     resource: resource.clone(),
                     node: node.clone(),

@@ -16,53 +16,53 @@ use std::time::Duration;
 pub struct SimWatchdog {
     timeout: Duration,
     /// The simulated time in ms until which the daemon pets the watchdog.
-    petted_until: u64,
+    petted_until_ms: u64,
     /// The id of the latest request to pet the watchdog. A `WatchdogFires` event with an older id is ignored.
     pet_request_id: u64,
 }
 
 impl Sim {
     pub fn arm_watchdog(&mut self, host: usize, daemon_id: u64, timeout: Duration) {
-        let facts = WatchdogInfo { identity: "simulated".into(), timeout, kind: WatchdogKind::Hardware };
+        let watchdog_info = WatchdogInfo { identity: "simulated".into(), timeout, kind: WatchdogKind::Hardware };
         self.last_unique_id += 1;
         self.hosts[host].watchdog =
-            Some(SimWatchdog { timeout, petted_until: u64::MAX, pet_request_id: self.last_unique_id });
-        let now = self.hosts[host].monotonic_clock(self.now);
-        self.pet_watchdog(host, now);
-        self.enqueue(5, SimEvent::WatchdogArmed { host, daemon_id, facts });
+            Some(SimWatchdog { timeout, petted_until_ms: u64::MAX, pet_request_id: self.last_unique_id });
+        let monotonic_now = self.hosts[host].monotonic_clock(self.now_ms);
+        self.pet_watchdog(host, monotonic_now);
+        self.enqueue(5, SimEvent::WatchdogArmed { host, daemon_id, watchdog_info });
     }
 
     /// Pets the watchdog until the time `until`.
     pub fn pet_watchdog(&mut self, host: usize, until: Duration) {
         self.last_unique_id += 1;
         let pet_request_id = self.last_unique_id;
-        let boot = self.hosts[host].boot_count;
-        let now = self.now;
-        let until = self.hosts[host].to_simulated_time(until);
+        let boot_count = self.hosts[host].boot_count;
+        let now_ms = self.now_ms;
+        let until_ms = self.hosts[host].to_simulated_ms(until);
         let Some(watchdog) = &mut self.hosts[host].watchdog else { return };
-        if watchdog.petted_until.max(until) <= now {
+        if watchdog.petted_until_ms.max(until_ms) <= now_ms {
             // Petting has already stopped, and the new deadline has passed too. So the watchdog fires as already
             // scheduled.
             return;
         }
-        let until = until.max(now);
-        watchdog.petted_until = until;
+        let until_ms = until_ms.max(now_ms);
+        watchdog.petted_until_ms = until_ms;
         watchdog.pet_request_id = pet_request_id;
-        let timeout = watchdog.timeout.as_millis() as u64;
-        let fires_at = until + self.rng.range(timeout, 2 * timeout);
-        self.enqueue(fires_at - self.now, SimEvent::WatchdogFires { host, boot, pet_request_id });
+        let timeout_ms = watchdog.timeout.as_millis() as u64;
+        let fires_at_ms = until_ms + self.rng.range(timeout_ms, 2 * timeout_ms);
+        self.enqueue(fires_at_ms - self.now_ms, SimEvent::WatchdogFires { host, boot_count, pet_request_id });
     }
 
-    pub fn fire_watchdog(&mut self, host: usize, boot: u64, pet_request_id: u64) {
+    pub fn fire_watchdog(&mut self, host: usize, boot_count: u64, pet_request_id: u64) {
         let machine = &self.hosts[host];
         let is_current = machine.is_up
-            && machine.boot_count == boot
+            && machine.boot_count == boot_count
             && machine.watchdog.as_ref().is_some_and(|watchdog| watchdog.pet_request_id == pet_request_id);
         if is_current {
             self.trace_notable(|| format!("the watchdog of n{} resets it", host + 1));
             self.crash(host);
             let downtime_ms = self.rng.range(1_500, 4_000);
-            self.enqueue(downtime_ms, SimEvent::Boot { host, boot });
+            self.enqueue(downtime_ms, SimEvent::Boot { host, boot_count });
         }
     }
 
@@ -73,7 +73,7 @@ impl Sim {
             return None;
         }
         let daemon = self.hosts[host].daemon.as_ref()?;
-        let started_at = self.hosts[host].monotonic_clock(self.now);
+        let started_at = self.hosts[host].monotonic_clock(self.now_ms);
         Some(NodeEvent::LeadershipConfirmed {
             term: self.log.term,
             started_at,

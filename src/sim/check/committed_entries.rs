@@ -6,12 +6,12 @@ use crate::world::Sim;
 impl Sim {
     /// Checks that a newly elected leader has all committed entries. `entries` is the length of its log; all entries
     /// beyond that are overwritten.
-    pub fn check_new_leader_log(&mut self, entries: usize) {
-        let committed = self.log.committed_len;
-        if entries < committed {
+    pub fn check_new_leader_log(&mut self, leader_log_len: usize) {
+        let committed_len = self.log.committed_len;
+        if leader_log_len < committed_len {
             self.report_violation(
                 Invariant::CommittedEntriesKept,
-                format!("{} committed entries are lost", committed - entries),
+                format!("{} committed entries are lost", committed_len - leader_log_len),
             );
         }
     }

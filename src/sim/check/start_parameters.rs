@@ -14,7 +14,7 @@ impl Sim {
     pub(super) fn check_action_uses_start_params(&mut self, action: &CheckedAction<'_>) {
         let request = action.request;
         if request.kind == ActionKind::Reload {
-            self.stats.reloads += 1;
+            self.stats.reload_count += 1;
             let committed_params =
                 action.committed_state.reloading_definition(&action.key).map(|definition| &definition.resource.params);
             if committed_params != Some(&request.definition.resource.params) {
@@ -38,7 +38,7 @@ impl Sim {
         let was_found_running = action.local_state.claims.get(&action.key).is_some_and(|claim| claim.found_by_probe);
         let has_same_params = service.definition.resource.params == request.definition.resource.params;
         // The cluster does not know the parameters of a service that an admin moved by hand.
-        let are_params_unknown = service.is_outside_cluster_control() || service.moved_by_hand_at.is_some();
+        let are_params_unknown = service.is_outside_cluster_control() || service.moved_by_hand_at_ms.is_some();
         if !has_same_params
             && !was_found_running
             && !are_params_unknown
