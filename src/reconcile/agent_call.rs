@@ -20,7 +20,7 @@ pub(crate) struct AgentCall<'a> {
     pub key: &'a ClaimKey,
     pub kind: ActionKind,
     pub definition: &'a Arc<InstanceDefinition>,
-    /// The epoch of the claim. None: a probe without a claim.
+    /// The epoch (the unique number) of the claim. `None` for a probe without a claim.
     pub epoch: Option<Epoch>,
     pub role: Role,
     /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
@@ -34,6 +34,7 @@ pub(crate) struct AgentCall<'a> {
 /// round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CloneNotifyRound {
+    /// The id of the log's announcement of the operation.
     pub notice_id: Epoch,
     pub stage: CloneNotificationStage,
 }
@@ -84,7 +85,8 @@ impl<'a> AgentCall<'a> {
             depth: settings.depth,
             peer: self.migration_peer(&cx.state),
             notice: self.notify_data(&cx.state),
-            // Changed files always need the action `reload`: in OCF 1.1 too, it makes the service read its files again.
+            // A reload for changed files always uses the action `reload`, never `reload-agent`. In OCF 1.1 too,
+            // `reload` is the action that makes a service read its files again.
             legacy_reload: files.is_some() || self.uses_legacy_reload(&cx.state),
             files,
         })

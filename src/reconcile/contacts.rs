@@ -8,8 +8,8 @@ use std::time::Duration;
 /// What this node knows from received heartbeats at one moment. The daemon takes this snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContactSnapshot {
-    /// The sequence number of the last heartbeat that this node sent. A peer that echoes a later one was alive after
-    /// this snapshot.
+    /// The sequence number of the last heartbeat that this node sent. Heartbeats echo the last number that their sender
+    /// has received from each node. So a peer that echoes a later number was alive after this snapshot.
     pub last_sent_seq: u64,
     pub peers: BTreeMap<NodeId, PeerContact>,
 }
@@ -21,7 +21,8 @@ pub struct PeerContact {
     pub boot: BootId,
     /// How long ago the peer's latest heartbeat arrived, by this node's monotonic clock.
     pub age: Duration,
-    /// The highest sequence number of this node's heartbeats that the peer's boot has echoed.
+    /// The newest heartbeat of this node that the peer's boot has confirmed, by repeating (echoing) its sequence
+    /// number.
     pub echoed_seq: Option<u64>,
     /// Other boots of this peer that were heard, and how long ago. This may be the boot before a reboot, or a clone of
     /// the machine.
@@ -55,8 +56,8 @@ impl ContactSnapshot {
     /// that the leader has already decided about it. The daemon may then take snapshots less often.
     pub fn has_no_pending_suspicion(&self, heartbeat_interval: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
-            // Even one missing heartbeat matters here, because after three missing heartbeats the leader asks the
-            // node's fencing devices for its power state.
+            // Allow only one and a half intervals here. After three missing heartbeats the leader must ask the node's
+            // fencing devices for its power state, and it needs frequent snapshots to do that in time.
             if may_lead_to_suspicion(contact.age, heartbeat_interval * 3 / 2, suspect_after) {
                 return false;
             }
@@ -208,10 +209,10 @@ mod tests {
         };
         assert_eq!(missed_voters("n2", 100, 1601, 1601), 2);
         assert_eq!(missed_voters("n2", 100, 100, 9000), 1);
-        assert_eq!(missed_voters("n2", 100, 1600, 1600), 0, "what has passed since then does not count");
+        assert_eq!(missed_voters("n2", 100, 1600, 1600), 0, "the time since the report does not count");
         assert_eq!(missed_voters("w", 0, 1501, 1501), 2);
-        assert_eq!(missed_voters("w", 0, 1501, 0), 1, "it said nothing of n2");
-        assert_eq!(missed_voters("n1", 0, 1501, 1501), 1, "not itself");
+        assert_eq!(missed_voters("w", 0, 1501, 0), 1, "the report does not mention n2");
+        assert_eq!(missed_voters("n1", 0, 1501, 1501), 1, "a peer does not count itself");
         assert_eq!(
             ContactSnapshot::default().count_voters_unheard_by(&"n2".into(), &"b".into(), &voters, millis(1500)),
             0
@@ -235,8 +236,8 @@ mod tests {
         };
         assert_eq!(voter_report(Some("b"), 1500), Some(true));
         assert_eq!(voter_report(Some("b"), 1501), Some(false));
-        assert_eq!(voter_report(Some("c"), 1500), None, "another boot lives");
-        assert_eq!(voter_report(Some("c"), 1501), Some(false), "that one booted, and is gone too");
+        assert_eq!(voter_report(Some("c"), 1500), None, "the voter hears another boot");
+        assert_eq!(voter_report(Some("c"), 1501), Some(false), "the other boot is silent too");
         assert_eq!(voter_report(None, 0), Some(false));
     }
 

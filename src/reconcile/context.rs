@@ -10,8 +10,9 @@ use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, Phase, STALE_
 use std::sync::Arc;
 use std::time::Duration;
 
-/// If the daemon's loop stalled for longer than this, it has missed heartbeats. Then it listens for a while before it
-/// suspects other nodes. The time is [`MAX_HEARTBEAT_POLL_INTERVAL`] plus the delay that is normal on a busy machine.
+/// If the daemon's loop stalled for longer than this, it has missed heartbeats. The node then listens for a while
+/// before it suspects other nodes. This threshold is [`MAX_HEARTBEAT_POLL_INTERVAL`] plus the delay that is normal on a
+/// busy machine.
 const DAEMON_STALL_THRESHOLD: Duration = Duration::from_millis(MAX_HEARTBEAT_POLL_INTERVAL.as_millis() as u64 + 400);
 /// How long a new leader waits for the first heartbeat of a node before it suspects the node, if no `Cluster` document
 /// sets `joinGrace`.
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub joins: JoinTracker,
     /// The monotonic time of the current step.
     pub now: Duration,
+    /// The wall-clock time of the current step, in ms since the Unix epoch.
     pub wall_ms: u64,
     /// When this daemon started.
     pub started_at: Duration,
@@ -129,12 +131,12 @@ impl Context {
             && node.membership != Membership::Left
     }
 
-    /// Whether the cluster has proven this boot off.
+    /// Whether the cluster has evidence that the current boot of this node has ended, for example from fencing.
     pub fn is_boot_fenced(&self) -> bool {
         self.is_boot_fenced_in(&self.state)
     }
 
-    /// Whether this boot is proven off in the given state.
+    /// Whether `state` has evidence that the current boot of this node has ended.
     pub fn is_boot_fenced_in(&self, state: &State) -> bool {
         if planted(Planted::OldBootAccepted) {
             return false;

@@ -27,7 +27,7 @@ pub(crate) struct QuorumLossHandler {
     /// The instances whose stop failed while there was no quorum. Each stop is tried only once: after that, the other
     /// nodes must fence this node.
     failed_stops: BTreeMap<ClaimKey, Epoch>,
-    /// Instances that are being restarted in place.
+    /// The instances that are being stopped and started again on this node, each with the epoch of its claim.
     restarting_instances: BTreeMap<ClaimKey, Epoch>,
     /// The running starts and stops that the log does not know about, because they began without a quorum.
     uncommitted_ops: BTreeMap<ClaimKey, (Epoch, UncommittedInstancePhase)>,
@@ -79,8 +79,8 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
         }
         return None;
     }
-    // A lease that is about to expire gets no grace time. The leader counts the lease from the last heartbeat that it
-    // acknowledged, and does not wait longer if this daemon was stalled.
+    // If the watchdog lease is about to expire, act at once, even after a stall of this daemon. The leader counts the
+    // lease from the last heartbeat that it acknowledged, and does not allow for stalls.
     if let Some(age) = expiring_lease_age {
         return Some(QuorumChange::LeaseExpiring { age });
     }
@@ -163,8 +163,8 @@ impl QuorumLossHandler {
     pub fn on_quorum_regained(&mut self, ops: &InstanceOperations) {
         self.failed_stops.clear();
         self.restart_counts.clear();
-        // With a quorum, the leader decides what starts. So a local restart that is still in its stop ends after that
-        // stop.
+        // With a quorum, only the leader decides what starts. So forget the restarts in progress: their stops finish,
+        // but no start follows.
         self.restarting_instances.clear();
         self.uncommitted_ops.retain(|key, _| !ops.is_instance_idle(key));
     }
@@ -361,9 +361,9 @@ impl QuorumLossHandler {
         ops.may_stop_without_quorum(key) && !self.failed_stops.contains_key(key)
     }
 
-    /// Whether this node has just learned that a maintenance is over. Only a leader with a quorum can have committed
-    /// that, so heartbeats of the other nodes will arrive in a moment. Until then, this node must not stop its
-    /// services.
+    /// Whether this node has just learned that a maintenance is over. That news can only have come from a leader with a
+    /// quorum, which means that the network works again and heartbeats will arrive in a moment. Until then, this node
+    /// must not stop its services.
     fn has_maintenance_just_ended(&self, cx: &Context, lease: &Lease) -> bool {
         !lease.is_armed() && self.maintenance_ended_at.is_some_and(|at| cx.elapsed(at) <= cx.suspect_after())
     }
@@ -385,8 +385,8 @@ fn must_stop_without_quorum(cx: &Context, lease: &Lease, claim: &Claim) -> bool 
         return false;
     }
     match definition.resource.quorum_loss {
-        // For `Fence`, a node with a watchdog also resets itself (`lease`). Without a watchdog it can only stop the
-        // service.
+        // With `quorumLoss: Fence`, a node that has a watchdog also resets itself (see `fencing::lease`). A node
+        // without a watchdog can only stop the service.
         QuorumLoss::Stop | QuorumLoss::Fence => true,
         QuorumLoss::Demote => claim.role == Role::Promoted,
         QuorumLoss::Freeze => false,

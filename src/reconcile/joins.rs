@@ -23,7 +23,7 @@ struct ObservedJoin {
 impl JoinTracker {
     /// Records the time for each node whose latest `Join` command is new in this state.
     pub fn record_joins(&mut self, state: &State, now: Duration) {
-        // Nodes that a new daemon finds in its first state may have joined long ago.
+        // The joins in the first state that a new daemon sees may be very old, so date them to time zero.
         let observed_at = if self.last_joins.is_empty() { Duration::ZERO } else { now };
         self.last_joins.retain(|name, _| state.nodes.contains_key(name));
         for (name, node) in &state.nodes {
@@ -34,8 +34,8 @@ impl JoinTracker {
         }
     }
 
-    /// Assigns a nonce to each newly seen `Join`. The nonce is `next_seq`, the sequence number of this node's next
-    /// heartbeat.
+    /// Records for each newly seen `Join` which heartbeat a boot must echo to prove that it was alive after that
+    /// `Join`. This is `next_seq`, the sequence number of this node's next heartbeat.
     pub fn assign_heartbeat_nonces(&mut self, next_seq: u64) {
         for join in self.last_joins.values_mut() {
             join.heartbeat_nonce.get_or_insert(next_seq);

@@ -32,7 +32,7 @@ pub(crate) struct Lifecycle {
     refused_join: Option<RefusedJoin>,
     /// When an operation under a claim was last under way. Only updated while the node is leaving the cluster.
     last_busy_at: Duration,
-    /// When this node, while leaving the cluster, had released its last claim.
+    /// When this node released its last claim while it was leaving the cluster.
     drained_since: Option<Duration>,
     pending_restart: Option<PendingRestart>,
     has_exited: bool,

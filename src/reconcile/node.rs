@@ -51,7 +51,7 @@ pub struct Node {
     log_progress: LogProgressTracker,
     leader: LeaderDuties,
 
-    // The services on this node.
+    // These components run the services on this node.
     ops: InstanceOperations,
     probes: ProbeTracker,
     reprobes: Reprobes,
@@ -59,12 +59,12 @@ pub struct Node {
     sync_checks: SyncChecks,
     guests: GuestScheduler,
 
-    // The fencing of other nodes.
+    // These components fence other nodes.
     fence_executor: FenceExecutor,
     device_checks: DeviceChecks,
     silent_nodes: SilentNodes,
 
-    // How this node stops its services when it loses the quorum, is fenced, or is retired.
+    // These components stop this node's services when it loses the quorum, is fenced, or is retired.
     lease: Lease,
     isolation: QuorumLossHandler,
     fenced_boot: FencedBoot,
@@ -101,7 +101,8 @@ impl Node {
         self.step_all(now, wall_ms, [event])
     }
 
-    /// As [`Node::step`], for several events that arrived together. The decisions are made once, after the last event.
+    /// Like [`Node::step`], but for several events that arrived together. The decisions are made once, after the last
+    /// event.
     pub fn step_all(
         &mut self,
         now: Duration,
@@ -170,7 +171,7 @@ impl Node {
                 self.ops.run_monitors(&self.cx, &self.isolation, &mut self.out);
             }
         } else if self.lifecycle.is_restarting() {
-            // Begin nothing new, but report the operations that have ended.
+            // A daemon that is about to restart begins no new operations, but still reports those that have ended.
             self.ops.propose_reports(&mut self.out);
         } else {
             self.lifecycle.leave_if_requested(&self.cx, &self.ops, &mut self.out);
@@ -311,9 +312,9 @@ impl Node {
         }
     }
 
-    /// Stores a new snapshot of the heartbeats. The next heartbeat that this node sends serves as a nonce: a boot that
-    /// echoes it was alive after all joins and fencings in the applied state. The snapshot may be slightly older than
-    /// that state, but the difference is far shorter than a reboot.
+    /// Stores a new snapshot of the heartbeats. The next heartbeat that this node sends serves as a challenge: a boot
+    /// that echoes it was alive after all joins and fencings in the applied state. The snapshot may be slightly older
+    /// than that state, but the difference is far shorter than a reboot.
     fn on_contacts(&mut self, contacts: ContactSnapshot) {
         let next_seq = contacts.last_sent_seq + 1;
         self.leader.assign_heartbeat_nonces(&self.cx.state, next_seq);
@@ -364,8 +365,8 @@ impl Node {
             self.on_command_answered(tag, &answer);
             match answer {
                 Ok(()) => self.out.proposals.record_accepted(tag),
-                // The command is not repeated as it is. The next step decides from the newer state whether it is still
-                // needed.
+                // A refused command is not simply repeated. A later step decides from the newer state whether it is
+                // still needed.
                 Err(refusal) => {
                     self.out.emit(Effect::Log { key: tag.claim_key().cloned(), text: format!("refused: {refusal}") });
                     self.out.proposals.record_refused(tag, refusal);
@@ -438,7 +439,7 @@ impl Node {
         self.cx.is_isolated()
     }
 
-    /// Whether the cluster has proven this boot off.
+    /// Whether the cluster has evidence that the current boot of this node has ended, for example from fencing.
     pub fn is_boot_fenced(&self) -> bool {
         self.cx.is_boot_fenced()
     }

@@ -42,7 +42,7 @@ impl Output {
         self.proposals.propose_unless_pending(tag, command)
     }
 
-    /// As [`Self::propose_unless_pending`], for a command about a claim.
+    /// Like [`Self::propose_unless_pending`], but for a command about a claim.
     pub fn propose_for_claim(&mut self, key: &ClaimKey, command: Command) -> bool {
         self.propose_unless_pending(ProposalTag::Op(key.clone()), command)
     }

@@ -40,9 +40,12 @@ pub(crate) enum ProposalTag {
     Op(ClaimKey),
     Probe(ResourceId),
     FileReport(FileSetId),
+    /// The result of a replica's `promoteIf` command.
     InSync(ResourceId),
     FenceAttempt(AttemptId),
+    /// The announcement of an operation on a clone with `notify: true`.
     Announce(ResourceId, ActionKind),
+    /// The withdrawal of such an announcement for one replica.
     Withdraw(Epoch, ClaimKey),
     /// Any command that only the leader may propose.
     Leader,

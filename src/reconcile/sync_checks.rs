@@ -113,8 +113,9 @@ impl ReplicaSyncState {
         });
     }
 
-    /// Counts an overdue run as "out of sync". Also drops a result that the log would refuse: one from a run that began
-    /// before `min_valid_index`, or a positive one from a run that began before `doubted_at`.
+    /// Counts an overdue run as "out of sync". Also drops a result that the log would refuse because its run began too
+    /// early: before the claim of the replica or the primary last changed (`min_valid_index`), or, for a positive
+    /// result, before the log recorded a failed check of the replica (`doubted_at`).
     fn expire_run_and_result(
         &mut self,
         min_valid_index: LogIndex,
@@ -198,8 +199,8 @@ fn report_result(
     if result.is_in_sync == is_in_sync_in_log {
         return;
     }
-    // Below this feature level, the log accepts every negative result at once. But `promoteIf` also fails when the
-    // primary has died, so wait until that cause can be ruled out.
+    // Below `STRICT_CHECKS_FEATURE_LEVEL`, the log accepts every negative result at once. But `promoteIf` also fails
+    // when the primary has died, so wait until that cause can be ruled out.
     if !result.is_in_sync
         && cx.state.feature_level < STRICT_CHECKS_FEATURE_LEVEL
         && !is_primary_death_ruled_out(cx, result, primary_key)

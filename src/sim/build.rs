@@ -27,6 +27,7 @@ impl SimSpecBuilder {
         }
     }
 
+    /// Adds a node with one fencing device.
     pub fn add_node(&mut self, name: &str, role: NodeRole) -> &mut NodeDefinition {
         let device = DeviceId::new(format!("pdu-{name}"));
         let node = NodeDefinition {
@@ -43,8 +44,8 @@ impl SimSpecBuilder {
         self.spec.devices.insert(name.clone(), FencingDevice::new("fence_dummy"));
     }
 
-    /// Gives a node `count` fencing devices. They form one fencing level if `are_in_one_level` is set, and otherwise
-    /// one fencing level each.
+    /// Gives a node `device_count` fencing devices. They form one fencing level if `are_in_one_level` is set, and
+    /// otherwise one fencing level each.
     pub fn set_fencing_levels(&mut self, node: &str, device_count: usize, are_in_one_level: bool) {
         let names: Vec<DeviceId> =
             (1..=device_count).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
@@ -69,6 +70,7 @@ impl SimSpecBuilder {
         }
     }
 
+    /// Adds a resource of the OCF agent Dummy.
     pub fn add_resource(&mut self, name: &str) -> &mut Resource {
         let operation_settings =
             OperationSettings { interval: Duration::ZERO, timeout: Duration::from_secs(20), on_fail: OnFail::Restart };

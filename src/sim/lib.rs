@@ -1,15 +1,15 @@
 //! Simulated clusters: they test the guarantees of hafen against faults that rarely happen in reality.
 //!
-//! A run takes a random seed. It returns a trace of what happened, and the [`Invariant`] that was broken, if any. The
-//! same seed gives the same trace on every machine. The simulation contains the real `State`, `plan::assign`,
-//! `plan::order`, `reconcile::Node` and table of heartbeats. It simulates time, network, log, disks, machines, agents
-//! and fencing devices. The simulated world knows which service truly runs where; only the checkers see that. After the
-//! faults, the cluster must reach the state that its plan wants, and then do nothing.
+//! A run takes a random seed. It returns a trace (a list of what happened, with the times), and the [`Invariant`] that
+//! was broken, if any. The same seed gives the same trace on every machine. The simulation contains the real `State`,
+//! `plan::assign`, `plan::order`, `reconcile::Node` and table of heartbeats. It simulates time, network, log, disks,
+//! machines, agents and fencing devices. The simulated world knows which service truly runs where; only the checkers
+//! see that. After the faults, the cluster must reach the state that its plan wants, and then do nothing.
 //!
 //! Modules:
 //! - `schedule` creates a cluster and its faults from a seed. `build` creates small specs.
 //! - `world` has the queue of events, and the machines, network, log, agents and devices.
-//! - `faults` makes things go wrong, and repairs them later.
+//! - `faults` injects faults, and ends them later.
 //! - `commits`, `files` and `guests` add clusters with changing manifests, rendered files and virtual machines.
 //! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
 //! - `shrink` finds fewer faults that cause the same violation.
@@ -83,7 +83,7 @@ fn clear_started_cluster_cache() {
     STARTED_CLUSTER_CACHE.with_borrow_mut(BTreeMap::clear);
 }
 
-/// Like [`run`], and also returns the trace.
+/// Like [`run`], but also returns the trace, which lists what happened during the run.
 pub fn run_with_trace(schedule: &Schedule) -> (Vec<TraceLine>, RunResult) {
     let mut sim = Sim::new(schedule);
     sim.enable_trace();

@@ -91,7 +91,7 @@ pub struct MutantDetection {
     pub is_expected: bool,
 }
 
-/// Injects a bug, and runs up to `seeds` seeds until a checker reports a violation. Returns `None` if none does.
+/// Injects a bug, and runs up to `seed_count` seeds until a checker reports a violation. Returns `None` if none does.
 pub fn detect_mutant(fault: Planted, expected_invariants: &[Invariant], seed_count: u64) -> Option<MutantDetection> {
     super::clear_started_cluster_cache();
     plant(Some(fault));

@@ -1,7 +1,7 @@
 //! Creates a schedule from a seed: a cluster, and the faults that will happen to it, with their times.
 //!
-//! All faults are chosen before the run begins. So one can leave out some faults without changing the others, which is
-//! how a schedule is shrunk.
+//! All faults are chosen before the run begins. Some of them can therefore be left out without changing the others,
+//! which `shrink` does to find the faults that matter.
 
 use super::build::SimSpecBuilder;
 use super::faults::Fault;
@@ -33,9 +33,9 @@ const MAX_FAULTS: u64 = 9;
 const PREDEFINED_SCENARIO_ONE_IN: u64 = 6;
 /// In one seed of this many, the TCP port of a node is closed, and no other fault happens.
 const CLOSED_PORT_ONE_IN: u64 = 100;
-/// The longest time between two faults, ms.
+/// The longest time between two faults, in ms.
 const MAX_FAULT_GAP_MS: u64 = 3_000;
-/// The longest additional delay of a link, ms.
+/// The longest additional delay of a link, in ms.
 pub(super) const MAX_LINK_DELAY_MS: u64 = 9_000;
 
 /// A fault and its time.
@@ -246,7 +246,7 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     spec
 }
 
-/// Makes a resource migratable.
+/// Allows live migration of a resource, and adds the two operations for it.
 pub fn make_migratable(resource: &mut Resource) {
     resource.migratable = true;
     let operation_settings =
@@ -483,8 +483,8 @@ fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) ->
     }
 }
 
-/// Slows the links of a node, and then isolates it. The last acknowledgement of its heartbeats is then already old when
-/// it arrives.
+/// Slows the links of a node, and then isolates it. The last acknowledgement of its heartbeats, which renews its
+/// watchdog lease, is then already old when it arrives.
 fn slow_links_then_isolation(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let extra_delay_ms = rng.range(3_000, MAX_LINK_DELAY_MS);
     let cut_after_ms = rng.range(4_000, 12_000);

@@ -1,4 +1,4 @@
-//! Runs the seeds of every test run, and tests the simulator itself.
+//! Runs random schedules, the scripts in `cases`, and seeds that once found a bug. Also tests the simulator itself.
 
 use super::*;
 use expect_test::expect_file;
@@ -37,13 +37,13 @@ fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
     let finished_seed_count = next_seed.into_inner().min(SEED_COUNT);
     let failing_seed = failing_seed.into_inner();
     if failing_seed != u64::MAX {
-        let violation = run(&Schedule::from_seed(failing_seed)).expect_err("the same seed tells the same story");
+        let violation = run(&Schedule::from_seed(failing_seed)).expect_err("the same seed gives the same result");
         panic!("seed {failing_seed}: {violation}\nagain: hafen sim replay {failing_seed}");
     }
     let (notified_clone_op_count, reload_count) = (notified_clone_op_count.into_inner(), reload_count.into_inner());
     assert!(
         finished_seed_count < 500 || (notified_clone_op_count > finished_seed_count / 4 && reload_count > 0),
-        "the simulation hardly announces or reloads anything"
+        "too few clone notifications or reloads were simulated"
     );
 }
 
@@ -56,8 +56,8 @@ fn same_seed_gives_the_same_trace() {
     }
 }
 
-/// Runs every script, and compares its story with the one in its file. `UPDATE_EXPECT=1` writes the new story to the
-/// file.
+/// Runs every script, and compares the events with those recorded in its file. `UPDATE_EXPECT=1` writes the new events
+/// to the file.
 #[test]
 fn every_script_produces_its_recorded_trace() {
     let dir = hafen_model::testing::repository_path("src/sim/cases");
@@ -83,13 +83,14 @@ fn failed_expectation_reports_the_actual_state() {
     assert!(error.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{error}");
 }
 
-/// A commit brings an order back while a node proposes a stop.
+/// With this seed, a commit restores an order constraint while a node proposes a stop.
 #[test]
 fn a_stop_from_before_a_new_target_is_refused() {
     assert_eq!(run(&Schedule::from_seed(29_206_713)).err(), None);
 }
 
-/// A replica is promoted and lost for good before it takes a write. An operator then promotes an empty replica.
+/// With this seed, a replica is promoted and lost permanently before it takes a write. An operator then promotes an
+/// empty replica.
 #[test]
 fn an_earlier_primary_keeps_its_data_after_an_accepted_loss() {
     assert_eq!(run(&Schedule::from_seed(29_305_688)).err(), None);
@@ -101,19 +102,19 @@ fn a_primary_without_a_disk_does_not_outdate_its_peer() {
     assert_eq!(run(&Schedule::from_seed(29_401_651)).err(), None);
 }
 
-/// A rollback brings an order back while a node proposes a claim.
+/// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {
     assert_eq!(run(&Schedule::from_seed(29_018_157)).err(), None);
 }
 
-/// The answer to the release of a blocked claim is lost, and a rollback unblocks that claim.
+/// With this seed, the answer to the release of a blocked claim is lost, and a rollback unblocks that claim.
 #[test]
 fn nothing_runs_under_a_blocked_claim_while_its_release_is_under_way() {
     assert_eq!(run(&Schedule::from_seed(36_129)).err(), None);
 }
 
-/// The disk of the target stalls, and the target then loses its quorum.
+/// With this seed, the disk of a migration's destination node stalls, and that node then loses its quorum.
 #[test]
 fn a_live_migration_waits_until_its_target_has_read_its_claim() {
     assert_eq!(run(&Schedule::from_seed(900_003_700)).err(), None);

@@ -22,6 +22,7 @@ pub(crate) struct FenceExecutor {
     executions: BTreeMap<AttemptId, ExecutionStage>,
 }
 
+/// How far this node has got with one fencing attempt. `is_proposed` says whether the result was sent to the log.
 #[derive(Debug, Clone)]
 enum ExecutionStage {
     Fencing,
@@ -126,7 +127,7 @@ impl FenceExecutor {
 }
 
 /// Whether this node must switch the fenced node on again. The node that switched it off does that, or the leader if
-/// that node is not online. It does no harm if both do it.
+/// that node is not online. It is harmless if both nodes switch it on.
 fn must_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
     if attempt.switch_on != PowerOnAfterFenceState::Wanted {
         return false;

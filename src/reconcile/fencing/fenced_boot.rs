@@ -31,8 +31,8 @@ pub(crate) struct FencedBoot {
     /// Claims whose stop has ended, successfully or not. Each is tried once.
     finished_stops: BTreeSet<ClaimKey>,
     has_logged_fencing: bool,
-    /// The running probes. Only a daemon that started after the fencing probes, because it does not know which services
-    /// this boot ran.
+    /// The probes that are running. A daemon probes only if it started after the fencing, because it then does not know
+    /// which services this boot ran.
     running_probes: BTreeMap<OpId, ResourceId>,
     probe_readings: BTreeMap<ResourceId, MonitorResult>,
     /// The resources found running on this fenced boot for which a warning was already logged.
@@ -91,7 +91,7 @@ impl FencedBoot {
         }
     }
 
-    /// Probes each resource once, and logs those that may run. That changes nothing on this machine.
+    /// Probes each resource once, and logs those that may run. Nothing is started or stopped.
     fn probe_all_resources(&mut self, cx: &Context, out: &mut Output) {
         let Some(spec) = cx.state.spec() else { return };
         for name in spec.resources.keys() {

@@ -3,14 +3,15 @@
 //!
 //! A lease begins when the node *sent* a heartbeat that the leader later acknowledged, so the time that the
 //! acknowledgement takes does not matter. While the lease is fresh, the node pets its watchdog. Every
-//! [`Effect::PetWatchdog`] has an end time, so petting ends if the daemon's main loop stalls. When the lease runs low,
-//! the node acts as without a quorum and stops everything, in order. If a probe has not seen everything stopped when
-//! `selfStopAfter` and `stopBudget` are over, the watchdog resets the machine. A node without claims keeps petting, so
-//! that a broken network switch does not reboot idle nodes.
+//! [`Effect::PetWatchdog`] has an end time, so petting ends if the daemon's main loop stalls. When the lease is older
+//! than `selfStopAfter`, the node acts as without a quorum and stops everything, in order. If a probe has not seen
+//! everything stopped when `selfStopAfter` and `stopBudget` are over, the watchdog resets the machine. A node without
+//! claims keeps petting, so that a broken network switch does not reboot idle nodes.
 //!
-//! The node reports its watchdog and its lease times to the log. The leader relies on that report as long as it is in
-//! the committed state. So the node withdraws the report before it closes the watchdog or arms it with another
-//! time-out. It pets for a longer time only after a report with that time is committed.
+//! In a watchdog report, the node tells the log that its watchdog is armed, and which lease times it uses. The leader
+//! relies on that report as long as it is in the committed state. So the node withdraws the report before it closes the
+//! watchdog or arms it with another time-out. It pets for a longer time only after a report with that time is
+//! committed.
 //!
 //! During maintenance no node is reset because its network fails: the node withdraws its report and closes the
 //! watchdog. It arms and reports again when it knows that the maintenance is over and has a fresh lease. So a node that
@@ -46,19 +47,20 @@ pub(crate) struct Lease {
     timing: Option<LeaseTiming>,
     /// When the newest acknowledged heartbeat was sent.
     renewed_at: Option<Duration>,
-    /// The end time of the last [`Effect::PetWatchdog`].
+    /// The time until which the last [`Effect::PetWatchdog`] allowed the daemon to pet the watchdog.
     petted_until: Option<Duration>,
     /// The error of the last failed try to arm the watchdog. It is stored so that the same error is logged only once.
     last_arm_error: Option<String>,
-    /// Whether this daemon has closed the watchdog. It does so even if it never armed it, because the previous daemon
-    /// process may have.
+    /// Whether this daemon has closed the watchdog. A daemon also closes a watchdog that it never armed, because the
+    /// previous daemon process may have armed it.
     is_watchdog_closed: bool,
     /// Why the watchdog is still running although it should be closed.
     disarm_error: Option<String>,
-    /// The last watchdog report that this node proposed. It is cleared when that report is committed.
+    /// The last report of an armed watchdog that this node proposed to the log. It is cleared when that report is
+    /// committed.
     proposed_report: Option<ProposedWatchdogReport>,
-    /// Until this time, an older watchdog report may still be committed. It is set when a report is proposed while the
-    /// outcome of the previous one is unknown.
+    /// Until this time, the log may still commit an earlier report of an armed watchdog. It is set when a report is
+    /// proposed while the outcome of the previous one is unknown.
     old_report_may_commit_until: Duration,
     /// Whether this node has decided to let its watchdog reset the machine. The decision is final.
     must_reset: bool,
@@ -230,8 +232,8 @@ impl Lease {
     }
 
     fn arm_if_possible(&mut self, cx: &Context, device: &DeviceId, out: &mut Output) {
-        // The leader relies on a committed watchdog report until it is withdrawn, even if a previous daemon process
-        // made it. So use the times of that report.
+        // If the log says that this node's watchdog is armed, the leader relies on the lease times in that report, even
+        // if a previous daemon process made it. So arm the watchdog with those times.
         let timing = match committed_watchdog_report(cx) {
             Some(report) => report.timing,
             None => cx.state.lease_timing(),
@@ -258,7 +260,7 @@ impl Lease {
     }
 
     /// Closes the watchdog if it is not wanted or could not be armed properly, even if a previous daemon process opened
-    /// it. This waits until the node's watchdog report is withdrawn from the log.
+    /// it. The watchdog is closed only after the log has stopped listing it as armed.
     fn disarm_if_unused(&mut self, cx: &Context, wanted_device: Option<&DeviceId>, out: &mut Output) {
         let is_unused = match &self.watchdog {
             // Wait for the result of arming. Otherwise that result would be mistaken for the result of closing.
@@ -315,8 +317,8 @@ impl Lease {
         let lease_end =
             self.renewed_at.map_or(Duration::ZERO, |renewed_at| renewed_at + timing.max_watchdog_pet_duration());
         if self.age_if_expiring(cx).is_some() && services.runs_nothing(cx) {
-            // A node without services keeps petting although its lease is expiring. It extends the deadline only from
-            // now, so petting still ends if the daemon stalls.
+            // A node without services keeps petting its watchdog although its lease is expiring. Each step extends the
+            // deadline by only a fixed time from now, so the petting still ends if the daemon stalls.
             return lease_end.max(cx.now + timing.max_watchdog_pet_duration());
         }
         lease_end
@@ -334,7 +336,7 @@ impl Lease {
         self.renewed_at.is_some_and(|renewed_at| cx.elapsed(renewed_at) <= timing.self_stop_after)
     }
 
-    /// Adopts new lease times from git. If they do not fit the device, the old ones stay.
+    /// Adopts the lease times of the target commit, unless they are too short for the time-out of the armed watchdog.
     ///
     /// A shorter petting time is used at once and reported afterwards. A longer one is used only after its report is
     /// committed. So a node never pets for longer than the leader waits, whatever git says in between.
@@ -359,8 +361,8 @@ impl Lease {
         self.timing
     }
 
-    /// Proposes a new watchdog report, or its withdrawal, if the committed report no longer describes this node's
-    /// watchdog.
+    /// Tells the log that this node's watchdog is armed, or that it no longer is, if the committed state says something
+    /// else.
     fn report_watchdog(&mut self, cx: &Context, wanted_device: Option<&DeviceId>, out: &mut Output) {
         if !cx.has_joined() {
             return;

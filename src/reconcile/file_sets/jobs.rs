@@ -25,6 +25,7 @@ pub(super) struct FileJobInputs {
     pub are_files_rejected_anywhere: bool,
 }
 
+/// Identifies a claim and its last change, so that any change of the claim can be detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ClaimVersion {
     epoch: Epoch,
@@ -90,7 +91,7 @@ impl FileJobInputs {
 
 impl FinishedFileJob {
     /// Whether the result of this job is still valid. The caller has checked that the job was for the wanted version of
-    /// the files. `record` is this node's committed report about the file set.
+    /// the files. `report_record` is this node's committed report about the file set.
     pub fn is_valid(
         &self,
         cx: &Context,
@@ -136,14 +137,15 @@ impl FinishedFileJob {
         })
     }
 
-    /// Whether this job had to keep old files for a running service, and that service's claim has ended since.
+    /// Whether this job had to keep old files because a running service used them, and that service's claim has ended
+    /// since.
     pub fn has_awaited_service_stopped(&self, cx: &Context) -> bool {
         let Some(service) = &self.result.resource_to_stop_first else { return false };
         let epoch = cx.state.claim_on(service, cx.node()).map(|claim| claim.epoch);
         epoch != self.start_info.claim_epochs.get(service).copied()
     }
 
-    /// Whether a service that the templates refer to has moved since `started.placements` was recorded.
+    /// Whether a service that the templates refer to has moved since `start_info.placements` was recorded.
     pub fn has_referenced_service_moved(&self, placements: &ServicePlacements) -> bool {
         let previous_placements = &self.start_info.placements;
         self.result

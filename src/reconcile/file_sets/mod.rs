@@ -1,8 +1,8 @@
 //! Which file set this node works on next, and what it reports about its file sets.
 //!
-//! A job checks one file set and updates its files. One job runs at a time. A file set is checked when its digest in
-//! the target commit (`FileSet::stamp`) changes, when the claim of its service changes, or when a service moves that
-//! its templates refer to. It is also checked periodically, to find renewed secrets and files that were edited by hand.
+//! A job checks one file set and updates its files. One job runs at a time. A file set is checked when the target
+//! commit changes its content, when the claim of its service changes, or when a service moves that its templates refer
+//! to. It is also checked periodically, to find renewed secrets and files that were edited by hand.
 //!
 //! Invariants:
 //! - a job never runs together with an action that writes the same files;
@@ -41,8 +41,8 @@ const MIN_INTERVAL_TO_JOB_DURATION_RATIO: u32 = 10;
 const RERENDER_DELAY_AFTER_MOVE: Duration = Duration::from_secs(1);
 /// If a service keeps moving, the files that refer to it are rendered anyway this long after its first move.
 const MAX_RERENDER_DELAY_AFTER_MOVE: Duration = Duration::from_secs(5);
-/// After a service has moved, the nodes run their `onChange` commands spread over this time. So they do not all contact
-/// a new primary at the same moment.
+/// After a service has moved, the nodes run their `onChange` commands spread over this time. This keeps them from all
+/// contacting a new primary at the same moment.
 const RERENDER_STAGGER_WINDOW: Duration = Duration::from_secs(5);
 /// How long a service must stay up after it has loaded new files before they count as good. Many services start
 /// successfully and exit only when they have read their configuration.

@@ -32,7 +32,7 @@ impl ClusterClock {
     pub fn tick_if_due(&mut self, cx: &Context, log_progress: &LogProgressTracker) -> Option<Command> {
         if may_set_clock(cx) {
             // A new leader may set the agreed time only once, and its own clock may be wrong. So it waits a while for
-            // the clocks of the others.
+            // heartbeats that carry the wall clocks of the other voters.
             if log_progress.majority_wall_ms(cx).is_none() {
                 let awaiting_since = *self.awaiting_voter_clocks_since.get_or_insert(cx.now);
                 if cx.elapsed(awaiting_since) < MAX_TICK_INTERVAL {

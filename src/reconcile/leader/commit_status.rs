@@ -31,8 +31,8 @@ const COMMIT_HEALTH_DEADLINE_MS: u64 = 10 * 60 * 1000;
 const NEW_LEADER_SEND_DELAY: Duration = Duration::from_secs(30);
 /// The delay after the first failed request to the forge. It doubles with each further failure in a row.
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
-/// The longest delay between failed requests to the forge. A repaired forge gets its statuses within ten minutes, and
-/// one request in ten minutes is no burden.
+/// The longest delay between failed requests to the forge. A repaired forge gets its statuses within this time, and a
+/// broken one is not flooded with requests.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// The upper limit for the delay that a forge asks for with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
@@ -57,7 +57,7 @@ pub(crate) struct CommitStatusSender {
 
 #[derive(Debug, Clone, Copy)]
 struct StatusInFlight {
-    /// The number that identifies the status in the state's outbox.
+    /// The number that identifies the status in the state's queue of statuses to send.
     status_number: u64,
     sent_at: Duration,
 }
@@ -80,8 +80,8 @@ impl CommitStatusSender {
         now: Duration,
     ) {
         if self.in_flight.is_none_or(|in_flight| in_flight.status_number != status_number) {
-            // The result is for a request from an earlier term, so ignore it. The outbox says whether the status must
-            // be sent again.
+            // The result is for a request from an earlier term, so ignore it. If the state still lists the status as
+            // unsent, it is sent again.
             return;
         }
         self.in_flight = None;
@@ -119,7 +119,8 @@ impl CommitStatusSender {
     pub(super) fn run(&mut self, cx: &Context, health: &ClusterHealth<'_>, out: &mut Output) -> Vec<Command> {
         let term = cx.leadership.term;
         if self.term != term {
-            // The first leader of a cluster has no predecessor.
+            // Wait until the last request of the previous leader must have ended. In term 1 there was no previous
+            // leader.
             let handover_delay =
                 if term > 1 && !cx.state.outbox.statuses.is_empty() { NEW_LEADER_SEND_DELAY } else { Duration::ZERO };
             *self = Self { term, next_send_at: cx.now + handover_delay, ..Self::default() };

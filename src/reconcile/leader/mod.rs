@@ -81,8 +81,8 @@ impl LeaderDuties {
         }
         let plan_commands = self.plan_assignment(cx);
         let mut commands = Vec::new();
-        // The deadline of a fencing attempt counts from the cluster's agreed time, which may be half a minute old. So
-        // advance that time before an attempt starts.
+        // The deadline of a fencing attempt counts from the cluster's agreed time (the clock in the log), which may be
+        // half a minute old. So advance that time before an attempt starts.
         if plan_commands.iter().any(|command| matches!(command, Command::FenceStart { .. })) {
             commands.extend(self.clock.tick(cx, log_progress));
         } else {
@@ -181,12 +181,13 @@ impl LeaderDuties {
         self.last_plan_inputs = None;
     }
 
-    /// Tracks the leases of the other nodes. Every node does this, so that it is ready when it becomes the leader.
+    /// Tracks the leases of the other nodes. This runs on every node, so that a node has the data when it becomes the
+    /// leader.
     pub fn track_leases(&mut self, cx: &Context) {
         self.peer_leases.update(cx);
     }
 
-    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before
+    /// Acknowledges heartbeats, which renews the leases of their senders. The heartbeats had arrived before
     /// `confirmation_round_started_at`, and a majority has confirmed this leader since then.
     pub fn acknowledge_heartbeats(
         &mut self,
@@ -202,8 +203,8 @@ impl LeaderDuties {
         self.peer_leases.next_expiry(cx)
     }
 
-    /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
-    /// node's next heartbeat.
+    /// Records for each newly fenced boot which heartbeat it must echo to show that it is still alive. This is
+    /// `next_seq`, the sequence number of this node's next heartbeat.
     pub fn assign_heartbeat_nonces(&mut self, state: &State, next_seq: u64) {
         self.failure_detector.assign_heartbeat_nonces(state, next_seq);
     }

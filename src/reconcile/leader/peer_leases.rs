@@ -25,7 +25,7 @@ pub(super) struct PeerLeases {
     term_start: Option<TermStart>,
     /// The newest acknowledged heartbeat of each node, with the time from which its lease counts.
     last_acknowledged_heartbeats: BTreeMap<NodeId, AcknowledgedHeartbeat>,
-    /// For each node that still sends heartbeats although its lease has expired: since when that is so.
+    /// For each node that still sends heartbeats although its lease has expired: when this leader first noticed that.
     heard_after_expiry_since: BTreeMap<NodeId, Duration>,
     /// The silent nodes that must be proven off before the last plan can continue.
     nodes_awaiting_off_proof: BTreeSet<NodeId>,
@@ -64,7 +64,7 @@ impl PeerLeases {
         lease_countdowns.map(|lease_countdown| lease_countdown.expires_at).filter(|at| *at > cx.now).min()
     }
 
-    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before
+    /// Acknowledges heartbeats, which renews the leases of their senders. The heartbeats had arrived before
     /// `confirmation_round_started_at`, and a majority has confirmed this leader since then.
     pub fn acknowledge_heartbeats(
         &mut self,
@@ -88,7 +88,8 @@ impl PeerLeases {
         out.emit(Effect::AcknowledgeHeartbeats { acks: heartbeats });
     }
 
-    /// Records since when this node leads, and which boots are heard although their lease is over.
+    /// Records since when this node is the leader, and which nodes still send heartbeats although their lease has
+    /// expired.
     pub fn update(&mut self, cx: &Context) {
         let term = cx.leadership.term;
         self.term_start.take_if(|start| !cx.leadership.is_self || start.term != term);
@@ -158,8 +159,8 @@ impl PeerLeases {
     }
 }
 
-/// Whether the leader may acknowledge heartbeats of a node. It never does so for a suspect node, because that would
-/// prolong the lease that it is counting down.
+/// Whether the leader may acknowledge heartbeats of a node. It never acknowledges a suspect node, because that would
+/// renew the lease whose expiry the leader is waiting for.
 fn may_acknowledge(cx: &Context, name: &NodeId, incarnation: &Incarnation) -> bool {
     let Some(node) = cx.state.nodes.get(name) else { return false };
     let boot = &incarnation.boot;

@@ -12,8 +12,8 @@ use hafen_state::{Command, Membership, NodeState, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a daemon that has announced its restart may send no heartbeats before it becomes suspect. That is longer
-/// than a start of the daemon takes, and shorter than an operator would wait.
+/// How long a daemon that has announced its restart may send no heartbeats before it becomes suspect. A normal start of
+/// the daemon takes less than this.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default)]
@@ -40,8 +40,8 @@ pub(super) struct PeerObservations<'a> {
 }
 
 impl FailureDetector {
-    /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
-    /// node's next heartbeat.
+    /// Records for each newly fenced boot which heartbeat it must echo to show that it is still alive. This is
+    /// `next_seq`, the sequence number of this node's next heartbeat.
     pub fn assign_heartbeat_nonces(&mut self, state: &State, next_seq: u64) {
         let previously_proven_off_boots = std::mem::take(&mut self.proven_off_boots);
         for (name, node) in &state.nodes {
@@ -103,8 +103,8 @@ impl FailureDetector {
         })
     }
 
-    /// Why a node is suspect, judged by heartbeats and early power checks. Returns `None` if these give no reason to
-    /// suspect it.
+    /// Why a node is suspect, judged by its heartbeats and by the power state that its fencing devices report. Returns
+    /// `None` if these give no reason to suspect it.
     fn suspicion_cause(&self, observed_node: &ObservedNode<'_>) -> Option<SuspicionCause> {
         let allowed_silence = observed_node.allowed_silence();
         let lacks_quorum = self.lacks_quorum(observed_node);

@@ -67,7 +67,8 @@ impl TrialTracker {
         let trial = &state.rollout.trial;
         let leader = cx.incarnation().clone();
         let revision = target.revision.clone();
-        // `Passed` is checked too, because an operator may confirm a target although some resource is unhealthy.
+        // Record that the target has taken effect once the cluster is healthy with it. Do so also if the trial has
+        // passed without that, because an operator may confirm a target although some resource is unhealthy.
         if state.rollout.untried.is_some() && (is_healthy || matches!(trial, Trial::Passed { .. })) {
             if self.is_target_delayed_by_override(state) && !planted(Planted::UntriedIsGood) {
                 return None;

@@ -6,9 +6,9 @@
 //!
 //! A node is compared with what more than half of the voters had applied some time ago. So a follower does not lag if
 //! the log is idle, or if it is only a moment behind. Nothing is counted while no majority follows one leader: then the
-//! whole cluster is stalled, and no single node is to blame. So no node is fenced because the leader is cut off or
-//! because all TCP fails. No node is fenced either if it loses only its link to the leader, heartbeats included: the
-//! other nodes still reach both.
+//! whole cluster is stalled, and no single node is to blame. This keeps nodes from being fenced when the leader is cut
+//! off, or when all TCP connections fail. No node is fenced either if it loses only its link to the leader, heartbeats
+//! included: the other nodes still reach both.
 //!
 //! A node applies these rules to itself too. If they say that it is lost, it acts as if it heard no other node, so its
 //! services are handled as without a quorum ([`crate::isolation`]).
@@ -361,8 +361,8 @@ impl LogProgressTracker {
         cx.leadership.leader.is_some() && !has_lost_majority
     }
 
-    /// The nodes whose heartbeats arrive but that have applied less than a majority has. Each node keeps its catch-up
-    /// goal until it has reached that goal.
+    /// The nodes whose heartbeats arrive but that have applied less than a majority has. Each is returned with the log
+    /// index that it must reach. That index stays the same until the node has reached it.
     fn nodes_behind(&self, cx: &Context) -> BTreeMap<NodeId, LogCatchUpGoal> {
         let mut catch_up_goals = BTreeMap::new();
         if self.majority_has_leader_since.is_none() {

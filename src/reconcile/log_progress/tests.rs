@@ -1,4 +1,5 @@
-//! Three real nodes hear each other and share one real state. What happens if the log does not reach all of them?
+//! Tests what happens if the log does not reach every node. Three `Node`s receive each other's heartbeats and share one
+//! `State`.
 
 use super::clocks::TIMEDATECTL_HINT;
 use super::*;
@@ -41,6 +42,7 @@ struct ThreeNodeCluster {
     now_ms: u64,
     /// How far each wall clock is ahead, in ms.
     clock_offsets_ms: [i64; 3],
+    /// The time in ms and the node of each `Suspect` command.
     suspicions: Vec<(u64, String)>,
 }
 
@@ -98,7 +100,7 @@ impl ThreeNodeCluster {
         (self.leader, self.term) = (Some(node), self.term + 1);
     }
 
-    /// All nodes hear each other all the time.
+    /// The heartbeat snapshots of the node `observer`. In these tests, every heartbeat arrives at once.
     fn heartbeat_snapshots(&self, observer: usize) -> (ContactSnapshot, ProgressSnapshot) {
         let peer_indexes: Vec<usize> = (0..3).filter(|node| *node != observer).collect();
         let report_about =
@@ -210,7 +212,7 @@ fn a_node_that_is_heard_but_cut_from_the_log_is_lost_until_it_follows_again() {
     assert!(!cluster.nodes[1].is_isolated());
     cluster.advance_seconds(8);
     assert_eq!(cluster.membership("n2"), Membership::Suspect);
-    assert!(cluster.nodes[1].is_isolated(), "it knows by itself that the others go on without it");
+    assert!(cluster.nodes[1].is_isolated(), "the node itself notices that it counts as lost");
     assert!(!cluster.nodes[0].is_isolated() && !cluster.nodes[2].is_isolated());
     cluster.advance_seconds(60);
     assert_eq!(cluster.suspicions.len(), 1, "{:?}", cluster.suspicions);
@@ -279,7 +281,8 @@ fn node_with_a_stuck_disk_is_suspected_only_after_a_long_time() {
     assert_eq!(cluster.membership("n3"), Membership::Suspect);
 }
 
-/// A firewall lets the leader in but nothing out. If a service died on this node, the node could not report it.
+/// A firewall lets the leader's requests in, but blocks the node's own. If a service died on this node, the node could
+/// not report it.
 #[test]
 fn node_whose_proposals_reach_no_leader_is_lost() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
@@ -307,8 +310,8 @@ fn one_wrong_clock_does_not_move_the_agreed_time() {
     cluster.advance_seconds(90);
     assert_eq!(cluster.state.leader.as_ref().map(|leader| leader.node.as_str()), Some("n2"));
     assert!(agreed_time_offset_ms(&cluster).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
-    // The time of most clocks counts. All clocks may be far ahead of the agreed time because the cluster was off for
-    // long, or because they were corrected.
+    // The agreed time follows the majority of the clocks, even if they are far ahead of it. That happens if the cluster
+    // was off for a long time, or if the clocks were corrected.
     cluster.clock_offsets_ms = [40 * DAY_MS, 30 * DAY_MS, 0];
     cluster.elect(0);
     cluster.advance_seconds(1);

@@ -15,7 +15,7 @@ use hafen_state::{
     STORAGE_FORMAT_3_FEATURE_LEVEL,
 };
 
-/// The result of an operation that `Node` must pass on to `Reprobes` or `Isolation`.
+/// The result of an operation that `Node` must pass on to `Reprobes` or `QuorumLossHandler`.
 pub(crate) enum OpResultToForward {
     /// A probe has ended for an instance whose claim is blocked by a failure.
     BlockedInstanceProbed {
@@ -129,7 +129,8 @@ impl InstanceOperations {
             }
             return true;
         }
-        // The log already records this failure, so only retry. Another report would waste a log entry.
+        // The log already records this failure. Retry the operation without reporting the failure again, which would
+        // waste a log entry.
         if claim
             .failure
             .as_ref()

@@ -10,7 +10,7 @@ use hafen_state::{ClaimKey, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The delay between two tries to execute an agent. So a repair, such as mounting a missing file system, takes effect
+/// The delay between two tries to execute an agent. A repair, such as mounting a missing file system, takes effect
 /// within this time.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If an operation cannot be run for longer than this, the status shows it.

@@ -1,7 +1,7 @@
 //! The recurring monitors of running instances.
 //!
 //! An instance may have a second, deep monitor that checks more thoroughly and runs less often. Only one of the two
-//! runs at a time. The deep monitor covers the regular one, so its run counts for both.
+//! runs at a time. A run of the deep monitor also counts as a run of the regular one.
 
 use crate::Effect;
 use crate::agent_call::{monitor_depths, monitor_for_role};

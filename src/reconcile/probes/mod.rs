@@ -1,8 +1,8 @@
 //! Probes, which find out whether a resource runs on this node without a claim.
 //!
-//! All nodes probe in the same order, and only a few resources at a time. So the first resources are known on all
-//! nodes, and can start, while the last ones are still being probed. Results that arrive while a report is under way go
-//! together into the next report.
+//! All nodes probe in the same order, and only a few resources at a time. A resource can start once all nodes have
+//! probed it, so the first resources start while the last ones are still being probed. Results that arrive while a
+//! report is under way go together into the next report.
 
 pub(crate) mod reprobes;
 

@@ -110,8 +110,8 @@ impl Reprobes {
             ReprobeCause::NotInstalled(..) => is_installed,
             ReprobeCause::StopFailed(..) => result.reading == MonitorResult::Stopped,
             ReprobeCause::FailoverCandidate(..) if is_installed => {
-                // The agent is installed, so there is nothing to report. The next standby round probes this resource
-                // again.
+                // The agent is installed, so there is nothing to report. The resource is probed again after
+                // `STANDBY_PROBE_INTERVAL`.
                 self.schedules.remove(cause);
                 return;
             }

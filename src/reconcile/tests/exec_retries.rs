@@ -1,5 +1,4 @@
-//! Operations that cannot be run, and causes that keep a service down. The tests use a real node and a real state over
-//! several steps.
+//! Tests operations whose agent cannot be run, and how a service recovers when its agent is repaired.
 
 use crate::problems::LocalProblem;
 use crate::*;
@@ -14,7 +13,7 @@ pub(crate) struct NodeFixture {
     pub state: State,
     node: Node,
     pub now: Duration,
-    /// Requests to agents that have not ended.
+    /// The agent actions that the node has started and that have not ended.
     pub running_ops: Vec<(OpId, AgentRequest)>,
     last_revision_number: u64,
 }
@@ -166,8 +165,8 @@ fn monitor_that_cannot_be_run_is_never_a_failure() {
     let index = fixture.state.index;
     fixture.advance(Duration::from_secs(300), agent_cannot_run);
     assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Running && claim.failure.is_none()));
-    assert_eq!(fixture.state.index, index, "and costs no entry");
-    assert!(has_agent_problem(&fixture.node), "but the status shows it");
+    assert_eq!(fixture.state.index, index, "no log entry is written");
+    assert!(has_agent_problem(&fixture.node), "the status shows the problem");
     fixture.advance(Duration::from_secs(3), agent_succeeds);
     assert!(!has_agent_problem(&fixture.node));
 }
@@ -182,7 +181,7 @@ fn start_that_cannot_be_run_is_retried_until_its_timeout_and_needs_no_stop() {
     fixture.add_assignment("db@n1");
     fixture.sync_state();
     fixture.advance(Duration::from_secs(10), agent_cannot_run);
-    assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Starting), "its time is not up");
+    assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Starting), "the start has not timed out yet");
     let stop_count = std::cell::Cell::new(0);
     fixture.advance(Duration::from_secs(12), |request| {
         stop_count.set(stop_count.get() + u32::from(request.kind == ActionKind::Stop));
@@ -203,7 +202,7 @@ fn stop_that_cannot_be_run_does_not_fence_a_healthy_node() {
     assert_eq!((failure.kind, failure.fence, failure.blocked), (FailureKind::NotRun, false, false));
     assert_eq!(fixture.state.fence_request_reason(&"n1".into()), None);
     fixture.advance(Duration::from_secs(4), agent_succeeds);
-    assert!(fixture.claim().is_none(), "it was tried until it could be run");
+    assert!(fixture.claim().is_none(), "the stop was retried until its agent could be run");
 }
 
 #[test]
@@ -216,7 +215,7 @@ fn failed_service_whose_stop_cannot_be_run_requests_fencing() {
     fixture.advance(Duration::from_secs(15), monitor_fails);
     let asks_for_fencing =
         |fixture: &NodeFixture| fixture.claim().and_then(|claim| claim.failure.as_ref()).unwrap().fence;
-    assert!(!asks_for_fencing(&fixture), "the stop has 20 s");
+    assert!(!asks_for_fencing(&fixture), "the stop is retried for its time-out of 20 s");
     fixture.advance(Duration::from_secs(12), monitor_fails);
     assert!(asks_for_fencing(&fixture));
     assert_eq!(fixture.state.fence_request_reason(&"n1".into()), None, "n2 alone would have no quorum");

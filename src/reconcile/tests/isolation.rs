@@ -1,4 +1,4 @@
-//! A node without a quorum: restarts in place, stops, and what happens when the quorum is back.
+//! Tests a node without a quorum: how it restarts and stops its services, and what it does when the quorum is back.
 
 use super::restarts::join_info;
 use crate::*;
@@ -18,7 +18,7 @@ struct IsolationFixture {
     hears_peers: bool,
     /// Operations that agents were asked for and that have not ended.
     running_ops: Vec<(OpId, ActionKind)>,
-    /// Proposals without an answer.
+    /// The proposals that have not been answered yet.
     open_proposals: Vec<ProposalId>,
     /// All commands that the node has proposed.
     proposed_commands: Vec<Command>,
@@ -31,7 +31,7 @@ impl IsolationFixture {
         })
     }
 
-    /// `claimed` says what the node runs.
+    /// Creates the fixture after `setup` has added the claims and other details of the test to the cluster.
     fn with_cluster(setup: impl FnOnce(&mut TestCluster)) -> Self {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         let log_resource = cluster.add_resources(&["log"]).resource_mut("log");
@@ -93,7 +93,7 @@ impl IsolationFixture {
         }
     }
 
-    /// Lets time pass. Other nodes are heard or not, as set before.
+    /// Lets `ms` milliseconds pass. Heartbeats of the other nodes arrive if `hears_peers` is set.
     fn advance_ms(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now += Duration::from_millis(100);
@@ -152,7 +152,7 @@ impl IsolationFixture {
         self.finish_op(ActionKind::Monitor, 7);
     }
 
-    /// From here on, `log` must be stopped without a quorum.
+    /// Commits a new state in which the resource `log` has `quorumLoss: Stop`.
     fn commit_quorum_loss_stop(&mut self) {
         self.state.index = LogIndex(self.state.index.0 + 1);
         for definition in self.state.definitions.values_mut() {
@@ -187,7 +187,11 @@ fn node_reports_uncommitted_stops() {
     fixture.finish_op(ActionKind::Monitor, 0);
     assert_eq!(uncommitted_phase(&fixture), Some(UncommittedInstancePhase::Stopping));
     fixture.finish_op(ActionKind::Stop, 0);
-    assert_eq!(uncommitted_phase(&fixture), Some(UncommittedInstancePhase::Stopping), "nothing has looked yet");
+    assert_eq!(
+        uncommitted_phase(&fixture),
+        Some(UncommittedInstancePhase::Stopping),
+        "no probe has confirmed the stop yet"
+    );
     fixture.finish_op(ActionKind::Probe, 7);
     assert_eq!(uncommitted_phase(&fixture), Some(UncommittedInstancePhase::Stopped));
 }
@@ -217,7 +221,7 @@ fn restart_interrupted_by_quorum_is_not_resumed_after_the_next_loss() {
     fixture.finish_op(ActionKind::Stop, 0);
     fixture.finish_op(ActionKind::Probe, 7);
     fixture.advance_ms(1_000);
-    assert_eq!(fixture.running_kinds(), [], "the log is asked first");
+    assert_eq!(fixture.running_kinds(), [], "no start follows until the log allows it");
 }
 
 #[test]
@@ -232,8 +236,8 @@ fn restart_is_cancelled_if_the_policy_changes_to_stop_meanwhile() {
     assert_eq!(fixture.running_kinds(), []);
 }
 
-/// The report of the reload may be committed or lost. The node has stopped the service since then, so it must commit
-/// that stop first.
+/// The node does not know whether its report of a reload was committed. It has stopped the service since then, so it
+/// must commit that stop before it runs anything else.
 #[test]
 fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
     let mut fixture = IsolationFixture::with_cluster(|cluster| {
@@ -253,11 +257,12 @@ fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
             .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
     fixture.advance_ms(3_000);
-    assert_eq!(fixture.running_kinds(), [], "it is settled first");
+    assert_eq!(fixture.running_kinds(), [], "nothing runs until the stop is committed");
     assert!(!fixture.open_proposals.is_empty());
 }
 
-/// The stop began without a quorum and still runs. A service that needs the stopped one must not start in the meantime.
+/// A stop that began without a quorum is still running when the quorum returns. A service that depends on the stopping
+/// one must not start in the meantime.
 #[test]
 fn dependent_does_not_start_while_an_isolated_stop_still_runs() {
     let mut web_claim = None;
@@ -281,7 +286,7 @@ fn dependent_does_not_start_while_an_isolated_stop_still_runs() {
     assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
 
-/// The log may reach the node a moment before the heartbeats do.
+/// When the network returns, log entries may reach the node a moment before the first heartbeats do.
 #[test]
 fn service_is_not_stopped_at_once_when_a_node_learns_late_that_maintenance_ended() {
     use hafen_state::{OverrideKind, OverrideScope};
@@ -298,7 +303,7 @@ fn service_is_not_stopped_at_once_when_a_node_learns_late_that_maintenance_ended
     fixture.advance_ms(1_000);
     assert!(!fixture.running_kinds().contains(&ActionKind::Stop));
     fixture.advance_ms(1_000);
-    assert!(fixture.running_kinds().contains(&ActionKind::Stop), "the others are not there after all");
+    assert!(fixture.running_kinds().contains(&ActionKind::Stop), "no heartbeat has arrived within the grace time");
 }
 
 #[test]
@@ -309,7 +314,7 @@ fn a_stop_without_a_quorum_that_cannot_be_run_is_tried_again_after_a_pause() {
     // A monitor that could not be run does not delay the stop.
     fixture.finish_op_with_status(ActionKind::Monitor, ExecStatus::NotRun);
     fixture.finish_op_with_status(ActionKind::Stop, ExecStatus::NotRun);
-    assert_eq!(fixture.running_kinds(), [], "at once would be for ever");
+    assert_eq!(fixture.running_kinds(), [], "an immediate retry would be a busy loop");
     fixture.advance_ms(900);
     assert_eq!(fixture.running_kinds(), []);
     fixture.advance_ms(200);
@@ -362,7 +367,7 @@ fn start_with_a_lost_report_is_not_reported_as_never_run() {
     );
 }
 
-/// The log may already say that the service runs elsewhere, and only a leader can tell this node.
+/// A node without a leader may have an outdated state, in which it still holds a claim that has ended.
 #[test]
 fn a_node_starts_nothing_as_long_as_it_has_no_leader() {
     let mut fixture = IsolationFixture::with_cluster(|cluster| {
@@ -376,8 +381,8 @@ fn a_node_starts_nothing_as_long_as_it_has_no_leader() {
     assert_eq!(fixture.running_kinds(), [ActionKind::Start]);
 }
 
-/// The migration failed. With a quorum, a probe and the log would decide what follows, but without one nothing can be
-/// committed.
+/// After a failed migration, a probe and the log normally decide what follows. Without a quorum nothing can be
+/// committed, so the service is stopped.
 #[test]
 fn migrating_service_is_stopped_without_quorum() {
     let mut fixture = IsolationFixture::with_guest(|cluster| {
@@ -443,7 +448,7 @@ fn a_start_that_never_began_needs_no_stop_without_a_quorum() {
     assert_eq!(fixture.running_kinds(), []);
 }
 
-/// The daemon was started again while another node fences this one, and that attempt is still open.
+/// A daemon that restarts during a fencing attempt against its node stays in the membership `Joining`.
 #[test]
 fn a_node_that_does_not_count_as_online_yet_stops_what_it_runs_without_a_quorum() {
     let mut fixture = IsolationFixture::with_cluster(|cluster| {

@@ -156,7 +156,7 @@ impl WatchdogCluster {
     }
 }
 
-/// A node, with all effects since they were last taken.
+/// Passes events to one node, and collects the effects that it returns.
 struct NodeDriver {
     node: Node,
     now_ms: u64,
@@ -186,7 +186,7 @@ impl NodeDriver {
         self.step(self.now_ms, NodeEvent::Leadership(leadership));
     }
 
-    /// The node gets its first acknowledgement and arms its watchdog.
+    /// Gives the node its first lease, so that it arms its watchdog.
     fn with_armed_watchdog(mut self) -> Self {
         self.step(0, NodeEvent::LeaseRenewed { sent_at: clock_at(0) });
         assert!(
@@ -254,7 +254,8 @@ impl NodeDriver {
         waits_ms.collect()
     }
 
-    /// The nodes that the leader acknowledges after this round.
+    /// Reports that a majority has confirmed the leader in a round that began at `started_ms`. Returns the nodes whose
+    /// heartbeats the leader then acknowledges.
     fn confirm_leadership(&mut self, started_ms: u64, heard_nodes: &[&str]) -> Vec<String> {
         let heard_nodes =
             heard_nodes.iter().map(|name| (NodeId::new(*name), (incarnation(name), started_ms))).collect();
@@ -289,18 +290,18 @@ impl NodeDriver {
 fn low_lease_stops_all_services_and_the_idle_node_is_not_reset() {
     let mut driver = WatchdogCluster::new().start_node("n2").with_armed_watchdog();
     driver.hear_peers(100, &["n1", "n3"]);
-    assert_eq!(driver.petted_until_ms(), Some(3_500), "1.5 s until it stops, 2 s for that");
+    assert_eq!(driver.petted_until_ms(), Some(3_500), "selfStopAfter is 1.5 s, and stopBudget is 2 s");
     driver.take_effects();
     // All nodes are heard, but no heartbeat is acknowledged.
     driver.hear_peers(1_500, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none());
     driver.hear_peers(1_501, &["n1", "n3"]);
     driver.finish_op(1_700, ActionKind::Stop, 0);
-    assert_eq!(driver.petted_until_ms(), None, "what a stop says is not enough");
+    assert_eq!(driver.petted_until_ms(), None, "a successful stop needs a probe to confirm it");
     driver.finish_op(1_800, ActionKind::Probe, 7);
     assert_eq!(driver.petted_until_ms(), Some(1_800 + 3_500));
     driver.hear_peers(60_000, &[]);
-    assert_eq!(driver.petted_until_ms(), Some(63_500), "as long as the core looks");
+    assert_eq!(driver.petted_until_ms(), Some(63_500), "each step of an idle node extends the petting");
     assert!(driver.last_op(ActionKind::Start).is_none());
 }
 
@@ -332,7 +333,7 @@ fn a_lease_runs_from_when_the_heartbeat_was_sent_not_from_when_the_answer_came()
 fn stalled_node_gets_no_grace_for_its_lease() {
     let mut driver = WatchdogCluster::new().start_node("n2").with_armed_watchdog();
     driver.take_effects();
-    // A node without a lease would first listen for a while.
+    // A node without a watchdog would wait for heartbeats after such a stall. This one must stop its services at once.
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_some());
     assert_eq!(driver.petted_until_ms(), None, "the watchdog may fire");
@@ -354,7 +355,7 @@ fn quorum_loss_fence_stops_petting_immediately() {
     assert_eq!(driver.petted_until_ms(), Some(0));
     driver.hear_peers(2_100, &["n1", "n3"]);
     driver.step(2_200, NodeEvent::LeaseRenewed { sent_at: clock_at(2_150) });
-    assert_eq!(driver.petted_until_ms(), Some(0), "nothing takes that back");
+    assert_eq!(driver.petted_until_ms(), Some(0), "a renewed lease does not cancel the reset");
 }
 
 #[test]
@@ -383,7 +384,8 @@ fn leader_counts_a_lease_from_its_last_ack_and_acks_no_suspect() {
     driver.hear_peers(0, &["n2", "n3"]);
     driver.answer_proposals();
     assert_eq!(driver.confirm_leadership(5_000, &["n2", "n3"]), ["n2", "n3"]);
-    // Another round, but no newer heartbeat of n2. Its last one was already acknowledged by the first round.
+    // The leader is confirmed again, but no newer heartbeat of n2 has arrived. So the lease of n2 still counts from the
+    // first confirmation.
     driver.hear_peers(6_000, &["n3"]);
     let repeated_heartbeats = [(NodeId::new("n2"), (incarnation("n2"), 5_000))].into();
     driver.step(
@@ -392,7 +394,7 @@ fn leader_counts_a_lease_from_its_last_ack_and_acks_no_suspect() {
     );
     cluster.suspect("n2");
     driver.step(7_000, NodeEvent::Committed(Arc::new(cluster.0.clone())));
-    assert_eq!(driver.confirm_leadership(7_100, &["n2", "n3"]), ["n3"], "or it would live on while it is counted out");
+    assert_eq!(driver.confirm_leadership(7_100, &["n2", "n3"]), ["n3"], "the lease of a suspect node is not renewed");
     driver.hear_peers(16_999, &["n3"]);
     driver.answer_proposals();
     assert_eq!(driver.watchdog_waits_ms(), Vec::<u64>::new());
@@ -420,7 +422,7 @@ fn a_new_leader_counts_every_lease_from_its_own_start() {
     assert_eq!(
         driver.confirm_leadership(9_500, &["n2"]),
         Vec::<String>::new(),
-        "a round of an older term says nothing"
+        "a confirmation from an older term is ignored"
     );
     driver.hear_peers(20_999, &["n3"]);
     driver.answer_proposals();
@@ -440,7 +442,7 @@ fn node_without_dependents_is_not_proven_off() {
     driver.hear_peers(60_000, &["n2"]);
     driver.answer_proposals();
     driver.hear_peers(60_100, &["n2"]);
-    assert_eq!(driver.watchdog_waits_ms(), Vec::<u64>::new(), "its reboot would help nobody");
+    assert_eq!(driver.watchdog_waits_ms(), Vec::<u64>::new(), "no service waits for the node to be proven off");
     assert_eq!(cluster.0.nodes["n3"].membership, Membership::Suspect);
 }
 
@@ -450,16 +452,16 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     let mut driver = cluster.start_node("n2");
     driver.step(0, NodeEvent::LeaseRenewed { sent_at: clock_at(0) });
     driver.step(0, NodeEvent::WatchdogArmed(Ok(WatchdogInfo { timeout: Duration::from_secs(30), ..watchdog_info() })));
-    assert_eq!(proposed_reports(&driver.take_effects()), [None], "what an earlier daemon said of it");
+    assert_eq!(proposed_reports(&driver.take_effects()), [None], "the report of the previous daemon is withdrawn");
     cluster.withdraw_watchdog_report("n2");
     driver.step(10, NodeEvent::Committed(Arc::new(cluster.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     let problems = driver.node.problem_messages();
     assert!(problems[0].contains("2 x 30s watchdog time-out"), "{problems:?}");
     driver.hear_peers(60_000, &["n1", "n3"]);
-    assert!(driver.last_op(ActionKind::Stop).is_none(), "it runs on, as a node that nobody can prove off");
+    assert!(driver.last_op(ActionKind::Stop).is_none(), "without an armed watchdog, the lease does not stop services");
     driver.step(60_000, NodeEvent::LeaseRenewed { sent_at: clock_at(60_000) });
-    assert!(!has_arm_effect(&driver.take_effects()), "it would answer the same");
+    assert!(!has_arm_effect(&driver.take_effects()), "arming again would give the same time-out");
     // With a lease that is long enough, the watchdog is armed.
     change_lease_timing(&mut cluster, |timing| timing.lease_ttl = Duration::from_secs(80));
     driver.step(60_010, NodeEvent::Committed(Arc::new(cluster.0.clone())));
@@ -478,7 +480,7 @@ fn watchdog_removed_from_git_is_disarmed() {
     driver.take_effects();
     driver.step(100, NodeEvent::Committed(Arc::new(cluster.0.clone())));
     let effects = driver.take_effects();
-    assert!(!has_disarm_effect(&effects), "git may want it back before anybody knows that it is gone");
+    assert!(!has_disarm_effect(&effects), "the watchdog stays armed until its report is withdrawn");
     assert_eq!(proposed_reports(&effects), [None]);
     cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
     driver.step(200, NodeEvent::Committed(Arc::new(cluster.0.clone())));
@@ -495,7 +497,7 @@ fn has_disarm_effect(effects: &[Effect]) -> bool {
     effects.iter().any(|effect| matches!(effect, Effect::DisarmWatchdog))
 }
 
-/// The watchdog reports that this node proposes.
+/// The reports about its watchdog that the node proposes. `None` withdraws the report of an armed watchdog.
 fn proposed_reports(effects: &[Effect]) -> Vec<Option<WatchdogReport>> {
     let proposed_commands = effects.iter().filter_map(|effect| match effect {
         Effect::Propose { commands, .. } => Some(commands),
@@ -508,7 +510,7 @@ fn proposed_reports(effects: &[Effect]) -> Vec<Option<WatchdogReport>> {
     reports.collect()
 }
 
-/// Changes the lease times in git.
+/// Changes the lease times of the target commit, and returns the new ones.
 fn change_lease_timing(cluster: &mut WatchdogCluster, change: impl Fn(&mut LeaseTiming)) -> LeaseTiming {
     let mut timing = cluster.0.lease_timing();
     change(&mut timing);
@@ -532,7 +534,7 @@ fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
     driver.take_effects();
     driver.step(10, NodeEvent::Committed(Arc::new(cluster.0.clone())));
     driver.step(20, NodeEvent::LeaseRenewed { sent_at: clock_at(20) });
-    assert_eq!(driver.petted_until_ms(), Some(3_520), "the others wait for as long as was agreed");
+    assert_eq!(driver.petted_until_ms(), Some(3_520), "the shorter times apply until the new report is committed");
     let report = Some(WatchdogReport { facts: watchdog_info(), timing: long_timing });
     assert_eq!(proposed_reports(&driver.take_effects()), std::slice::from_ref(&report));
     cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report });
@@ -540,7 +542,8 @@ fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
     driver.answer_proposals();
     assert_eq!(driver.petted_until_ms(), Some(8_520));
     driver.take_effects();
-    // Git returns to the shorter times. The agreed ones are longer and still count.
+    // A commit restores the shorter times. The node uses them at once, although its committed report still has the
+    // longer ones.
     change_lease_timing(&mut cluster, |timing| *timing = short_timing);
     driver.step(40, NodeEvent::Committed(Arc::new(cluster.0.clone())));
     assert_eq!(driver.petted_until_ms(), Some(3_520));
@@ -613,10 +616,10 @@ fn impossible_fence_request_does_not_keep_a_heard_node_suspect() {
             _ => false,
         })
     };
-    assert!(is_cleared(None), "it could not even arm its watchdog while it is suspect");
+    assert!(is_cleared(None), "a suspect node gets no lease, so it could never arm its watchdog");
     assert!(
         !is_cleared(Some(WatchdogReport { facts: watchdog_info(), timing: LeaseTiming::DEFAULT })),
-        "the watchdog will do it"
+        "the armed watchdog will fence the node"
     );
 }
 
@@ -654,7 +657,7 @@ fn a_report_that_may_still_be_on_its_way_keeps_a_watchdog_armed() {
     cluster.set_maintenance(true);
     driver.step(100, NodeEvent::Committed(Arc::new(cluster.0.clone())));
     driver.hear_peers(20_000, &["n1", "n3"]);
-    assert!(!has_disarm_effect(&driver.take_effects()), "it could be committed after maintenance, when n2 is cut off");
+    assert!(!has_disarm_effect(&driver.take_effects()), "the report could still be committed after the maintenance");
     driver.hear_peers(31_000, &["n1", "n3"]);
     assert!(has_disarm_effect(&driver.take_effects()));
 }
@@ -668,7 +671,7 @@ fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     node.document = Some(document.into());
     let mut driver = cluster.start_node("n2");
     driver.step(100, NodeEvent::LeaseRenewed { sent_at: clock_at(50) });
-    assert_eq!(driver.petted_until_ms(), Some(3_550), "the others count by it still");
+    assert_eq!(driver.petted_until_ms(), Some(3_550), "the leader still relies on the watchdog");
     assert!(!has_disarm_effect(&driver.take_effects()));
     cluster.withdraw_watchdog_report("n2");
     driver.step(200, NodeEvent::Committed(Arc::new(cluster.0.clone())));

@@ -1,4 +1,4 @@
-//! The two monitors of an instance: the usual one, and a deep one that runs less often.
+//! Tests the two monitors of an instance: the regular one, and a deep one that runs less often.
 
 use super::exec_retries::{NodeFixture, agent_succeeds};
 use crate::NodeEvent;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const DEEP_MONITOR: DeepMonitor =
     DeepMonitor { interval: Duration::from_secs(10), timeout: Duration::from_secs(60), depth: 20 };
 
-/// The usual monitor runs every 2 s.
+/// Gives `db` a regular monitor that runs every 2 s, and these check levels.
 fn configure_monitors(cluster: &mut TestCluster, depths: MonitorDepths) {
     let monitor = cluster.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap();
     monitor.interval = Duration::from_secs(2);
@@ -88,7 +88,8 @@ fn failure_of_the_deep_monitor_fails_the_service() {
     };
     fixture.advance(Duration::from_secs(12), deep_monitor_fails);
     assert!(fixture.state.history[&claim_key("db@n1")].fail_count > 0);
-    // It is looked at deeply at once after each restart, so that it leaves the node before its failures are forgotten.
+    // The deep monitor runs at once after each restart. So the failures add up, and the service leaves the node before
+    // they expire.
     fixture.advance(Duration::from_secs(12), deep_monitor_fails);
     assert!(fixture.state.history[&claim_key("db@n1")].fail_count >= 3);
 }

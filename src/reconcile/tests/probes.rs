@@ -1,4 +1,4 @@
-//! How a node works through the probes after a large push.
+//! Tests how a node runs and reports the probes after a push that adds many resources.
 
 use crate::*;
 use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
@@ -85,7 +85,7 @@ fn started_probes(effects: &[Effect]) -> Vec<(OpId, String)> {
     probes.collect()
 }
 
-/// The probe reports of each entry that is proposed.
+/// The id and the commands of each proposed log entry.
 fn proposed_entries(effects: &[Effect]) -> Vec<(ProposalId, Vec<Command>)> {
     let entries = effects.iter().filter_map(|effect| match effect {
         Effect::Propose { id, commands, .. } => Some((*id, commands.clone())),
@@ -130,7 +130,7 @@ fn results_during_a_report_in_flight_are_batched_into_the_next() {
     let (mut node, effects) = start_follower(&state);
     let first_probes = started_probes(&effects);
     let entries = proposed_entries(&node.step(NOW, 0, probe_found_stopped(first_probes[0].0)));
-    let [(id, commands)] = entries.as_slice() else { panic!("the first finding goes at once: {entries:?}") };
+    let [(id, commands)] = entries.as_slice() else { panic!("the first result is proposed at once: {entries:?}") };
     assert_eq!(commands.len(), 1);
     for (op, _) in &first_probes[1..] {
         assert!(proposed_entries(&node.step(NOW, 0, probe_found_stopped(*op))).is_empty(), "one entry at a time");
@@ -169,7 +169,7 @@ fn fenced_boot_is_not_woken_for_a_probe_retry() {
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
     let (status, duration) = (ExecStatus::TimedOut, Duration::from_secs(20));
     node.step(NOW, 0, NodeEvent::OpFinished { op, outcome: AgentOutcome { status, output: String::new(), duration } });
-    assert!(node.next_wake().is_some_and(|at| at < NOW + Duration::from_secs(60)), "it is unsure, and tries again");
+    assert!(node.next_wake().is_some_and(|at| at < NOW + Duration::from_secs(60)), "a probe that timed out is retried");
     state.nodes.get_mut("n2").unwrap().fenced_boots.insert(BootId::new("b"));
     state.index.0 += 1;
     node.step(NOW, 0, NodeEvent::Committed(Arc::new(state)));

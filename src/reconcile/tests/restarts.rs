@@ -1,5 +1,5 @@
-//! Restarts of daemons, and boots that are alive although they were proven off: what the leader does, and what the node
-//! itself does.
+//! Tests restarts of daemons, reboots, and boots that are alive although they were fenced. Both the leader and the
+//! affected node are tested.
 
 use crate::*;
 use hafen_model::{BootId, FencingAction, LogIndex};
@@ -90,7 +90,8 @@ fn proposed_commands(effects: &[Effect]) -> Vec<Command> {
     commands.flatten().collect()
 }
 
-/// What the leader proposes about n2 after this reading of the heartbeats. Its earlier proposals have been answered.
+/// Answers the leader's open proposals, and passes it these heartbeats. Returns the `Suspect` and `Contradiction`
+/// commands that it then proposes.
 fn suspicion_commands(node: &mut Node, contacts: ContactSnapshot) -> Vec<Command> {
     let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
     for id in open_proposals {
@@ -116,7 +117,7 @@ fn daemon_that_announced_its_restart_may_be_silent_for_longer() {
     let long_silence = contacts_with_silent_n2(Duration::from_secs(11), 5, None);
     assert!(
         matches!(suspicion_commands(&mut leader, long_silence).as_slice(), [Command::Suspect { .. }]),
-        "for longer, not for ever"
+        "the time for a restart is limited too"
     );
 }
 
@@ -181,7 +182,8 @@ fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
     apply(&mut state, Command::ConfirmOff { node, boot, by: "me".into(), reason: "seen".into() });
     assert_eq!(state.nodes[&NodeId::new("n2")].membership, Membership::Fenced);
     let mut leader = start_node("n1", "a", state);
-    // Heartbeat 5 was sent before the proof, so an echo of it may have been under way.
+    // Heartbeat 5 was sent before the boot was confirmed as off, so an echo of it does not show that the boot is still
+    // alive.
     assert_eq!(suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 5, Some(4))), []);
     assert_eq!(suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 7, Some(5))), []);
     let commands = suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 8, Some(6)));
@@ -197,8 +199,8 @@ fn restarting_daemon_announces_it_and_exits_without_an_answer() {
     assert!(later_effects.iter().any(|effect| matches!(effect, Effect::Exit { clean: false })), "{later_effects:?}");
 }
 
-/// The shutdown of the earlier daemon was committed after the next daemon had joined. If it stayed, no service would
-/// ever run on this node.
+/// The `Shutdown` override of the previous daemon was committed after the next daemon had joined. If the override
+/// stayed, no service would ever run on this node.
 #[test]
 fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
     let mut state = three_node_state();
@@ -215,7 +217,10 @@ fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
     assert!(clears_override(&node.step(START, 0, NodeEvent::Committed(Arc::clone(&state)))));
     let mut leaving_node = Node::new(config(), START);
     leaving_node.step(START, 0, NodeEvent::Stop);
-    assert!(!clears_override(&leaving_node.step(START, 0, NodeEvent::Committed(state))), "its own word stays");
+    assert!(
+        !clears_override(&leaving_node.step(START, 0, NodeEvent::Committed(state))),
+        "a daemon that is leaving keeps the override"
+    );
 }
 
 #[test]
@@ -271,7 +276,7 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
         _ => None,
     });
     let proposal_id = result_proposal_id.expect("the result is proposed");
-    // The result was committed, but the node that would have answered is off.
+    // The result was committed, but its answer never arrives, because the fenced node was the leader.
     state.index = LogIndex(state.index.0 + 1);
     state.attempts.insert(id, attempt(Some(FenceOutcome::Off), PowerOnAfterFenceState::Wanted));
     let mut effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
@@ -306,14 +311,19 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
         }
         None
     };
-    assert_eq!(suspected_after(MAX_HEARTBEAT_POLL_INTERVAL), Some(Duration::ZERO), "that is a rest");
+    assert_eq!(
+        suspected_after(MAX_HEARTBEAT_POLL_INTERVAL),
+        Some(Duration::ZERO),
+        "the normal pause between two snapshots is no stall"
+    );
     assert_eq!(
         suspected_after(MAX_HEARTBEAT_POLL_INTERVAL + Duration::from_millis(300)),
         Some(Duration::ZERO),
-        "and a busy machine"
+        "the delay of a busy machine is no stall"
     );
     for stall_ms in [700, 1000, 5000] {
-        let suspicion_delay = suspected_after(Duration::from_millis(stall_ms)).expect("it suspects at last");
+        let suspicion_delay =
+            suspected_after(Duration::from_millis(stall_ms)).expect("the leader suspects n2 in the end");
         assert!(
             suspicion_delay >= hafen_model::FailureDetection::DEFAULT.suspect_after,
             "{stall_ms} ms: {suspicion_delay:?}"
@@ -321,7 +331,8 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
     }
 }
 
-/// The `Rebooted` commands of the leader when the heartbeats of n2 and n3 are these. It has listened for long enough.
+/// Passes the heartbeats of n2 and n3 to the leader until it has listened for long enough to decide. Returns the
+/// `Rebooted` commands that it proposes.
 fn rebooted_commands(leader: &mut Node, n2_contact: PeerContact, n3_contact: PeerContact) -> Vec<Command> {
     let peers = BTreeMap::from([(NodeId::new("n2"), n2_contact), (NodeId::new("n3"), n3_contact)]);
     let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
@@ -367,24 +378,24 @@ fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
     assert_eq!(
         count_reboots(new_boot_contact(None, Some(6)), n3_hears_new_boot()),
         1,
-        "a leader that never heard the old one"
+        "the leader never heard the old boot"
     );
     assert_eq!(
         count_reboots(new_boot_contact(Some(Duration::from_millis(900)), Some(6)), n3_hears_new_boot()),
         0,
-        "the old one was heard just now"
+        "the old boot was heard a moment ago"
     );
     assert_eq!(
         count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3_contact_hearing("b", Duration::from_millis(100))),
         0,
-        "another voter hears it"
+        "another voter still hears the old boot"
     );
     assert_eq!(
         count_reboots(new_boot_contact(Some(long_ago), None), n3_hears_new_boot()),
         0,
-        "what answers nothing may be a recording"
+        "heartbeats without an echo may be replayed"
     );
-    let explanation = "it was alive before the other one joined: its last words were long on their way";
+    let explanation = "the echoed heartbeat was sent before the leader saw the join of the old boot";
     assert_eq!(count_reboots(new_boot_contact(None, Some(5)), n3_hears_new_boot()), 0, "{explanation}");
 }
 
@@ -418,7 +429,7 @@ fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
         result: Ok(Applied { index: LogIndex(0), answers: vec![Err(refusal.clone())] }),
     };
     node.step(START, 0, refusal_event(1));
-    assert!(node.problem_messages().is_empty(), "a fast reboot meets its own echo");
+    assert!(node.problem_messages().is_empty(), "a short refusal is normal after a fast reboot");
     node.step(START + Duration::from_secs(11), 0, NodeEvent::Tick);
     let problems = node.problem_messages();
     assert!(problems[0].contains("another machine with the identity of n2 is alive (boot b)"), "{problems:?}");
@@ -458,7 +469,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
         let outcome = AgentOutcome { status, output: String::new(), duration: Duration::ZERO };
         later_effects.extend(node.step(START, 0, NodeEvent::OpFinished { op, outcome }));
     }
-    assert_eq!(proposed_commands(&later_effects), [], "nobody would listen");
+    assert_eq!(proposed_commands(&later_effects), [], "the log would refuse the reports of a fenced boot");
     let logged_instance = |effect: &Effect| match effect {
         Effect::Log { key, .. } => key.as_ref().map(|key| key.instance.to_string()),
         _ => None,
@@ -499,7 +510,7 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
         effects.iter().any(is_start_effect)
     };
     assert!(starts_dependent(Phase::Running));
-    assert!(!starts_dependent(Phase::Stopping), "it was stopped by a node that was alone");
+    assert!(!starts_dependent(Phase::Stopping), "a node without a quorum has stopped the prerequisite");
 }
 
 #[test]
@@ -523,13 +534,10 @@ fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
         }
         node.is_isolated()
     };
-    assert!(!is_isolated_after(&mut node, &["n1"], 5_000), "it is all of them");
-    assert!(!is_isolated_after(&mut node, &["n1", "n2"], 1_400), "the new one has not had the time");
-    assert!(is_isolated_after(&mut node, &["n1", "n2"], 400), "it is not heard at all");
-    assert!(
-        is_isolated_after(&mut node, &["n1", "n2", "n3"], 400),
-        "what is lost is not back because another one is added"
-    );
+    assert!(!is_isolated_after(&mut node, &["n1"], 5_000), "the only voter has a quorum");
+    assert!(!is_isolated_after(&mut node, &["n1", "n2"], 1_400), "a new voter gets time to be heard");
+    assert!(is_isolated_after(&mut node, &["n1", "n2"], 400), "the new voter was not heard in time");
+    assert!(is_isolated_after(&mut node, &["n1", "n2", "n3"], 400), "adding a voter does not restore a lost quorum");
 }
 
 #[test]
@@ -551,5 +559,5 @@ fn attempt_with_a_removed_device_fails_and_switches_nothing() {
         (is_switching_requested, proposed_commands(&effects).iter().any(is_failed_result))
     };
     assert_eq!(run_attempt(&[]), (true, false));
-    assert_eq!(run_attempt(&["other"]), (false, true), "a machine may have another supply");
+    assert_eq!(run_attempt(&["other"]), (false, true), "the missing device may feed a second power supply");
 }

@@ -1,5 +1,4 @@
-//! Nodes that are no longer a part of the cluster, on machines where services still run, and the leader that hears
-//! about them.
+//! Tests nodes that are no longer a part of the cluster but still run services, and how the leader treats them.
 
 use crate::*;
 use hafen_model::{ActionKind, ExecStatus, LogIndex};
@@ -10,7 +9,7 @@ use std::collections::BTreeSet;
 
 const START: Duration = Duration::from_secs(1000);
 
-/// Makes the spec of this world the target of its state.
+/// Commits the spec of a test cluster as the target of its state.
 fn commit_spec_as_target(cluster: &mut TestCluster) {
     let (digest, chunks) = spec_to_chunks(&cluster.spec);
     let chunk_count = chunks.len() as u32;
@@ -42,7 +41,7 @@ fn start_node(name: &str, state: &State) -> Node {
     node
 }
 
-/// n1 leads.
+/// The event that tells n1 that it is the leader.
 fn leadership_event() -> NodeEvent {
     let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
     NodeEvent::Leadership(Leadership {
@@ -54,8 +53,9 @@ fn leadership_event() -> NodeEvent {
     })
 }
 
-/// What a retired node does within a minute. `runs` has the services on its machine, and the first `fail` stops fail.
-/// Returns the successful stops and all other effects.
+/// Retires a node and runs it for a minute. `running_services` are the services on its machine, and the first
+/// `failing_stop_count` stops fail. Returns the services in the order of their successful stops, and all effects other
+/// than agent actions.
 fn run_retired_node(
     node: &mut Node,
     reason: RetirementReason,
@@ -113,7 +113,7 @@ fn node_with_an_old_disk_stops_restored_services_and_exits() {
     let (stopped_services, other_effects) =
         run_retired_node(&mut node, RetirementReason::DiskRestored, &mut running_services, &mut 2);
     assert_eq!(stopped_services, ["ip", "db"], "in order, and again after a stop that failed");
-    assert_eq!(exit_clean_flags(&other_effects), [false], "what the old state does not know may still run");
+    assert_eq!(exit_clean_flags(&other_effects), [false], "a resource that the old state lacks may still run");
     let is_action = |effect: &&Effect| {
         !matches!(effect, Effect::Exit { .. } | Effect::Log { .. } | Effect::UnwatchProcesses { .. })
     };
@@ -173,10 +173,10 @@ fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
     assert_eq!(
         condemn_commands.map(|(_, answer)| answer.clone()).collect::<Vec<_>>(),
         [Ok(())],
-        "once, and no other boot"
+        "only the current boot is marked, and only once"
     );
     assert_eq!(state.nodes["n2"].membership, Membership::Suspect);
-    assert!(!state.is_probed(&"db".into(), &"n2".into()), "what it said counts no more");
+    assert!(!state.is_probed(&"db".into(), &"n2".into()), "the probe results of n2 are discarded");
     let is_fence_of_n2 =
         |command: &Command| matches!(command, Command::FenceStart { node, .. } if node.as_str() == "n2");
     assert!(

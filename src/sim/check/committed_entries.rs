@@ -4,8 +4,8 @@ use super::Invariant;
 use crate::world::Sim;
 
 impl Sim {
-    /// Checks that a newly elected leader has all committed entries. `entries` is the length of its log; all entries
-    /// beyond that are overwritten.
+    /// Checks that a newly elected leader has all committed entries. `leader_log_len` is the number of entries that it
+    /// has; all entries beyond that are overwritten.
     pub fn check_new_leader_log(&mut self, leader_log_len: usize) {
         let committed_len = self.log.committed_len;
         if leader_log_len < committed_len {

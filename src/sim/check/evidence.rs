@@ -41,8 +41,8 @@ impl Sim {
         }
     }
 
-    /// Checks the exit of a daemon. If `clean` is set, the daemon has reported that all its services are stopped, and
-    /// that must be true.
+    /// Checks the exit of a daemon. If `is_clean_exit` is set, the daemon has reported that all its services are
+    /// stopped, and that must be true.
     pub fn check_daemon_exit(&mut self, host: usize, is_clean_exit: bool) {
         self.hosts[host].ignore_recent_manual_moves(self.now_ms);
         let running_services =

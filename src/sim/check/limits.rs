@@ -70,7 +70,8 @@ impl Sim {
 
     /// Whether the checker must ignore a service on a host, because the cluster cannot know about it. Either its agent
     /// reported a false state, or an admin started it by hand after the host's daemon had probed. A daemon probes when
-    /// it joins the cluster. So its probe counts only if it joined before the claim for `action` was granted.
+    /// it joins the cluster. The cluster could act on that probe only if the daemon joined before the claim for
+    /// `action` was granted.
     fn is_service_unknown_to_cluster(&self, action: &CheckedAction<'_>, host: usize, service: &RunningService) -> bool {
         let mut probed_at_ms = 0;
         if let Some(daemon) = &self.hosts[host].daemon

@@ -145,16 +145,18 @@ pub struct InvariantChecker {
     pub(super) granted_claim_epochs: BTreeSet<Epoch>,
     /// The claim releases that nodes have proposed and may still be waiting for, by host and claim.
     pending_claim_releases: BTreeMap<(usize, ClaimKey), PendingClaimRelease>,
+    /// The claims that each unanswered proposal releases, by host and proposal.
     released_claims_by_proposal: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
     /// The services, by host, that died unexpectedly. The check of the start order treats them as running, because the
     /// cluster may not have noticed their death yet.
     pub(super) died_services: BTreeSet<(usize, ServiceId)>,
     /// The nodes that have received a pre-operation notification at any time, by resource and operation.
     pub(super) notified_nodes: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
-    /// For each running host that cannot reach a majority: the time since which this has been so.
+    /// For each running host that cannot reach a majority: the time at which it lost the majority.
     pub(super) without_majority_since_ms: BTreeMap<usize, u64>,
     /// The simulated time at which a leader appended the log entry that is now being applied.
     pub entry_written_at_ms: u64,
+    /// Counts the log entries per second in which all commands were refused.
     refused_entry_rate: RateCounter,
     /// How far the cluster-wide clock was ahead of the true time when a leader last set it, in ms.
     pub(super) cluster_clock_offset_ms: Option<i64>,
@@ -220,8 +222,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Forgets what was recorded about a daemon that has exited, because the next daemon knows nothing of its pending
-    /// releases.
+    /// Forgets what was recorded about a daemon that has exited. The next daemon on that host does not know which claim
+    /// releases were pending.
     pub fn forget_daemon(&mut self, host: usize) {
         self.pending_claim_releases.retain(|(other_host, _), _| *other_host != host);
         self.released_claims_by_proposal.retain(|(other_host, _), _| *other_host != host);
@@ -251,8 +253,8 @@ impl InvariantChecker {
         self.died_services.remove(&(host, Arc::clone(service_id)));
     }
 
-    /// Records that a service is started or promoted again. The cluster evidently knows that it had died, so it is
-    /// removed from `died_services`.
+    /// Records that a service is started or promoted again. The restart shows that the cluster has noticed its death,
+    /// so the order check no longer treats it as running.
     pub fn record_service_restart(&mut self, service_id: &ServiceId) {
         self.died_services.retain(|(_, died_service_id)| died_service_id != service_id);
     }
@@ -275,6 +277,7 @@ pub(super) struct CheckedAction<'a> {
     pub state_at_claim_change: Arc<State>,
     pub incarnation: Incarnation,
     pub is_isolated: bool,
+    /// Names the action in the message of a violation.
     pub description: String,
 }
 

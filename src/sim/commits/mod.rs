@@ -42,7 +42,7 @@ pub enum ManifestChange {
     RenameGroupMember,
     /// Renames the service that is in no group.
     RenameStandaloneService,
-    /// The last member leaves the group, or joins it again.
+    /// The last member of the group leaves it, or joins it again.
     ChangeGroupMembers,
     /// Removes the service that is in no group, or adds it again.
     RemoveStandaloneService,
@@ -112,6 +112,7 @@ impl SimManifests {
         self.changes.iter().filter(|applied| **applied == change).count() % 2 == 1
     }
 
+    /// Returns the second name if the change is in effect, and otherwise the first.
     fn choose_by_change(&self, change: ManifestChange, names: [&'static str; 2]) -> &'static str {
         names[usize::from(self.is_in_effect(change))]
     }
@@ -327,7 +328,8 @@ fn random_fault_sequence(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
     }
 }
 
-/// A replica falls behind in one of several ways. Then the primary is lost, or a commit stops it.
+/// Generates faults in which a replica first falls behind in one of several ways. Then the primary is lost, or a commit
+/// stops it.
 fn primary_loss_faults(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let lag_ms = rng.range(1_000, 22_000);
     let lag_duration_ms = lag_ms + rng.range(3_000, 8_000);

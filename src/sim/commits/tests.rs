@@ -1,4 +1,4 @@
-//! Stories about replicas, renames and rollbacks, and that a commit does what its plan says.
+//! Tests replicas, renames and rollbacks on simulated clusters, and that a commit does what its plan says.
 
 use super::*;
 use crate::world::agents::SimulatedBehavior;
@@ -6,8 +6,9 @@ use hafen_plan::{PredictedKind, predict};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, State};
 
-/// Kinds of clusters with three nodes: without and with the automatic rollback.
+/// The number of a cluster variant with three nodes and no automatic rollback.
 const WITHOUT_ROLLBACK: u64 = 2;
+/// The number of a cluster variant with three nodes and the automatic rollback.
 const WITH_ROLLBACK: u64 = 5;
 
 fn converged_sim(cluster_variant: u64) -> Sim {
@@ -91,7 +92,7 @@ fn failed_sync_check_caused_by_the_primary_dying_does_not_block_failover() {
     for delay_ms in (0..3_000).step_by(500) {
         let mut sim = converged_sim(WITHOUT_ROLLBACK);
         run_for(&mut sim, delay_ms);
-        // Only the service dies, nobody watches its process, and it cannot start again.
+        // Only the service dies, not its host. The daemon is not notified, and every new start on that host fails.
         sim.hosts[0]
             .permanent_action_faults
             .insert((DATABASE_SERVICE_ID.into(), ActionKind::Start), SimulatedBehavior::Fails);
@@ -202,7 +203,7 @@ fn an_agent_that_is_broken_everywhere_fences_one_node() {
     );
 }
 
-/// What happened to claims between two states, as the steps of a plan.
+/// The starts, stops, promotions and demotions between two states, in the notation of [`printed_steps`].
 fn steps_between(state_before: &State, state_after: &State) -> Vec<String> {
     let is_promoted =
         |state: &State, key: &ClaimKey| state.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted);

@@ -1,4 +1,4 @@
-//! Formats faults as text for the trace of a simulation run.
+//! Formats faults as text for the output of `hafen sim`.
 
 use super::{FOREVER_MS, Fault};
 use crate::guests::GuestFault;
@@ -183,7 +183,7 @@ impl fmt::Display for GuestFault {
     }
 }
 
-/// Shows an override in the wording of the trace.
+/// Shows an override as a sentence, such as "n1 is drained".
 struct DisplayOverride<'a>(&'a OverrideScope, &'a OverrideKind);
 
 impl fmt::Display for DisplayOverride<'_> {

@@ -27,8 +27,8 @@ pub enum Fault {
     Revert,
     /// An operator runs `hafen rollback`.
     Rollback,
-    /// The database replicas stop receiving writes from their primary. If `hangs` is set, their `promoteIf` commands
-    /// hang instead of failing.
+    /// The database replicas stop receiving writes from their primary. If `does_sync_check_hang` is set, their
+    /// `promoteIf` commands hang instead of failing.
     ReplicasLag {
         duration_ms: u64,
         does_sync_check_hang: bool,
@@ -54,8 +54,8 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// The daemon dies after `steps` more file operations. If `cuts_power` is set, the whole machine loses its power
-    /// instead.
+    /// The daemon dies after `file_operation_count` more file operations. If `cuts_power` is set, the whole machine
+    /// loses its power instead.
     CrashWhileWriting {
         host: usize,
         file_operation_count: u32,
@@ -95,7 +95,7 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// No message from `host` reaches `other`. With `cuts_both_directions`, none comes back either.
+    /// No message from `host` reaches `other_host`. With `cuts_both_directions`, none comes back either.
     LinkCut {
         host: usize,
         other_host: usize,
@@ -130,7 +130,8 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// The machine loses its power, and boots from an older copy of its disk that lacks the last `entries` log entries.
+    /// The machine loses its power, and boots from an older copy of its disk that lacks the last `lost_entry_count` log
+    /// entries.
     OldDisk {
         host: usize,
         lost_entry_count: usize,
@@ -185,7 +186,7 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// A voter becomes a learner for a while.
+    /// A voter becomes a Raft learner for a while: it receives the log, but does not vote.
     BecomesLearner {
         host: usize,
         duration_ms: u64,
@@ -244,7 +245,7 @@ impl Fault {
         Some(*host)
     }
 
-    /// The duration of the fault, ms.
+    /// How long the fault lasts, in ms. Zero for a fault that happens in one moment.
     pub fn duration_ms(&self) -> u64 {
         match self {
             Self::DiskFull { duration_ms, .. }

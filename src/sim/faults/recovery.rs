@@ -21,6 +21,7 @@ pub enum FaultRecoveryStep {
     FixAgent(ServiceId),
     /// An operator removes an override.
     ClearOverride(OverrideScope, OverrideKind),
+    /// An operator removes all overrides that the cluster does not end by itself.
     ClearAllOverrides,
     AddResource(ResourceId, Box<Resource>),
     /// A commit turns the clone of `web` back into a single resource.
@@ -62,7 +63,8 @@ impl Sim {
                 }
             }
             FaultRecoveryStep::ClearAllOverrides => {
-                // Moves are not undone.
+                // Keep the overrides that the cluster itself ends when it has carried them out: moves, fencing requests
+                // and shutdowns.
                 _ = self.clear_overrides(|_, kind| {
                     !matches!(kind, OverrideKind::Move { .. } | OverrideKind::Fence | OverrideKind::Shutdown)
                 });
@@ -118,7 +120,8 @@ impl Sim {
         }
     }
 
-    /// A machine loses its power for good. The cluster must prove it off, and run its services on other nodes.
+    /// In some runs, switches a random machine off permanently. The cluster must prove it off, and run its services on
+    /// other nodes.
     fn maybe_lose_host_permanently(&mut self) {
         if self.hosts.len() < 3 || !self.rng.one_in(PERMANENT_HOST_LOSS_ONE_IN) {
             return;
@@ -143,8 +146,8 @@ impl Sim {
     }
 
     /// Whether the cluster can prove a host off without an operator. It does not use fencing devices that have reported
-    /// a false state. Fencing by watchdog works only if the current boot has reported an armed watchdog and is not
-    /// withdrawing that report.
+    /// a false state. Fencing by watchdog works only if the current boot has told the log that its watchdog is armed,
+    /// and is not withdrawing that statement.
     fn can_be_proven_off(&self, host: usize) -> bool {
         let name = &self.hosts[host].name;
         let node = self.newest_state().nodes.get(name);

@@ -122,7 +122,7 @@ pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeI
     Some(format!("{}{node_specific_line}\n", spec.files.templates[SHARED_TEMPLATE]))
 }
 
-/// Picks random faults that affect file sets, at times between `from` and `to` (in ms).
+/// Picks random faults that affect file sets, at times between `earliest_ms` and `latest_ms`.
 pub fn random_file_faults(host_count: usize, (earliest_ms, latest_ms): (u64, u64), rng: &mut Rng) -> Vec<PlannedFault> {
     let mut faults = Vec::new();
     for fault_number in 0..rng.range(1, 7) {

@@ -136,8 +136,8 @@ impl Sim {
     pub fn file_convergence_problem(&self) -> Option<String> {
         let state = self.newest_state();
         let spec = state.spec().filter(|spec| manifests::has_templates(spec) && !manifests::has_bad_template(spec))?;
-        // If a service crashes while new files are on trial, the cluster refuses those files until an operator or a
-        // commit intervenes. Differences are then expected.
+        // If a service crashes shortly after it has loaded new files, the cluster refuses those files until an operator
+        // or a commit intervenes. Differences are then expected.
         let failed_on_trial_status = FileStatus::Refused(FAILED_WITH_NEW_FILES_MESSAGE.into());
         if state
             .file_reports

@@ -1,4 +1,4 @@
-//! Stories about files and roles.
+//! Tests rendered configuration files and the roles of replicas on simulated clusters.
 
 use super::*;
 use crate::Schedule;
@@ -6,7 +6,7 @@ use crate::build::SimSpecBuilder;
 use hafen_model::{NodeRole, Role};
 use hafen_state::{OverrideKind, OverrideScope};
 
-/// A cluster at rest.
+/// A cluster with file sets that has reached its planned state, and in which a replica is in sync.
 fn converged_sim(node_count: usize) -> Sim {
     let mut builder = SimSpecBuilder::new(&[]);
     for number in 1..=node_count {
@@ -153,7 +153,7 @@ fn a_resource_that_returns_to_git_is_promoted_where_its_data_is() {
 
 #[test]
 fn replica_promoted_by_hand_during_maintenance_becomes_the_primary() {
-    // The short maintenance ends before any monitor has seen the change.
+    // The shorter of these two maintenances ends before any monitor has seen the change.
     for maintenance_ms in [10_000, 1_020] {
         let mut sim = converged_sim(3);
         let (old_primary, new_primary) =

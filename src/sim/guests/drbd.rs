@@ -1,4 +1,4 @@
-//! DRBD 8.4 on two simulated hosts, with `fencing resource-and-stonith`.
+//! Simulates DRBD 8.4 on two hosts, with the setting `fencing resource-and-stonith`.
 
 use super::tasks::GuestTaskKind;
 use super::{SimHostError, disk_id};
@@ -37,6 +37,7 @@ impl SimVolume {
     }
 }
 
+/// The state of a DRBD device that is up. It is lost when the host reboots.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SimDrbdDevice {
     pub is_primary: bool,
@@ -47,6 +48,7 @@ pub(super) struct SimDrbdDevice {
     /// disconnected.
     peer: Option<DrbdPeer>,
     peer_heard_at_ms: u64,
+    /// Whether the device is in DRBD's state `StandAlone`, in which it does not try to connect.
     is_standalone: bool,
     discards_data_on_connect: bool,
     sync_ends_at_ms: Option<u64>,
@@ -279,7 +281,7 @@ impl Sim {
         Some(DrbdEndpoint { device: hypervisor.drbd?, volume: hypervisor.volume? })
     }
 
-    /// DRBD's handshake: it chooses the source of a resync, or refuses the connection.
+    /// Simulates DRBD's handshake, which chooses the source of a resync, or refuses the connection.
     fn connect_drbd(&mut self, hosts: [usize; 2]) {
         let [Some(first), Some(second)] = hosts.map(|host| self.drbd_endpoint(host)) else { return };
         // The index in `hosts` of the host that has the newer data.

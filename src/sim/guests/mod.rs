@@ -90,6 +90,7 @@ pub struct SharedGuestState {
 #[derive(Debug, Clone, Default)]
 pub struct Hypervisor {
     qemu_process: Option<libvirt::SimulatedQemu>,
+    /// Whether hafen has noted on this host that the guest's process was created paused and never resumed.
     is_marked_as_unresumed: bool,
     last_migration_progress: Option<(LogIndex, MigrationProgress)>,
     memory_transfer: Option<libvirt::MemoryTransfer>,

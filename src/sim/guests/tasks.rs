@@ -1,7 +1,8 @@
 //! Runs an operation on a guest one effect at a time, so that other events can happen in between.
 //!
-//! The operation is ordinary blocking code. So each step runs it again from its beginning: earlier calls get their
-//! recorded results, one new effect is carried out, and the next effect fails, which ends that run.
+//! The operation is ordinary blocking code, which cannot be suspended. Instead, each step runs it again from its
+//! beginning: earlier calls get their recorded results, one new effect is carried out, and the next effect fails, which
+//! ends that run.
 
 use super::{SimHostError, disk_id, guest_id};
 use crate::world::{Sim, SimEvent};
@@ -24,7 +25,9 @@ pub(super) const GUEST_TASK_REPLY_TIMEOUT_MS: u64 = 3_000;
 pub(super) enum GuestTaskKind {
     Action(OpId, AgentRequest),
     Reconcile,
+    /// Answers the request of a task on another host. The number is the id of that task.
     AnswerPeer(u64, GuestPeerRequest),
+    /// Runs the handler that DRBD calls when a primary loses its peer.
     FencePeerHandler,
 }
 
@@ -95,7 +98,7 @@ impl GuestTaskReplay<'_> {
         Ok(result.ok_or(SimHostError::StepEnded)?)
     }
 
-    /// Ends the task's current step, and delays its next step by `ms` milliseconds.
+    /// Ends the task's current step, and delays its next step by `duration_ms`.
     pub fn sleep(&self, duration_ms: u64) -> GuestResult {
         let is_new_call = self.call_index.get() == self.recorded_results.borrow().len() && !self.is_interrupted.get();
         self.query(|_| ())?;

@@ -1,4 +1,4 @@
-//! Stories about a guest.
+//! Tests the migrations and the disk of a guest on simulated clusters.
 
 use super::schedule::guest_cluster;
 use super::*;
@@ -7,7 +7,7 @@ use crate::{Schedule, run};
 use hafen_model::spec::guest::SizeMib;
 use hafen_state::{Command, DiskCommand, OperatorDiskDecision, OverrideKind, OverrideScope};
 
-/// A cluster whose guest runs on n1, with both copies in sync.
+/// A cluster whose guest runs on n1. If `is_replicated`, both replicas of its disk are in sync.
 fn sim_with_running_guest(is_replicated: bool) -> Sim {
     let (spec, levels) = (guest_cluster(is_replicated, true), BTreeMap::new());
     let mut sim = Sim::new(&Schedule {
@@ -49,7 +49,7 @@ fn bring_back(sim: &mut Sim, host: usize) {
 
 #[test]
 fn guests_keep_their_promises_under_faults() {
-    // In the last one the primary loses its disk, and then the link to the other copy.
+    // With the last seed, the DRBD primary loses its disk, and then its link to the other replica.
     for seed in (7..).step_by(12).take(40).chain([652_473_007]) {
         assert_eq!(run(&Schedule::from_seed(seed)).err(), None, "seed {seed}");
     }
@@ -59,7 +59,8 @@ fn guests_keep_their_promises_under_faults() {
 fn no_failed_move_reboots_the_guest_or_fences_its_source() {
     let faults = [
         Fault::Guest(GuestFault::LibvirtHangs { host: 0, duration_ms: 5_000 }),
-        // Less than the time-out of the arrival, after which the guest boots elsewhere.
+        // This hang is shorter than the time-out of `migrate_from`. After that time-out, the guest would boot on
+        // another host.
         Fault::Guest(GuestFault::LibvirtHangs { host: 1, duration_ms: 2_000 }),
         Fault::DaemonKilled { host: 0, duration_ms: 300 },
         Fault::DaemonKilled { host: 1, duration_ms: 300 },
@@ -147,7 +148,7 @@ fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     });
     let filling_host = sim.host_index(&sim.newest_state().claims.keys().next().unwrap().node.clone());
     power_off_for_good(&mut sim, filling_host);
-    // An operator copies a disk over the unfinished one, which leaves the mark of the attempt in place.
+    // An operator copies a disk over the unfinished one. The volume is then still marked as unfinished.
     sim.guests.shared_volume.as_mut().unwrap().size = ADOPTED_DISK_SIZE;
     let disk_command = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Adopt };
     run_until_condition(&mut sim, |sim| sim.submit_as_operator(vec![Command::Disk(disk_command.clone())]));

@@ -11,14 +11,14 @@ pub struct ScriptFailure {
     pub line_number: usize,
     pub sentence: String,
     pub error: ScriptError,
-    /// The script up to that line, with its trace.
+    /// The script up to that line, with the events that happened after each line.
     pub output: String,
 }
 
 /// Why one sentence of a script fails.
 #[derive(Debug, thiserror::Error)]
 pub enum ScriptError {
-    // The cluster did not behave as the script says.
+    // In the following cases, the cluster did not behave as the script says.
     #[error(transparent)]
     Violation(#[from] Violation),
     #[error("{actual_state}")]
@@ -28,7 +28,7 @@ pub enum ScriptError {
     #[error("it does not come to rest: {problem}")]
     NotSettled { problem: String },
 
-    // The sentence cannot be carried out at this point.
+    // In the following cases, the sentence cannot be carried out at this point of the script.
     #[error("the cluster has not begun")]
     NotStarted,
     #[error("nobody leads")]
@@ -46,7 +46,7 @@ pub enum ScriptError {
     #[error("nothing proves that it is off")]
     NotProvenOff,
 
-    // The sentence is wrong.
+    // In the following cases, the sentence itself is invalid.
     #[error("nobody knows what this says of a cluster")]
     UnknownSetup,
     #[error("nobody knows how to do this")]

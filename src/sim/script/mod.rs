@@ -3,20 +3,12 @@
 //!
 //! A script begins with a comment that says what it shows. Each line is a sentence: about the cluster (`setup`), about
 //! a fault (`actions`), about what an operator does (`operator`), or about what must be true (`expect`). The indented
-//! lines are the trace of the run. `UPDATE_EXPECT=1` rewrites these lines in the script files; review the changes
-//! before you commit them.
+//! lines are the trace: they list what happened during the run. `UPDATE_EXPECT=1` rewrites these lines in the script
+//! files; review the changes before you commit them.
 //!
-//! ```text
-//! # a lost node is fenced before its service starts elsewhere
-//! nodes n1 n2 n3
-//! resources db
-//! db rather on n1
-//! begin
-//! expect db on n1
-//! n1 loses its power
-//! within 8 s expect db on n2 or n3
-//! ```
-//! All checkers watch every script. A script always runs with the same seed, so its trace is always the same.
+//! ```text # a lost node is fenced before its service starts elsewhere nodes n1 n2 n3 resources db db rather on n1
+//! begin expect db on n1 n1 loses its power within 8 s expect db on n2 or n3 ``` The checkers of all invariants run
+//! during every script. A script always runs with the same seed, so its trace is always the same.
 
 mod actions;
 mod error;
@@ -35,7 +27,7 @@ use std::fmt::Write;
 
 /// The time within which a cluster must reach its planned state, in ms.
 const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
-/// The interval at which `within` checks its condition, ms.
+/// The interval at which a script line that begins with `within` checks its expectation, in ms.
 const EXPECTATION_POLL_INTERVAL_MS: u64 = 50;
 /// A cluster has settled when this many polls in a row have found nothing left to do.
 const REQUIRED_CONVERGED_POLLS: u32 = 4;
@@ -44,7 +36,7 @@ const REQUIRED_CONVERGED_POLLS: u32 = 4;
 pub(super) struct ScriptRunner {
     builder: SimSpecBuilder,
     sim: Option<Sim>,
-    /// The number of trace lines that were already appended to the script's output.
+    /// The number of recorded events that were already appended to the script's output.
     printed_trace_line_count: usize,
     /// The simulated time of the script's last action. Times in the output are relative to it.
     last_action_at_ms: u64,
@@ -61,7 +53,7 @@ pub(super) struct StartAndFenceCounts {
     pub fence_attempt_count: u64,
 }
 
-/// Runs a script. Returns its text with the new trace.
+/// Runs a script. Returns its text, with the events of this run as indented lines after the line that caused them.
 pub fn play(text: &str) -> Result<String, Box<ScriptFailure>> {
     let mut runner = ScriptRunner::new();
     let mut output = String::new();
@@ -178,8 +170,8 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Switches the machines on, and waits until everything runs on its assigned node. The trace of this phase is not
-    /// shown.
+    /// Switches the machines on, and waits until everything runs on its assigned node. The events of this phase are
+    /// left out of the output.
     fn start_and_settle(&mut self) -> Result<(), ScriptError> {
         self.start_without_waiting()?;
         self.settle()?;
@@ -218,7 +210,7 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Appends the new lines of the trace.
+    /// Appends the notable events that have happened since the last call.
     fn append_trace(&mut self, output: &mut String) {
         let Some(sim) = &self.sim else { return };
         for line in &sim.trace()[self.printed_trace_line_count..] {

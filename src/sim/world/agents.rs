@@ -30,11 +30,11 @@ pub enum SimulatedBehavior {
     Works,
     Fails,
     Hangs,
-    /// Works, but only shortly before its timeout.
+    /// The action succeeds, but ends only shortly before its timeout.
     Slow,
-    /// Times out, and takes effect after that.
+    /// The action times out, and takes effect afterwards.
     TakesEffectLate,
-    /// Reports success, but did nothing.
+    /// The agent or device reports success, but does nothing.
     ReportsFalsely,
     /// Only one of several devices works.
     PartlyWorks,
@@ -133,7 +133,7 @@ pub struct RunningAction {
     migration_destination: Option<(usize, BootId)>,
 }
 
-/// The [`ServiceId`] that a resource runs.
+/// The [`ServiceId`] of the service that a resource describes.
 pub fn resource_service_id(name: &ResourceId, resource: &Resource) -> ServiceId {
     resource.params.get("state").map_or_else(|| Arc::from(name.as_str()), |state| Arc::from(state.as_str()))
 }
@@ -438,7 +438,7 @@ impl Sim {
         }
     }
 
-    /// Moves the running service to the target host, with its state.
+    /// Moves a running service to the destination host of its migration.
     fn migrate_service(&mut self, host: usize, action: &RunningAction) {
         let service_id = action.service_id();
         let Some(destination_host) = self.reachable_migration_destination(host, action) else { return };

@@ -113,7 +113,7 @@ impl Sim {
             {
                 PowerReading::On
             }
-            // A lying device reports "off" here too, although the host runs.
+            // A device that reports falsely says "off" in a check too, although the host runs.
             SimulatedBehavior::Works
             | SimulatedBehavior::Slow
             | SimulatedBehavior::TakesEffectLate
@@ -155,7 +155,8 @@ mod tests {
     use crate::schedule::Schedule;
     use hafen_state::Membership;
 
-    /// Three nodes that have checked their devices, and one of them that does not lead.
+    /// Returns a cluster of three nodes that have checked their fencing devices, and the index of a host that is not
+    /// the leader.
     fn three_node_sim(cluster_id: u64) -> (Sim, usize) {
         let mut spec = SimSpecBuilder::new(&["n1", "n2", "n3"]).spec;
         spec.cluster.detection.suspect_after = Duration::from_secs(5);
@@ -166,7 +167,7 @@ mod tests {
         (sim, host)
     }
 
-    /// The memberships that a node passes through in the next time.
+    /// Runs the simulation for `duration_ms`, and returns the memberships that a host passes through.
     fn memberships_during(sim: &mut Sim, host: usize, duration_ms: u64) -> Vec<Membership> {
         let first_index = sim.states.len() - 1;
         sim.run_until(sim.now_ms + duration_ms).unwrap();

@@ -15,7 +15,7 @@ use std::fmt;
 
 /// The interval at which an excluded host tries to contact the members of the cluster, in ms.
 const EXCLUDED_HOST_CONTACT_INTERVAL_MS: u64 = 2_000;
-/// Time between the loss of the other nodes and the operator's statement that they are off, ms.
+/// The time between the loss of the other nodes and the operator's statement that they are off, in ms.
 const OPERATOR_CONFIRMATION_DELAY_MS: u64 = 1_500;
 
 /// A snapshot of a machine with its memory and its disk.

@@ -5,7 +5,7 @@ use super::{Sim, SimEvent};
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
 use std::collections::BTreeMap;
 
-/// The normal response time of the forge, ms.
+/// The normal response time of the forge, in ms.
 const DEFAULT_LATENCY_MS: u64 = 300;
 
 /// The simulated forge (the git hosting service): the commit statuses that it shows, and its faults.

@@ -62,7 +62,7 @@ pub struct KnownLeader {
     last_contact_at_ms: u64,
 }
 
-/// Whether an event is important enough for the trace of a script.
+/// Whether an event is important enough to appear in the output of a script.
 fn is_shown_in_script_trace(event: &Event) -> bool {
     match event.kind {
         EventKind::Started
@@ -82,7 +82,7 @@ fn is_shown_in_script_trace(event: &Event) -> bool {
         | EventKind::Alarm
         | EventKind::Reloaded
         | EventKind::Override => true,
-        // Omit the event about a newly pushed target, because the trace already shows the push.
+        // Omit the event about a newly pushed target, because the output already shows the push.
         EventKind::Target => compat::revision_of_new_target_event(&event.text).is_none(),
         EventKind::Assigned
         | EventKind::Claimed
@@ -167,7 +167,7 @@ impl Sim {
         }
     }
 
-    /// Handles the arrival of a proposal at host `to`, which the sender believed to be the leader.
+    /// Handles the arrival of a proposal at `receiving_host`, which the sender believed to be the leader.
     pub fn receive_proposal(
         &mut self,
         receiving_host: usize,
@@ -419,8 +419,8 @@ impl Sim {
         leader.is_some()
     }
 
-    /// Makes a host a voter if `votes` is true, and otherwise a learner. Returns false and changes nothing if there is
-    /// no leader, or if no majority of the new voters has all committed entries.
+    /// Makes a host a voter if `is_voter` is true, and otherwise a learner. Returns false and changes nothing if there
+    /// is no leader, or if no majority of the new voters has all committed entries.
     pub(crate) fn set_voter_status(&mut self, host: usize, is_voter: bool) -> bool {
         let was_voter = std::mem::replace(&mut self.hosts[host].is_voter, is_voter);
         let up_to_date_voter_count = self.voters().filter(|voter| self.log.has_all_committed_entries(*voter)).count();

@@ -26,8 +26,8 @@ const MAX_DRIFT_PPM: u64 = 1_000;
 /// The maximum number of timer wake-ups of a daemon per second. A higher rate means that the daemon is in a busy loop.
 const MAX_WAKES_PER_SECOND: u32 = 60;
 
-/// The time in which the cluster notices that an admin has moved a service by hand, ms. It covers a monitor and probes
-/// on all nodes.
+/// The time in which the cluster notices that an admin has moved a service by hand, in ms. It allows for one monitor
+/// and probes on all nodes.
 const MANUAL_MOVE_DETECTION_MS: u64 = 8_000;
 /// How outdated the status is on which a simulated operator bases a fencing request, in ms.
 const OPERATOR_STATUS_STALENESS_MS: u64 = 30_000;
@@ -44,8 +44,11 @@ pub enum MachineReplacementError {
 pub struct SimHost {
     pub name: NodeId,
     pub is_voter: bool,
+    /// Whether the machine has booted and has not crashed since.
     pub is_up: bool,
+    /// Whether the machine's fencing devices are switched on, so that it can boot.
     pub is_powered: bool,
+    /// How often the machine has booted. Events carry this number, so that those of an earlier boot can be ignored.
     pub boot_count: u64,
     boot_id: BootId,
     /// The simulated time at which the machine last booted.
@@ -77,6 +80,7 @@ pub struct SimHost {
     pub services: BTreeMap<ServiceId, RunningService>,
     pub disk: SimDisk,
     pub hypervisor: Hypervisor,
+    /// The agent actions that are running, by their unique id.
     pub running_actions: BTreeMap<u64, RunningAction>,
     /// The leftover processes of interrupted start actions, by service.
     pub orphaned_starts: BTreeMap<ServiceId, OrphanedStartProcesses>,
@@ -120,6 +124,7 @@ pub struct SimDaemon {
     pub last_lease_start: Option<Duration>,
     /// The index in `Sim::states` of the newest state that this daemon has received.
     pub state_index: usize,
+    /// The simulated time for which the daemon's next wake-up is scheduled.
     wake_at_ms: Option<u64>,
     pub started_at_ms: u64,
     pub watched_instances: BTreeSet<InstanceId>,
@@ -190,7 +195,7 @@ impl SimHost {
         }
     }
 
-    /// The value of this host's monotonic clock at the simulated time `now`.
+    /// The value of this host's monotonic clock at the simulated time `now_ms`.
     pub fn monotonic_clock(&self, now_ms: u64) -> Duration {
         let micros = i128::from(now_ms) * i128::from(1_000_000 + self.drift_ppm) / 1_000;
         Duration::from_micros(micros as u64)
@@ -215,7 +220,7 @@ impl Sim {
         if has_rebooted_since_status { machine.previous_boot_id.clone() } else { machine.boot_id.clone() }
     }
 
-    /// The wall clock of a host.
+    /// The time that a host's wall clock shows, in ms.
     pub fn wall_clock_ms(&self, host: usize) -> u64 {
         (START_WALL_MS + self.now_ms).saturating_add_signed(self.hosts[host].clock_offset_ms)
     }

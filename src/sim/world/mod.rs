@@ -1,7 +1,7 @@
 //! The simulated world: one queue of future events, ordered by time, and the true state.
 //!
-//! `log`, `network`, `machines`, `agents` and `devices` are its parts; `faults` disturbs it; `check` compares the true
-//! state with what is allowed. Nodes see only what their own daemon would see.
+//! `log`, `network`, `machines`, `agents` and `devices` are its parts; `faults` injects faults into it; `check`
+//! compares the true state with what is allowed. Nodes see only what their own daemon would see.
 
 pub(crate) mod agents;
 pub(crate) mod devices;
@@ -43,7 +43,7 @@ const CONVERGENCE_TIMEOUT_MS: u64 = 150_000;
 /// Extra time for reaching the final state if a machine is lost permanently, in ms. A node that has sent no heartbeat
 /// since the cluster started becomes suspect only after this grace period.
 const MISSING_NODE_GRACE_MS: u64 = 120_000;
-/// How long the cluster must stay in its final state, ms.
+/// How long the cluster must stay in its final state, in ms.
 const STABLE_PERIOD_MS: u64 = 1_500;
 /// The percentage of runs in which the final state is observed for [`LONG_STABLE_PERIOD_MS`]. During that time, the
 /// cluster may write at most [`MAX_IDLE_LOG_ENTRIES`] log entries.
@@ -53,6 +53,7 @@ const LONG_STABLE_PERIOD_MS: u64 = 12_000;
 /// a leader repeats late.
 const MAX_IDLE_LOG_ENTRIES: usize = 8;
 
+/// Something that happens at a certain simulated time. Hosts are named by their index in `Sim::hosts`.
 #[derive(Debug, Clone)]
 pub enum SimEvent {
     SendHeartbeats,
@@ -229,6 +230,7 @@ pub struct Sim {
     pub now_ms: u64,
     /// A counter that provides unique ids, and that orders events with the same time.
     pub(super) last_unique_id: u64,
+    /// The future events, by their time in ms and a unique id.
     event_queue: BTreeMap<(u64, u64), SimEvent>,
     pub hosts: Vec<SimHost>,
     pub(super) voter_names: Vec<NodeId>,
@@ -257,11 +259,13 @@ pub struct Sim {
     pub(super) pushed_digest: Option<Digest>,
     /// The cluster state after each committed log entry, by log index.
     pub states: Vec<Arc<State>>,
+    /// The planned steps for each of `states`. `None` until they are first needed.
     pub(super) graphs: Vec<Option<Arc<Graph>>>,
     pub(super) faults: Vec<PlannedFault>,
     pub checker: InvariantChecker,
     pub stats: RunStats,
     first_violation: Option<Violation>,
+    /// The lines that describe what has happened so far. `None` if they are not recorded.
     trace: Option<Vec<TraceLine>>,
     /// The simulated time at which all faults end.
     pub(super) faults_end_at_ms: u64,
@@ -271,20 +275,20 @@ pub struct Sim {
     uses_long_stable_period: bool,
 }
 
-/// The importance of a line of the trace.
+/// The importance of a line in the trace, which is the list of what happened during a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TraceLevel {
     /// Only useful for finding an error in the code.
     Detail,
-    /// Intermediate steps: agents, elections and grants.
+    /// Intermediate steps, such as agent actions, elections and granted claims.
     Step,
-    /// Events that an operator would report.
+    /// Events that an operator would notice, such as a start or a fencing attempt.
     Notable,
     /// A fault begins or ends.
     Fault,
 }
 
-/// A line of the trace.
+/// One thing that happened during a run, with its time.
 #[derive(Debug, Clone)]
 pub struct TraceLine {
     pub at_ms: u64,
@@ -379,7 +383,7 @@ impl Sim {
         self.enqueue(self.faults_end_at_ms - now_ms, SimEvent::EndAllFaults);
     }
 
-    /// Records the trace from now on.
+    /// From now on, records a line of text for everything that happens.
     pub fn enable_trace(&mut self) {
         self.trace = Some(Vec::new());
     }
@@ -404,7 +408,7 @@ impl Sim {
         self.trace_at(TraceLevel::Fault, text);
     }
 
-    /// Adds a line to the trace. The text is built only if the trace is enabled.
+    /// Records a line about something that has just happened. `text` is called only if recording is enabled.
     pub fn trace_at(&mut self, level: TraceLevel, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(TraceLine { at_ms: self.now_ms, text: text(), level });
@@ -534,7 +538,7 @@ impl Sim {
         if has_lost_host { CONVERGENCE_TIMEOUT_MS + MISSING_NODE_GRACE_MS } else { CONVERGENCE_TIMEOUT_MS }
     }
 
-    /// Runs the simulation until the simulated time `until`. Returns an error if an invariant is violated.
+    /// Runs the simulation until the simulated time `until_ms`. Returns an error if an invariant is violated.
     pub fn run_until(&mut self, until_ms: u64) -> Result<(), Violation> {
         while let Some(entry) = self.event_queue.first_entry() {
             if entry.key().0 > until_ms {

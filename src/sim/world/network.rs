@@ -58,7 +58,7 @@ impl Sim {
         }
     }
 
-    /// The delay of a message, ms.
+    /// Draws the delay of a message between two hosts, in ms.
     pub fn message_delay_ms(&mut self, from: usize, to: usize) -> u64 {
         self.rng.range(1, 12) + self.hosts[from].extra_delay_ms.max(self.hosts[to].extra_delay_ms)
     }
@@ -78,8 +78,8 @@ impl Sim {
             if !self.is_daemon_responsive(from) {
                 continue;
             }
-            // Read the inbox first, as the heartbeat thread does, so that the beat contains current information about
-            // the other nodes.
+            // Read the inbox first, as the heartbeat thread does, so that the heartbeat contains current information
+            // about the other nodes.
             self.read_heartbeat_inbox(from);
             let monotonic_now = self.hosts[from].monotonic_clock(self.now_ms);
             let name = self.hosts[from].name.clone();
@@ -216,8 +216,8 @@ impl Sim {
         heartbeat_table
     }
 
-    /// Whether `host` is running and has received heartbeats from this boot of `other` without a gap for at least `ms`
-    /// milliseconds.
+    /// Whether `host` is running and has received heartbeats from this boot of `other` without a gap for at least
+    /// `min_duration_ms`.
     pub fn has_uninterrupted_heartbeats_from(
         &self,
         host: usize,
@@ -267,7 +267,7 @@ mod tests {
     use crate::schedule::{Schedule, shorten_timeouts};
     use hafen_model::Strength;
 
-    /// Three nodes on which db has run for a long time. It prefers n2.
+    /// A cluster of three nodes in which `db` has been running on n2 for some time.
     fn three_node_sim() -> Sim {
         let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
         builder.add_resources(&["db"]);
@@ -294,7 +294,7 @@ mod tests {
         let mut sim = three_node_sim();
         cut_tcp(&mut sim, 1);
         sim.run_until(sim.now_ms + 12_000).unwrap();
-        assert_eq!(hosts_with_services(&sim), [1], "it may be back at any moment");
+        assert_eq!(hosts_with_services(&sim), [1], "a short outage does not move the service");
         sim.run_until(sim.now_ms + 13_000).unwrap();
         assert!(matches!(hosts_with_services(&sim)[..], [0 | 2]), "{:?}", hosts_with_services(&sim));
     }

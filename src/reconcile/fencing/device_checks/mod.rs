@@ -88,7 +88,7 @@ struct PowerCheck {
     boot: Option<BootId>,
     started_wall_ms: u64,
     started_at: Duration,
-    /// Whether this is an early power check of a silent node.
+    /// Whether the leader makes this check because the node's heartbeats have stopped (see `early_power_check`).
     is_for_silent_node: bool,
 }
 
@@ -200,9 +200,9 @@ impl DeviceChecks {
         }
     }
 
-    /// Starts an early power check of a silent node, and returns whether it did. The device must be idle and must have
-    /// reported "on" for the node's current boot. It must also have answered within `time_limit` before, or the check
-    /// would delay the fencing attempt.
+    /// Asks a device for the power state of a node whose heartbeats have stopped. Returns whether the check was
+    /// started. The device must be idle and must have reported "on" for the node's current boot. It must also have
+    /// answered within `time_limit` before, or the check would delay the fencing attempt.
     pub fn start_silent_node_check(
         &mut self,
         cx: &Context,
@@ -369,7 +369,7 @@ impl DeviceSchedule {
         })
     }
 
-    /// The worst verdict for any of the device's nodes. Verdicts from boots that are over do not count.
+    /// The worst verdict for any of the device's nodes. Verdicts about boots that have ended do not count.
     fn verdict(&self, state: &State) -> Option<FenceDeviceCheckVerdict> {
         if let Some(reason) = &self.config_problem {
             return Some(FenceDeviceCheckVerdict::Distrusted(reason.clone()));
@@ -424,7 +424,7 @@ impl DeviceSchedule {
         {
             self.record_verdict(cx, PowerCheck { boot: previous_result.boot, ..check }, previous_result.answer.verdict);
         } else {
-            // The node may really be off, so store the result without a boot. It then does not count as a check of a
+            // The node may really be off. Store the result without a boot id, so that it does not count as a check of a
             // running boot.
             self.record_verdict(cx, PowerCheck { boot: None, ..check }, FenceDeviceCheckVerdict::Usable);
         }

@@ -1,4 +1,4 @@
-//! One node checks the fencing devices of the others.
+//! Tests how a node checks the fencing devices of the other nodes.
 
 use super::*;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ReconcilerConfig};
@@ -60,6 +60,7 @@ fn check_finished_event(reading: PowerReading) -> NodeEvent {
     NodeEvent::DeviceChecked { device: "pdu-n2".into(), reading }
 }
 
+/// A little more than the interval at which the devices of these tests are checked.
 const OVER_A_MINUTE: Duration = Duration::from_secs(61);
 
 #[test]
@@ -67,11 +68,14 @@ fn node_checks_devices_of_other_nodes_on_schedule() {
     let mut node = start_node(two_node_state(|_| {}));
     assert!(node.next_wake().is_some_and(|now| now > START && now <= START + OVER_A_MINUTE), "{:?}", node.next_wake());
     let first_checks = started_checks(&node.step(START + OVER_A_MINUTE, 0, NodeEvent::Tick));
-    assert_eq!(first_checks, [("pdu-n2".into(), "n2".into())], "its own device is no business of its own");
-    assert!(started_checks(&node.step(START + OVER_A_MINUTE * 3, 0, NodeEvent::Tick)).is_empty(), "one at a time");
+    assert_eq!(first_checks, [("pdu-n2".into(), "n2".into())], "a node does not check its own device");
+    assert!(
+        started_checks(&node.step(START + OVER_A_MINUTE * 3, 0, NodeEvent::Tick)).is_empty(),
+        "the first check is still running"
+    );
     assert!(
         reported_errors(&node.step(START + OVER_A_MINUTE * 3, 7, check_finished_event(PowerReading::On))).is_empty(),
-        "as before: nothing is written"
+        "an unchanged verdict is not proposed"
     );
     assert_eq!(node.device_check_results()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
     assert!(
@@ -86,10 +90,14 @@ fn operator_request_checks_every_target_of_a_device_at_once() {
     cluster.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
     let mut node = start_node(state_with_target(&cluster));
     let effects_of_n3_request = node.step(START, 5, NodeEvent::CheckDevicesNow { node: Some("n3".into()) });
-    assert_eq!(started_checks(&effects_of_n3_request), [("pdu-n2".into(), "n3".into())], "before its time");
+    assert_eq!(
+        started_checks(&effects_of_n3_request),
+        [("pdu-n2".into(), "n3".into())],
+        "a requested check does not wait until it is due"
+    );
     assert!(
         started_checks(&node.step(START, 6, NodeEvent::CheckDevicesNow { node: None })).is_empty(),
-        "one session at a time"
+        "only one check of a device runs at a time"
     );
     assert_eq!(
         started_checks(&node.step(START, 7, check_finished_event(PowerReading::Failed("wrong password".into())))),
@@ -98,13 +106,13 @@ fn operator_request_checks_every_target_of_a_device_at_once() {
     assert_eq!(
         started_checks(&node.step(START, 8, check_finished_event(PowerReading::On))),
         [("pdu-n2".into(), "n3".into())],
-        "the first began earlier"
+        "the first check of n3 began before the second request"
     );
     node.step(START, 9, check_finished_event(PowerReading::On));
     let answers: Vec<(u64, FenceDeviceCheckVerdict)> =
         node.device_answers().into_values().map(|answer| (answer.began_ms, answer.verdict)).collect();
     assert_eq!(answers, [(7, FenceDeviceCheckVerdict::Usable), (8, FenceDeviceCheckVerdict::Usable)]);
-    assert!(started_checks(&node.step(START, 10, NodeEvent::Tick)).is_empty(), "that was all");
+    assert!(started_checks(&node.step(START, 10, NodeEvent::Tick)).is_empty(), "all requested checks are done");
 }
 
 #[test]
@@ -126,7 +134,7 @@ fn only_changed_verdicts_are_proposed() {
     let mut failing_node = start_node(state_with_unusable_device);
     assert!(
         reported_errors(&failing_node.step(START, 0, NodeEvent::Tick)).is_empty(),
-        "not checked again yet: it still counts"
+        "the committed verdict stays until the next check"
     );
     failing_node.step(START + OVER_A_MINUTE, 0, NodeEvent::Tick);
     assert!(
@@ -203,14 +211,17 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
     assert_eq!(
         started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick)).len(),
         1,
-        "soon, before it is needed"
+        "the first check runs soon after the start"
     );
     let now = START + MAX_FIRST_CHECK_DELAY;
     let reads_off_event = || check_finished_event(PowerReading::Off);
-    assert!(proposed_verdicts(&node.step(now, 0, reads_off_event())).is_empty(), "it may have gone off a moment ago");
+    assert!(
+        proposed_verdicts(&node.step(now, 0, reads_off_event())).is_empty(),
+        "the node may have lost its power a moment ago"
+    );
     assert!(
         proposed_verdicts(&node.step(now, 0, contacts_event(105, 105))).is_empty(),
-        "sent before the reading, perhaps"
+        "the echoed heartbeat may have been sent before the reading"
     );
     let verdicts = proposed_verdicts(&node.step(now + Duration::from_secs(1), 0, contacts_event(112, 111)));
     let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };

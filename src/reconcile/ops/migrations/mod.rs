@@ -32,8 +32,8 @@ const MAX_CONCURRENT_MIGRATIONS: usize = 2;
 /// The instances that must migrate away from this node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Migrations {
-    /// One time for each instance. Before its migration: since when the destination node is not ready. After a failed
-    /// migration: when the instance was last probed here.
+    /// For each instance that waits to migrate: since when its destination node has not been ready. For each instance
+    /// whose migration has failed: when it was last probed here.
     waiting_or_probed_at: BTreeMap<ClaimKey, Duration>,
 }
 
@@ -117,8 +117,8 @@ pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Clai
     claim.migration_never_arrived() || cx.state.may_have_been_moved_by_hand(key, claim)
 }
 
-/// Whether the instance may be sent to the node `target`. Heartbeats must arrive from the boot that the log records for
-/// that node, because another boot would have no claim on the instance.
+/// Whether the instance may be sent to the node `destination`. Heartbeats must arrive from the boot that the log
+/// records for that node, because another boot would have no claim on the instance.
 fn can_destination_receive(
     cx: &Context,
     destination: &NodeId,

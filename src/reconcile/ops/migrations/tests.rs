@@ -1,4 +1,5 @@
-//! A migration that fails, played by real nodes over one state: what they ask of the agents, and which claims are left.
+//! Tests failed migrations with three `Node`s that share one `State`: which agent actions the nodes run, and which
+//! claims remain.
 
 use crate::tests::restarts::join_info;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, OpId, PeerContact, ReconcilerConfig};
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
-/// `vm` runs on n1, `other` runs on n2, and n1 leads. `agent` gives the exit code of each request.
+/// `vm` runs on n1, `other` runs on n2, and n1 leads. The function `F` returns the agent's exit code for each request.
 struct MigrationFixture<F> {
     state: State,
     nodes: Vec<Node>,
@@ -149,8 +150,8 @@ fn failed_migration_probes_both_ends_and_keeps_the_source_running() {
     fixture.request_move_to_n2();
     assert_eq!(fixture.agent_requests, ["migrate_to vm@n1", "probe vm@n1", "probe vm@n2"]);
     assert!(fixture.runs_on("n1"));
-    assert_eq!(fixture.state.claims_of(&"vm".into()).count(), 1, "the target has nothing left");
-    assert!(fixture.state.overrides.is_empty(), "the wish is over");
+    assert_eq!(fixture.state.claims_of(&"vm".into()).count(), 1, "the destination has no claim left");
+    assert!(fixture.state.overrides.is_empty(), "the override for the move is cleared");
 }
 
 #[test]
