@@ -1,7 +1,7 @@
 //! Runs random schedules, the scripts in `cases`, and seeds that once found a bug. Also tests the simulator itself.
 
 use super::*;
-use expect_test::expect_file;
+use expect_test::{expect, expect_file};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -79,8 +79,9 @@ fn failed_expectation_reports_the_actual_state() {
     let text = "# wrong\nnodes n1 n2 n3\nresources db\ndb rather on n1\nbegin\nexpect db on n2\n";
     let failure = script::play(text).unwrap_err();
     assert!(matches!(failure.error, script::ScriptError::Unmet { .. }), "{failure}");
-    let error = failure.to_string();
-    assert!(error.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{error}");
+    assert_eq!((failure.line_number, failure.sentence.as_str()), (6, "expect db on n2"));
+    expect![[r#"line 6: expect db on n2: db runs on ["n1"], claims ["db@n1 Running"]"#]]
+        .assert_eq(failure.to_string().lines().next().unwrap());
 }
 
 /// With this seed, a commit restores an order constraint while a node proposes a stop.

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// A wall clock that differs from the median of all nodes by more than this is reported. Change windows are set in
 /// minutes, and synchronized clocks differ by milliseconds.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
-pub(super) const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it is synchronized";
+const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it is synchronized";
 
 /// A node's wall clock differs too much from those of the other nodes.
 #[derive(Debug, Clone)]

@@ -1,7 +1,8 @@
 //! Tests what happens if the log does not reach every node. Three `Node`s receive each other's heartbeats and share one
 //! `State`.
 
-use super::clocks::TIMEDATECTL_HINT;
+use expect_test::expect;
+
 use super::*;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ProposalId, ReconcilerConfig};
 use hafen_model::{Incarnation, LogIndex};
@@ -206,8 +207,8 @@ fn a_node_that_is_heard_but_cut_from_the_log_is_lost_until_it_follows_again() {
     cluster.advance_seconds(8);
     assert_eq!(cluster.membership("n2"), Membership::Online);
     for observer in [0, 2] {
-        let message = "n2 is heard, but has not followed the log for 7 s: is TCP port 7443 open from n1 to n2?";
-        assert_eq!(cluster.lag_messages(observer), [message], "by {observer}");
+        expect!["n2 is heard, but has not followed the log for 7 s: is TCP port 7443 open from n1 to n2?"]
+            .assert_eq(&cluster.lag_messages(observer).join("\n"));
     }
     assert!(!cluster.nodes[1].is_isolated());
     cluster.advance_seconds(8);
@@ -262,8 +263,8 @@ fn nobody_is_suspected_while_no_majority_follows_a_leader() {
     cluster.advance_seconds(120);
     assert!(cluster.nodes.iter().all(|node| !node.is_isolated() && node.is_leaderless()));
     for node in &cluster.nodes {
-        let message = "most voters are heard, but none of them leads: is TCP port 7443 open between them?";
-        assert_eq!(node.problem_messages(), [message]);
+        expect!["most voters are heard, but none of them leads: is TCP port 7443 open between them?"]
+            .assert_eq(&node.problem_messages().join("\n"));
     }
     (cluster.tcp_conditions, cluster.deposed_leader) = ([TcpCondition::Open; 3], None);
     cluster.elect(2);
@@ -293,8 +294,8 @@ fn node_whose_proposals_reach_no_leader_is_lost() {
         cluster.step(1, vec![no_leader_answer]);
         cluster.advance_seconds(1);
         if second == 9 {
-            let message = "n2 is heard, but has not reached the leader for 10 s: is TCP port 7443 open from n2 to n1?";
-            assert_eq!(cluster.lag_messages(0), [message]);
+            expect!["n2 is heard, but has not reached the leader for 10 s: is TCP port 7443 open from n2 to n1?"]
+                .assert_eq(&cluster.lag_messages(0).join("\n"));
         }
     }
     assert_eq!(cluster.membership("n2"), Membership::Suspect);
@@ -336,8 +337,10 @@ fn every_node_reports_the_skewed_clock() {
     let mut cluster = ThreeNodeCluster::new([0, 2_000, -30 * DAY_MS]);
     cluster.advance_seconds(1);
     for node in &cluster.nodes {
-        let message = format!("the clock of n3 is 30 days behind those of the others; {TIMEDATECTL_HINT}");
-        assert_eq!(node.clock_skew_messages(), [message]);
+        expect![
+            "the clock of n3 is 30 days behind those of the others; `timedatectl` there says whether it is synchronized"
+        ]
+        .assert_eq(&node.clock_skew_messages().join("\n"));
     }
     cluster.clock_offsets_ms = [0, 59_000, 0];
     cluster.advance_seconds(1);

@@ -1,7 +1,9 @@
 //! Leases: what a node does when its lease runs out, and how a leader counts the leases of other nodes.
 
 use crate::Node;
+use crate::problems::LocalProblem;
 use crate::*;
+use expect_test::expect;
 use hafen_model::*;
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::testing::{TestCluster, claim_key};
@@ -456,8 +458,9 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     cluster.withdraw_watchdog_report("n2");
     driver.step(10, NodeEvent::Committed(Arc::new(cluster.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
-    let problems = driver.node.problem_messages();
-    assert!(problems[0].contains("2 x 30s watchdog time-out"), "{problems:?}");
+    let problems = driver.node.problems();
+    let LocalProblem::WatchdogNotArmed { reason, .. } = &problems[0] else { panic!("{problems:?}") };
+    expect!["its time-out does not fit: (1s500ms selfStopAfter + 2s stopBudget + 2 x 30s watchdog time-out + 1s resetLatency) x (1 + 0.1%) + 1s margin = 1m5s565ms, more than 12s leaseTtl x (1 - 0.1%) = 11s988ms"].assert_eq(reason);
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none(), "without an armed watchdog, the lease does not stop services");
     driver.step(60_000, NodeEvent::LeaseRenewed { sent_at: clock_at(60_000) });
@@ -584,11 +587,11 @@ fn services_of_a_node_whose_lease_proves_nothing_are_shown_as_blocked() {
     cluster.suspect("n2");
     assert_eq!(verdict(&cluster), hafen_plan::InstanceVerdict::Wait(Reason::NodeLost { node: "n2".into() }));
     cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
-    let reason = "n2 has not reported an armed watchdog".to_owned();
-    assert_eq!(
-        verdict(&cluster),
-        hafen_plan::InstanceVerdict::Blocked(Reason::NotProvenOff { node: "n2".into(), why: reason })
-    );
+    let hafen_plan::InstanceVerdict::Blocked(Reason::NotProvenOff { node, why }) = verdict(&cluster) else {
+        panic!("{:?}", verdict(&cluster))
+    };
+    assert_eq!(node.as_str(), "n2");
+    expect!["n2 has not reported an armed watchdog"].assert_eq(&why);
 }
 
 #[test]

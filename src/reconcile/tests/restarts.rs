@@ -2,6 +2,7 @@
 //! affected node are tested.
 
 use crate::*;
+use expect_test::expect;
 use hafen_model::{BootId, FencingAction, LogIndex};
 use hafen_state::{
     Entry, FEATURE_LEVEL, FenceAttempt, FenceOutcome, Membership, OverrideKind, OverrideScope, PowerOnAfterFenceState,
@@ -417,7 +418,8 @@ fn two_live_machines_with_one_identity_are_reported() {
             peers: BTreeMap::from([(NodeId::new("n2"), contact_with_two_boots)]),
         }),
     );
-    assert_eq!(leader.problem_messages(), ["two machines have the identity of n2: boots b2 and b are heard"]);
+    expect!["two machines have the identity of n2: boots b2 and b are heard"]
+        .assert_eq(&leader.problem_messages().join("\n"));
 }
 
 #[test]
@@ -431,8 +433,7 @@ fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
     node.step(START, 0, refusal_event(1));
     assert!(node.problem_messages().is_empty(), "a short refusal is normal after a fast reboot");
     node.step(START + Duration::from_secs(11), 0, NodeEvent::Tick);
-    let problems = node.problem_messages();
-    assert!(problems[0].contains("another machine with the identity of n2 is alive (boot b)"), "{problems:?}");
+    expect!["this machine is not let in: another machine with the identity of n2 is alive (boot b); switch one of them off, or join this one as a new node"].assert_eq(&node.problem_messages()[0]);
 }
 
 #[test]
@@ -475,8 +476,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
         _ => None,
     };
     assert_eq!(later_effects.iter().filter_map(logged_instance).collect::<Vec<_>>(), ["db"]);
-    let problems = node.problem_messages();
-    assert!(problems[0].contains("reboot n2") && problems[0].contains("not touched: db)"), "{problems:?}");
+    expect!["this boot of n2 was proven off: it runs nothing for the cluster; reboot n2 (found running here, perhaps elsewhere too, and not touched: db)"].assert_eq(&node.problem_messages()[0]);
 }
 
 #[test]

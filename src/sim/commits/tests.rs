@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::world::agents::SimulatedBehavior;
+use expect_test::expect;
 use hafen_plan::{PredictedKind, predict};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{ClaimKey, State};
@@ -132,12 +133,9 @@ fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() 
         ManifestChange::ChangeGroupMembers,
     ]);
     run_for(&mut sim, 10_000);
-    let override_scopes: Vec<String> =
-        sim.newest_state().overrides.values().map(|entry| entry.scope.to_string()).collect();
-    assert_eq!(
-        (override_scopes, sim.stats.start_count),
-        (vec!["resource market".to_owned(), "resource vip".to_owned()], start_count_before)
-    );
+    let override_scopes: Vec<_> = sim.newest_state().overrides.values().map(|entry| entry.scope.clone()).collect();
+    assert_eq!(override_scopes, [OverrideScope::Resource("market".into()), OverrideScope::Resource("vip".into())]);
+    assert_eq!(sim.stats.start_count, start_count_before);
 
     assert!(sim.clear_overrides(|_, _| true));
     run_for(&mut sim, 10_000);
@@ -182,10 +180,7 @@ fn an_automatic_rollback_that_a_push_could_not_do_raises_an_alarm_instead() {
     sim.commit_changes(&[ManifestChange::ChangeParameter, ManifestChange::AddServices]);
     run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Failed { .. }));
     let alarm_text = &sim.newest_state().alarms.last().unwrap().text;
-    assert!(
-        alarm_text.ends_with("the automatic rollback is refused: it stops 3 resources (extra1, extra2, extra3)"),
-        "{alarm_text}"
-    );
+    expect!["00000001c2 is not confirmed: not healthy in time (app: failed to start on n1, waits before the next try; vip: no node may run it: it must run with app, which runs nowhere); the automatic rollback is refused: it stops 3 resources (extra1, extra2, extra3)"].assert_eq(alarm_text);
     assert!(sim.hosts.iter().any(|host| host.services.contains_key("/run/extra1")));
 }
 

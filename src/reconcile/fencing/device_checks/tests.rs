@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ReconcilerConfig};
+use expect_test::expect;
 use hafen_state::testing::{TestCluster, incarnation};
 use hafen_state::{NodeJoinInfo, State, Target, UnusableDevice};
 use std::sync::Arc;
@@ -225,7 +226,7 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
     );
     let verdicts = proposed_verdicts(&node.step(now + Duration::from_secs(1), 0, contacts_event(112, 111)));
     let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
-    assert!(reason.contains("it reads off, but n2 is running"), "{reason}");
+    expect!["it reads off, but n2 is running: what it says proves no node off"].assert_eq(reason);
 }
 
 #[test]
