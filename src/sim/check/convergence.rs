@@ -88,6 +88,19 @@ impl Sim {
         None
     }
 
+    /// The hosts whose membership differs from `membership`, with their actual membership. Excluded and permanently
+    /// lost hosts are left out.
+    fn hosts_with_other_membership(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
+        let mut hosts = BTreeMap::new();
+        for host in &self.hosts {
+            let actual_membership = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
+            if !host.stays_off && host.exclusion.is_none() && actual_membership != Some(membership) {
+                hosts.insert(&host.name, actual_membership);
+            }
+        }
+        hosts
+    }
+
     /// Describes a host whose daemon is missing, has not joined, or lacks the newest state.
     fn describe_unready_daemon(&self) -> Option<String> {
         for (index, host) in self.hosts.iter().enumerate() {

@@ -5,29 +5,29 @@
 
 pub(crate) mod agents;
 pub(crate) mod devices;
+mod events;
 pub(crate) mod excluded_hosts;
 pub(crate) mod forge;
 pub(crate) mod log;
 pub(crate) mod machines;
 pub(crate) mod network;
 pub(crate) mod replication;
+mod trace;
 pub(crate) mod watchdogs;
+
+pub use events::SimEvent;
+pub use trace::{TraceLevel, TraceLine};
 
 use super::check::{Invariant, InvariantChecker, Violation};
 use super::faults::Fault;
 use super::rng::Rng;
 use super::schedule::{PlannedFault, Schedule};
-use crate::faults::recovery::FaultRecoveryStep;
 use agents::{ServiceId, SimulatedBehavior};
-use devices::FenceDeviceReport;
 use forge::SimForge;
 use hafen_model::*;
 use hafen_plan::{self as plan, Graph};
-use hafen_reconcile::PowerReading;
-use hafen_reconcile::{NodeEvent, ProposalId};
-use hafen_state::port::{Applied, ProposeError};
 use hafen_state::{AdmittedNode, Command, State};
-use log::{Proposer, SimLog};
+use log::SimLog;
 use machines::SimHost;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,160 +52,6 @@ const LONG_STABLE_PERIOD_MS: u64 = 12_000;
 /// The maximum number of log entries that an idle cluster may write. It allows for clock ticks, and for proposals that
 /// a leader repeats late.
 const MAX_IDLE_LOG_ENTRIES: usize = 8;
-
-/// Something that happens at a certain simulated time. Hosts are named by their index in `Sim::hosts`.
-#[derive(Debug, Clone)]
-pub enum SimEvent {
-    SendHeartbeats,
-    PollDaemons,
-    DeliverState {
-        host: usize,
-        daemon_id: u64,
-    },
-    WakeDaemon {
-        host: usize,
-        daemon_id: u64,
-    },
-    ProposalArrives {
-        receiving_host: usize,
-        commands: Vec<Command>,
-        term: Option<u64>,
-        proposer: Option<Proposer>,
-    },
-    EntriesStored {
-        host: usize,
-        entry_count: usize,
-        term: u64,
-        is_synced: bool,
-    },
-    ProposalAnswered {
-        host: usize,
-        daemon_id: u64,
-        id: ProposalId,
-        result: Result<Applied, ProposeError>,
-    },
-    AgentDone {
-        host: usize,
-        boot_count: u64,
-        action_id: u64,
-    },
-    OrphanedStartCompletes {
-        host: usize,
-        boot_count: u64,
-        service_id: ServiceId,
-    },
-    ProcessDied {
-        host: usize,
-        daemon_id: u64,
-        instance: InstanceId,
-    },
-    DeliverEvent {
-        host: usize,
-        daemon_id: u64,
-        event: Box<NodeEvent>,
-    },
-    PowerOff {
-        target: usize,
-    },
-    FenceDone {
-        host: usize,
-        daemon_id: u64,
-        attempt: AttemptId,
-        target: usize,
-        report: FenceDeviceReport,
-    },
-    PowerOn {
-        host: usize,
-        daemon_id: u64,
-        attempt: AttemptId,
-        target: usize,
-    },
-    DeviceChecked {
-        host: usize,
-        daemon_id: u64,
-        device: DeviceId,
-        reading: PowerReading,
-    },
-    StatusArrivesAtForge {
-        host: usize,
-        daemon_id: u64,
-        status_number: u64,
-        status: CommitStatus,
-    },
-    ForgeAnswered {
-        host: usize,
-        daemon_id: u64,
-        status_number: u64,
-        status: CommitStatus,
-        delivery: StatusDelivery,
-    },
-    WatchdogArmed {
-        host: usize,
-        daemon_id: u64,
-        watchdog_info: WatchdogInfo,
-    },
-    WatchdogFires {
-        host: usize,
-        boot_count: u64,
-        pet_request_id: u64,
-    },
-    Boot {
-        host: usize,
-        boot_count: u64,
-    },
-    NotifyExcludedHost {
-        host: usize,
-        boot_count: u64,
-    },
-    DaemonStart {
-        host: usize,
-        boot_count: u64,
-    },
-    InjectFault(usize),
-    ApplyRecovery(FaultRecoveryStep),
-    /// Runs the next step of a guest task, such as a start or a migration.
-    GuestTaskStep {
-        host: usize,
-        task_id: u64,
-    },
-    PushPendingSpec,
-    EndAllFaults,
-}
-
-impl SimEvent {
-    /// The host that handles this event. If that host is suspended, the event is delayed until it resumes.
-    fn handling_host(&self) -> Option<usize> {
-        match self {
-            Self::DeliverState { host, .. }
-            | Self::WakeDaemon { host, .. }
-            | Self::ProposalAnswered { host, .. }
-            | Self::AgentDone { host, .. }
-            | Self::OrphanedStartCompletes { host, .. }
-            | Self::ProcessDied { host, .. }
-            | Self::DeliverEvent { host, .. }
-            | Self::GuestTaskStep { host, .. }
-            | Self::FenceDone { host, .. }
-            | Self::EntriesStored { host, .. }
-            | Self::WatchdogArmed { host, .. }
-            | Self::ForgeAnswered { host, .. }
-            | Self::DeviceChecked { host, .. } => Some(*host),
-            Self::ProposalArrives { receiving_host, .. } => Some(*receiving_host),
-            Self::SendHeartbeats
-            | Self::PollDaemons
-            | Self::StatusArrivesAtForge { .. }
-            | Self::PowerOff { .. }
-            | Self::PowerOn { .. }
-            | Self::Boot { .. }
-            | Self::NotifyExcludedHost { .. }
-            | Self::WatchdogFires { .. }
-            | Self::DaemonStart { .. }
-            | Self::InjectFault(_)
-            | Self::ApplyRecovery(_)
-            | Self::PushPendingSpec
-            | Self::EndAllFaults => None,
-        }
-    }
-}
 
 /// Statistics of one simulation run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -273,27 +119,6 @@ pub struct Sim {
     /// When an operator last did something after the end of the faults.
     pub(super) last_operator_action_at_ms: u64,
     uses_long_stable_period: bool,
-}
-
-/// The importance of a line in the trace, which is the list of what happened during a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TraceLevel {
-    /// Only useful for finding an error in the code.
-    Detail,
-    /// Intermediate steps, such as agent actions, elections and granted claims.
-    Step,
-    /// Events that an operator would notice, such as a start or a fencing attempt.
-    Notable,
-    /// A fault begins or ends.
-    Fault,
-}
-
-/// One thing that happened during a run, with its time.
-#[derive(Debug, Clone)]
-pub struct TraceLine {
-    pub at_ms: u64,
-    pub text: String,
-    pub level: TraceLevel,
 }
 
 /// A period in which the cluster has had nothing left to do.
@@ -381,38 +206,6 @@ impl Sim {
             .unwrap_or(0);
         self.faults_end_at_ms = last_fault_end_ms.max(now_ms) + 1_000;
         self.enqueue(self.faults_end_at_ms - now_ms, SimEvent::EndAllFaults);
-    }
-
-    /// From now on, records a line of text for everything that happens.
-    pub fn enable_trace(&mut self) {
-        self.trace = Some(Vec::new());
-    }
-
-    pub fn trace(&self) -> &[TraceLine] {
-        self.trace.as_deref().unwrap_or_default()
-    }
-
-    pub fn trace_detail(&mut self, text: impl FnOnce() -> String) {
-        self.trace_at(TraceLevel::Detail, text);
-    }
-
-    pub fn trace_step(&mut self, text: impl FnOnce() -> String) {
-        self.trace_at(TraceLevel::Step, text);
-    }
-
-    pub fn trace_notable(&mut self, text: impl FnOnce() -> String) {
-        self.trace_at(TraceLevel::Notable, text);
-    }
-
-    pub fn trace_fault(&mut self, text: impl FnOnce() -> String) {
-        self.trace_at(TraceLevel::Fault, text);
-    }
-
-    /// Records a line about something that has just happened. `text` is called only if recording is enabled.
-    pub fn trace_at(&mut self, level: TraceLevel, text: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            trace.push(TraceLine { at_ms: self.now_ms, text: text(), level });
-        }
     }
 
     pub fn report_violation(&mut self, invariant: Invariant, message: String) {
@@ -551,89 +344,6 @@ impl Sim {
         }
         self.now_ms = self.now_ms.max(until_ms);
         Ok(())
-    }
-
-    fn handle_event(&mut self, sim_event: SimEvent) {
-        if let Some(host) = sim_event.handling_host() {
-            let machine = &self.hosts[host];
-            // If only the daemon of a host is suspended, its kernel continues: agents end, and the disk works.
-            let suspended_until_ms = match &sim_event {
-                SimEvent::AgentDone { .. }
-                | SimEvent::OrphanedStartCompletes { .. }
-                | SimEvent::EntriesStored { .. } => machine.machine_paused_until_ms,
-                _ => machine.machine_paused_until_ms.max(machine.daemon_stalled_until_ms),
-            };
-            if suspended_until_ms > self.now_ms {
-                return self.enqueue(suspended_until_ms - self.now_ms, sim_event);
-            }
-        }
-        match sim_event {
-            SimEvent::SendHeartbeats => {
-                self.send_heartbeats();
-                self.tick_guests();
-                self.write_to_databases();
-            }
-            SimEvent::GuestTaskStep { task_id, .. } => self.step_guest_task(task_id),
-            SimEvent::PollDaemons => self.poll_daemons(),
-            SimEvent::DeliverState { host, daemon_id } => self.deliver_state(host, daemon_id),
-            SimEvent::WakeDaemon { host, daemon_id } => self.wake_daemon(host, daemon_id),
-            SimEvent::ProposalArrives { receiving_host, commands, term, proposer } => {
-                self.receive_proposal(receiving_host, commands, term, proposer)
-            }
-            SimEvent::EntriesStored { host, entry_count, term, is_synced } => {
-                self.acknowledge_entries(host, entry_count, term, is_synced)
-            }
-            SimEvent::ProposalAnswered { host, daemon_id, id, result } => {
-                if !self.deliver_result_to_guest_task(id, &result) && self.daemon(host, daemon_id).is_some() {
-                    self.checker.record_proposal_result(host, id, &result);
-                    self.step_daemon(host, [NodeEvent::ProposalAnswered { id, result }]);
-                }
-            }
-            SimEvent::AgentDone { host, boot_count, action_id } => self.finish_action(host, boot_count, action_id),
-            SimEvent::OrphanedStartCompletes { host, boot_count, service_id } => {
-                self.complete_orphaned_start(host, boot_count, &service_id)
-            }
-            SimEvent::ProcessDied { host, daemon_id, instance } => {
-                self.deliver_event(host, daemon_id, NodeEvent::ProcessDied { instance });
-            }
-            SimEvent::DeliverEvent { host, daemon_id, event } => {
-                self.deliver_event(host, daemon_id, *event);
-            }
-            SimEvent::PowerOff { target } => self.power_off(target),
-            SimEvent::FenceDone { host, daemon_id, attempt, target, report } => {
-                self.finish_fence_attempt(host, daemon_id, attempt, target, report);
-            }
-            SimEvent::PowerOn { host, daemon_id, attempt, target } => {
-                self.power_on(target);
-                self.deliver_event(host, daemon_id, NodeEvent::SwitchedOn { attempt, error: None });
-            }
-            SimEvent::DeviceChecked { host, daemon_id, device, reading } => {
-                self.deliver_event(host, daemon_id, NodeEvent::DeviceChecked { device, reading });
-            }
-            SimEvent::StatusArrivesAtForge { host, daemon_id, status_number, status } => {
-                self.receive_commit_status(host, daemon_id, status_number, status)
-            }
-            SimEvent::ForgeAnswered { host, daemon_id, status_number, status, delivery } => {
-                self.deliver_event(
-                    host,
-                    daemon_id,
-                    NodeEvent::CommitStatusSent { number: status_number, status, delivery, retry_after: None },
-                );
-            }
-            SimEvent::WatchdogArmed { host, daemon_id, watchdog_info } => {
-                self.deliver_event(host, daemon_id, NodeEvent::WatchdogArmed(Ok(watchdog_info)));
-            }
-            SimEvent::WatchdogFires { host, boot_count, pet_request_id } => {
-                self.fire_watchdog(host, boot_count, pet_request_id)
-            }
-            SimEvent::Boot { host, boot_count } => self.boot_machine(host, boot_count),
-            SimEvent::NotifyExcludedHost { host, boot_count } => self.notify_excluded_host(host, boot_count),
-            SimEvent::DaemonStart { host, boot_count } => self.start_daemon(host, boot_count),
-            SimEvent::InjectFault(fault_index) => self.apply_fault(fault_index),
-            SimEvent::ApplyRecovery(recovery) => self.apply_recovery(recovery),
-            SimEvent::PushPendingSpec => self.push(),
-            SimEvent::EndAllFaults => self.end_all_faults(),
-        }
     }
 
     /// Injects a fault into the next agent action of this kind for a service on a host.
