@@ -71,6 +71,15 @@ pub struct Node {
     retirement: Retirement,
 }
 
+/// What became of a command that this node proposed.
+#[derive(Clone, Copy)]
+enum CommandOutcome<'a> {
+    /// The command is in the log, which has accepted or refused it.
+    Answered(&'a Result<(), Refusal>),
+    /// The proposal has failed, or it is unknown whether it was committed.
+    Failed,
+}
+
 impl Node {
     pub fn new(config: ReconcilerConfig, now: Duration) -> Self {
         Self {
@@ -362,7 +371,7 @@ impl Node {
     fn on_proposal_applied(&mut self, id: ProposalId, applied: Applied) {
         let Some(tags) = self.out.proposals.finish(id) else { return };
         for (tag, answer) in tags.iter().zip(applied.answers) {
-            self.on_command_answered(tag, &answer);
+            self.notify_proposer(tag, CommandOutcome::Answered(&answer));
             match answer {
                 Ok(()) => self.out.proposals.record_accepted(tag),
                 // A refused command is not simply repeated. A later step decides from the newer state whether it is
@@ -375,24 +384,35 @@ impl Node {
         }
     }
 
-    /// Informs the component that proposed a command whether the log accepted or refused it.
-    fn on_command_answered(&mut self, tag: &ProposalTag, answer: &Result<(), Refusal>) {
-        match tag {
-            ProposalTag::Op(key) => self.ops.on_report_answered(key),
-            ProposalTag::Probe(resource) => self.probes.on_report_answered(resource),
-            ProposalTag::FenceAttempt(attempt) => self.fence_executor.on_report_answered(*attempt),
-            ProposalTag::Join => self.lifecycle.on_join_answered(answer, self.cx.now),
-            ProposalTag::Restart => self.lifecycle.on_restart_answered(),
-            ProposalTag::Leave if answer.is_ok() => self.lifecycle.exit_clean(&mut self.out),
-            ProposalTag::Leave
-            | ProposalTag::Shutdown
-            | ProposalTag::Leader
-            | ProposalTag::DeviceCheck(_)
-            | ProposalTag::Watchdog
-            | ProposalTag::FileReport(_)
-            | ProposalTag::InSync(_)
-            | ProposalTag::Announce(..)
-            | ProposalTag::Withdraw(..) => {}
+    /// Tells the component that proposed a command what became of it.
+    fn notify_proposer(&mut self, tag: &ProposalTag, outcome: CommandOutcome<'_>) {
+        use CommandOutcome::{Answered, Failed};
+        match (tag, outcome) {
+            (ProposalTag::Op(key), Answered(_)) => self.ops.on_report_answered(key),
+            (ProposalTag::Op(key), Failed) => self.ops.on_report_failed(key),
+            (ProposalTag::Probe(resource), Answered(_)) => self.probes.on_report_answered(resource),
+            (ProposalTag::Probe(resource), Failed) => self.probes.on_report_failed(resource),
+            (ProposalTag::FenceAttempt(attempt), Answered(_)) => self.fence_executor.on_report_answered(*attempt),
+            (ProposalTag::FenceAttempt(attempt), Failed) => self.fence_executor.on_report_failed(*attempt),
+            (ProposalTag::Join, Answered(answer)) => self.lifecycle.on_join_answered(answer, self.cx.now),
+            (ProposalTag::Restart, Answered(_)) => self.lifecycle.on_restart_answered(),
+            (ProposalTag::Leave, Answered(Ok(()))) => self.lifecycle.exit_clean(&mut self.out),
+            (ProposalTag::Leader, Failed) => self.leader.invalidate_plan(),
+            // In all other cases, a later step sees from the state whether the command is still needed.
+            (
+                ProposalTag::Join
+                | ProposalTag::Restart
+                | ProposalTag::Leave
+                | ProposalTag::Leader
+                | ProposalTag::Shutdown
+                | ProposalTag::DeviceCheck(_)
+                | ProposalTag::Watchdog
+                | ProposalTag::FileReport(_)
+                | ProposalTag::InSync(_)
+                | ProposalTag::Announce(..)
+                | ProposalTag::Withdraw(..),
+                _,
+            ) => {}
         }
     }
 
@@ -402,23 +422,8 @@ impl Node {
         let Some(tags) = self.out.proposals.finish(id) else { return };
         self.out.proposals.record_failed(&tags);
         self.out.log(error.to_string());
-        for tag in tags {
-            match tag {
-                ProposalTag::Op(key) => self.ops.on_report_failed(&key),
-                ProposalTag::Probe(resource) => self.probes.on_report_failed(&resource),
-                ProposalTag::FenceAttempt(attempt) => self.fence_executor.on_report_failed(attempt),
-                ProposalTag::Leader => self.leader.invalidate_plan(),
-                ProposalTag::Join
-                | ProposalTag::Leave
-                | ProposalTag::Restart
-                | ProposalTag::Shutdown
-                | ProposalTag::DeviceCheck(_)
-                | ProposalTag::Watchdog
-                | ProposalTag::FileReport(_)
-                | ProposalTag::InSync(_)
-                | ProposalTag::Announce(..)
-                | ProposalTag::Withdraw(..) => {}
-            }
+        for tag in &tags {
+            self.notify_proposer(tag, CommandOutcome::Failed);
         }
     }
 }

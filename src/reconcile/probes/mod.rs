@@ -14,7 +14,7 @@ use crate::ops::InstanceOperations;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId, compat};
+use hafen_model::{AgentOutcome, Digest, ExecStatus, InstanceDefinition, LogIndex, MonitorResult, ResourceId, compat};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport};
 use std::collections::BTreeMap;
@@ -63,6 +63,12 @@ struct ProbeStartInfo {
 struct ProbeResult {
     reading: MonitorResult,
     text: String,
+}
+
+impl ProbeStartInfo {
+    fn new(cx: &Context, definition: &InstanceDefinition) -> Self {
+        Self { identity_digest: definition.resource.identity_digest(), log_index_at_start: cx.state.index }
+    }
 }
 
 impl ProbeResult {
@@ -173,10 +179,7 @@ impl ProbeTracker {
                 continue;
             }
             let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
-            let start_info = ProbeStartInfo {
-                identity_digest: definition.resource.identity_digest(),
-                log_index_at_start: cx.state.index,
-            };
+            let start_info = ProbeStartInfo::new(cx, definition);
             let op = AgentCall::probe(key, definition).run(cx, out);
             self.pending_probes
                 .insert(resource.clone(), PendingProbe { start_info, try_count, stage: ProbeStage::Running(op) });

@@ -223,8 +223,7 @@ fn start_unclaimed_probe(
     if !ops.is_instance_idle(&key) {
         return None;
     }
-    let start_info =
-        ProbeStartInfo { identity_digest: definition.resource.identity_digest(), log_index_at_start: cx.state.index };
+    let start_info = ProbeStartInfo::new(cx, definition);
     Some((AgentCall::probe(&key, definition).run(cx, out), start_info))
 }
 

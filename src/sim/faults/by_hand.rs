@@ -14,13 +14,8 @@ impl Sim {
         // The cluster never probes a witness, so it could not find the service there.
         let is_probed = self.spec.nodes.get(&self.hosts[host].name).is_some_and(|node| node.role != NodeRole::Witness);
         if self.hosts[host].is_up && is_probed {
-            let service = RunningService {
-                is_promoted: false,
-                definition,
-                is_ignored_by_checkers: false,
-                started_by_hand_at_ms: Some(self.now_ms),
-                moved_by_hand_at_ms: None,
-            };
+            let service =
+                RunningService { started_by_hand_at_ms: Some(self.now_ms), ..RunningService::new(definition) };
             self.hosts[host].services.entry(service_id).or_insert(service);
         }
     }

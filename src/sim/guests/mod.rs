@@ -142,14 +142,7 @@ impl Sim {
         if process.is_some_and(|process| process.has_been_resumed)
             && let Some(definition) = definition
         {
-            let service = RunningService {
-                is_promoted: false,
-                definition,
-                is_ignored_by_checkers: false,
-                started_by_hand_at_ms: None,
-                moved_by_hand_at_ms: None,
-            };
-            self.hosts[host].services.insert(service_id, service);
+            self.hosts[host].services.insert(service_id, RunningService::new(definition));
         } else if self.hosts[host].services.contains_key(&service_id) {
             self.kill_service(host, &service_id);
         }

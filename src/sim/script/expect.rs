@@ -67,8 +67,7 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
         ["node", name, expected_value] => {
             let node = sim.hosts[find_host(sim, name)?].name.clone();
             let membership = sim.newest_state().nodes.get(&node).map(|node| node.membership);
-            let actual_state = membership
-                .map_or("unknown".to_owned(), |member_state: Membership| format!("{member_state:?}").to_lowercase());
+            let actual_state = membership.map_or("unknown", membership_word);
             ExpectationResult::met_if(actual_state == *expected_value, format!("{name} is {actual_state}"))
         }
         [name, "failed", number, "times", "on", node] => {
@@ -204,6 +203,17 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
         }
         _ => return Err(ScriptError::UnknownExpectation),
     })
+}
+
+/// The word for a membership in a script line such as `expect node n1 online`.
+fn membership_word(membership: Membership) -> &'static str {
+    match membership {
+        Membership::Joining => "joining",
+        Membership::Online => "online",
+        Membership::Suspect => "suspect",
+        Membership::Fenced => "fenced",
+        Membership::Left => "left",
+    }
 }
 
 /// The hosts on which a resource truly runs.

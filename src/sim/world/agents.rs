@@ -81,14 +81,19 @@ pub struct RunningService {
 }
 
 impl RunningService {
-    fn started_by(request: &AgentRequest) -> Self {
+    /// A service that has just started, and is not promoted.
+    pub fn new(definition: Arc<InstanceDefinition>) -> Self {
         Self {
             is_promoted: false,
-            definition: Arc::clone(&request.definition),
+            definition,
             is_ignored_by_checkers: false,
             started_by_hand_at_ms: None,
             moved_by_hand_at_ms: None,
         }
+    }
+
+    fn started_by(request: &AgentRequest) -> Self {
+        Self::new(Arc::clone(&request.definition))
     }
 
     /// Whether the cluster is not responsible for this service, because an admin started it by hand or its agent
