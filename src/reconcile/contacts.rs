@@ -189,64 +189,73 @@ fn may_lead_to_suspicion(silence: Duration, normal_silence: Duration, suspect_af
 mod tests {
     use super::*;
 
+    /// Counts the voters that a peer does not hear, given the ages of its heartbeat and of its reports about n1 and n3.
+    fn count_unheard_voters(peer: &str, age_ms: u64, n1_age_ms: u64, n3_age_ms: u64) -> usize {
+        let reports = [("n1", n1_age_ms), ("n3", n3_age_ms)];
+        let voters = ["n1", "n2", "n3"].map(NodeId::new);
+        let reports =
+            reports.map(|(name, age_ms)| (NodeId::new(name), (Some("b".into()), Duration::from_millis(age_ms)))).into();
+        let contact = PeerContact {
+            boot: "b".into(),
+            age: Duration::from_millis(age_ms),
+            echoed_seq: None,
+            other_boots: BTreeMap::new(),
+            reports,
+        };
+        let contacts = ContactSnapshot { last_sent_seq: 1, peers: [(peer.into(), contact)].into() };
+        contacts.count_voters_unheard_by(&peer.into(), &"b".into(), &voters.each_ref(), Duration::from_millis(1500))
+    }
+
     #[test]
     fn missed_voters_are_counted_from_the_last_report_of_the_peer() {
-        let millis = Duration::from_millis;
-        let voters = ["n1", "n2", "n3"].map(NodeId::new);
-        let voters: Vec<&NodeId> = voters.iter().collect();
-        let missed_voters = |peer: &str, age: u64, n1: u64, n3: u64| {
-            let reports = [("n1", n1), ("n3", n3)];
-            let reports = reports.map(|(name, age)| (NodeId::new(name), (Some("b".into()), millis(age)))).into();
-            let contact = PeerContact {
-                boot: "b".into(),
-                age: millis(age),
-                echoed_seq: None,
-                other_boots: BTreeMap::new(),
-                reports,
-            };
-            let contacts = ContactSnapshot { last_sent_seq: 1, peers: [(peer.into(), contact)].into() };
-            contacts.count_voters_unheard_by(&peer.into(), &"b".into(), &voters, millis(1500))
-        };
-        assert_eq!(missed_voters("n2", 100, 1601, 1601), 2);
-        assert_eq!(missed_voters("n2", 100, 100, 9000), 1);
-        assert_eq!(missed_voters("n2", 100, 1600, 1600), 0, "the time since the report does not count");
-        assert_eq!(missed_voters("w", 0, 1501, 1501), 2);
-        assert_eq!(missed_voters("w", 0, 1501, 0), 1, "the report does not mention n2");
-        assert_eq!(missed_voters("n1", 0, 1501, 1501), 1, "a peer does not count itself");
+        assert_eq!(count_unheard_voters("n2", 100, 1601, 1601), 2);
+        assert_eq!(count_unheard_voters("n2", 100, 100, 9000), 1);
+        assert_eq!(count_unheard_voters("n2", 100, 1600, 1600), 0, "the time since the report does not count");
+        assert_eq!(count_unheard_voters("w", 0, 1501, 1501), 2);
+        assert_eq!(count_unheard_voters("w", 0, 1501, 0), 1, "the report does not mention n2");
+        assert_eq!(count_unheard_voters("n1", 0, 1501, 1501), 1, "a peer does not count itself");
         assert_eq!(
-            ContactSnapshot::default().count_voters_unheard_by(&"n2".into(), &"b".into(), &voters, millis(1500)),
+            ContactSnapshot::default().count_voters_unheard_by(
+                &"n2".into(),
+                &"b".into(),
+                &[&"n1".into(), &"n2".into(), &"n3".into()],
+                Duration::from_millis(1500)
+            ),
             0
         );
     }
 
+    /// Whether n2 hears the boot `b` of n3, if it reports that it heard `boot` of n3 `age_ms` ago.
+    fn does_n2_hear_boot_b(boot: Option<&str>, age_ms: u64) -> Option<bool> {
+        let reports = [("n3".into(), (boot.map(Into::into), Duration::from_millis(age_ms)))].into();
+        let contact = PeerContact {
+            boot: "a".into(),
+            age: Duration::from_millis(0),
+            echoed_seq: None,
+            other_boots: BTreeMap::new(),
+            reports,
+        };
+        let contacts = ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() };
+        contacts.voter_reports_hearing_boot(&"n2".into(), &"n3".into(), &"b".into(), Duration::from_millis(1500))
+    }
+
     #[test]
     fn report_of_another_boot_counts_only_while_that_boot_is_heard() {
-        let millis = Duration::from_millis;
-        let voter_report = |boot: Option<&str>, age: u64| {
-            let reports = [("n3".into(), (boot.map(Into::into), millis(age)))].into();
-            let contact = PeerContact {
-                boot: "a".into(),
-                age: millis(0),
-                echoed_seq: None,
-                other_boots: BTreeMap::new(),
-                reports,
-            };
-            let contacts = ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() };
-            contacts.voter_reports_hearing_boot(&"n2".into(), &"n3".into(), &"b".into(), millis(1500))
-        };
-        assert_eq!(voter_report(Some("b"), 1500), Some(true));
-        assert_eq!(voter_report(Some("b"), 1501), Some(false));
-        assert_eq!(voter_report(Some("c"), 1500), None, "the voter hears another boot");
-        assert_eq!(voter_report(Some("c"), 1501), Some(false), "the other boot is silent too");
-        assert_eq!(voter_report(None, 0), Some(false));
+        assert_eq!(does_n2_hear_boot_b(Some("b"), 1500), Some(true));
+        assert_eq!(does_n2_hear_boot_b(Some("b"), 1501), Some(false));
+        assert_eq!(does_n2_hear_boot_b(Some("c"), 1500), None, "the voter hears another boot");
+        assert_eq!(does_n2_hear_boot_b(Some("c"), 1501), Some(false), "the other boot is silent too");
+        assert_eq!(does_n2_hear_boot_b(None, 0), Some(false));
     }
 
     #[test]
     fn suspicion_is_pending_while_a_silence_nears_the_limit() {
-        let (heartbeat_interval, suspect_after) = (Duration::from_millis(100), Duration::from_millis(1500));
+        let heartbeat_interval = Duration::from_millis(100);
+        let suspect_after = Duration::from_millis(1500);
         let has_no_pending_suspicion = |own_age_ms: u64, reported_age_ms: u64| {
             let reports = [("n3".into(), (Some("b".into()), Duration::from_millis(reported_age_ms)))].into();
-            let (boot, age) = ("b".into(), Duration::from_millis(own_age_ms));
+            let boot = "b".into();
+            let age = Duration::from_millis(own_age_ms);
             let contact = PeerContact { boot, age, echoed_seq: None, other_boots: BTreeMap::new(), reports };
             ContactSnapshot { last_sent_seq: 1, peers: [("n2".into(), contact)].into() }
                 .has_no_pending_suspicion(heartbeat_interval, suspect_after)

@@ -12,8 +12,11 @@ const MAX_DURATION: Duration = Duration::from_secs(30);
 
 #[test]
 fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
-    let (next_seed, failing_seed, started_at) = (AtomicU64::new(1), AtomicU64::new(u64::MAX), Instant::now());
-    let (notified_clone_op_count, reload_count) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next_seed = AtomicU64::new(1);
+    let failing_seed = AtomicU64::new(u64::MAX);
+    let started_at = Instant::now();
+    let notified_clone_op_count = AtomicU64::new(0);
+    let reload_count = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
@@ -40,19 +43,23 @@ fn clusters_stay_safe_under_faults_and_recover_when_they_end() {
         let violation = run(&Schedule::from_seed(failing_seed)).expect_err("the same seed gives the same result");
         panic!("seed {failing_seed}: {violation}\nagain: hafen sim replay {failing_seed}");
     }
-    let (notified_clone_op_count, reload_count) = (notified_clone_op_count.into_inner(), reload_count.into_inner());
+    let notified_clone_op_count = notified_clone_op_count.into_inner();
+    let reload_count = reload_count.into_inner();
     assert!(
         finished_seed_count < 500 || (notified_clone_op_count > finished_seed_count / 4 && reload_count > 0),
         "too few clone notifications or reloads were simulated"
     );
 }
 
+fn trace_texts(lines: Vec<TraceLine>) -> Vec<String> {
+    lines.into_iter().map(|line| line.text).collect::<Vec<_>>()
+}
+
 #[test]
 fn same_seed_gives_the_same_trace() {
     for seed in [1, 77, 4_711] {
         let schedule = Schedule::from_seed(seed);
-        let text = |lines: Vec<TraceLine>| lines.into_iter().map(|line| line.text).collect::<Vec<_>>();
-        assert_eq!(text(run_with_trace(&schedule).0), text(run_with_trace(&schedule).0));
+        assert_eq!(trace_texts(run_with_trace(&schedule).0), trace_texts(run_with_trace(&schedule).0));
     }
 }
 

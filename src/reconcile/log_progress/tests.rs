@@ -1,13 +1,14 @@
 //! Tests what happens if the log does not reach every node. Three `Node`s receive each other's heartbeats and share one
 //! `State`.
 
+use crate::tests::support::{fresh_contact, node_config};
 use expect_test::expect;
 
 use super::*;
-use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ProposalId, ReconcilerConfig};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ProposalId};
 use hafen_model::{Incarnation, LogIndex};
 use hafen_state::port::{Applied, Leadership};
-use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, Membership, NodeJoinInfo, State};
+use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, Membership, State};
 use std::sync::Arc;
 
 const STEP_MS: u64 = 250;
@@ -18,6 +19,15 @@ const START_WALL_MS: u64 = 1_790_000_000_000;
 
 fn incarnation(node: usize) -> Incarnation {
     Incarnation { boot: BootId::new(format!("b{node}")), counter: 1 }
+}
+
+/// The contact with a node whose heartbeat has just arrived, and that hears all other nodes.
+fn contact_with(node: usize) -> PeerContact {
+    let mut contact = fresh_contact(incarnation(node).boot, None);
+    for other_node in (0..3).filter(|other_node| *other_node != node) {
+        contact.reports.insert(NODE_NAMES[other_node].into(), (Some(incarnation(other_node).boot), Duration::ZERO));
+    }
+    contact
 }
 
 /// The condition of a node's TCP connections.
@@ -53,31 +63,18 @@ impl ThreeNodeCluster {
         for name in NODE_NAMES {
             state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
         }
-        let join_info = NodeJoinInfo {
-            addresses: Vec::new(),
-            port: 7443,
-            version: "0".into(),
-            feature_level: FEATURE_LEVEL,
-            recipient: None,
-        };
-        let config = |node: usize| ReconcilerConfig {
-            node: NODE_NAMES[node].into(),
-            incarnation: incarnation(node),
-            facts: join_info.clone(),
-            cores: 2,
-        };
-        let nodes = (0..3).map(|node| Node::new(config(node), Duration::ZERO)).collect();
-        let (tcp_conditions, suspicions) = ([TcpCondition::Open; 3], Vec::new());
+        let nodes =
+            (0..3).map(|node| Node::new(node_config(NODE_NAMES[node], incarnation(node)), Duration::ZERO)).collect();
         let mut cluster = Self {
             nodes,
             state,
-            tcp_conditions,
+            tcp_conditions: [TcpCondition::Open; 3],
             leader: Some(0),
             term: 1,
             deposed_leader: None,
             now_ms: 0,
             clock_offsets_ms,
-            suspicions,
+            suspicions: Vec::new(),
         };
         cluster.advance_seconds(10);
         assert_eq!(cluster.state.feature_level, FEATURE_LEVEL);
@@ -98,34 +95,15 @@ impl ThreeNodeCluster {
     }
 
     fn elect(&mut self, node: usize) {
-        (self.leader, self.term) = (Some(node), self.term + 1);
+        self.leader = Some(node);
+        self.term += 1;
     }
 
     /// The heartbeat snapshots of the node `observer`. In these tests, every heartbeat arrives at once.
     fn heartbeat_snapshots(&self, observer: usize) -> (ContactSnapshot, ProgressSnapshot) {
         let peer_indexes: Vec<usize> = (0..3).filter(|node| *node != observer).collect();
-        let report_about =
-            |node: usize| (NodeId::new(NODE_NAMES[node]), (Some(incarnation(node).boot), Duration::ZERO));
-        let contact = |node: usize| PeerContact {
-            boot: incarnation(node).boot,
-            age: Duration::ZERO,
-            echoed_seq: None,
-            other_boots: BTreeMap::new(),
-            reports: (0..3).filter(|other| *other != node).map(report_about).collect(),
-        };
-        let peer_progress = |node: usize| {
-            let elapsed_ms = |since: Option<Duration>| since.map_or(0, |since| (self.now() - since).as_millis() as u32);
-            let progress = self.nodes[node].own_log_progress().map(|own| ReportedLogProgress {
-                applied: own.applied_index,
-                leaderless_ms: elapsed_ms(own.leaderless_since),
-                proposals_stalled_ms: elapsed_ms(own.proposals_stalled_since),
-                leads: own.is_leader,
-                wall_ms: self.wall_ms(node),
-            });
-            PeerProgress { boot: incarnation(node).boot, age: Duration::ZERO, progress }
-        };
-        let peers = peer_indexes.iter().map(|node| (NODE_NAMES[*node].into(), contact(*node))).collect();
-        let progress = peer_indexes.iter().map(|node| (NODE_NAMES[*node].into(), peer_progress(*node))).collect();
+        let peers = peer_indexes.iter().map(|node| (NODE_NAMES[*node].into(), contact_with(*node))).collect();
+        let progress = peer_indexes.iter().map(|node| (NODE_NAMES[*node].into(), self.peer_progress(*node))).collect();
         let majority_ack_age = self
             .deposed_leader
             .filter(|(node, _)| *node == observer)
@@ -133,9 +111,35 @@ impl ThreeNodeCluster {
         (ContactSnapshot { last_sent_seq: 1, peers }, ProgressSnapshot { peers: progress, majority_ack_age })
     }
 
+    /// What the newest heartbeat of a node says about its progress in the log.
+    fn peer_progress(&self, node: usize) -> PeerProgress {
+        let progress = self.nodes[node].own_log_progress().map(|own_progress| ReportedLogProgress {
+            applied: own_progress.applied_index,
+            leaderless_ms: self.elapsed_ms(own_progress.leaderless_since),
+            proposals_stalled_ms: self.elapsed_ms(own_progress.proposals_stalled_since),
+            leads: own_progress.is_leader,
+            wall_ms: self.wall_ms(node),
+        });
+        PeerProgress { boot: incarnation(node).boot, age: Duration::ZERO, progress }
+    }
+
+    fn elapsed_ms(&self, since: Option<Duration>) -> u32 {
+        since.map_or(0, |since| (self.now() - since).as_millis() as u32)
+    }
+
+    /// How far the cluster's agreed time is ahead of the true time.
+    fn agreed_time_offset_ms(&self) -> i64 {
+        self.state.now_ms as i64 - (START_WALL_MS + self.now_ms) as i64
+    }
+
     fn leadership(&self, node_index: usize) -> Leadership {
-        let stale_leader = self.deposed_leader.map(|(node, _)| node).filter(|node| *node == node_index);
-        let leader = stale_leader.or(self.leader.filter(|_| self.tcp_conditions[node_index] != TcpCondition::Cut));
+        let leader = if self.deposed_leader.is_some_and(|(node, _)| node == node_index) {
+            Some(node_index)
+        } else if self.tcp_conditions[node_index] == TcpCondition::Cut {
+            None
+        } else {
+            self.leader
+        };
         Leadership {
             leader: leader.map(|leader| NODE_NAMES[leader].into()),
             term: self.term,
@@ -146,7 +150,8 @@ impl ThreeNodeCluster {
     }
 
     fn step(&mut self, node: usize, events: Vec<NodeEvent>) {
-        let (now, wall_ms) = (self.now(), self.wall_ms(node));
+        let now = self.now();
+        let wall_ms = self.wall_ms(node);
         let effects = self.nodes[node].step_all(now, wall_ms, events);
         for effect in effects {
             let Effect::Propose { id, commands, term } = effect else { continue };
@@ -240,8 +245,9 @@ fn idle_log_and_short_outages_make_nobody_suspect() {
 #[test]
 fn cut_off_leader_steps_down_and_suspects_nobody() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
-    (cluster.tcp_conditions[0], cluster.leader, cluster.deposed_leader) =
-        (TcpCondition::Cut, None, Some((0, cluster.now_ms)));
+    cluster.tcp_conditions[0] = TcpCondition::Cut;
+    cluster.leader = None;
+    cluster.deposed_leader = Some((0, cluster.now_ms));
     cluster.advance_seconds(1);
     cluster.elect(1);
     cluster.advance_seconds(20);
@@ -258,15 +264,17 @@ fn nobody_is_suspected_while_no_majority_follows_a_leader() {
     // n3 misses the last entry, and then all TCP connections fail.
     cluster.tcp_conditions[2] = TcpCondition::DiskStuck;
     cluster.advance_seconds(1);
-    (cluster.tcp_conditions, cluster.leader, cluster.deposed_leader) =
-        ([TcpCondition::Cut; 3], None, Some((0, cluster.now_ms)));
+    cluster.tcp_conditions = [TcpCondition::Cut; 3];
+    cluster.leader = None;
+    cluster.deposed_leader = Some((0, cluster.now_ms));
     cluster.advance_seconds(120);
     assert!(cluster.nodes.iter().all(|node| !node.is_isolated() && node.is_leaderless()));
     for node in &cluster.nodes {
         expect!["most voters are heard, but none of them leads: is TCP port 7443 open between them?"]
             .assert_eq(&node.problem_messages().join("\n"));
     }
-    (cluster.tcp_conditions, cluster.deposed_leader) = ([TcpCondition::Open; 3], None);
+    cluster.tcp_conditions = [TcpCondition::Open; 3];
+    cluster.deposed_leader = None;
     cluster.elect(2);
     cluster.advance_seconds(60);
     assert_eq!(cluster.suspicions, []);
@@ -304,19 +312,17 @@ fn node_whose_proposals_reach_no_leader_is_lost() {
 #[test]
 fn one_wrong_clock_does_not_move_the_agreed_time() {
     let mut cluster = ThreeNodeCluster::new([0, 30 * DAY_MS, 0]);
-    let agreed_time_offset_ms =
-        |cluster: &ThreeNodeCluster| cluster.state.now_ms as i64 - (START_WALL_MS + cluster.now_ms) as i64;
-    assert!(agreed_time_offset_ms(&cluster).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
+    assert!(cluster.agreed_time_offset_ms().abs() < 60_000, "{}", cluster.agreed_time_offset_ms());
     cluster.elect(1);
     cluster.advance_seconds(90);
     assert_eq!(cluster.state.leader.as_ref().map(|leader| leader.node.as_str()), Some("n2"));
-    assert!(agreed_time_offset_ms(&cluster).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
+    assert!(cluster.agreed_time_offset_ms().abs() < 60_000, "{}", cluster.agreed_time_offset_ms());
     // The agreed time follows the majority of the clocks, even if they are far ahead of it. That happens if the cluster
     // was off for a long time, or if the clocks were corrected.
     cluster.clock_offsets_ms = [40 * DAY_MS, 30 * DAY_MS, 0];
     cluster.elect(0);
     cluster.advance_seconds(1);
-    assert!((agreed_time_offset_ms(&cluster) - 30 * DAY_MS).abs() < 60_000, "{}", agreed_time_offset_ms(&cluster));
+    assert!((cluster.agreed_time_offset_ms() - 30 * DAY_MS).abs() < 60_000, "{}", cluster.agreed_time_offset_ms());
 }
 
 /// The clocks of the other nodes are read once. After that they advance with this node's monotonic clock.
@@ -324,7 +330,8 @@ fn one_wrong_clock_does_not_move_the_agreed_time() {
 fn a_jump_of_the_own_clock_moves_no_reading_of_the_others() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
     cluster.now_ms += STEP_MS;
-    let (now, wall_ms) = (cluster.now(), cluster.wall_ms(0));
+    let now = cluster.now();
+    let wall_ms = cluster.wall_ms(0);
     for jumped_wall_ms in [wall_ms + DAY_MS as u64, wall_ms - DAY_MS as u64] {
         _ = cluster.nodes[0].step_all(now, jumped_wall_ms, Vec::new());
         let node = &cluster.nodes[0];

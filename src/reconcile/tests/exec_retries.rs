@@ -1,6 +1,7 @@
 //! Tests operations whose agent cannot be run, and how a service recovers when its agent is repaired.
 
 use crate::problems::LocalProblem;
+use crate::tests::support::{join_info, node_config, push_commands};
 use crate::*;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, LogIndex, MonitorResult, OnFail, OpName, Role};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
@@ -24,40 +25,29 @@ impl NodeFixture {
         cluster.add_resources(&["db"]);
         change(&mut cluster);
         let mut state = State { feature_level: FEATURE_LEVEL, ..State::default() };
-        let join_info = NodeJoinInfo {
-            addresses: Vec::new(),
-            port: 7443,
-            version: "0".into(),
-            feature_level: FEATURE_LEVEL,
-            recipient: None,
-        };
         for name in ["n1", "n2"] {
             state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
-            let command = Command::Join { node: name.into(), incarnation: incarnation(name), facts: join_info.clone() };
+            let command = Command::Join { node: name.into(), incarnation: incarnation(name), facts: join_info() };
             apply(&mut state, command).unwrap();
         }
         let now = Duration::from_secs(1_000);
-        let config = ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts: join_info, cores: 2 };
+        let config = node_config("n1", incarnation("n1"));
         let mut fixture =
             Self { state, node: Node::new(config, now), now, running_ops: Vec::new(), last_revision_number: 0 };
         let leadership = Leadership { leader: Some("n2".into()), ..Leadership::default() };
         fixture.node.step(now, 0, NodeEvent::Leadership(leadership));
-        let (node, leader_incarnation) = ("n1".into(), incarnation("n1"));
-        fixture.commit(Command::LeaderStart { node, incarnation: leader_incarnation, term: 1 });
+        fixture.commit(Command::LeaderStart { node: "n1".into(), incarnation: incarnation("n1"), term: 1 });
         fixture.push_spec(&cluster);
         fixture
     }
 
     pub fn push_spec(&mut self, cluster: &TestCluster) {
-        let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&cluster.spec);
-        let chunk_count = chunks.len() as u32;
-        for (number, bytes) in chunks.into_iter().enumerate() {
-            self.commit(Command::SpecChunk { digest, number: number as u32, total: chunk_count, bytes });
-        }
-        let parent = self.state.target.as_ref().map(|target| target.revision.clone());
+        let parent_revision = self.state.target.as_ref().map(|target| target.revision.clone());
         self.last_revision_number += 1;
         let revision = hafen_model::Revision::new(format!("{:040}", self.last_revision_number));
-        self.commit(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
+        for command in push_commands(&cluster.spec, revision, parent_revision) {
+            self.commit(command);
+        }
     }
 
     #[track_caller]
@@ -118,8 +108,11 @@ impl NodeFixture {
         let end_time = self.now + duration_to_pass;
         while self.now < end_time {
             for (op, request) in std::mem::take(&mut self.running_ops) {
-                let (output, duration) = ("words".to_owned(), Duration::from_millis(1));
-                let outcome = AgentOutcome { status: status(&request), output, duration };
+                let outcome = AgentOutcome {
+                    status: status(&request),
+                    output: "words".into(),
+                    duration: Duration::from_millis(1),
+                };
                 self.step(NodeEvent::OpFinished { op, outcome });
             }
             self.now += Duration::from_millis(500);
@@ -205,20 +198,34 @@ fn stop_that_cannot_be_run_does_not_fence_a_healthy_node() {
     assert!(fixture.claim().is_none(), "the stop was retried until its agent could be run");
 }
 
+/// The monitor reports a failure, and no other action can be run.
+fn monitor_fails(request: &AgentRequest) -> ExecStatus {
+    match request.kind {
+        ActionKind::Monitor => ExecStatus::Exited(1),
+        _ => ExecStatus::NotRun,
+    }
+}
+
+fn asks_for_fencing(fixture: &NodeFixture) -> bool {
+    fixture.claim().and_then(|claim| claim.failure.as_ref()).unwrap().fence
+}
+
 #[test]
 fn failed_service_whose_stop_cannot_be_run_requests_fencing() {
     let mut fixture = fixture_with_running_db();
-    let monitor_fails = |request: &AgentRequest| match request.kind {
-        ActionKind::Monitor => ExecStatus::Exited(1),
-        _ => ExecStatus::NotRun,
-    };
     fixture.advance(Duration::from_secs(15), monitor_fails);
-    let asks_for_fencing =
-        |fixture: &NodeFixture| fixture.claim().and_then(|claim| claim.failure.as_ref()).unwrap().fence;
     assert!(!asks_for_fencing(&fixture), "the stop is retried for its time-out of 20 s");
     fixture.advance(Duration::from_secs(12), monitor_fails);
     assert!(asks_for_fencing(&fixture));
     assert_eq!(fixture.state.fence_request_reason(&"n1".into()), None, "n2 alone would have no quorum");
+}
+
+/// The start times out, and all other actions find that its processes are still there.
+fn start_times_out(request: &AgentRequest) -> ExecStatus {
+    match request.kind {
+        ActionKind::Start => ExecStatus::TimedOut,
+        _ => ExecStatus::Lingering,
+    }
 }
 
 #[test]
@@ -228,10 +235,6 @@ fn claim_is_kept_while_processes_of_a_timed_out_start_linger() {
     });
     fixture.add_assignment("db@n1");
     fixture.sync_state();
-    let start_times_out = |request: &AgentRequest| match request.kind {
-        ActionKind::Start => ExecStatus::TimedOut,
-        _ => ExecStatus::Lingering,
-    };
     fixture.advance(Duration::from_secs(10), start_times_out);
     assert!(fixture.claim().is_some_and(|claim| claim.failure.as_ref().is_some_and(|failure| failure.blocked)));
     // The node probes again by itself, and releases the claim when no process is left.
@@ -239,18 +242,22 @@ fn claim_is_kept_while_processes_of_a_timed_out_start_linger() {
     assert!(fixture.claim().is_none_or(|claim| claim.failure.is_none()));
 }
 
+fn agent_missing(request: &AgentRequest) -> ExecStatus {
+    match request.kind {
+        ActionKind::Probe => ExecStatus::NotInstalled,
+        _ => ExecStatus::NotRun,
+    }
+}
+
+fn probe_reading_of_n1(fixture: &NodeFixture) -> Option<MonitorResult> {
+    fixture.state.probes.values().find(|probe| probe.incarnation == incarnation("n1")).map(|probe| probe.reading)
+}
+
 #[test]
 fn missing_agent_is_probed_again_automatically() {
     let mut fixture = NodeFixture::new(|_| {});
     fixture.sync_state();
-    let agent_missing = |request: &AgentRequest| match request.kind {
-        ActionKind::Probe => ExecStatus::NotInstalled,
-        _ => ExecStatus::NotRun,
-    };
     fixture.advance(Duration::from_secs(2), agent_missing);
-    let probe_reading_of_n1 = |fixture: &NodeFixture| {
-        fixture.state.probes.values().find(|probe| probe.incarnation == incarnation("n1")).map(|probe| probe.reading)
-    };
     assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::NotInstalled));
     fixture.advance(Duration::from_secs(30), agent_missing);
     assert_eq!(probe_reading_of_n1(&fixture), Some(MonitorResult::NotInstalled));

@@ -1,11 +1,11 @@
 //! Tests a node without a quorum: how it restarts and stops its services, and what it does when the quorum is back.
 
-use super::restarts::join_info;
+use crate::tests::support::{fresh_contact, node_config, op_finished_event, state_with_target};
 use crate::*;
-use hafen_model::{ActionKind, BootId, Digest, ExecStatus, LogIndex, OpName, QuorumLoss, Revision, Role};
+use hafen_model::{ActionKind, ExecStatus, LogIndex, OpName, QuorumLoss, Role};
 use hafen_state::port::ProposeError;
 use hafen_state::testing::{self, TestCluster, claim_key};
-use hafen_state::{Membership, Phase, Target};
+use hafen_state::{Membership, Phase};
 
 const START: Duration = Duration::from_secs(1000);
 const MONITOR_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,27 +38,17 @@ impl IsolationFixture {
         log_resource.quorum_loss = QuorumLoss::Freeze;
         log_resource.operations.entry(OpName::Monitor).and_modify(|monitor| monitor.interval = MONITOR_INTERVAL);
         setup(cluster.probe_all());
-        let mut state = cluster.state.clone();
-        state.specs.insert(Digest::default(), Arc::new(cluster.spec.clone()));
-        let revision = Revision::new("a".repeat(40));
-        let (spec, by) = (Digest::default(), "ann".into());
-        state.target = Some(Target { revision, spec, accepted_at: state.index, accepted_ms: 0, by });
-        let config = ReconcilerConfig {
-            node: "n1".into(),
-            incarnation: testing::incarnation("n1"),
-            facts: join_info(),
-            cores: 2,
-        };
+        let state = state_with_target(&cluster);
+        let config = node_config("n1", testing::incarnation("n1"));
         let node = Node::new(config, START);
-        let (running_ops, open_proposals, proposed_commands) = (Vec::new(), Vec::new(), Vec::new());
         let mut fixture = Self {
             node,
             state: state.clone(),
             now: START,
             hears_peers: false,
-            running_ops,
-            open_proposals,
-            proposed_commands,
+            running_ops: Vec::new(),
+            open_proposals: Vec::new(),
+            proposed_commands: Vec::new(),
         };
         let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
         fixture.step(NodeEvent::Leadership(Leadership { voters, ..Leadership::default() }));
@@ -98,21 +88,12 @@ impl IsolationFixture {
         for _ in 0..ms / 100 {
             self.now += Duration::from_millis(100);
             let last_sent_seq = self.node.context().contacts.last_sent_seq + 1;
-            let contact = |node: &str| {
-                let boot = BootId::new(format!("boot-{node}"));
-                let (age, other_boots) = (Duration::ZERO, Default::default());
-                (
-                    NodeId::new(node),
-                    PeerContact {
-                        boot,
-                        age,
-                        echoed_seq: Some(last_sent_seq),
-                        other_boots,
-                        reports: Default::default(),
-                    },
-                )
-            };
-            let peers = ["n2", "n3"].into_iter().filter(|_| self.hears_peers).map(contact).collect();
+            let mut peers = BTreeMap::new();
+            if self.hears_peers {
+                for peer in ["n2", "n3"] {
+                    peers.insert(peer.into(), fresh_contact(testing::incarnation(peer).boot, Some(last_sent_seq)));
+                }
+            }
             self.step(NodeEvent::Contacts(ContactSnapshot { last_sent_seq, peers }));
         }
     }
@@ -138,11 +119,7 @@ impl IsolationFixture {
         let [(op, running_kind)] = self.running_ops[..] else { panic!("{kind:?} of {:?}", self.running_ops) };
         assert_eq!(running_kind, kind);
         self.running_ops.clear();
-        let output = String::new();
-        self.step(NodeEvent::OpFinished {
-            op,
-            outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO },
-        });
+        self.step(op_finished_event(op, status));
     }
 
     /// The service dies, and the monitor finds out.
@@ -176,10 +153,13 @@ fn frozen_service_is_restarted_in_place_without_quorum() {
     fixture.finish_op(ActionKind::Start, 0);
 }
 
+fn uncommitted_phase(fixture: &IsolationFixture) -> Option<UncommittedInstancePhase> {
+    fixture.node.uncommitted().get(&claim_key("log@n1")).copied()
+}
+
 #[test]
 fn node_reports_uncommitted_stops() {
     let mut fixture = IsolationFixture::new();
-    let uncommitted_phase = |fixture: &IsolationFixture| fixture.node.uncommitted().get(&claim_key("log@n1")).copied();
     fixture.commit_quorum_loss_stop();
     assert_eq!(uncommitted_phase(&fixture), None);
     fixture.lose_quorum();

@@ -5,5 +5,6 @@ mod isolation;
 mod lease;
 mod monitors;
 mod probes;
-pub(crate) mod restarts;
+mod restarts;
 mod retired;
+pub(crate) mod support;

@@ -42,8 +42,9 @@ fn record_monitors(fixture: &mut NodeFixture, duration: Duration) -> Vec<(Option
 fn the_deep_monitor_runs_in_its_own_interval_and_the_other_waits_for_it() {
     let mut fixture = fixture_with_running_db(MonitorDepths { deep: Some(DEEP_MONITOR), ..MonitorDepths::default() });
     let monitor_runs = record_monitors(&mut fixture, Duration::from_secs(100));
-    let count = |expected| monitor_runs.iter().filter(|monitor| **monitor == expected).count();
-    let (deep_count, regular_count) = (count((Some(20), 60)), count((None, 20)));
+    let count_runs = |expected| monitor_runs.iter().filter(|monitor| **monitor == expected).count();
+    let deep_count = count_runs((Some(20), 60));
+    let regular_count = count_runs((None, 20));
     assert!(
         (9..=10).contains(&deep_count) && regular_count >= 30 && regular_count + deep_count == monitor_runs.len(),
         "{monitor_runs:?}"
@@ -79,13 +80,16 @@ fn changed_depth_applies_without_a_restart() {
     assert_eq!(fixture.claim().map(|claim| claim.epoch), epoch);
 }
 
+fn deep_monitor_fails(request: &AgentRequest) -> ExecStatus {
+    match request.depth {
+        Some(20) => ExecStatus::Exited(1),
+        _ => agent_succeeds(request),
+    }
+}
+
 #[test]
 fn failure_of_the_deep_monitor_fails_the_service() {
     let mut fixture = fixture_with_running_db(MonitorDepths { deep: Some(DEEP_MONITOR), ..MonitorDepths::default() });
-    let deep_monitor_fails = |request: &AgentRequest| match request.depth {
-        Some(20) => ExecStatus::Exited(1),
-        _ => agent_succeeds(request),
-    };
     fixture.advance(Duration::from_secs(12), deep_monitor_fails);
     assert!(fixture.state.history[&claim_key("db@n1")].fail_count > 0);
     // The deep monitor runs at once after each restart. So the failures add up, and the service leaves the node before

@@ -1,48 +1,31 @@
 //! Tests how a node runs and reports the probes after a push that adds many resources.
 
+use crate::tests::support::{first_incarnation_of_boot, join_info, node_config, op_finished_event, push_commands};
 use crate::*;
 use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Revision};
-use hafen_state::deploy::target::spec_to_chunks;
+
+use hafen_state::Entry;
 use hafen_state::port::Leadership;
 use hafen_state::testing::TestCluster;
-use hafen_state::{Entry, FEATURE_LEVEL};
 
 const NOW: Duration = Duration::from_secs(1000);
-
-fn incarnation(boot: &str) -> Incarnation {
-    Incarnation { boot: BootId::new(boot), counter: 1 }
-}
 
 /// n1 and n2 have joined, and a push has just added these resources. Nothing was probed yet.
 fn state_after_push(resources: &[String]) -> State {
     let names: Vec<&str> = resources.iter().map(String::as_str).collect();
     let mut cluster = TestCluster::new(&["n1", "n2"]);
     cluster.add_resources(&names);
-    let (digest, chunks) = spec_to_chunks(&cluster.spec);
-    let chunk_count = chunks.len() as u32;
-    let mut commands: Vec<Command> = (0..)
-        .zip(chunks)
-        .map(|(number, bytes)| Command::SpecChunk { digest, number, total: chunk_count, bytes })
-        .collect();
-    commands.push(Command::SetTarget {
-        revision: Revision::new("0".repeat(40)),
-        parent: None,
-        spec: digest,
-        by: "ann".into(),
-    });
-    let join_info = || NodeJoinInfo {
-        addresses: Vec::new(),
-        port: 7470,
-        version: "0".into(),
-        feature_level: FEATURE_LEVEL,
-        recipient: None,
-    };
+    let commands = push_commands(&cluster.spec, Revision::new("0".repeat(40)), None);
     let mut state = State::default();
     let mut join_commands = Vec::new();
     for (node, boot) in [("n1", "a"), ("n2", "b")] {
-        state.admitted.insert(node.into(), hafen_state::AdmittedNode { addresses: Vec::new(), port: 7470 });
-        join_commands.push(Command::Join { node: node.into(), incarnation: incarnation(boot), facts: join_info() });
+        state.admitted.insert(node.into(), hafen_state::AdmittedNode { addresses: Vec::new(), port: 7443 });
+        join_commands.push(Command::Join {
+            node: node.into(),
+            incarnation: first_incarnation_of_boot(boot),
+            facts: join_info(),
+        });
     }
     for (index, commands) in [(1, join_commands), (2, commands)] {
         let (answers, _) = state.apply(LogIndex(index), &Entry { at_ms: 0, commands });
@@ -53,17 +36,7 @@ fn state_after_push(resources: &[String]) -> State {
 
 /// A follower on a machine with two processors, and its first effects after the push.
 fn start_follower(state: &State) -> (Node, Vec<Effect>) {
-    let join_info = NodeJoinInfo {
-        addresses: Vec::new(),
-        port: 7470,
-        version: "0".into(),
-        feature_level: FEATURE_LEVEL,
-        recipient: None,
-    };
-    let mut node = Node::new(
-        ReconcilerConfig { node: "n2".into(), incarnation: incarnation("b"), facts: join_info, cores: 2 },
-        NOW,
-    );
+    let mut node = Node::new(node_config("n2", first_incarnation_of_boot("b")), NOW);
     let leadership = Leadership {
         leader: Some("n1".into()),
         term: 1,
@@ -95,9 +68,7 @@ fn proposed_entries(effects: &[Effect]) -> Vec<(ProposalId, Vec<Command>)> {
 }
 
 fn probe_found_stopped(op: OpId) -> NodeEvent {
-    let outcome =
-        AgentOutcome { status: ExecStatus::Exited(7), output: String::new(), duration: Duration::from_millis(10) };
-    NodeEvent::OpFinished { op, outcome }
+    op_finished_event(op, ExecStatus::Exited(7))
 }
 
 #[test]
@@ -167,8 +138,7 @@ fn fenced_boot_is_not_woken_for_a_probe_retry() {
     let mut state = state_after_push(&["db".into()]);
     let (mut node, effects) = start_follower(&state);
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
-    let (status, duration) = (ExecStatus::TimedOut, Duration::from_secs(20));
-    node.step(NOW, 0, NodeEvent::OpFinished { op, outcome: AgentOutcome { status, output: String::new(), duration } });
+    node.step(NOW, 0, op_finished_event(op, ExecStatus::TimedOut));
     assert!(node.next_wake().is_some_and(|at| at < NOW + Duration::from_secs(60)), "a probe that timed out is retried");
     state.nodes.get_mut("n2").unwrap().fenced_boots.insert(BootId::new("b"));
     state.index.0 += 1;

@@ -1,6 +1,10 @@
 //! Tests restarts of daemons, reboots, and boots that are alive although they were fenced. Both the leader and the
 //! affected node are tested.
 
+use crate::tests::support::{
+    first_incarnation_of_boot, fresh_contact, join_info, node_config, proposed_commands, push_commands,
+    state_with_target,
+};
 use crate::*;
 use expect_test::expect;
 use hafen_model::{BootId, FencingAction, LogIndex};
@@ -13,20 +17,6 @@ use std::collections::BTreeMap;
 
 const START: Duration = Duration::from_secs(1000);
 
-fn incarnation(boot: &str) -> Incarnation {
-    Incarnation { boot: BootId::new(boot), counter: 1 }
-}
-
-pub(crate) fn join_info() -> NodeJoinInfo {
-    NodeJoinInfo {
-        addresses: Vec::new(),
-        port: 7470,
-        version: "0".into(),
-        feature_level: FEATURE_LEVEL,
-        recipient: None,
-    }
-}
-
 fn apply(state: &mut State, command: Command) {
     let index = LogIndex(state.index.0 + 1);
     let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: vec![command] });
@@ -37,15 +27,18 @@ fn apply(state: &mut State, command: Command) {
 fn three_node_state() -> State {
     let mut state = State::default();
     for (node, boot) in [("n1", "a"), ("n2", "b"), ("n3", "c")] {
-        let admitted_node = hafen_state::AdmittedNode { addresses: Vec::new(), port: 7470 };
+        let admitted_node = hafen_state::AdmittedNode { addresses: Vec::new(), port: 7443 };
         state.admitted.insert(node.into(), admitted_node);
         apply(
             &mut state,
-            Command::Join { node: NodeId::new(node), incarnation: incarnation(boot), facts: join_info() },
+            Command::Join { node: NodeId::new(node), incarnation: first_incarnation_of_boot(boot), facts: join_info() },
         );
     }
-    apply(&mut state, Command::LeaderStart { node: NodeId::new("n1"), incarnation: incarnation("a"), term: 1 });
-    apply(&mut state, Command::Tick { leader: incarnation("a"), elapsed_ms: 0, wall_ms: 1 });
+    apply(
+        &mut state,
+        Command::LeaderStart { node: NodeId::new("n1"), incarnation: first_incarnation_of_boot("a"), term: 1 },
+    );
+    apply(&mut state, Command::Tick { leader: first_incarnation_of_boot("a"), elapsed_ms: 0, wall_ms: 1 });
     apply(&mut state, Command::RaiseLevel { level: FEATURE_LEVEL });
     state
 }
@@ -68,8 +61,7 @@ fn contacts_with_silent_n2(silent_for: Duration, last_sent_seq: u64, echoed_seq:
 }
 
 fn start_node(name: &str, boot: &str, state: State) -> Node {
-    let config =
-        ReconcilerConfig { node: NodeId::new(name), incarnation: incarnation(boot), facts: join_info(), cores: 2 };
+    let config = node_config(name, first_incarnation_of_boot(boot));
     let mut node = Node::new(config, START);
     node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let leadership = Leadership {
@@ -81,14 +73,6 @@ fn start_node(name: &str, boot: &str, state: State) -> Node {
     };
     node.step(START, 0, NodeEvent::Leadership(leadership));
     node
-}
-
-fn proposed_commands(effects: &[Effect]) -> Vec<Command> {
-    let commands = effects.iter().filter_map(|effect| match effect {
-        Effect::Propose { commands, .. } => Some(commands.clone()),
-        _ => None,
-    });
-    commands.flatten().collect()
 }
 
 /// Answers the leader's open proposals, and passes it these heartbeats. Returns the `Suspect` and `Contradiction`
@@ -111,7 +95,7 @@ fn daemon_that_announced_its_restart_may_be_silent_for_longer() {
     assert!(matches!(suspicion_commands(&mut leader, short_silence.clone()).as_slice(), [Command::Suspect { .. }]));
 
     let mut state = three_node_state();
-    apply(&mut state, Command::Restarting { node: NodeId::new("n2"), incarnation: incarnation("b") });
+    apply(&mut state, Command::Restarting { node: NodeId::new("n2"), incarnation: first_incarnation_of_boot("b") });
     let mut leader = start_node("n1", "a", state.clone());
     assert_eq!(suspicion_commands(&mut leader, short_silence), []);
     let mut leader = start_node("n1", "a", state);
@@ -130,8 +114,7 @@ fn suspicion_times_ms(is_n3_heard: bool) -> Vec<u64> {
         (NodeId::new("n1"), report_of_lost_boot("earlier")),
         (NodeId::new("n3"), report_of_lost_boot("c")),
     ]);
-    let (boot, other_boots) = (BootId::new("b"), BTreeMap::new());
-    let n2_contact = PeerContact { boot, age: Duration::ZERO, echoed_seq: None, other_boots, reports: n2_reports };
+    let n2_contact = PeerContact { reports: n2_reports, ..fresh_contact(BootId::new("b"), None) };
     let age = if is_n3_heard { Duration::ZERO } else { Duration::from_secs(60) };
     let n3_contact = PeerContact { boot: BootId::new("c"), age, reports: BTreeMap::new(), ..n2_contact.clone() };
     let contacts = ContactSnapshot {
@@ -177,8 +160,9 @@ fn node_needed_for_quorum_is_not_suspected_for_missing_voters() {
 #[test]
 fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
     let mut state = three_node_state();
-    let (node, boot) = (NodeId::new("n2"), BootId::new("b"));
-    let leader = incarnation("a");
+    let node = NodeId::new("n2");
+    let boot = BootId::new("b");
+    let leader = first_incarnation_of_boot("a");
     apply(&mut state, Command::Suspect { leader, node: node.clone(), boot: boot.clone(), reason: String::new() });
     apply(&mut state, Command::ConfirmOff { node, boot, by: "me".into(), reason: "seen".into() });
     assert_eq!(state.nodes[&NodeId::new("n2")].membership, Membership::Fenced);
@@ -200,23 +184,30 @@ fn restarting_daemon_announces_it_and_exits_without_an_answer() {
     assert!(later_effects.iter().any(|effect| matches!(effect, Effect::Exit { clean: false })), "{later_effects:?}");
 }
 
+fn clears_override(effects: &[Effect]) -> bool {
+    proposed_commands(effects).iter().any(|command| matches!(command, Command::ClearOverride { .. }))
+}
+
 /// The `Shutdown` override of the previous daemon was committed after the next daemon had joined. If the override
 /// stayed, no service would ever run on this node.
 #[test]
 fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
     let mut state = three_node_state();
-    let (scope, kind) = (OverrideScope::Node("n2".into()), OverrideKind::Shutdown);
-    let (by, reason) = ("n2".into(), "the node goes down".into());
-    apply(&mut state, Command::SetOverride { scope, kind, by, reason, expires_ms: None });
-    let config =
-        || ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_info(), cores: 2 };
+    apply(
+        &mut state,
+        Command::SetOverride {
+            scope: OverrideScope::Node("n2".into()),
+            kind: OverrideKind::Shutdown,
+            by: "n2".into(),
+            reason: "the node goes down".into(),
+            expires_ms: None,
+        },
+    );
+    let config = node_config("n2", first_incarnation_of_boot("b"));
     let state = Arc::new(state);
-    let clears_override = |effects: &[Effect]| {
-        proposed_commands(effects).iter().any(|command| matches!(command, Command::ClearOverride { .. }))
-    };
-    let mut node = Node::new(config(), START);
+    let mut node = Node::new(config.clone(), START);
     assert!(clears_override(&node.step(START, 0, NodeEvent::Committed(Arc::clone(&state)))));
-    let mut leaving_node = Node::new(config(), START);
+    let mut leaving_node = Node::new(config.clone(), START);
     leaving_node.step(START, 0, NodeEvent::Stop);
     assert!(
         !clears_override(&leaving_node.step(START, 0, NodeEvent::Committed(state))),
@@ -246,15 +237,14 @@ fn fenced_boot_proposes_nothing() {
     assert_eq!(suspicion_commands(&mut fenced_leader, contacts_with_silent_n2(Duration::from_secs(9), 1, None)), []);
 }
 
-#[test]
-fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_node_on() {
-    let id = AttemptId(1);
-    let attempt = |outcome: Option<FenceOutcome>, switch_on| FenceAttempt {
+/// A fencing attempt that n3 carries out against the leader n1.
+fn attempt_against_n1(outcome: Option<FenceOutcome>, switch_on: PowerOnAfterFenceState) -> FenceAttempt {
+    FenceAttempt {
         node: NodeId::new("n1"),
         boot: BootId::new("a"),
         level: 0,
         devices: Vec::new(),
-        executor: incarnation("c"),
+        executor: first_incarnation_of_boot("c"),
         executor_node: NodeId::new("n3"),
         action: FencingAction::Reboot,
         started_ms: 0,
@@ -263,9 +253,14 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
         outcome,
         ended_ms: 0,
         switch_on,
-    };
+    }
+}
+
+#[test]
+fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_node_on() {
+    let id = AttemptId(1);
     let mut state = three_node_state();
-    state.attempts.insert(id, attempt(None, PowerOnAfterFenceState::NotWanted));
+    state.attempts.insert(id, attempt_against_n1(None, PowerOnAfterFenceState::NotWanted));
     let mut node = start_node("n3", "c", state.clone());
     let effects = node.step(START, 0, NodeEvent::FenceFinished { attempt: id, outcome: FenceOutcome::Off });
     let result_proposal_id = effects.iter().find_map(|effect| match effect {
@@ -279,7 +274,7 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     let proposal_id = result_proposal_id.expect("the result is proposed");
     // The result was committed, but its answer never arrives, because the fenced node was the leader.
     state.index = LogIndex(state.index.0 + 1);
-    state.attempts.insert(id, attempt(Some(FenceOutcome::Off), PowerOnAfterFenceState::Wanted));
+    state.attempts.insert(id, attempt_against_n1(Some(FenceOutcome::Off), PowerOnAfterFenceState::Wanted));
     let mut effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let lost_answer = Err(ProposeError::Unknown("no answer".into()));
     effects.extend(node.step(START, 0, NodeEvent::ProposalAnswered { id: proposal_id, result: lost_answer }));
@@ -288,43 +283,45 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     assert!(is_switching_requested, "{effects:?}");
 }
 
-#[test]
-fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
-    let suspected_after = |stall_duration: Duration| {
-        let mut leader = start_node("n1", "a", three_node_state());
-        let mut now = START;
-        let mut silent_for = Duration::from_secs(3);
-        for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(MAX_HEARTBEAT_POLL_INTERVAL, 12)) {
-            now += pause;
-            silent_for += pause;
-            // The leader's earlier proposals are answered, so it can make further ones.
-            for id in (1..100).map(ProposalId) {
-                let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-                let effects = leader.step(now, 0, NodeEvent::ProposalAnswered { id, result });
-                if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
-                    return Some(now - START - stall_duration);
-                }
-            }
-            let effects = leader.step(now, 0, NodeEvent::Contacts(contacts_with_silent_n2(silent_for, 5, None)));
+/// How long after a stall of its own daemon the leader suspects the silent n2. `None` if it does not within 3 s.
+fn suspicion_delay_after_stall(stall_duration: Duration) -> Option<Duration> {
+    let mut leader = start_node("n1", "a", three_node_state());
+    let mut now = START;
+    let mut silent_for = Duration::from_secs(3);
+    for pause in std::iter::once(stall_duration).chain(std::iter::repeat_n(MAX_HEARTBEAT_POLL_INTERVAL, 12)) {
+        now += pause;
+        silent_for += pause;
+        // The leader's earlier proposals are answered, so it can make further ones.
+        for id in (1..100).map(ProposalId) {
+            let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
+            let effects = leader.step(now, 0, NodeEvent::ProposalAnswered { id, result });
             if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
                 return Some(now - START - stall_duration);
             }
         }
-        None
-    };
+        let effects = leader.step(now, 0, NodeEvent::Contacts(contacts_with_silent_n2(silent_for, 5, None)));
+        if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
+            return Some(now - START - stall_duration);
+        }
+    }
+    None
+}
+
+#[test]
+fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
     assert_eq!(
-        suspected_after(MAX_HEARTBEAT_POLL_INTERVAL),
+        suspicion_delay_after_stall(MAX_HEARTBEAT_POLL_INTERVAL),
         Some(Duration::ZERO),
         "the normal pause between two snapshots is no stall"
     );
     assert_eq!(
-        suspected_after(MAX_HEARTBEAT_POLL_INTERVAL + Duration::from_millis(300)),
+        suspicion_delay_after_stall(MAX_HEARTBEAT_POLL_INTERVAL + Duration::from_millis(300)),
         Some(Duration::ZERO),
         "the delay of a busy machine is no stall"
     );
     for stall_ms in [700, 1000, 5000] {
         let suspicion_delay =
-            suspected_after(Duration::from_millis(stall_ms)).expect("the leader suspects n2 in the end");
+            suspicion_delay_after_stall(Duration::from_millis(stall_ms)).expect("the leader suspects n2 in the end");
         assert!(
             suspicion_delay >= hafen_model::FailureDetection::DEFAULT.suspect_after,
             "{stall_ms} ms: {suspicion_delay:?}"
@@ -354,35 +351,48 @@ fn rebooted_commands(leader: &mut Node, n2_contact: PeerContact, n3_contact: Pee
     proposed_commands(&effects).into_iter().filter(|command| matches!(command, Command::Rebooted { .. })).collect()
 }
 
-#[test]
-fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
-    let long_ago = Duration::from_secs(5);
-    let new_boot_contact = |old_boot_age: Option<Duration>, echoed_seq| PeerContact {
+/// The contact with a new boot of n2. `old_boot_age` is how long ago its old boot was heard.
+fn new_boot_contact(old_boot_age: Option<Duration>, echoed_seq: Option<u64>) -> PeerContact {
+    PeerContact {
         boot: BootId::new("b2"),
         age: Duration::ZERO,
         echoed_seq,
         other_boots: old_boot_age.map(|age| (BootId::new("b"), age)).into_iter().collect(),
         reports: BTreeMap::new(),
-    };
-    let n3_contact_hearing = |heard_boot: &str, age| PeerContact {
+    }
+}
+
+/// The contact with n3, which reports that it heard this boot of n2 `age` ago.
+fn n3_contact_hearing(heard_boot: &str, age: Duration) -> PeerContact {
+    PeerContact {
         boot: BootId::new("c"),
         age: Duration::ZERO,
         echoed_seq: Some(3),
         other_boots: BTreeMap::new(),
         reports: BTreeMap::from([(NodeId::new("n2"), (Some(BootId::new(heard_boot)), age))]),
-    };
-    let n3_hears_new_boot = || n3_contact_hearing("b2", Duration::ZERO);
-    let count_reboots = |contact, n3_contact| {
-        rebooted_commands(&mut start_node("n1", "a", three_node_state()), contact, n3_contact).len()
-    };
-    assert_eq!(count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3_hears_new_boot()), 1, "a reboot");
+    }
+}
+
+fn n3_contact_hearing_new_boot() -> PeerContact {
+    n3_contact_hearing("b2", Duration::ZERO)
+}
+
+/// How many `Rebooted` commands a new leader proposes, given its contacts with n2 and n3.
+fn count_reboots(n2_contact: PeerContact, n3_contact: PeerContact) -> usize {
+    rebooted_commands(&mut start_node("n1", "a", three_node_state()), n2_contact, n3_contact).len()
+}
+
+#[test]
+fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
+    let long_ago = Duration::from_secs(5);
+    assert_eq!(count_reboots(new_boot_contact(Some(long_ago), Some(6)), n3_contact_hearing_new_boot()), 1, "a reboot");
     assert_eq!(
-        count_reboots(new_boot_contact(None, Some(6)), n3_hears_new_boot()),
+        count_reboots(new_boot_contact(None, Some(6)), n3_contact_hearing_new_boot()),
         1,
         "the leader never heard the old boot"
     );
     assert_eq!(
-        count_reboots(new_boot_contact(Some(Duration::from_millis(900)), Some(6)), n3_hears_new_boot()),
+        count_reboots(new_boot_contact(Some(Duration::from_millis(900)), Some(6)), n3_contact_hearing_new_boot()),
         0,
         "the old boot was heard a moment ago"
     );
@@ -392,12 +402,12 @@ fn a_boot_is_over_when_another_one_answers_and_nobody_hears_the_old_one() {
         "another voter still hears the old boot"
     );
     assert_eq!(
-        count_reboots(new_boot_contact(Some(long_ago), None), n3_hears_new_boot()),
+        count_reboots(new_boot_contact(Some(long_ago), None), n3_contact_hearing_new_boot()),
         0,
         "heartbeats without an echo may be replayed"
     );
     let explanation = "the echoed heartbeat was sent before the leader saw the join of the old boot";
-    assert_eq!(count_reboots(new_boot_contact(None, Some(5)), n3_hears_new_boot()), 0, "{explanation}");
+    assert_eq!(count_reboots(new_boot_contact(None, Some(5)), n3_contact_hearing_new_boot()), 0, "{explanation}");
 }
 
 #[test]
@@ -440,19 +450,14 @@ fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
 fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
     let mut cluster = hafen_state::testing::TestCluster::new(&["n1", "n2"]);
     cluster.add_resources(&["db", "web"]);
-    let (digest, chunks) = hafen_state::deploy::target::spec_to_chunks(&cluster.spec);
     let mut state = three_node_state();
-    for (number, bytes) in chunks.iter().enumerate() {
-        let (number, chunk_count, bytes) = (number as u32, chunks.len() as u32, bytes.clone());
-        apply(&mut state, Command::SpecChunk { digest, number, total: chunk_count, bytes });
+    for command in push_commands(&cluster.spec, hafen_model::Revision::new("a".repeat(40)), None) {
+        apply(&mut state, command);
     }
-    let revision = hafen_model::Revision::new("a".repeat(40));
-    apply(&mut state, Command::SetTarget { revision, parent: None, spec: digest, by: "ann".into() });
     let n2_state = state.nodes.get_mut(&NodeId::new("n2")).unwrap();
     n2_state.fenced_boots.insert(BootId::new("b"));
     n2_state.membership = Membership::Fenced;
-    let config =
-        ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_info(), cores: 2 };
+    let config = node_config("n2", first_incarnation_of_boot("b"));
     let mut node = Node::new(config, START);
     let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let probes: Vec<_> = effects
@@ -481,7 +486,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
 
 #[test]
 fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
-    use hafen_model::{ActionKind, Digest, Role};
+    use hafen_model::{ActionKind, Role};
     use hafen_state::Phase;
     use hafen_state::testing::{self, TestCluster, claim_key, instance_id};
     let mut cluster = TestCluster::new(&["n1", "n2"]);
@@ -489,19 +494,9 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
     cluster.add_claim("b@n2", Phase::Starting, Role::Started).after = vec![instance_id("a")];
     cluster.probe_all().add_assignment("a@n1", Role::Started).add_assignment("b@n2", Role::Started);
     let starts_dependent = |phase| {
-        let mut state = cluster.state.clone();
+        let mut state = state_with_target(&cluster);
         state.claims.get_mut(&claim_key("a@n1")).unwrap().phase = phase;
-        state.specs.insert(Digest::default(), Arc::new(cluster.spec.clone()));
-        let (revision, by) = (hafen_model::Revision::new("a".repeat(40)), "ann".into());
-        let target =
-            hafen_state::Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by };
-        state.target = Some(target);
-        let config = ReconcilerConfig {
-            node: "n2".into(),
-            incarnation: testing::incarnation("n2"),
-            facts: join_info(),
-            cores: 2,
-        };
+        let config = node_config("n2", testing::incarnation("n2"));
         let mut node = Node::new(config, START);
         node.step(START, 0, NodeEvent::Leadership(Leadership { leader: Some("n1".into()), ..Leadership::default() }));
         let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
@@ -513,19 +508,21 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
     assert!(!starts_dependent(Phase::Stopping), "a node without a quorum has stopped the prerequisite");
 }
 
+/// The event that tells n1 that it leads these voters.
+fn leadership_event(voters: &[&str]) -> NodeEvent {
+    let voters = voters.iter().map(|name| NodeId::new(*name)).collect();
+    NodeEvent::Leadership(Leadership {
+        is_self: true,
+        term: 1,
+        leader: Some("n1".into()),
+        voters,
+        ..Default::default()
+    })
+}
+
 #[test]
 fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
     let mut node = start_node("n1", "a", three_node_state());
-    let leadership_event = |voters: &[&str]| {
-        let voters = voters.iter().map(|name| NodeId::new(*name)).collect();
-        NodeEvent::Leadership(Leadership {
-            is_self: true,
-            term: 1,
-            leader: Some("n1".into()),
-            voters,
-            ..Default::default()
-        })
-    };
     let mut now = START;
     let mut is_isolated_after = |node: &mut Node, voters: &[&str], ms: u64| {
         for _ in 0..ms / 100 {
@@ -547,17 +544,15 @@ fn attempt_with_a_removed_device_fails_and_switches_nothing() {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.suspect("n2");
         cluster.add_fence_attempt("n2", 0, "n1").devices.extend(extra_devices.iter().map(|name| (*name).into()));
-        let config = ReconcilerConfig {
-            node: "n1".into(),
-            incarnation: testing::incarnation("n1"),
-            facts: join_info(),
-            cores: 2,
-        };
+        let config = node_config("n1", testing::incarnation("n1"));
         let effects = Node::new(config, START).step(START, 0, NodeEvent::Committed(Arc::new(cluster.state.clone())));
-        let is_failed_result = |command: &Command| matches!(command, Command::FenceResult { outcome: FenceOutcome::Failed(reason), .. } if reason.contains("other"));
+        let is_failed_result = |command: &Command| {
+            let Command::FenceResult { outcome: FenceOutcome::Failed(reason), .. } = command else { return false };
+            reason.contains("removed-pdu")
+        };
         let is_switching_requested = effects.iter().any(|effect| matches!(effect, Effect::Fence { .. }));
         (is_switching_requested, proposed_commands(&effects).iter().any(is_failed_result))
     };
     assert_eq!(run_attempt(&[]), (true, false));
-    assert_eq!(run_attempt(&["other"]), (false, true), "the missing device may feed a second power supply");
+    assert_eq!(run_attempt(&["removed-pdu"]), (false, true), "the missing device may feed a second power supply");
 }

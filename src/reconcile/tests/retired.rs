@@ -1,8 +1,9 @@
 //! Tests nodes that are no longer a part of the cluster but still run services, and how the leader treats them.
 
+use crate::tests::support::{node_config, op_finished_event, push_commands};
 use crate::*;
 use hafen_model::{ActionKind, ExecStatus, LogIndex};
-use hafen_state::deploy::target::spec_to_chunks;
+
 use hafen_state::testing::{TestCluster, incarnation};
 use hafen_state::{Entry, FEATURE_LEVEL, Membership};
 use std::collections::BTreeSet;
@@ -11,12 +12,7 @@ const START: Duration = Duration::from_secs(1000);
 
 /// Commits the spec of a test cluster as the target of its state.
 fn commit_spec_as_target(cluster: &mut TestCluster) {
-    let (digest, chunks) = spec_to_chunks(&cluster.spec);
-    let chunk_count = chunks.len() as u32;
-    let chunks =
-        (0..).zip(chunks).map(|(number, bytes)| Command::SpecChunk { digest, number, total: chunk_count, bytes });
-    let set_target_command = Command::SetTarget { revision: "1".into(), parent: None, spec: digest, by: "ann".into() };
-    let entry = Entry { at_ms: 0, commands: chunks.chain([set_target_command]).collect() };
+    let entry = Entry { at_ms: 0, commands: push_commands(&cluster.spec, "1".into(), None) };
     let (answers, _) = cluster.state.apply(LogIndex(cluster.state.index.0 + 1), &entry);
     assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     cluster.state.feature_level = FEATURE_LEVEL;
@@ -32,11 +28,7 @@ fn three_node_cluster() -> TestCluster {
 }
 
 fn start_node(name: &str, state: &State) -> Node {
-    let join_info = super::restarts::join_info();
-    let mut node = Node::new(
-        ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts: join_info, cores: 2 },
-        START,
-    );
+    let mut node = Node::new(node_config(name, incarnation(name)), START);
     node.step(START, 0, NodeEvent::Committed(Arc::new(state.clone())));
     node
 }
@@ -62,7 +54,8 @@ fn run_retired_node(
     running_services: &mut BTreeSet<String>,
     failing_stop_count: &mut u32,
 ) -> (Vec<String>, Vec<Effect>) {
-    let (mut stopped_services, mut other_effects) = (Vec::new(), Vec::new());
+    let mut stopped_services = Vec::new();
+    let mut other_effects = Vec::new();
     let mut events = vec![NodeEvent::Retired(reason)];
     for tick in 0..240 {
         let effects = node.step_all(START + Duration::from_millis(tick * 250), 0, std::mem::take(&mut events));
@@ -92,9 +85,7 @@ fn run_retired_node(
                 }
                 other => panic!("{other:?} of {name}"),
             };
-            let outcome =
-                AgentOutcome { status: ExecStatus::Exited(exit_code), output: String::new(), duration: Duration::ZERO };
-            events.push(NodeEvent::OpFinished { op, outcome });
+            events.push(op_finished_event(op, ExecStatus::Exited(exit_code)));
         }
     }
     (stopped_services, other_effects)
@@ -151,7 +142,8 @@ fn leader_left_behind_stops_its_services_and_neither_leads_nor_fences() {
 
 #[test]
 fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
-    let (mut state, mut answered_commands) = (three_node_cluster().state, Vec::new());
+    let mut state = three_node_cluster().state;
+    let mut answered_commands = Vec::new();
     state.claims.retain(|key, _| key.node.as_str() != "n2");
     let mut node = start_node("n1", &state);
     let boot = incarnation("n2").boot;

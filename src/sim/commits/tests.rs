@@ -13,15 +13,7 @@ const WITHOUT_ROLLBACK: u64 = 2;
 const WITH_ROLLBACK: u64 = 5;
 
 fn converged_sim(cluster_variant: u64) -> Sim {
-    let (spec, levels) = (cluster_spec(cluster_variant), BTreeMap::new());
-    let mut sim = Sim::new(&Schedule {
-        seed: 1,
-        cluster_id: cluster_variant,
-        has_faults_during_startup: false,
-        spec,
-        feature_levels: levels,
-        faults: Vec::new(),
-    });
+    let mut sim = Sim::new(&Schedule::without_faults(cluster_variant, cluster_spec(cluster_variant)));
     run_until_condition(&mut sim, |sim| sim.convergence_problem().is_none() && is_in_sync(sim, "n2"));
     run_for(&mut sim, 1_000);
     assert_eq!(primary_host(&sim), Some(0));
@@ -56,14 +48,14 @@ fn power_off_for_good(sim: &mut Sim, host: usize) {
 }
 
 fn set_override(sim: &mut Sim, name: &str, kind: OverrideKind) {
-    let (scope, by) = (OverrideScope::Resource(name.into()), "ann".into());
-    assert!(sim.submit_as_operator(vec![Command::SetOverride {
-        scope,
+    let command = Command::SetOverride {
+        scope: OverrideScope::Resource(name.into()),
         kind,
-        by,
+        by: "ann".into(),
         reason: String::new(),
-        expires_ms: None
-    }]));
+        expires_ms: None,
+    };
+    assert!(sim.submit_as_operator(vec![command]));
     run_for(sim, 500);
 }
 
@@ -122,7 +114,8 @@ fn a_renamed_service_stays_in_maintenance_and_is_probed_everywhere_afterwards() 
     set_override(&mut sim, "shop", OverrideKind::Maintenance);
     let source_host =
         sim.hosts.iter().position(|host| host.services.contains_key(GROUP_MEMBER_SERVICE_IDS[0])).unwrap();
-    let (destination_host, start_count_before) = ((source_host + 1) % 3, sim.stats.start_count);
+    let destination_host = (source_host + 1) % 3;
+    let start_count_before = sim.stats.start_count;
     for service_id in GROUP_MEMBER_SERVICE_IDS {
         let service = sim.hosts[source_host].services.remove(service_id).unwrap();
         sim.hosts[destination_host].services.insert(service_id.into(), service);
@@ -198,10 +191,12 @@ fn an_agent_that_is_broken_everywhere_fences_one_node() {
     );
 }
 
+fn is_promoted(state: &State, key: &ClaimKey) -> bool {
+    state.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted)
+}
+
 /// The starts, stops, promotions and demotions between two states, in the notation of [`printed_steps`].
 fn steps_between(state_before: &State, state_after: &State) -> Vec<String> {
-    let is_promoted =
-        |state: &State, key: &ClaimKey| state.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted);
     let mut steps = Vec::new();
     for key in state_before
         .claims
@@ -228,7 +223,8 @@ fn printed_steps(spec: &Spec, state: &State) -> Vec<String> {
     state.preview_target_change(spec);
     let mut steps = Vec::new();
     for action in predict(spec, &state) {
-        let (instance, node) = (action.instance.unwrap(), &action.node);
+        let instance = action.instance.unwrap();
+        let node = &action.node;
         if matches!(action.kind, PredictedKind::Restart | PredictedKind::Move) {
             steps.push(format!("Stop {instance}@{}", action.from.as_ref().unwrap_or(node)));
             steps.push(format!("Start {instance}@{node}"));
@@ -243,15 +239,17 @@ fn printed_steps(spec: &Spec, state: &State) -> Vec<String> {
 fn without_further_faults_a_commit_does_exactly_what_its_plan_says() {
     let initial_sim = converged_sim(WITHOUT_ROLLBACK);
     for seed in 0..60 {
-        let (mut sim, mut rng) = (initial_sim.clone(), Rng::new(seed));
+        let mut sim = initial_sim.clone();
+        let mut rng = Rng::new(seed);
         if rng.one_in(2) {
             let kind = rng.pick(&[OverrideKind::Maintenance, OverrideKind::Stop]).clone();
             set_override(&mut sim, rng.pick::<&str>(&["shop", "cron", "pgs"]), kind);
             run_for(&mut sim, 2_000);
         }
         for _ in 0..3 {
-            let (state_before, first_index, fault) =
-                (Arc::clone(sim.newest_state()), sim.states.len() - 1, random_commit(&mut rng));
+            let state_before = Arc::clone(sim.newest_state());
+            let first_index = sim.states.len() - 1;
+            let fault = random_commit(&mut rng);
             sim.inject_fault(fault.clone());
             run_for(&mut sim, 8_000);
             let mut planned_steps = printed_steps(&sim.spec, &state_before);

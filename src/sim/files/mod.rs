@@ -112,7 +112,8 @@ impl Sim {
     /// Records that a service has loaded its configuration files, as the real agent runner does after a successful
     /// action.
     pub fn confirm_files_loaded(&mut self, host: usize, action: &RunningAction) {
-        let (Some(installed_files), Some(files)) = (action.installed_files, &action.request.files) else { return };
+        let Some(installed_files) = action.installed_files else { return };
+        let Some(files) = &action.request.files else { return };
         let file_set_id = FileSetId::from(&action.request.instance.resource);
         self.with_disk(host, |memory| {
             Installer::open(memory, file_set_id)?.mark_files_as_loaded(installed_files, files.role)

@@ -13,14 +13,7 @@ fn converged_sim(node_count: usize) -> Sim {
         builder.add_node(&format!("n{number:02}"), if number <= 5 { NodeRole::Voter } else { NodeRole::Agent });
     }
     let spec = add_services_with_config_files(builder.spec);
-    let mut sim = Sim::new(&Schedule {
-        seed: 1,
-        cluster_id: 1,
-        has_faults_during_startup: false,
-        spec,
-        feature_levels: BTreeMap::new(),
-        faults: Vec::new(),
-    });
+    let mut sim = Sim::new(&Schedule::without_faults(1, spec));
     run_until_condition(&mut sim, |sim| {
         sim.newest_state().primaries.values().any(|primary| !primary.in_sync.is_empty())
             && sim.convergence_problem().is_none()
@@ -46,8 +39,8 @@ fn host_with_role(sim: &Sim, role: Role) -> Option<usize> {
 #[test]
 fn fifty_nodes_follow_the_primary_once_and_not_all_at_once() {
     let mut sim = converged_sim(50);
-    let (old_primary, new_primary) =
-        (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
+    let old_primary = host_with_role(&sim, Role::Promoted).unwrap();
+    let new_primary = host_with_role(&sim, Role::Unpromoted).unwrap();
     let [old_content, new_content] =
         [old_primary, new_primary].map(|host| format!("first\n{}\n", sim.hosts[host].name));
     sim.hosts[old_primary].stays_off = true;
@@ -70,13 +63,16 @@ fn fifty_nodes_follow_the_primary_once_and_not_all_at_once() {
     assert!(max_reactions_per_second <= Some(12), "{max_reactions_per_second:?} nodes reacted within one second");
 }
 
+/// Whether the configuration that the service `dir` last read on a host begins with `prefix`.
+fn has_loaded(sim: &Sim, host: usize, prefix: &str) -> bool {
+    sim.hosts[host].disk.config_last_read_by_service["dir"].starts_with(prefix)
+}
+
 #[test]
 fn replicas_take_a_change_in_turn_and_stop_after_a_failure() {
     let mut sim = converged_sim(3);
-    let (primary, secondary) =
-        (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
-    let has_loaded =
-        |sim: &Sim, host: usize, prefix| sim.hosts[host].disk.config_last_read_by_service["dir"].starts_with(prefix);
+    let primary = host_with_role(&sim, Role::Promoted).unwrap();
+    let secondary = host_with_role(&sim, Role::Unpromoted).unwrap();
     sim.inject_fault(Fault::TemplateChange("second".into()));
     run_until_condition(&mut sim, |sim| {
         assert!(sim.hosts.iter().any(|host| host.services.contains_key("/run/dir")));
@@ -98,8 +94,8 @@ fn replicas_take_a_change_in_turn_and_stop_after_a_failure() {
 #[test]
 fn second_failover_waits_for_the_replica_that_has_the_data() {
     let mut sim = converged_sim(5);
-    let (old_primary, new_primary) =
-        (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
+    let old_primary = host_with_role(&sim, Role::Promoted).unwrap();
+    let new_primary = host_with_role(&sim, Role::Unpromoted).unwrap();
     sim.power_off(old_primary);
     run_until_condition(&mut sim, |sim| host_with_role(sim, Role::Promoted) == Some(new_primary));
     sim.hosts[new_primary].stays_off = true;
@@ -116,8 +112,8 @@ fn second_failover_waits_for_the_replica_that_has_the_data() {
 #[test]
 fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
     let mut sim = converged_sim(3);
-    let (primary, secondary) =
-        (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
+    let primary = host_with_role(&sim, Role::Promoted).unwrap();
+    let secondary = host_with_role(&sim, Role::Unpromoted).unwrap();
     sim.inject_fault(Fault::TemplateChange("second".into()));
     run_until_condition(&mut sim, |sim| {
         sim.hosts[secondary].disk.config_last_read_by_service["dir"].starts_with("second")
@@ -135,14 +131,17 @@ fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
 #[test]
 fn a_resource_that_returns_to_git_is_promoted_where_its_data_is() {
     let mut sim = converged_sim(3);
-    let (old_primary, new_primary) =
-        (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
+    let old_primary = host_with_role(&sim, Role::Promoted).unwrap();
+    let new_primary = host_with_role(&sim, Role::Unpromoted).unwrap();
     sim.power_off(old_primary);
     run_until_condition(&mut sim, |sim| {
         host_with_role(sim, Role::Promoted) == Some(new_primary) && sim.convergence_problem().is_none()
     });
     let full_spec = sim.spec.clone();
-    (sim.spec.resources, sim.spec.clones, sim.spec.locations, sim.spec.files) = Default::default();
+    sim.spec.resources.clear();
+    sim.spec.clones.clear();
+    sim.spec.locations.clear();
+    sim.spec.files = Default::default();
     sim.push();
     run_until_condition(&mut sim, |sim| sim.newest_state().claims.is_empty());
     sim.spec = full_spec;
@@ -156,8 +155,8 @@ fn replica_promoted_by_hand_during_maintenance_becomes_the_primary() {
     // The shorter of these two maintenances ends before any monitor has seen the change.
     for maintenance_ms in [10_000, 1_020] {
         let mut sim = converged_sim(3);
-        let (old_primary, new_primary) =
-            (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
+        let old_primary = host_with_role(&sim, Role::Promoted).unwrap();
+        let new_primary = host_with_role(&sim, Role::Unpromoted).unwrap();
         sim.inject_fault(Fault::Override {
             scope: OverrideScope::Cluster,
             kind: OverrideKind::Maintenance,

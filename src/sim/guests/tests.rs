@@ -9,15 +9,7 @@ use hafen_state::{Command, DiskCommand, OperatorDiskDecision, OverrideKind, Over
 
 /// A cluster whose guest runs on n1. If `is_replicated`, both replicas of its disk are in sync.
 fn sim_with_running_guest(is_replicated: bool) -> Sim {
-    let (spec, levels) = (guest_cluster(is_replicated, true), BTreeMap::new());
-    let mut sim = Sim::new(&Schedule {
-        seed: 1,
-        cluster_id: 1,
-        has_faults_during_startup: false,
-        spec,
-        feature_levels: levels,
-        faults: Vec::new(),
-    });
+    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(is_replicated, true)));
     run_until_condition(&mut sim, |sim| guest_host(sim).is_some() && sim.convergence_problem().is_none());
     sim.inject_fault(Fault::Move { resource: guest_id(), host: 0 });
     run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
@@ -115,8 +107,9 @@ fn replaced_or_restored_host_gets_a_full_resync() {
         power_off_for_good(&mut sim, 0);
         run_until_condition(&mut sim, |sim| guest_host(sim) == Some(1));
         sim.replace_machine(0).unwrap();
-        let volume = &mut sim.hosts[0].hypervisor.volume;
-        *volume = volume.filter(|_| keeps_volume);
+        if !keeps_volume {
+            sim.hosts[0].hypervisor.volume = None;
+        }
         run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind["n1"].doubted);
         bring_back(&mut sim, 0);
         run_until_condition(&mut sim, |sim| {
@@ -131,15 +124,7 @@ fn replaced_or_restored_host_gets_a_full_resync() {
 #[test]
 fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     const ADOPTED_DISK_SIZE: SizeMib = SizeMib(99);
-    let (spec, levels) = (guest_cluster(false, true), BTreeMap::new());
-    let mut sim = Sim::new(&Schedule {
-        seed: 1,
-        cluster_id: 1,
-        has_faults_during_startup: false,
-        spec,
-        feature_levels: levels,
-        faults: Vec::new(),
-    });
+    let mut sim = Sim::new(&Schedule::without_faults(1, guest_cluster(false, true)));
     run_until_condition(&mut sim, |sim| sim.guests.shared_volume.is_some());
     sim.inject_fault(Fault::Override {
         scope: OverrideScope::Cluster,

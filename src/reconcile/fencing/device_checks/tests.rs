@@ -1,10 +1,11 @@
 //! Tests how a node checks the fencing devices of the other nodes.
 
 use super::*;
-use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ReconcilerConfig};
+use crate::tests::support::{fresh_contact, node_config, proposed_commands, state_with_target};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent};
 use expect_test::expect;
 use hafen_state::testing::{TestCluster, incarnation};
-use hafen_state::{NodeJoinInfo, State, Target, UnusableDevice};
+use hafen_state::{State, UnusableDevice};
 use std::sync::Arc;
 
 const START: Duration = Duration::from_secs(1_000);
@@ -17,22 +18,8 @@ fn two_node_state(change: impl FnOnce(&mut TestCluster)) -> State {
     state_with_target(&cluster)
 }
 
-fn state_with_target(cluster: &TestCluster) -> State {
-    let mut state = cluster.state.clone();
-    state.specs.insert(Default::default(), Arc::new(cluster.spec.clone()));
-    let revision = hafen_model::Revision::new("a".repeat(40));
-    let (accepted_at, by) = (state.index, "ann".to_owned());
-    state.target = Some(Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by });
-    state
-}
-
 fn start_node(state: State) -> Node {
-    let join_info =
-        NodeJoinInfo { addresses: Vec::new(), port: 7443, version: "0".into(), feature_level: 1, recipient: None };
-    let mut node = Node::new(
-        ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts: join_info, cores: 2 },
-        START,
-    );
+    let mut node = Node::new(node_config("n1", incarnation("n1")), START);
     node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     node
 }
@@ -45,16 +32,15 @@ fn started_checks(effects: &[Effect]) -> Vec<(DeviceId, NodeId)> {
     checks.collect()
 }
 
+/// The errors in the proposed `DeviceChecked` commands. `None` means that the device works.
 fn reported_errors(effects: &[Effect]) -> Vec<Option<String>> {
-    let commands = effects.iter().filter_map(|effect| match effect {
-        Effect::Propose { commands, .. } => Some(commands),
-        _ => None,
-    });
-    let errors = commands.flatten().filter_map(|command| match command {
-        Command::DeviceChecked { error, .. } => Some(error.clone()),
-        _ => None,
-    });
-    errors.collect()
+    let mut errors = Vec::new();
+    for command in proposed_commands(effects) {
+        if let Command::DeviceChecked { error, .. } = command {
+            errors.push(error);
+        }
+    }
+    errors
 }
 
 fn check_finished_event(reading: PowerReading) -> NodeEvent {
@@ -183,26 +169,18 @@ fn device_is_not_checked_during_a_fencing_attempt() {
 }
 
 fn contacts_event(last_sent_seq: u64, echoed_seq: u64) -> NodeEvent {
-    let contact = PeerContact {
-        boot: incarnation("n2").boot,
-        age: Duration::ZERO,
-        echoed_seq: Some(echoed_seq),
-        other_boots: BTreeMap::new(),
-        reports: BTreeMap::new(),
-    };
+    let contact = fresh_contact(incarnation("n2").boot, Some(echoed_seq));
     NodeEvent::Contacts(ContactSnapshot { last_sent_seq, peers: BTreeMap::from([("n2".into(), contact)]) })
 }
 
 fn proposed_verdicts(effects: &[Effect]) -> Vec<FenceDeviceCheckVerdict> {
-    let commands = effects.iter().filter_map(|effect| match effect {
-        Effect::Propose { commands, .. } => Some(commands),
-        _ => None,
-    });
-    let verdicts = commands.flatten().filter_map(|command| match command {
-        Command::JudgeDevice { verdict, .. } => Some(verdict.clone()),
-        _ => None,
-    });
-    verdicts.collect()
+    let mut verdicts = Vec::new();
+    for command in proposed_commands(effects) {
+        if let Command::JudgeDevice { verdict, .. } = command {
+            verdicts.push(verdict);
+        }
+    }
+    verdicts
 }
 
 #[test]
@@ -215,9 +193,9 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
         "the first check runs soon after the start"
     );
     let now = START + MAX_FIRST_CHECK_DELAY;
-    let reads_off_event = || check_finished_event(PowerReading::Off);
+
     assert!(
-        proposed_verdicts(&node.step(now, 0, reads_off_event())).is_empty(),
+        proposed_verdicts(&node.step(now, 0, check_finished_event(PowerReading::Off))).is_empty(),
         "the node may have lost its power a moment ago"
     );
     assert!(
@@ -227,6 +205,11 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
     let verdicts = proposed_verdicts(&node.step(now + Duration::from_secs(1), 0, contacts_event(112, 111)));
     let [FenceDeviceCheckVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
     expect!["it reads off, but n2 is running: what it says proves no node off"].assert_eq(reason);
+}
+
+/// The verdict of a node about the device `pdu-n2`, whether or not it is committed.
+fn current_verdict(node: &Node) -> Option<FenceDeviceCheckVerdict> {
+    node.device_checks().devices["pdu-n2"].verdict(&node.context().state)
 }
 
 #[test]
@@ -246,12 +229,11 @@ fn distrusted_device_stays_distrusted_until_it_reads_on() {
     node.step(now, 0, NodeEvent::Committed(Arc::new(cluster_state)));
     let effects = node.step(now + OVER_A_MINUTE, 0, NodeEvent::Tick);
     assert_eq!(started_checks(&effects).len(), 1);
-    let verdict = |node: &Node| node.device_checks().devices["pdu-n2"].verdict(&node.context().state);
     node.step(now + OVER_A_MINUTE, 0, check_finished_event(PowerReading::Off));
-    assert_eq!(verdict(&node), Some(FenceDeviceCheckVerdict::Distrusted(reason.clone())));
+    assert_eq!(current_verdict(&node), Some(FenceDeviceCheckVerdict::Distrusted(reason.clone())));
     node.step(now + OVER_A_MINUTE * 3, 0, NodeEvent::Tick);
     node.step(now + OVER_A_MINUTE * 3, 0, check_finished_event(PowerReading::On));
-    assert_eq!(verdict(&node), Some(FenceDeviceCheckVerdict::Usable), "it reads on");
+    assert_eq!(current_verdict(&node), Some(FenceDeviceCheckVerdict::Usable), "it reads on");
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Tests failed migrations with three `Node`s that share one `State`: which agent actions the nodes run, and which
 //! claims remain.
 
-use crate::tests::restarts::join_info;
-use crate::{ContactSnapshot, Effect, Node, NodeEvent, OpId, PeerContact, ReconcilerConfig};
-use hafen_model::{ActionKind, Digest, ExecStatus, LogIndex, NodeId, OverrideId, Revision};
+use crate::tests::support::{fresh_contact, node_config, op_finished_event, state_with_target};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent};
+use hafen_model::{ActionKind, ExecStatus, LogIndex, NodeId, OverrideId};
 use hafen_state::port::{Applied, Leadership};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
-use hafen_state::{Entry, FEATURE_LEVEL, OverrideKind, OverrideScope, Phase, State, Target};
+use hafen_state::{Entry, FEATURE_LEVEL, OverrideKind, OverrideScope, Phase, State};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,29 +28,20 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         let mut cluster = TestCluster::new(&NODES);
         cluster.add_resources(&["vm", "other"]).resource_mut("vm").migratable = true;
         cluster.add_running(&["vm@n1", "other@n2"]);
-        let mut state = cluster.state.clone();
+        let mut state = state_with_target(&cluster);
         state.feature_level = FEATURE_LEVEL;
         for node in state.nodes.values_mut() {
             node.feature_level = FEATURE_LEVEL;
         }
         state.last_override = OverrideId(7);
-        state.specs.insert(Digest::default(), Arc::new(cluster.spec.clone()));
-        let (revision, by) = (Revision::new("a".repeat(40)), "ann".to_owned());
         for (name, resource) in &cluster.spec.resources {
             let digest = resource.identity_digest();
             state.current_definitions.insert(name.clone(), digest);
             let definition = hafen_model::InstanceDefinition { resource: resource.clone(), clone: None };
             state.definitions.insert(digest, Arc::new(definition));
         }
-        state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
         let now = Duration::from_secs(1000);
-        let config = |name: &str| ReconcilerConfig {
-            node: name.into(),
-            incarnation: incarnation(name),
-            facts: join_info(),
-            cores: 2,
-        };
-        let nodes = NODES.iter().map(|name| Node::new(config(name), now)).collect();
+        let nodes = NODES.iter().map(|name| Node::new(node_config(name, incarnation(name)), now)).collect();
         let mut fixture = Self { state, nodes, now, exit_code_for_request, agent_requests: Vec::new() };
         for node_index in 0..NODES.len() {
             let leadership = Leadership {
@@ -92,7 +83,7 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
                         if is_claimed && request.kind != ActionKind::Monitor {
                             self.agent_requests.push(request_line);
                         }
-                        pending_events.insert(0, (node_index, op_finished_event(op, exit_code)));
+                        pending_events.insert(0, (node_index, op_finished_event(op, ExecStatus::Exited(exit_code))));
                     }
                     _ => {}
                 }
@@ -104,15 +95,9 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         for _ in 0..round_count {
             self.now += Duration::from_millis(200);
             for (node_index, name) in NODES.iter().enumerate() {
-                let contact = |node: &&str| PeerContact {
-                    boot: incarnation(node).boot,
-                    age: Duration::ZERO,
-                    echoed_seq: Some(1),
-                    other_boots: Default::default(),
-                    reports: Default::default(),
-                };
                 let peers = NODES.iter().filter(|node| *node != name);
-                let peers = peers.map(|node| (NodeId::new(*node), contact(node))).collect();
+                let peers =
+                    peers.map(|node| (NodeId::new(*node), fresh_contact(incarnation(node).boot, Some(1)))).collect();
                 self.step(node_index, NodeEvent::Contacts(ContactSnapshot { last_sent_seq: 2, peers }));
                 self.step(node_index, NodeEvent::Committed(Arc::new(self.state.clone())));
             }
@@ -120,9 +105,13 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
     }
 
     fn request_move_to_n2(&mut self) {
-        let (by, reason) = ("ann".into(), String::new());
-        let (scope, kind) = (OverrideScope::Resource("vm".into()), OverrideKind::Move { to: "n2".into() });
-        let commands = vec![hafen_state::Command::SetOverride { scope, kind, by, reason, expires_ms: None }];
+        let commands = vec![hafen_state::Command::SetOverride {
+            scope: OverrideScope::Resource("vm".into()),
+            kind: OverrideKind::Move { to: "n2".into() },
+            by: "ann".into(),
+            reason: String::new(),
+            expires_ms: None,
+        }];
         self.state.apply(LogIndex(self.state.index.0 + 1), &Entry { at_ms: 0, commands });
         self.advance_rounds(60);
     }
@@ -131,11 +120,6 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
         let claim = self.state.claims.get(&claim_key(&format!("vm@{node}")));
         claim.is_some_and(|claim| claim.phase == Phase::Running && claim.failure.is_none())
     }
-}
-
-fn op_finished_event(op: OpId, exit_code: i32) -> NodeEvent {
-    let (status, output) = (ExecStatus::Exited(exit_code), String::new());
-    NodeEvent::OpFinished { op, outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO } }
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn leader_counts_a_lease_from_its_last_ack_and_acks_no_suspect() {
         NodeEvent::LeadershipConfirmed { term: 1, started_at: clock_at(6_400), heartbeats: repeated_heartbeats },
     );
     cluster.suspect("n2");
-    driver.step(7_000, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(7_000, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert_eq!(driver.confirm_leadership(7_100, &["n2", "n3"]), ["n3"], "the lease of a suspect node is not renewed");
     driver.hear_peers(16_999, &["n3"]);
     driver.answer_proposals();
@@ -43,7 +43,7 @@ fn a_new_leader_counts_every_lease_from_its_own_start() {
     cluster.start_leader("n1", 3);
     driver.now_ms = 9_000;
     driver.set_leader("n1", 3);
-    driver.step(9_000, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(9_000, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.take_effects();
     assert_eq!(
         driver.confirm_leadership(9_500, &["n2"]),
@@ -64,60 +64,58 @@ fn node_without_dependents_is_not_proven_off() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n1");
     cluster.suspect("n3");
-    driver.step(1_000, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(1_000, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.hear_peers(60_000, &["n2"]);
     driver.answer_proposals();
     driver.hear_peers(60_100, &["n2"]);
     assert_eq!(driver.watchdog_waits_ms(), Vec::<u64>::new(), "no service waits for the node to be proven off");
-    assert_eq!(cluster.0.nodes["n3"].membership, Membership::Suspect);
+    assert_eq!(cluster.state.nodes["n3"].membership, Membership::Suspect);
+}
+
+/// The planner's verdict about the service `a`.
+fn service_verdict(cluster: &WatchdogCluster) -> hafen_plan::InstanceVerdict {
+    let spec = cluster.state.spec().unwrap();
+    hafen_plan::assign(spec, &cluster.state).verdicts[&InstanceId::plain("a")].clone()
 }
 
 #[test]
 fn services_of_a_node_whose_lease_proves_nothing_are_shown_as_blocked() {
     use hafen_model::Reason;
     let mut cluster = WatchdogCluster::new();
-    let verdict = |cluster: &WatchdogCluster| {
-        let spec = cluster.0.spec().unwrap();
-        hafen_plan::assign(spec, &cluster.0).verdicts[&InstanceId::plain("a")].clone()
-    };
     cluster.suspect("n2");
-    assert_eq!(verdict(&cluster), hafen_plan::InstanceVerdict::Wait(Reason::NodeLost { node: "n2".into() }));
-    cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
-    let hafen_plan::InstanceVerdict::Blocked(Reason::NotProvenOff { node, why }) = verdict(&cluster) else {
-        panic!("{:?}", verdict(&cluster))
+    assert_eq!(service_verdict(&cluster), hafen_plan::InstanceVerdict::Wait(Reason::NodeLost { node: "n2".into() }));
+    cluster.withdraw_watchdog_report("n2");
+    let hafen_plan::InstanceVerdict::Blocked(Reason::NotProvenOff { node, why }) = service_verdict(&cluster) else {
+        panic!("{:?}", service_verdict(&cluster))
     };
     assert_eq!(node.as_str(), "n2");
     expect!["n2 has not reported an armed watchdog"].assert_eq(&why);
 }
 
+/// Whether the leader clears the suspicion of n2, which it hears, although fencing of n2 is requested.
+fn is_suspicion_cleared(has_armed_watchdog: bool) -> bool {
+    let mut cluster = WatchdogCluster::new();
+    if !has_armed_watchdog {
+        cluster.withdraw_watchdog_report("n2");
+    }
+    cluster.suspect("n2");
+    cluster.apply(Command::SetOverride {
+        scope: hafen_state::OverrideScope::Node("n2".into()),
+        kind: hafen_state::OverrideKind::Fence,
+        by: "ann".into(),
+        reason: "hangs".into(),
+        expires_ms: None,
+    });
+    let mut driver = cluster.start_node("n1");
+    for half_seconds in 1..10 {
+        driver.answer_proposals();
+        driver.hear_peers(half_seconds * 500, &["n2", "n3"]);
+    }
+    proposed_commands(&driver.take_effects()).iter().any(|command| matches!(command, Command::Clear { .. }))
+}
+
 #[test]
 fn impossible_fence_request_does_not_keep_a_heard_node_suspect() {
-    let is_cleared = |report: Option<WatchdogReport>| {
-        let mut cluster = WatchdogCluster::new();
-        if report.is_none() {
-            cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report });
-        }
-        cluster.suspect("n2");
-        cluster.apply(Command::SetOverride {
-            scope: hafen_state::OverrideScope::Node("n2".into()),
-            kind: hafen_state::OverrideKind::Fence,
-            by: "ann".into(),
-            reason: "hangs".into(),
-            expires_ms: None,
-        });
-        let mut driver = cluster.start_node("n1");
-        for half_seconds in 1..10 {
-            driver.answer_proposals();
-            driver.hear_peers(half_seconds * 500, &["n2", "n3"]);
-        }
-        driver.take_effects().iter().any(|effect| match effect {
-            Effect::Propose { commands, .. } => commands.iter().any(|command| matches!(command, Command::Clear { .. })),
-            _ => false,
-        })
-    };
-    assert!(is_cleared(None), "a suspect node gets no lease, so it could never arm its watchdog");
-    assert!(
-        !is_cleared(Some(WatchdogReport { facts: watchdog_info(), timing: LeaseTiming::DEFAULT })),
-        "the armed watchdog will fence the node"
-    );
+    assert!(is_suspicion_cleared(false), "a suspect node gets no lease, so it could never arm its watchdog");
+    assert!(!is_suspicion_cleared(true), "the armed watchdog will fence the node");
 }

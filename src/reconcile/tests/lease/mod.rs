@@ -4,10 +4,13 @@ mod leader;
 mod own_watchdog;
 
 use crate::Node;
+use crate::tests::support::{
+    fresh_contact, join_info, node_config, op_finished_event, proposed_commands, push_commands,
+};
 use crate::*;
 use hafen_model::*;
-use hafen_state::deploy::target::spec_to_chunks;
-use hafen_state::testing::{TestCluster, claim_key};
+
+use hafen_state::testing::{TestCluster, claim_key, incarnation};
 use hafen_state::{
     AdmittedNode, AssignedPlacement, AssignmentChange, Entry, FEATURE_LEVEL, Membership, ProbeReport, Refusal,
     WatchdogReport,
@@ -19,27 +22,15 @@ fn clock_at(at_ms: u64) -> Duration {
     Duration::from_millis(START_MS + at_ms)
 }
 
-fn incarnation(node: &str) -> Incarnation {
-    Incarnation { boot: BootId::new(format!("boot-{node}")), counter: 1 }
-}
-
 fn watchdog_info() -> WatchdogInfo {
     WatchdogInfo { identity: "i6300ESB".into(), timeout: Duration::from_secs(3), kind: WatchdogKind::Hardware }
 }
 
-fn join_info() -> NodeJoinInfo {
-    NodeJoinInfo {
-        addresses: Vec::new(),
-        port: 7470,
-        version: "0".into(),
-        feature_level: FEATURE_LEVEL,
-        recipient: None,
-    }
-}
-
 /// The state of three voters that are fenced by their watchdogs. n1 leads, n2 runs `a`, and each node has reported its
 /// armed watchdog.
-struct WatchdogCluster(State);
+struct WatchdogCluster {
+    state: State,
+}
 
 impl WatchdogCluster {
     fn new() -> Self {
@@ -50,33 +41,25 @@ impl WatchdogCluster {
     }
 
     fn from_cluster(test_cluster: &TestCluster) -> Self {
-        let mut cluster = Self(State::default());
+        let mut cluster = Self { state: State::default() };
         for node in ["n1", "n2", "n3"] {
-            cluster.0.admitted.insert(node.into(), AdmittedNode { addresses: Vec::new(), port: 7470 });
+            cluster.state.admitted.insert(node.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
             cluster.apply(Command::Join { node: node.into(), incarnation: incarnation(node), facts: join_info() });
         }
         cluster.start_leader("n1", 1);
         cluster.apply(Command::RaiseLevel { level: FEATURE_LEVEL });
         cluster.apply(Command::Tick { leader: incarnation("n1"), elapsed_ms: 0, wall_ms: 1 });
-        let (digest, chunks) = spec_to_chunks(&test_cluster.spec);
-        let chunk_count = chunks.len() as u32;
-        for (number, bytes) in chunks.into_iter().enumerate() {
-            cluster.apply(Command::SpecChunk { digest, number: number as u32, total: chunk_count, bytes });
+        for command in push_commands(&test_cluster.spec, Revision::from("1"), None) {
+            cluster.apply(command);
         }
-        cluster.apply(Command::SetTarget {
-            revision: Revision::from("1"),
-            parent: None,
-            spec: digest,
-            by: "ann".into(),
-        });
         for node in ["n1", "n2", "n3"] {
             cluster.apply(Command::Probe(ProbeReport {
                 resource: "a".into(),
                 node: node.into(),
                 incarnation: incarnation(node),
-                identity: cluster.0.current_identity_digest(&"a".into()).unwrap(),
+                identity: cluster.state.current_identity_digest(&"a".into()).unwrap(),
                 reading: MonitorResult::Stopped,
-                began: cluster.0.index,
+                began: cluster.state.index,
                 text: String::new(),
             }));
             let report = Some(WatchdogReport { facts: watchdog_info(), timing: test_cluster.spec.cluster.watchdog });
@@ -91,13 +74,13 @@ impl WatchdogCluster {
         };
         let assignment_changes = vec![AssignmentChange { instance: InstanceId::plain("a"), to: Some(placement) }];
         cluster.apply(Command::Assign { leader: incarnation("n1"), changes: assignment_changes });
-        let assignment_index = cluster.0.index;
+        let assignment_index = cluster.state.index;
         cluster.apply(Command::Claim {
             key: claim_key("a@n2"),
             incarnation: incarnation("n2"),
             assignment: assignment_index,
         });
-        let epoch = cluster.0.claims[&claim_key("a@n2")].epoch;
+        let epoch = cluster.state.claims[&claim_key("a@n2")].epoch;
         cluster.apply(Command::Report(hafen_state::OperationReport {
             key: claim_key("a@n2"),
             epoch,
@@ -105,7 +88,7 @@ impl WatchdogCluster {
             action: ActionKind::Start,
             status: ExecStatus::Exited(0),
             reading: None,
-            began: cluster.0.index,
+            began: cluster.state.index,
             duration_ms: 1,
             text: String::new(),
         }));
@@ -113,8 +96,8 @@ impl WatchdogCluster {
     }
 
     fn apply(&mut self, command: Command) {
-        let index = LogIndex(self.0.index.0 + 1);
-        let (answers, _) = self.0.apply(index, &Entry { at_ms: 0, commands: vec![command.clone()] });
+        let index = LogIndex(self.state.index.0 + 1);
+        let (answers, _) = self.state.apply(index, &Entry { at_ms: 0, commands: vec![command.clone()] });
         assert_eq!(answers, vec![Ok::<(), Refusal>(())], "{command:?}");
     }
 
@@ -130,7 +113,7 @@ impl WatchdogCluster {
             reason: "a switch".into(),
             expires_ms: None,
         };
-        let override_id = self.0.last_override;
+        let override_id = self.state.last_override;
         self.apply(if is_on { set_override } else { Command::ClearOverride { id: override_id, by: "ann".into() } });
     }
 
@@ -139,21 +122,20 @@ impl WatchdogCluster {
     }
 
     fn suspect(&mut self, node: &str) {
-        let leader = self.0.leader.as_ref().unwrap().incarnation.clone();
+        let leader = self.state.leader.as_ref().unwrap().incarnation.clone();
         let boot = incarnation(node).boot;
         self.apply(Command::Suspect { leader, node: node.into(), boot, reason: "silent".into() });
     }
 
     fn start_node(&self, name: &str) -> NodeDriver {
-        let config =
-            ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts: join_info(), cores: 2 };
+        let config = node_config(name, incarnation(name));
         let mut driver = NodeDriver {
             node: Node::new(config, clock_at(0)),
             now_ms: 0,
             effects: Vec::new(),
             open_proposals: Vec::new(),
         };
-        driver.step(0, NodeEvent::Committed(Arc::new(self.0.clone())));
+        driver.step(0, NodeEvent::Committed(Arc::new(self.state.clone())));
         driver.set_leader("n1", 1);
         driver
     }
@@ -201,18 +183,13 @@ impl NodeDriver {
         self
     }
 
-    fn hear_peers(&mut self, at_ms: u64, peers: &[&str]) {
-        let contact = |name: &&str| {
-            let (boot, age) = (incarnation(name).boot, Duration::ZERO);
-            (
-                NodeId::new(*name),
-                PeerContact { boot, age, echoed_seq: Some(1), other_boots: BTreeMap::new(), reports: BTreeMap::new() },
-            )
-        };
-        self.step(
-            at_ms,
-            NodeEvent::Contacts(ContactSnapshot { last_sent_seq: at_ms, peers: peers.iter().map(contact).collect() }),
-        );
+    /// Tells the node that heartbeats of exactly these peers arrive.
+    fn hear_peers(&mut self, at_ms: u64, peer_names: &[&str]) {
+        let mut peers = BTreeMap::new();
+        for name in peer_names {
+            peers.insert(NodeId::new(*name), fresh_contact(incarnation(name).boot, Some(1)));
+        }
+        self.step(at_ms, NodeEvent::Contacts(ContactSnapshot { last_sent_seq: at_ms, peers }));
     }
 
     fn take_effects(&mut self) -> Vec<Effect> {
@@ -237,24 +214,18 @@ impl NodeDriver {
 
     fn finish_op(&mut self, at_ms: u64, kind: ActionKind, exit_code: i32) {
         let op = self.last_op(kind).unwrap_or_else(|| panic!("no {kind:?} under way"));
-        let outcome = AgentOutcome {
-            status: ExecStatus::Exited(exit_code),
-            output: String::new(),
-            duration: Duration::from_millis(5),
-        };
-        self.step(at_ms, NodeEvent::OpFinished { op, outcome });
+        self.step(at_ms, op_finished_event(op, ExecStatus::Exited(exit_code)));
     }
 
+    /// How long the leader says it has waited, for each `WatchdogElapsed` command that it has proposed.
     fn watchdog_waits_ms(&mut self) -> Vec<u64> {
-        let commands = self.take_effects().into_iter().filter_map(|effect| match effect {
-            Effect::Propose { commands, .. } => Some(commands),
-            _ => None,
-        });
-        let waits_ms = commands.flatten().filter_map(|command| match command {
-            Command::WatchdogElapsed { waited_ms, .. } => Some(waited_ms),
-            _ => None,
-        });
-        waits_ms.collect()
+        let mut waits_ms = Vec::new();
+        for command in proposed_commands(&self.take_effects()) {
+            if let Command::WatchdogElapsed { waited_ms, .. } = command {
+                waits_ms.push(waited_ms);
+            }
+        }
+        waits_ms
     }
 
     /// Reports that a majority has confirmed the leader in a round that began at `started_ms`. Returns the nodes whose

@@ -90,7 +90,7 @@ fn a_boot_that_was_proven_off_resets_itself() {
         waited_ms: 12_000,
     };
     cluster.apply(watchdog_elapsed_command);
-    driver.step(13_000, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(13_000, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.step(13_100, NodeEvent::LeaseRenewed { sent_at: clock_at(13_000) });
     assert_eq!(driver.petted_until_ms(), Some(0));
 }
@@ -103,7 +103,7 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     driver.step(0, NodeEvent::WatchdogArmed(Ok(WatchdogInfo { timeout: Duration::from_secs(30), ..watchdog_info() })));
     assert_eq!(proposed_reports(&driver.take_effects()), [None], "the report of the previous daemon is withdrawn");
     cluster.withdraw_watchdog_report("n2");
-    driver.step(10, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(10, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     let problems = driver.node.problems();
     let LocalProblem::WatchdogNotArmed { reason, .. } = &problems[0] else { panic!("{problems:?}") };
@@ -114,7 +114,7 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     assert!(!has_arm_effect(&driver.take_effects()), "arming again would give the same time-out");
     // With a lease that is long enough, the watchdog is armed.
     change_lease_timing(&mut cluster, |timing| timing.lease_ttl = Duration::from_secs(80));
-    driver.step(60_010, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(60_010, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert!(has_arm_effect(&driver.take_effects()));
 }
 
@@ -122,18 +122,18 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
 fn watchdog_removed_from_git_is_disarmed() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n2").with_armed_watchdog();
-    let node = cluster.0.nodes.get_mut(&NodeId::new("n2")).unwrap();
+    let node = cluster.state.nodes.get_mut(&NodeId::new("n2")).unwrap();
     let mut document = hafen_state::StoredNodeManifest::clone(node.document.as_ref().unwrap());
     document.node.fencing.clear();
     node.document = Some(document.into());
-    cluster.0.index.0 += 1;
+    cluster.state.index.0 += 1;
     driver.take_effects();
-    driver.step(100, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(100, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     let effects = driver.take_effects();
     assert!(!has_disarm_effect(&effects), "the watchdog stays armed until its report is withdrawn");
     assert_eq!(proposed_reports(&effects), [None]);
-    cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
-    driver.step(200, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    cluster.withdraw_watchdog_report("n2");
+    driver.step(200, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert_eq!(driver.petted_until_ms(), None);
@@ -149,26 +149,24 @@ fn has_disarm_effect(effects: &[Effect]) -> bool {
 
 /// The reports about its watchdog that the node proposes. `None` withdraws the report of an armed watchdog.
 fn proposed_reports(effects: &[Effect]) -> Vec<Option<WatchdogReport>> {
-    let proposed_commands = effects.iter().filter_map(|effect| match effect {
-        Effect::Propose { commands, .. } => Some(commands),
-        _ => None,
-    });
-    let reports = proposed_commands.flatten().filter_map(|command| match command {
-        Command::Watchdog { report, .. } => Some(report.clone()),
-        _ => None,
-    });
-    reports.collect()
+    let mut reports = Vec::new();
+    for command in proposed_commands(effects) {
+        if let Command::Watchdog { report, .. } = command {
+            reports.push(report);
+        }
+    }
+    reports
 }
 
 /// Changes the lease times of the target commit, and returns the new ones.
 fn change_lease_timing(cluster: &mut WatchdogCluster, change: impl Fn(&mut LeaseTiming)) -> LeaseTiming {
-    let mut timing = cluster.0.lease_timing();
+    let mut timing = cluster.state.lease_timing();
     change(&mut timing);
-    let digest = cluster.0.target.as_ref().unwrap().spec;
-    let mut spec = Spec::clone(&cluster.0.specs[&digest]);
+    let digest = cluster.state.target.as_ref().unwrap().spec;
+    let mut spec = Spec::clone(&cluster.state.specs[&digest]);
     spec.cluster.watchdog = timing;
-    cluster.0.specs.insert(digest, Arc::new(spec));
-    cluster.0.index.0 += 1;
+    cluster.state.specs.insert(digest, Arc::new(spec));
+    cluster.state.index.0 += 1;
     timing
 }
 
@@ -176,26 +174,26 @@ fn change_lease_timing(cluster: &mut WatchdogCluster, change: impl Fn(&mut Lease
 fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n2").with_armed_watchdog();
-    let short_timing = cluster.0.lease_timing();
+    let short_timing = cluster.state.lease_timing();
     let long_timing = change_lease_timing(&mut cluster, |timing| {
         timing.self_stop_after += Duration::from_secs(5);
         timing.lease_ttl += Duration::from_secs(20);
     });
     driver.take_effects();
-    driver.step(10, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(10, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.step(20, NodeEvent::LeaseRenewed { sent_at: clock_at(20) });
     assert_eq!(driver.petted_until_ms(), Some(3_520), "the shorter times apply until the new report is committed");
     let report = Some(WatchdogReport { facts: watchdog_info(), timing: long_timing });
     assert_eq!(proposed_reports(&driver.take_effects()), std::slice::from_ref(&report));
     cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report });
-    driver.step(30, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(30, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.answer_proposals();
     assert_eq!(driver.petted_until_ms(), Some(8_520));
     driver.take_effects();
     // A commit restores the shorter times. The node uses them at once, although its committed report still has the
     // longer ones.
     change_lease_timing(&mut cluster, |timing| *timing = short_timing);
-    driver.step(40, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(40, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert_eq!(driver.petted_until_ms(), Some(3_520));
     assert_eq!(
         proposed_reports(&driver.take_effects()),
@@ -207,20 +205,19 @@ fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
 fn watchdog_is_rearmed_with_a_new_timeout_after_its_report_is_withdrawn() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n2").with_armed_watchdog();
-    let arms_watchdog = |effects: &[Effect]| effects.iter().any(|effect| matches!(effect, Effect::ArmWatchdog { .. }));
     change_lease_timing(&mut cluster, |timing| {
         timing.timeout = Duration::from_secs(5);
         timing.lease_ttl += Duration::from_secs(20);
     });
     driver.take_effects();
-    driver.step(10, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(10, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     let effects = driver.take_effects();
-    assert!(!arms_watchdog(&effects) && driver.node.is_watchdog_armed());
+    assert!(!has_arm_effect(&effects) && driver.node.is_watchdog_armed());
     assert_eq!(proposed_reports(&effects), [None]);
-    cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
+    cluster.withdraw_watchdog_report("n2");
     driver.answer_proposals();
-    driver.step(20, NodeEvent::Committed(Arc::new(cluster.0.clone())));
-    assert!(arms_watchdog(&driver.take_effects()));
+    driver.step(20, NodeEvent::Committed(Arc::new(cluster.state.clone())));
+    assert!(has_arm_effect(&driver.take_effects()));
 }
 
 #[test]
@@ -228,18 +225,18 @@ fn isolated_node_keeps_its_services_during_and_after_maintenance() {
     let mut cluster = WatchdogCluster::new();
     let mut driver = cluster.start_node("n2").with_armed_watchdog();
     cluster.set_maintenance(true);
-    driver.step(100, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(100, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert!(has_disarm_effect(&driver.take_effects()) && !driver.node.is_watchdog_armed());
     (1..40).for_each(|half_seconds| driver.hear_peers(half_seconds * 500, &[]));
     assert!(driver.node.is_isolated() && driver.last_op(ActionKind::Stop).is_none());
     // The maintenance ends for the other nodes. They cannot know whether n2 has learned that.
     cluster.suspect("n2");
     cluster.set_maintenance(false);
-    assert!(cluster.0.watchdog_lease_expiry_wait(&"n2".into()).is_err());
+    assert!(cluster.state.watchdog_lease_expiry_wait(&"n2".into()).is_err());
     (40..120).for_each(|half_seconds| driver.hear_peers(half_seconds * 500, &[]));
     assert!(driver.last_op(ActionKind::Stop).is_none());
     // The log reaches n2 before the first heartbeat does.
-    driver.step(63_010, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(63_010, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.hear_peers(63_100, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none() && !has_arm_effect(&driver.take_effects()));
     driver.step(63_200, NodeEvent::LeaseRenewed { sent_at: clock_at(63_150) });
@@ -255,7 +252,7 @@ fn a_report_that_may_still_be_on_its_way_keeps_a_watchdog_armed() {
     let mut driver = cluster.start_node("n2").with_armed_watchdog();
     assert_eq!(proposed_reports(&driver.take_effects()).len(), 1);
     cluster.set_maintenance(true);
-    driver.step(100, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(100, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.hear_peers(20_000, &["n1", "n3"]);
     assert!(!has_disarm_effect(&driver.take_effects()), "the report could still be committed after the maintenance");
     driver.hear_peers(31_000, &["n1", "n3"]);
@@ -265,7 +262,7 @@ fn a_report_that_may_still_be_on_its_way_keeps_a_watchdog_armed() {
 #[test]
 fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     let mut cluster = WatchdogCluster::new();
-    let node = cluster.0.nodes.get_mut(&NodeId::new("n2")).unwrap();
+    let node = cluster.state.nodes.get_mut(&NodeId::new("n2")).unwrap();
     let mut document = hafen_state::StoredNodeManifest::clone(node.document.as_ref().unwrap());
     document.node.fencing.clear();
     node.document = Some(document.into());
@@ -274,7 +271,7 @@ fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     assert_eq!(driver.petted_until_ms(), Some(3_550), "the leader still relies on the watchdog");
     assert!(!has_disarm_effect(&driver.take_effects()));
     cluster.withdraw_watchdog_report("n2");
-    driver.step(200, NodeEvent::Committed(Arc::new(cluster.0.clone())));
+    driver.step(200, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     driver.step(300, NodeEvent::WatchdogArmed(Err(WatchdogFailure("it cannot be stopped".into()))));
     assert!(driver.node.problem_messages()[0].contains("it cannot be stopped"));
