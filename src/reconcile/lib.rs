@@ -126,8 +126,10 @@ pub enum NodeEvent {
     /// A majority of the voters has confirmed that this node is the leader in `term`. The leader asked them at
     /// `started_at`. `heartbeats` has the newest heartbeat that had arrived from each node by then.
     LeadershipConfirmed { term: u64, started_at: Duration, heartbeats: BTreeMap<NodeId, (Incarnation, u64)> },
-    /// The result of [`Effect::ArmWatchdog`], or the error of [`Effect::DisarmWatchdog`].
+    /// The result of [`Effect::ArmWatchdog`].
     WatchdogArmed(Result<WatchdogInfo, WatchdogFailure>),
+    /// [`Effect::DisarmWatchdog`] has failed, so the watchdog still runs. No event reports a successful disarming.
+    WatchdogDisarmFailed(WatchdogFailure),
     /// The leader, the Raft term or the list of voters has changed.
     Leadership(Leadership),
     /// The result of [`Effect::SendCommitStatus`]. `retry_after`: the forge asks for a pause of this length.

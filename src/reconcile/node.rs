@@ -283,6 +283,7 @@ impl Node {
                 }
             }
             NodeEvent::WatchdogArmed(result) => self.lease.on_watchdog_armed(result, now, &mut self.out),
+            NodeEvent::WatchdogDisarmFailed(failure) => self.lease.on_disarm_failed(failure, &mut self.out),
             NodeEvent::Leadership(leadership) => {
                 self.log_progress.on_leadership(&leadership);
                 self.cx.set_leadership(leadership);

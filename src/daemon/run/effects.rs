@@ -148,7 +148,7 @@ impl EffectExecutor {
                 let events = self.events.clone();
                 self.watchdog.release(move |failure| {
                     if let Some(error) = failure {
-                        let _ = events.send(NodeEvent::WatchdogArmed(Err(WatchdogFailure(error))));
+                        let _ = events.send(NodeEvent::WatchdogDisarmFailed(WatchdogFailure(error)));
                     }
                 });
             }

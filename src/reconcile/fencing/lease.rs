@@ -149,21 +149,14 @@ impl Lease {
         self.renewed_at = self.renewed_at.max(Some(sent_at.min(now)));
     }
 
-    /// Handles the result of arming the watchdog. If nothing was being armed, an error says why the watchdog could not
-    /// be closed.
+    /// Handles the result of arming the watchdog.
     pub fn on_watchdog_armed(
         &mut self,
         result: Result<WatchdogInfo, WatchdogFailure>,
         now: Duration,
         out: &mut Output,
     ) {
-        let WatchdogState::Arming { path, timeout } = self.watchdog.clone() else {
-            if let Err(WatchdogFailure(reason)) = result {
-                out.log(&reason);
-                self.disarm_error = Some(reason);
-            }
-            return;
-        };
+        let WatchdogState::Arming { path, timeout } = self.watchdog.clone() else { return };
         let device_info = match result {
             Ok(device_info) => device_info,
             Err(WatchdogFailure(reason)) => {
@@ -181,6 +174,12 @@ impl Lease {
             self.log_arm_error(&reason, out);
             self.watchdog = WatchdogState::TimeoutMismatch { path, timeout, device_info, reason };
         }
+    }
+
+    /// Records why the watchdog could not be closed. The node may already be arming it again when this arrives.
+    pub fn on_disarm_failed(&mut self, WatchdogFailure(reason): WatchdogFailure, out: &mut Output) {
+        out.log(&reason);
+        self.disarm_error = Some(reason);
     }
 
     /// Logs why the watchdog could not be armed, unless the previous try failed with the same reason.
@@ -263,7 +262,7 @@ impl Lease {
     /// it. The watchdog is closed only after the log has stopped listing it as armed.
     fn disarm_if_unused(&mut self, cx: &Context, wanted_device: Option<&DeviceId>, out: &mut Output) {
         let is_unused = match &self.watchdog {
-            // Wait for the result of arming. Otherwise that result would be mistaken for the result of closing.
+            // Wait for the result of arming, which decides whether the watchdog can be used.
             WatchdogState::Arming { .. } => false,
             WatchdogState::Off | WatchdogState::Armed { .. } => wanted_device.is_none(),
             WatchdogState::Failed { .. } | WatchdogState::TimeoutMismatch { .. } => true,

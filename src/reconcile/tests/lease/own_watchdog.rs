@@ -273,6 +273,27 @@ fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     cluster.withdraw_watchdog_report("n2");
     driver.step(200, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
-    driver.step(300, NodeEvent::WatchdogArmed(Err(WatchdogFailure("it cannot be stopped".into()))));
+    driver.step(300, NodeEvent::WatchdogDisarmFailed(WatchdogFailure("it cannot be stopped".into())));
     assert!(driver.node.problem_messages()[0].contains("it cannot be stopped"));
+}
+
+/// A maintenance ends so soon that the node arms its watchdog again before it learns that disarming has failed.
+#[test]
+fn failed_disarming_is_not_taken_for_the_result_of_the_next_arming() {
+    let mut cluster = WatchdogCluster::new();
+    let mut driver = cluster.start_node("n2").with_armed_watchdog();
+    cluster.set_maintenance(true);
+    driver.step(100, NodeEvent::Committed(Arc::new(cluster.state.clone())));
+    assert!(has_disarm_effect(&driver.take_effects()));
+    cluster.set_maintenance(false);
+    driver.step(110, NodeEvent::Committed(Arc::new(cluster.state.clone())));
+    assert!(has_arm_effect(&driver.take_effects()));
+
+    driver.step(120, NodeEvent::WatchdogDisarmFailed(WatchdogFailure("it cannot be stopped".into())));
+    let problems = driver.node.problems();
+    assert!(matches!(problems[..], [LocalProblem::WatchdogNotDisarmed { .. }]), "{problems:?}");
+
+    driver.step(130, NodeEvent::WatchdogArmed(Ok(watchdog_info())));
+    assert!(driver.node.is_watchdog_armed());
+    assert!(driver.node.problems().is_empty());
 }
