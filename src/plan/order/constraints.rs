@@ -10,8 +10,8 @@
 use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, StepKind};
-use crate::order::intents::predecessors::PredecessorIndex;
-use crate::order::intents::{ClaimDisposition, InstanceIntents};
+use crate::order::instance_plans::predecessors::PredecessorIndex;
+use crate::order::instance_plans::{ClaimDisposition, InstanceIntents};
 use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;

@@ -1,8 +1,8 @@
 //! `order`: which actions are missing, and which comes before which.
 //!
-//! The [`Graph`] of actions is built from the spec and the committed state. First `intents` decides what happens to
-//! each claim, and `steps` turns these decisions into steps. Then the edges are added: within one instance, for clone
-//! limits, probes and fencing, for order constraints, and for notifications. Last, each instance gets a verdict.
+//! The [`Graph`] of actions is built from the spec and the committed state. First `instance_plans` decides what happens
+//! to each claim, and `steps` turns these decisions into steps. Then the edges are added: within one instance, for
+//! clone limits, probes and fencing, for order constraints, and for notifications. Last, each instance gets a verdict.
 //!
 //! Invariants: the same input gives the same graph; there is no step on a node that is not Online; a start comes after
 //! every mandatory predecessor that is going to start, and is blocked if one neither runs nor is going to.
@@ -12,8 +12,8 @@
 
 mod constraints;
 pub mod graph;
-pub mod intents;
-mod notices;
+pub mod instance_plans;
+mod notifications;
 mod orphans;
 mod remote;
 mod soft_edges;
@@ -24,7 +24,7 @@ mod waits;
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, InstanceIdx, InstanceStepIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, Graph, Step, StepKind, StepVertex};
-use crate::order::intents::{InstanceIntents, decide_intents};
+use crate::order::instance_plans::{InstanceIntents, decide_intents};
 use crate::place::context::PlanContext;
 use crate::place::nodes::NodeAvailability;
 use crate::place::order_edges::order_edges;

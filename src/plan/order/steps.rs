@@ -4,7 +4,7 @@ use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
 use crate::order::StepGraphBuilder;
 use crate::order::graph::StepKind;
-use crate::order::intents::ClaimDisposition;
+use crate::order::instance_plans::ClaimDisposition;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
 use crate::place::nodes::NodeAvailability;

@@ -3,7 +3,7 @@
 use crate::InstanceVerdict;
 use crate::index::NodeIdx;
 use crate::order::StepGraphBuilder;
-use crate::order::intents::{ClaimDisposition, InstanceIntent};
+use crate::order::instance_plans::{ClaimDisposition, InstanceIntent};
 use crate::place::fencing::unclean_node_verdict;
 use crate::place::nodes::NodeAvailability;
 use hafen_model::{InstanceId, Reason};

@@ -7,7 +7,7 @@
 use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{Step, StepKind};
-use crate::order::intents::ClaimDisposition;
+use crate::order::instance_plans::ClaimDisposition;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;

@@ -8,8 +8,8 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::Placer;
+use crate::place::placer::colocation_scores::{ColocationFilter, ColocationPass};
 use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
-use crate::place::placer::primaries::{ColocationFilter, ColocationPass};
 use hafen_model::{ResourceId, Score, Spec};
 
 /// Sorts the colocations of each placement unit into the order in which Pacemaker applies them.

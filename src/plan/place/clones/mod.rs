@@ -18,7 +18,7 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::capacity::CapacityBans;
 use crate::place::clones::existing::ExistingInstance;
 use crate::place::clones::slots::CloneSlots;
-use crate::place::placer::primaries::ColocationFilter;
+use crate::place::placer::colocation_scores::ColocationFilter;
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::reasons::{reason_for_leaving, reason_for_node};
 use crate::place::score::{ScoreSource, add_scores};

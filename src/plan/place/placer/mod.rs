@@ -4,7 +4,7 @@
 //!
 //! Units are placed in Pacemaker's order: by priority, and a unit comes after the units that it is colocated with.
 //! Equal ones follow the order of their documents, then their names. A unit's own scores are combined with its
-//! colocations (modules `primaries` and `preferences`) and with capacity.
+//! colocations (modules `colocation_scores` and `preferences`) and with capacity.
 //!
 //! The node with the highest score is chosen. Ties go to the node with the fewest instances, then to the current node,
 //! then to the first name. A running instance stays where it is if no other node has a higher score and its own score
@@ -13,9 +13,9 @@
 //! Deliberately absent: order constraints (see `requirements`), and explanations beyond one [`Reason`] per replica (see
 //! `explain`).
 
+pub mod breakdown;
+pub mod colocation_scores;
 pub mod preferences;
-pub mod primaries;
-pub mod trace;
 
 use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -23,7 +23,7 @@ use crate::pacemaker::scoring::sort_colocations_by_name;
 use crate::place::capacity::CapacityBans;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
-use crate::place::placer::trace::ScoreTrace;
+use crate::place::placer::breakdown::ScoreTrace;
 use crate::place::reservations::{CapacityAmounts, Reservations, add_capacity_amounts};
 use crate::place::score::{BaseScores, ScoreSource, add_scores, base_scores};
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};

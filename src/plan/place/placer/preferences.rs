@@ -11,7 +11,7 @@ use crate::pacemaker::scoring::round_scaled_score;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::PlacementUnit;
 use crate::place::placer::Placer;
-use crate::place::placer::primaries::ColocationFilter;
+use crate::place::placer::colocation_scores::ColocationFilter;
 use crate::place::score::{ScoreSource, score_delta};
 use hafen_model::{Role, Score};
 use std::borrow::Cow;

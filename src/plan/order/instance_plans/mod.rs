@@ -15,8 +15,8 @@ pub mod predecessors;
 mod propagation;
 
 use crate::index::{IndexVec, InstanceIdx, NodeIdx, ResourceIdx};
-use crate::order::intents::dispositions::decide_claim_dispositions;
-use crate::order::intents::propagation::propagate_stops;
+use crate::order::instance_plans::dispositions::decide_claim_dispositions;
+use crate::order::instance_plans::propagation::propagate_stops;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::order_edges::OrderEdge;

@@ -1,7 +1,7 @@
 //! Finds the instances that an instance depends on by one order constraint.
 
 use crate::index::{InstanceIdx, NodeIdx};
-use crate::order::intents::InstanceIntents;
+use crate::order::instance_plans::InstanceIntents;
 use crate::place::order_edges::{InstancePairing, OrderEdge};
 use std::collections::BTreeMap;
 

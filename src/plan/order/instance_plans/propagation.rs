@@ -1,9 +1,9 @@
 //! Stops or demotes the instances that require a resource that is stopping or being demoted.
 
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
-use crate::order::intents::migration::allows_migration;
-use crate::order::intents::predecessors::PredecessorIndex;
-use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::order::instance_plans::migration::allows_migration;
+use crate::order::instance_plans::predecessors::PredecessorIndex;
+use crate::order::instance_plans::{ClaimDisposition, InstanceIntent, InstanceIntents};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};

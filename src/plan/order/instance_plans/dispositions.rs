@@ -1,10 +1,10 @@
 //! Decides for each claim by itself whether it stays, stops, or is left alone.
 
 use crate::index::{NodeIdx, ResourceIdx};
-use crate::order::intents::migration::{
+use crate::order::instance_plans::migration::{
     awaits_migration_source_probe, cancel_migrations_forbidden_by_orders, may_migrate_live, waits_for_migration_cleanup,
 };
-use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::order::instance_plans::{ClaimDisposition, InstanceIntent, InstanceIntents};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;

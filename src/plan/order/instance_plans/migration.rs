@@ -2,7 +2,7 @@
 //! cleaned up.
 
 use crate::index::ResourceIdx;
-use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::order::instance_plans::{ClaimDisposition, InstanceIntent, InstanceIntents};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::order_edges::OrderEdge;
