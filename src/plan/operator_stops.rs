@@ -36,10 +36,10 @@ pub fn is_target_delayed_by_override(spec: &Spec, state: &State) -> bool {
     if state.claims.keys().any(|key| is_outdated_in_maintenance(state, key)) {
         return true;
     }
-    let mut undeferred_state = state.clone();
-    undeferred_state.overrides.retain(|_, override_entry| !override_delays_target(spec, state, override_entry));
-    !crate::predict(spec, &undeferred_state).is_empty()
-        || undeferred_state.out_of_date_file_sets().iter().any(OutOfDateFileSet::is_under_way)
+    let mut state_without_overrides = state.clone();
+    state_without_overrides.overrides.retain(|_, override_entry| !override_delays_target(spec, state, override_entry));
+    !crate::predict(spec, &state_without_overrides).is_empty()
+        || state_without_overrides.out_of_date_file_sets().iter().any(OutOfDateFileSet::is_under_way)
 }
 
 fn override_delays_target(spec: &Spec, state: &State, override_entry: &Override) -> bool {
@@ -132,18 +132,22 @@ mod tests {
 
     #[test]
     fn dependants_of_a_stopped_service_count_as_stopped_by_the_operator() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["fs", "db", "web", "mail", "lost"]).add_order("db", "web");
-        w.colocate("db", "fs", Strength::Required, 0);
-        w.add_location("lost", "n1", Strength::Forbidden, 1);
-        w.add_location("lost", "n2", Strength::Forbidden, 1);
-        w.add_override(OverrideScope::Resource("fs".into()), OverrideKind::Stop);
-        let verdicts = w.assign().verdicts;
-        let stops = operator_stops(&w.spec, &w.state, &verdicts);
-        let directness: Vec<(String, bool)> = verdicts
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["fs", "db", "web", "mail", "lost"]).add_order("db", "web");
+        cluster.colocate("db", "fs", Strength::Required, 0);
+        cluster.add_location("lost", "n1", Strength::Forbidden, 1);
+        cluster.add_location("lost", "n2", Strength::Forbidden, 1);
+        cluster.add_override(OverrideScope::Resource("fs".into()), OverrideKind::Stop);
+        let verdicts = cluster.assign().verdicts;
+        let stops = operator_stops(&cluster.spec, &cluster.state, &verdicts);
+        let is_direct_by_instance: Vec<(String, bool)> = verdicts
             .iter()
             .filter_map(|(id, verdict)| Some((id.to_string(), stops.stop_affecting(id, verdict)?.is_stopped_directly)))
             .collect();
-        assert_eq!(directness, [("db".into(), false), ("fs".into(), true), ("web".into(), false)], "{verdicts:?}");
+        assert_eq!(
+            is_direct_by_instance,
+            [("db".into(), false), ("fs".into(), true), ("web".into(), false)],
+            "{verdicts:?}"
+        );
     }
 }

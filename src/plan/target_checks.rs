@@ -24,13 +24,13 @@ const MAX_NAMES_SHOWN: usize = 5;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WaivedChecks {
     pub removals: bool,
-    pub abandon: bool,
+    pub unmanaged_removals: bool,
     pub held_revision: bool,
     pub outside_window: bool,
 }
 
 impl WaivedChecks {
-    pub const ALL: Self = Self { removals: true, abandon: true, held_revision: true, outside_window: true };
+    pub const ALL: Self = Self { removals: true, unmanaged_removals: true, held_revision: true, outside_window: true };
 }
 
 /// A spec that is to become the target.
@@ -124,7 +124,7 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
         if !waived.removals {
             check_unintended_stops(current_spec, spec, state)?;
         }
-        if !waived.abandon {
+        if !waived.unmanaged_removals {
             check_unmanaged_not_removed(spec, state)?;
         }
     }
@@ -194,13 +194,14 @@ fn check_change_window(current_spec: &Spec, next_spec: &Spec, state: &State, now
         return Ok(());
     };
     // Interruptions that would happen anyway do not count, such as the recovery from a failure.
-    let already_disturbed = interrupted_instances_and_nodes(current_spec, state);
-    let mut disturbed = interrupted_instances_and_nodes(next_spec, &state_after_target_change(next_spec, state));
-    disturbed.retain(|name| !already_disturbed.contains(name));
-    if disturbed.is_empty() {
+    let already_interrupted = interrupted_instances_and_nodes(current_spec, state);
+    let mut interrupted_names =
+        interrupted_instances_and_nodes(next_spec, &state_after_target_change(next_spec, state));
+    interrupted_names.retain(|name| !already_interrupted.contains(name));
+    if interrupted_names.is_empty() {
         return Ok(());
     }
-    Err(TargetRefusal::OutsideWindow { disturbed, opens: next_opening })
+    Err(TargetRefusal::OutsideWindow { disturbed: interrupted_names, opens: next_opening })
 }
 
 /// The instances that the plan interrupts, and the nodes that it fences, in the order of the plan.
@@ -267,14 +268,15 @@ fn spec_without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
 fn running_resources_losing_node(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
     state.overrides.retain(|_, override_entry| override_entry.kind != OverrideKind::Maintenance);
     state.awaited_monitors.clear();
-    let running = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
-    let mut running: BTreeSet<ResourceId> = running.map(|(key, _)| key.instance.resource.clone()).collect();
+    let running_claims = state.claims.iter().filter(|(_, claim)| claim.is_running() || claim.phase.is_migrating());
+    let mut running_resources: BTreeSet<ResourceId> =
+        running_claims.map(|(key, _)| key.instance.resource.clone()).collect();
     for (instance, assigned) in assign(spec, &state).placements {
         if assigned.is_some() {
-            running.remove(&instance.resource);
+            running_resources.remove(&instance.resource);
         }
     }
-    running
+    running_resources
 }
 
 /// Refuses a spec that removes an unmanaged resource that runs.
@@ -303,9 +305,9 @@ fn check_voters_have_quorum(next_spec: &Spec, state: &State, proposer: Option<&N
             .is_some_and(|node| node.role != NodeRole::Agent);
         return if stays_voter { Ok(()) } else { Err(TargetRefusal::NoJoinedNode) };
     }
-    let reachable = member_voters.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
-    if reachable <= member_voters.len() / 2 {
-        return Err(TargetRefusal::NoQuorum { reachable, voters: member_voters.len() });
+    let reachable_count = member_voters.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
+    if reachable_count <= member_voters.len() / 2 {
+        return Err(TargetRefusal::NoQuorum { reachable: reachable_count, voters: member_voters.len() });
     }
     Ok(())
 }

@@ -55,11 +55,11 @@ impl TestClusterPlanning for TestCluster {
     fn steps_text(&mut self) -> String {
         self.commit();
         let graph = self.graph();
-        let ready: Vec<Step> =
+        let ready_steps: Vec<Step> =
             self.state.nodes.keys().flat_map(|node| graph.ready(node).cloned().collect::<Vec<_>>()).collect();
         let steps: Vec<String> = graph
             .steps()
-            .map(|step| format!("{}{}", if ready.contains(step) { "!" } else { "" }, format_step(step)))
+            .map(|step| format!("{}{}", if ready_steps.contains(step) { "!" } else { "" }, format_step(step)))
             .collect();
         steps.join(", ")
     }

@@ -36,18 +36,18 @@ impl SimulatedReplicas {
 
     /// Begins the next simulation step. Replicas that started during the previous step now count as having the data.
     pub fn begin_step(&mut self, spec: &Spec, state: &mut State) {
-        let current = Self::from_state(spec, state);
+        let current_replicas = Self::from_state(spec, state);
         for stopped_replica in self
             .previously_running
             .union(&self.newly_started)
-            .filter(|replica| !current.previously_running.contains(*replica))
+            .filter(|replica| !current_replicas.previously_running.contains(*replica))
         {
             set_promotion_score(state, stopped_replica, EMPTY_REPLICA_PROMOTION_SCORE);
         }
-        for replica in self.newly_started.intersection(&current.previously_running) {
+        for replica in self.newly_started.intersection(&current_replicas.previously_running) {
             set_promotion_score(state, replica, IN_SYNC_PROMOTION_SCORE);
         }
-        *self = current;
+        *self = current_replicas;
     }
 
     /// Gives newly started replicas the promotion score of a replica without data. Returns whether there were any.
@@ -127,11 +127,11 @@ impl SimulatedAttributes {
     /// Sets the attributes of the agents that were started, and removes those of the agents that were stopped. The
     /// others keep their values, which real agents may have set. Returns whether anything changed.
     pub fn update(&mut self, spec: &Spec, state: &mut State) -> bool {
-        let current = reported_attributes(spec, state);
+        let current_attributes = reported_attributes(spec, state);
         let removed_keys: Vec<&(NodeId, String)> =
-            self.agent_reported_attributes.iter().filter(|key| !current.contains_key(*key)).collect();
+            self.agent_reported_attributes.iter().filter(|key| !current_attributes.contains_key(*key)).collect();
         let added_attributes: Vec<_> =
-            current.iter().filter(|(key, _)| !self.agent_reported_attributes.contains(*key)).collect();
+            current_attributes.iter().filter(|(key, _)| !self.agent_reported_attributes.contains(*key)).collect();
         let has_changed = !removed_keys.is_empty() || !added_attributes.is_empty();
         for (node, attribute) in removed_keys {
             if let Some(node) = state.nodes.get_mut(node) {
@@ -145,7 +145,7 @@ impl SimulatedAttributes {
                 node.attributes.insert(attribute.clone(), value.clone());
             }
         }
-        self.agent_reported_attributes = current.into_keys().collect();
+        self.agent_reported_attributes = current_attributes.into_keys().collect();
         has_changed
     }
 }
@@ -201,21 +201,23 @@ fn is_set_on_any_node(spec: &Spec, state: &State, name: &str) -> bool {
 /// The attribute that an agent sets if all is well, and its value. None: the agent sets none.
 fn node_attribute_set_by(resource: &Resource) -> Option<(String, String)> {
     let AgentRef::Ocf { provider, name } = &resource.agent else { return None };
-    let param = |name: &str| resource.params.get(name).map(String::as_str).filter(|value| !value.is_empty());
-    let multiplier = param("multiplier").and_then(|value| value.parse::<i64>().ok()).unwrap_or(1);
+    let non_empty_param = |name: &str| resource.params.get(name).map(String::as_str).filter(|value| !value.is_empty());
+    let multiplier = non_empty_param("multiplier").and_then(|value| value.parse::<i64>().ok()).unwrap_or(1);
     let (attribute, value) = match (provider.as_str(), name.as_str()) {
         ("pacemaker", "ping") => {
-            let host_count = param("host_list").unwrap_or_default().split_whitespace().count() as i64;
-            (param("name").unwrap_or("pingd").to_owned(), multiplier.saturating_mul(host_count).to_string())
+            let host_count = non_empty_param("host_list").unwrap_or_default().split_whitespace().count() as i64;
+            (non_empty_param("name").unwrap_or("pingd").to_owned(), multiplier.saturating_mul(host_count).to_string())
         }
         ("heartbeat", "ethmonitor") => {
-            let name = match param("name") {
+            let name = match non_empty_param("name") {
                 Some(name) => name.to_owned(),
-                None => format!("ethmonitor-{}", param("interface")?),
+                None => format!("ethmonitor-{}", non_empty_param("interface")?),
             };
             (name, multiplier.to_string())
         }
-        ("pacemaker", "attribute") => (param("name")?.to_owned(), param("active_value").unwrap_or("1").to_owned()),
+        ("pacemaker", "attribute") => {
+            (non_empty_param("name")?.to_owned(), non_empty_param("active_value").unwrap_or("1").to_owned())
+        }
         ("pacemaker", "HealthCPU") => ("#health-cpu".to_owned(), "green".to_owned()),
         ("pacemaker", "HealthIOWait") => ("#health-iowait".to_owned(), "green".to_owned()),
         ("pacemaker", "HealthSMART") => ("#health-smart".to_owned(), "green".to_owned()),
@@ -235,19 +237,19 @@ mod tests {
     use hafen_state::testing::TestCluster;
 
     /// Five nodes with this many replicas of `db`, one of them promoted.
-    fn replicated_cluster(copies: u32) -> TestCluster {
-        let mut w = TestCluster::new(&["n1", "n2", "n3", "n4", "n5"]);
-        w.add_resources(&["db"]);
-        let clone = w.add_clone("dbs", "db");
-        clone.max = Some(copies);
+    fn replicated_cluster(replica_count: u32) -> TestCluster {
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3", "n4", "n5"]);
+        cluster.add_resources(&["db"]);
+        let clone = cluster.add_clone("dbs", "db");
+        clone.max = Some(replica_count);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
-        w
+        cluster
     }
 
     /// The nodes on which `db` has this role.
     fn nodes_in_role(simulation: &FaultSimulation, role: Role) -> Vec<String> {
-        let running = simulation.result().running;
-        running
+        let running_resources = simulation.result().running;
+        running_resources
             .nodes_of(&"db".into())
             .iter()
             .filter(|(_, actual_role)| *actual_role == role)
@@ -256,20 +258,20 @@ mod tests {
     }
 
     fn lose_primary_node(simulation: &mut FaultSimulation) {
-        let lost = nodes_in_role(simulation, Role::Promoted);
-        simulation.step(&[ScenarioFault::NodeDown(lost[0].as_str().into())]);
+        let primary_nodes = nodes_in_role(simulation, Role::Promoted);
+        simulation.step(&[ScenarioFault::NodeDown(primary_nodes[0].as_str().into())]);
     }
 
     #[test]
     fn the_replica_with_the_data_is_promoted() {
-        for unique in [false, true] {
-            let mut w = replicated_cluster(2);
-            w.spec.clones.get_mut("dbs").unwrap().globally_unique = unique;
-            let mut simulation = FaultSimulation::new(&w.spec, healthy_state(&w.spec));
+        for is_globally_unique in [false, true] {
+            let mut cluster = replicated_cluster(2);
+            cluster.spec.clones.get_mut("dbs").unwrap().globally_unique = is_globally_unique;
+            let mut simulation = FaultSimulation::new(&cluster.spec, healthy_state(&cluster.spec));
             for _ in 0..2 {
-                let standby = nodes_in_role(&simulation, Role::Unpromoted);
+                let unpromoted_nodes = nodes_in_role(&simulation, Role::Unpromoted);
                 lose_primary_node(&mut simulation);
-                assert_eq!(nodes_in_role(&simulation, Role::Promoted), standby);
+                assert_eq!(nodes_in_role(&simulation, Role::Promoted), unpromoted_nodes);
                 assert_eq!(nodes_in_role(&simulation, Role::Unpromoted).len(), 1, "a new copy replaces the lost one");
             }
         }
@@ -277,19 +279,19 @@ mod tests {
 
     #[test]
     fn an_empty_replica_is_promoted_if_there_is_no_other() {
-        let w = replicated_cluster(1);
-        let mut simulation = FaultSimulation::new(&w.spec, healthy_state(&w.spec));
+        let cluster = replicated_cluster(1);
+        let mut simulation = FaultSimulation::new(&cluster.spec, healthy_state(&cluster.spec));
         lose_primary_node(&mut simulation);
         assert_eq!(nodes_in_role(&simulation, Role::Promoted).len(), 1);
     }
 
     #[test]
     fn a_clone_that_may_be_promoted_nowhere_counts_as_unplaced() {
-        let mut w = replicated_cluster(2);
+        let mut cluster = replicated_cluster(2);
         for node in ["n1", "n2", "n3", "n4", "n5"] {
-            w.add_location("dbs", node, Strength::Forbidden, 0).role = Some(Role::Promoted);
+            cluster.add_location("dbs", node, Strength::Forbidden, 0).role = Some(Role::Promoted);
         }
-        let mut simulation = FaultSimulation::new(&w.spec, healthy_state(&w.spec));
+        let mut simulation = FaultSimulation::new(&cluster.spec, healthy_state(&cluster.spec));
         simulation.step(&[]);
         let never_placed = simulation.result().never_placed;
         assert_eq!(never_placed.len(), 1, "{never_placed:?}");
@@ -300,7 +302,7 @@ mod tests {
         );
     }
 
-    fn agent(name: &str, params: &[(&str, &str)]) -> Resource {
+    fn resource_with_agent(name: &str, params: &[(&str, &str)]) -> Resource {
         let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         Resource { params, ..Resource::new(name.parse().unwrap()) }
     }
@@ -308,7 +310,7 @@ mod tests {
     #[test]
     fn known_agents_set_their_healthy_attribute_values() {
         let attribute_text = |name: &str, params: &[(&str, &str)]| {
-            node_attribute_set_by(&agent(name, params))
+            node_attribute_set_by(&resource_with_agent(name, params))
                 .map_or_else(String::new, |(attribute, value)| format!("{attribute}={value}"))
         };
         let host_list = ("host_list", "192.0.2.1  192.0.2.2");
@@ -322,11 +324,11 @@ mod tests {
 
     #[test]
     fn a_service_runs_only_where_the_gateway_answers() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["db", "ping"]);
-        *w.resource_mut("ping") = agent("ocf:pacemaker:ping", &[("host_list", "192.0.2.1")]);
-        w.add_clone("pings", "ping");
-        w.add_location("pings", "n3", Strength::Forbidden, 0);
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db", "ping"]);
+        *cluster.resource_mut("ping") = resource_with_agent("ocf:pacemaker:ping", &[("host_list", "192.0.2.1")]);
+        cluster.add_clone("pings", "ping");
+        cluster.add_location("pings", "n3", Strength::Forbidden, 0);
         let gateway_answers = LabelComparison {
             key: "pingd".into(),
             operator: Operator::GreaterOrEqual,
@@ -334,9 +336,9 @@ mod tests {
             compare_as: None,
         };
         let location = Location::new("db", NodeSelector::Rule(Rule::Label(gateway_answers)));
-        w.spec.locations.insert("gateway".into(), location);
+        cluster.spec.locations.insert("gateway".into(), location);
 
-        let mut simulation = FaultSimulation::new(&w.spec, healthy_state(&w.spec));
+        let mut simulation = FaultSimulation::new(&cluster.spec, healthy_state(&cluster.spec));
         assert_eq!(nodes_in_role(&simulation, Role::Started), ["n1"]);
         simulation.step(&[ScenarioFault::NodeDown("n1".into())]);
         assert_eq!(nodes_in_role(&simulation, Role::Started), ["n2"]);
@@ -347,7 +349,7 @@ mod tests {
         simulation.step(&[failure_of(OpName::Monitor), failure_of(OpName::Start)]);
         assert!(nodes_in_role(&simulation, Role::Started).is_empty(), "nothing tells n1 that the gateway answers");
 
-        let mut simulation = FaultSimulation::new(&w.spec, healthy_state(&w.spec));
+        let mut simulation = FaultSimulation::new(&cluster.spec, healthy_state(&cluster.spec));
         let ping_fails_on =
             |node: &str| ScenarioFault::Attribute { node: node.into(), name: "pingd".into(), value: "0".into() };
         simulation.step(&[ping_fails_on("n1")]);
@@ -359,8 +361,8 @@ mod tests {
 
     #[test]
     fn an_unset_attribute_is_reported_until_a_fault_sets_it() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["db"]);
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["db"]);
         let comparison = LabelComparison {
             key: "site".into(),
             operator: Operator::Equal,
@@ -368,8 +370,8 @@ mod tests {
             compare_as: None,
         };
         let rule = Rule::All(vec![Rule::Label(comparison)]);
-        w.spec.locations.insert("at-a".into(), Location::new("db", NodeSelector::Rule(rule)));
-        let mut simulation = FaultSimulation::new(&w.spec, healthy_state(&w.spec));
+        cluster.spec.locations.insert("at-a".into(), Location::new("db", NodeSelector::Rule(rule)));
+        let mut simulation = FaultSimulation::new(&cluster.spec, healthy_state(&cluster.spec));
         assert_eq!(simulation.result().unset_attributes, [("site".to_owned(), "at-a".to_owned())].into());
         simulation.step(&[ScenarioFault::Attribute { node: "n2".into(), name: "site".into(), value: "a".into() }]);
         assert!(simulation.result().unset_attributes.is_empty());

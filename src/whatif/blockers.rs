@@ -117,7 +117,10 @@ fn add_promotion_blockers(
         for contribution in instance.contributions.iter().filter(|contribution| contribution.score < Score::ZERO) {
             blockers.insert(PlacementBlocker {
                 node: Some(instance.node.clone()),
-                reason: format!("{} is not promoted on {}: {}", instance.instance, instance.node, contribution.what),
+                reason: format!(
+                    "{} is not promoted on {}: {}",
+                    instance.instance, instance.node, contribution.description
+                ),
                 origin: contribution.origin.clone(),
                 hint: None,
             });

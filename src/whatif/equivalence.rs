@@ -31,18 +31,20 @@ pub(super) struct EquivalentNodes(BTreeMap<NodeId, usize>);
 
 impl EquivalentNodes {
     pub fn new(spec: &Spec, state: &State) -> Self {
-        let mut classes = BTreeMap::new();
-        let mut previous: Option<&NodeId> = None;
-        let mut class = 0;
+        let mut class_by_node = BTreeMap::new();
+        let mut previous_node: Option<&NodeId> = None;
+        let mut class_id = 0;
         let is_comparable = can_detect_equivalent_nodes(spec, state);
         for name in spec.nodes.keys() {
-            if !(is_comparable && previous.is_some_and(|previous| are_nodes_equivalent(spec, state, previous, name))) {
-                class += 1;
+            if !(is_comparable
+                && previous_node.is_some_and(|previous_node| are_nodes_equivalent(spec, state, previous_node, name)))
+            {
+                class_id += 1;
             }
-            classes.insert(name.clone(), class);
-            previous = Some(name);
+            class_by_node.insert(name.clone(), class_id);
+            previous_node = Some(name);
         }
-        Self(classes)
+        Self(class_by_node)
     }
 
     pub fn effect_of(&self, connectivity: &Connectivity) -> LossEffect {
@@ -53,8 +55,8 @@ impl EquivalentNodes {
             );
         }
         let mut counts = BTreeMap::new();
-        for class in connectivity.lost_nodes().filter_map(|node| self.0.get(node)) {
-            *counts.entry(*class).or_insert(0) += 1;
+        for class_id in connectivity.lost_nodes().filter_map(|node| self.0.get(node)) {
+            *counts.entry(*class_id).or_insert(0) += 1;
         }
         LossEffect::LostCountsByNodeClass(counts)
     }
@@ -73,19 +75,19 @@ fn are_nodes_equivalent(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> b
     let Some(spec_b) = spec.nodes.get(b) else { return false };
     let Some(state_a) = state.nodes.get(a) else { return false };
     let Some(state_b) = state.nodes.get(b) else { return false };
-    let same_documents =
+    let have_same_documents =
         (spec_a.role, &spec_a.labels, &spec_a.capacity) == (spec_b.role, &spec_b.labels, &spec_b.capacity);
-    let same_state = (state_a.membership, &state_a.attributes, &state_a.permanent_attributes)
+    let have_same_state = (state_a.membership, &state_a.attributes, &state_a.permanent_attributes)
         == (state_b.membership, &state_b.attributes, &state_b.permanent_attributes);
-    let same_locations = spec.locations.values().all(|location| match &location.nodes {
+    let have_same_locations = spec.locations.values().all(|location| match &location.nodes {
         NodeSelector::Names(names) => names.contains(a) == names.contains(b),
         NodeSelector::Labels(_) | NodeSelector::Rule(_) => true,
     });
     let have_no_history = state.history.keys().all(|key| &key.node != a && &key.node != b);
 
-    same_documents
-        && same_state
-        && same_locations
+    have_same_documents
+        && have_same_state
+        && have_same_locations
         && have_no_history
         && missing_agents_on(state, a) == missing_agents_on(state, b)
         && run_same_instances(spec, state, a, b)

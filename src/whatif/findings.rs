@@ -16,18 +16,23 @@ use std::collections::BTreeMap;
 /// to refuse the manifests, and `hafen simulate` lists all of them.
 const MAX_LOSSES_LISTED: usize = 10;
 
-/// Checks `survive` and `maxOutage`, and adds a finding to `loaded` for each violation. If there is an error,
-/// `loaded.spec` becomes None.
-pub fn check_availability_requirements(loaded: &mut LoadedManifests, runner: JobRunner<'_>) {
-    let Some(spec) = &loaded.spec else { return };
+/// Checks `survive` and `maxOutage`, and adds a finding to `loaded_manifests` for each violation. If a finding is an
+/// error, `loaded_manifests.spec` becomes None.
+pub fn check_availability_requirements(loaded_manifests: &mut LoadedManifests, runner: JobRunner<'_>) {
+    let Some(spec) = &loaded_manifests.spec else { return };
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
-        diagnostics.extend(check_survive_setting(spec, &loaded.survive_check_waivers, &mut loaded.waived, runner));
+        diagnostics.extend(check_survive_setting(
+            spec,
+            &loaded_manifests.survive_check_waivers,
+            &mut loaded_manifests.waived,
+            runner,
+        ));
     }
     if diagnostics.iter().any(|finding| finding.severity == Severity::Error) {
-        loaded.spec = None;
+        loaded_manifests.spec = None;
     }
-    loaded.diagnostics.extend(diagnostics);
+    loaded_manifests.diagnostics.extend(diagnostics);
 }
 
 /// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. A spec that sets
@@ -188,27 +193,31 @@ mod tests {
             text += &document("Node", &format!("n{n}"), &node);
         }
         let file = SourceFile { path: "all.yaml".into(), bytes: (text + &services.concat()).into() };
-        let mut loaded = load(&[file], &AgentCatalogue::default());
-        assert!(loaded.spec.is_some(), "{:?}", loaded.diagnostics);
-        check_availability_requirements(&mut loaded, &crate::run_sequentially);
-        loaded.diagnostics.retain(|finding| finding.severity == Severity::Error);
-        loaded
+        let mut loaded_manifests = load(&[file], &AgentCatalogue::default());
+        assert!(loaded_manifests.spec.is_some(), "{:?}", loaded_manifests.diagnostics);
+        check_availability_requirements(&mut loaded_manifests, &crate::run_sequentially);
+        loaded_manifests.diagnostics.retain(|finding| finding.severity == Severity::Error);
+        loaded_manifests
     }
 
-    fn bound_to_n3(name: &str) -> String {
+    fn service_required_on_n3(name: &str) -> String {
         document("Resource", name, &format!("agent: \"systemd:{name}\""))
             + &document("Location", name, &format!("resource: {name}, nodes: [n3], strength: Required"))
     }
 
     #[test]
     fn a_waiver_exempts_one_service_from_the_survive_check() {
-        let waived = format!("# hafen: ignore[HA0701] its disk is local\n{}", bound_to_n3("scratch"));
-        let loaded = load_and_check("fence_apc", std::slice::from_ref(&waived));
-        assert!(loaded.spec.is_some(), "{:?}", loaded.diagnostics);
-        assert_eq!(loaded.waived.iter().map(|entry| entry.reason.as_str()).collect::<Vec<_>>(), ["its disk is local"]);
-        let loaded = load_and_check("fence_apc", &[waived, bound_to_n3("db")]);
-        let [finding] = loaded.diagnostics.as_slice() else { panic!("{:?}", loaded.diagnostics) };
-        assert!(loaded.spec.is_none() && finding.message.contains("db has no home"), "{finding:?}");
+        let waived_service =
+            format!("# hafen: ignore[HA0701] its disk is local\n{}", service_required_on_n3("scratch"));
+        let loaded_manifests = load_and_check("fence_apc", std::slice::from_ref(&waived_service));
+        assert!(loaded_manifests.spec.is_some(), "{:?}", loaded_manifests.diagnostics);
+        assert_eq!(
+            loaded_manifests.waived.iter().map(|entry| entry.reason.as_str()).collect::<Vec<_>>(),
+            ["its disk is local"]
+        );
+        let loaded_manifests = load_and_check("fence_apc", &[waived_service, service_required_on_n3("db")]);
+        let [finding] = loaded_manifests.diagnostics.as_slice() else { panic!("{:?}", loaded_manifests.diagnostics) };
+        assert!(loaded_manifests.spec.is_none() && finding.message.contains("db has no home"), "{finding:?}");
     }
 
     #[test]
@@ -217,8 +226,13 @@ mod tests {
             ("stonith:external/sbd", "systemd:web", "hafen does not run the agent of pdu"),
             ("fence_apc", "lsb:web", "hafen does not run `lsb:web`"),
         ] {
-            let loaded = load_and_check(fence_agent, &[document("Resource", "web", &format!("agent: \"{agent}\""))]);
-            assert!(loaded.diagnostics.iter().any(|entry| entry.message.contains(reason)), "{:?}", loaded.diagnostics);
+            let loaded_manifests =
+                load_and_check(fence_agent, &[document("Resource", "web", &format!("agent: \"{agent}\""))]);
+            assert!(
+                loaded_manifests.diagnostics.iter().any(|entry| entry.message.contains(reason)),
+                "{:?}",
+                loaded_manifests.diagnostics
+            );
         }
     }
 }

@@ -53,9 +53,9 @@ pub(super) fn run_to_completion(spec: &Spec, state: State) -> State {
 /// The initial promotion score attributes for every node, as name and value. They allow a promotion on any node before
 /// the first replica runs.
 fn promotion_scores(spec: &Spec) -> Vec<(String, String)> {
-    let promotable = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
+    let promotable_clones = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
     let mut names = Vec::new();
-    for (name, clone) in promotable {
+    for (name, clone) in promotable_clones {
         let instance_count =
             clone.max.unwrap_or(spec.nodes.len() as u32).min(spec.nodes.len() as u32 * clone.per_node.max(1));
         for member in spec.primitives_of(name) {

@@ -90,26 +90,26 @@ impl fmt::Display for OutageBound {
 /// run, because their other replicas keep the service up.
 pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
     let chains = DependencyChains::new(spec);
-    let fencing = longest_fencing_duration(spec);
+    let fencing_bound = longest_fencing_duration(spec);
     let unplaced =
         unplaced_resources(spec, &healthy_state(spec), &connectivity_after(spec, &FailedComponents::default()));
-    let unplaced: BTreeMap<&ResourceId, &UnplacedResource> =
+    let unplaced_by_resource: BTreeMap<&ResourceId, &UnplacedResource> =
         unplaced.iter().map(|entry| (&entry.resource, entry)).collect();
     let mut outages = Vec::new();
     for resource in spec.resources.keys() {
-        if let Some(entry) = unplaced.get(resource) {
-            let unbounded = OutageBound::Unbounded(format!("it has no home{}", entry.blockers_text()));
+        if let Some(entry) = unplaced_by_resource.get(resource) {
+            let unbounded_outage = OutageBound::Unbounded(format!("it has no home{}", entry.blockers_text()));
             outages.push(WorstCaseOutage {
                 resource: resource.clone(),
-                after_node_loss: unbounded.clone(),
-                after_failure: unbounded,
+                after_node_loss: unbounded_outage.clone(),
+                after_failure: unbounded_outage,
                 is_unplaced: true,
             });
         } else if chains.clones.get(resource).is_none_or(|clone| clone.promotable.is_some()) {
             outages.push(WorstCaseOutage {
                 resource: resource.clone(),
-                after_node_loss: outage_bound_after_node_loss(spec, &chains, &fencing, resource),
-                after_failure: outage_bound_after_failure(&chains, &fencing, resource),
+                after_node_loss: outage_bound_after_node_loss(spec, &chains, &fencing_bound, resource),
+                after_failure: outage_bound_after_failure(&chains, &fencing_bound, resource),
                 is_unplaced: false,
             });
         }
@@ -120,29 +120,29 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
 fn outage_bound_after_node_loss(
     spec: &Spec,
     chains: &DependencyChains<'_>,
-    fencing: &OutageBound,
+    fencing_bound: &OutageBound,
     resource: &ResourceId,
 ) -> OutageBound {
-    let fencing = match fencing {
+    let fencing_bound = match fencing_bound {
         OutageBound::Bounded(sum) => sum.0.clone(),
         OutageBound::Unbounded(reason) => return OutageBound::Unbounded(reason.clone()),
     };
     let mut sum = DurationSum(vec![(spec.cluster.detection.suspect_after, "suspectAfter".into())]);
-    sum.0.extend(fencing);
+    sum.0.extend(fencing_bound);
     sum.0.extend(chains.start_chain_durations(resource, OutageCause::NodeLost));
     OutageBound::Bounded(sum)
 }
 
 fn outage_bound_after_failure(
     chains: &DependencyChains<'_>,
-    fencing: &OutageBound,
+    fencing_bound: &OutageBound,
     resource: &ResourceId,
 ) -> OutageBound {
     let failed_resource = match chains.slowest_failures.get(resource) {
-        Some(SlowestFailureToHandle::Unmonitored(failed_resource)) => {
+        Some(SlowestFailure::Unmonitored(failed_resource)) => {
             return OutageBound::Unbounded(format!("no monitor watches {failed_resource}"));
         }
-        Some(SlowestFailureToHandle::Monitored { failed_resource, .. }) => *failed_resource,
+        Some(SlowestFailure::Monitored { failed_resource, .. }) => *failed_resource,
         None => return OutageBound::Bounded(DurationSum::default()),
     };
     let Some(SlowestMonitor { interval, timeout, depth }) = chains.slowest_monitor(failed_resource) else {
@@ -154,8 +154,8 @@ fn outage_bound_after_failure(
     ]);
     sum.0.extend(chains.stop_chain_durations(failed_resource));
     let may_fence = chains.stop_chains.get(failed_resource).is_some_and(|stop_chain| stop_chain.may_fence);
-    match fencing {
-        OutageBound::Bounded(fencing) if may_fence => sum.0.extend(fencing.0.iter().cloned()),
+    match fencing_bound {
+        OutageBound::Bounded(fencing_bound) if may_fence => sum.0.extend(fencing_bound.0.iter().cloned()),
         OutageBound::Unbounded(reason) if may_fence => {
             return OutageBound::Unbounded(format!("a stop may fail, and {reason}"));
         }
@@ -198,8 +198,8 @@ fn fence_attempt_durations(spec: &Spec, node: &NodeId) -> DurationSum {
 /// The timeout of an operation. An operation that is not configured uses the timeout of the start operation.
 fn operation_timeout(spec: &Spec, resource: &ResourceId, operation: OpName) -> Duration {
     let Some(document) = spec.resources.get(resource) else { return Duration::ZERO };
-    let configured = document.operations.get(&operation).or_else(|| document.operations.get(&OpName::Start));
-    configured.map_or(Duration::ZERO, |operation| operation.timeout)
+    let operation_spec = document.operations.get(&operation).or_else(|| document.operations.get(&OpName::Start));
+    operation_spec.map_or(Duration::ZERO, |operation| operation.timeout)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -221,7 +221,7 @@ struct DependencyChains<'a> {
     start_chains_after_node_loss: OperationChainsByResource<'a>,
     start_chains_after_failure: OperationChainsByResource<'a>,
     stop_chains: OperationChainsByResource<'a>,
-    slowest_failures: BTreeMap<&'a ResourceId, SlowestFailureToHandle<'a>>,
+    slowest_failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>>,
 }
 
 /// For each resource, the longest chain of operations that ends with it.
@@ -230,7 +230,7 @@ type OperationChainsByResource<'a> = BTreeMap<&'a ResourceId, OperationChainEnd<
 /// The last element of a longest chain of operations, with the chain's total duration and the previous resource in it.
 #[derive(Clone, Copy, Default)]
 struct OperationChainEnd<'a> {
-    total: Duration,
+    total_duration: Duration,
     predecessor: Option<&'a ResourceId>,
     /// A failed stop in this chain fences the node.
     may_fence: bool,
@@ -239,20 +239,20 @@ struct OperationChainEnd<'a> {
 /// The failure that takes longest to detect and stop, among the failures of a resource and of the resources that it
 /// requires.
 #[derive(Clone, Copy)]
-enum SlowestFailureToHandle<'a> {
+enum SlowestFailure<'a> {
     Unmonitored(&'a ResourceId),
-    Monitored { may_fence: bool, total: Duration, failed_resource: &'a ResourceId },
+    Monitored { may_fence: bool, total_duration: Duration, failed_resource: &'a ResourceId },
 }
 
-impl<'a> SlowestFailureToHandle<'a> {
+impl<'a> SlowestFailure<'a> {
     fn worse_of(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unmonitored(a), Self::Unmonitored(b)) => Self::Unmonitored(a.min(b)),
             (Self::Unmonitored(_), Self::Monitored { .. }) => self,
             (Self::Monitored { .. }, Self::Unmonitored(_)) => other,
             (
-                Self::Monitored { may_fence: a_fences, total: a_total, failed_resource: a },
-                Self::Monitored { may_fence: b_fences, total: b_total, failed_resource: b },
+                Self::Monitored { may_fence: a_fences, total_duration: a_total, failed_resource: a },
+                Self::Monitored { may_fence: b_fences, total_duration: b_total, failed_resource: b },
             ) => {
                 if (a_fences, a_total, Reverse(a)) >= (b_fences, b_total, Reverse(b)) {
                     self
@@ -359,7 +359,8 @@ impl<'a> DependencyChains<'a> {
         let mut chains = OperationChainsByResource::new();
         for &name in &self.topological_order {
             let mut chain = extend_longest_chain(&chains, self.requirements_by_resource.get(name));
-            chain.total += self.own_start_durations(name, cause).iter().map(|(time, _)| *time).sum::<Duration>();
+            chain.total_duration +=
+                self.own_start_durations(name, cause).iter().map(|(time, _)| *time).sum::<Duration>();
             chains.insert(name, chain);
         }
         chains
@@ -368,24 +369,25 @@ impl<'a> DependencyChains<'a> {
     fn find_stop_chains(&self) -> OperationChainsByResource<'a> {
         let mut chains = OperationChainsByResource::new();
         for &name in self.topological_order.iter().rev() {
-            let stop = self.spec.resources.get(name).and_then(|document| document.operations.get(&OpName::Stop));
+            let stop_operation =
+                self.spec.resources.get(name).and_then(|document| document.operations.get(&OpName::Stop));
             let mut chain = extend_longest_chain(&chains, self.dependants_by_resource.get(name));
-            chain.total += operation_timeout(self.spec, name, OpName::Stop);
-            chain.may_fence |= stop.is_some_and(|stop| stop.on_fail == OnFail::Fence);
+            chain.total_duration += operation_timeout(self.spec, name, OpName::Stop);
+            chain.may_fence |= stop_operation.is_some_and(|stop_operation| stop_operation.on_fail == OnFail::Fence);
             chains.insert(name, chain);
         }
         chains
     }
 
-    fn find_slowest_failures(&self) -> BTreeMap<&'a ResourceId, SlowestFailureToHandle<'a>> {
-        let mut failures: BTreeMap<&'a ResourceId, SlowestFailureToHandle<'a>> = BTreeMap::new();
+    fn find_slowest_failures(&self) -> BTreeMap<&'a ResourceId, SlowestFailure<'a>> {
+        let mut failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>> = BTreeMap::new();
         for name in &self.topological_order {
             let stop_chain = self.stop_chains.get(name).copied().unwrap_or_default();
             let own_failure = match self.slowest_monitor(name) {
-                None => SlowestFailureToHandle::Unmonitored(name),
-                Some(SlowestMonitor { interval, timeout, .. }) => SlowestFailureToHandle::Monitored {
+                None => SlowestFailure::Unmonitored(name),
+                Some(SlowestMonitor { interval, timeout, .. }) => SlowestFailure::Monitored {
                     may_fence: stop_chain.may_fence,
-                    total: interval + timeout + stop_chain.total,
+                    total_duration: interval + timeout + stop_chain.total_duration,
                     failed_resource: name,
                 },
             };
@@ -395,7 +397,7 @@ impl<'a> DependencyChains<'a> {
                 .into_iter()
                 .flatten()
                 .filter_map(|name| failures.get(name).copied());
-            let worst_failure = required_failures.fold(own_failure, SlowestFailureToHandle::worse_of);
+            let worst_failure = required_failures.fold(own_failure, SlowestFailure::worse_of);
             failures.insert(name, worst_failure);
         }
         failures
@@ -411,10 +413,16 @@ impl<'a> DependencyChains<'a> {
             timeout: op.timeout,
             depth: MonitorDepth::Regular,
         });
-        let deep = self.spec.depths.get(name).and_then(|depths| depths.deep);
-        let deep =
-            deep.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, depth: MonitorDepth::Deep });
-        regular_monitors.chain(deep).filter(|op| !op.interval.is_zero()).max_by_key(|op| op.interval + op.timeout)
+        let deep_monitor = self.spec.depths.get(name).and_then(|depths| depths.deep);
+        let deep_monitor = deep_monitor.map(|op| SlowestMonitor {
+            interval: op.interval,
+            timeout: op.timeout,
+            depth: MonitorDepth::Deep,
+        });
+        regular_monitors
+            .chain(deep_monitor)
+            .filter(|op| !op.interval.is_zero())
+            .max_by_key(|op| op.interval + op.timeout)
     }
 
     /// The longest chain of starts that ends with this resource.
@@ -445,7 +453,8 @@ impl<'a> DependencyChains<'a> {
         let mut names = vec![last];
         while let Some(predecessor) = names.last().and_then(|name| chain_ends.get(*name)?.predecessor) {
             if names.len() == MAX_CHAIN_RESOURCES_SHOWN {
-                let earlier_total = chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total);
+                let earlier_total =
+                    chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total_duration);
                 let named_durations = names.iter().rev().flat_map(|name| durations_of(name));
                 return std::iter::once((earlier_total, format!("the {label} before")))
                     .chain(named_durations)
@@ -477,7 +486,7 @@ fn extend_longest_chain<'a>(
     predecessors: Option<&Vec<&'a ResourceId>>,
 ) -> OperationChainEnd<'a> {
     let candidates = predecessors.into_iter().flatten().filter_map(|name| Some((*name, *chains.get(name)?)));
-    match candidates.max_by_key(|(_, chain)| chain.total) {
+    match candidates.max_by_key(|(_, chain)| chain.total_duration) {
         Some((name, chain)) => OperationChainEnd { predecessor: Some(name), ..chain },
         None => OperationChainEnd::default(),
     }
@@ -493,74 +502,80 @@ mod tests {
     use hafen_model::{DeepMonitor, MonitorDepths};
     use hafen_state::testing::TestCluster;
 
-    fn bounds_text(w: &TestCluster, name: &str) -> [String; 2] {
-        let outage = worst_case_outages(&w.spec).into_iter().find(|outage| outage.resource.as_str() == name).unwrap();
+    fn bounds_text(cluster: &TestCluster, name: &str) -> [String; 2] {
+        let outage =
+            worst_case_outages(&cluster.spec).into_iter().find(|outage| outage.resource.as_str() == name).unwrap();
         [outage.after_node_loss.to_string(), outage.after_failure.to_string()]
     }
 
-    fn set_timing(w: &mut TestCluster, name: &str, operation: OpName, timeout: u64, interval: u64) {
-        let operations = &mut w.resource_mut(name).operations;
-        let entry = operations[&OpName::Start].clone();
-        let configured = operations.entry(operation).or_insert(entry);
-        (configured.timeout, configured.interval) = (Duration::from_secs(timeout), Duration::from_secs(interval));
+    fn set_timing(cluster: &mut TestCluster, name: &str, operation: OpName, timeout_secs: u64, interval_secs: u64) {
+        let operations = &mut cluster.resource_mut(name).operations;
+        let start_operation = operations[&OpName::Start].clone();
+        let operation_spec = operations.entry(operation).or_insert(start_operation);
+        (operation_spec.timeout, operation_spec.interval) =
+            (Duration::from_secs(timeout_secs), Duration::from_secs(interval_secs));
     }
 
     #[test]
     fn the_sum_follows_the_longest_chain() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["disk", "ip", "db"]);
-        w.add_order("disk", "db");
-        w.add_order("ip", "db");
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["disk", "ip", "db"]);
+        cluster.add_order("disk", "db");
+        cluster.add_order("ip", "db");
         for (name, start) in [("disk", 40), ("ip", 5), ("db", 100)] {
-            set_timing(&mut w, name, OpName::Start, start, 0);
-            set_timing(&mut w, name, OpName::Monitor, 20, 10);
+            set_timing(&mut cluster, name, OpName::Start, start, 0);
+            set_timing(&mut cluster, name, OpName::Monitor, 20, 10);
         }
-        set_timing(&mut w, "db", OpName::Stop, 60, 0);
-        let [node_loss, failure] = bounds_text(&w, "db");
+        set_timing(&mut cluster, "db", OpName::Stop, 60, 0);
+        let [node_loss, failure] = bounds_text(&cluster, "db");
         let chain = "40s start of disk + 100s start of db";
         let chain = chain.replace("100s", "1m40s");
         assert_eq!(node_loss, format!("1s500ms suspectAfter + 1m fencing of n1 + {chain} = 3m21s500ms"));
         let failure_text = "10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk";
         assert_eq!(failure, format!("{failure_text} + {chain} = 4m10s"));
-        w.resource_mut("disk").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-        assert!(bounds_text(&w, "db")[1].contains("20s stop of disk + 1m fencing of n1 + 40s start of disk"));
-        w.set_fencing_levels("n2", 2);
-        assert!(bounds_text(&w, "ip")[0].contains("1m fencing of n2, level 1 + 1m fencing of n2, level 2"));
+        cluster.resource_mut("disk").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
+        assert!(bounds_text(&cluster, "db")[1].contains("20s stop of disk + 1m fencing of n1 + 40s start of disk"));
+        cluster.set_fencing_levels("n2", 2);
+        assert!(bounds_text(&cluster, "ip")[0].contains("1m fencing of n2, level 1 + 1m fencing of n2, level 2"));
     }
 
     #[test]
     fn a_failure_may_be_one_that_only_the_deep_monitor_sees() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["db"]);
-        set_timing(&mut w, "db", OpName::Monitor, 20, 10);
-        assert!(bounds_text(&w, "db")[1].starts_with("10s until the monitor of db + 20s its time-out + "));
-        let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-        w.spec.depths.insert("db".into(), MonitorDepths { deep: Some(deep), ..MonitorDepths::default() });
-        let bounds = bounds_text(&w, "db");
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]);
+        set_timing(&mut cluster, "db", OpName::Monitor, 20, 10);
+        assert!(bounds_text(&cluster, "db")[1].starts_with("10s until the monitor of db + 20s its time-out + "));
+        let deep_monitor =
+            DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
+        cluster.spec.depths.insert("db".into(), MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
+        let bounds = bounds_text(&cluster, "db");
         assert!(bounds[1].starts_with("5m until the deep monitor of db + 1m its time-out + "), "{}", bounds[1]);
         assert!(!bounds[0].contains("monitor"), "a lost node is noticed by other means: {}", bounds[0]);
-        w.resource_mut("db").operations.remove(&OpName::Monitor);
-        assert_eq!(bounds_text(&w, "db"), bounds, "the deep monitor alone watches it too");
+        cluster.resource_mut("db").operations.remove(&OpName::Monitor);
+        assert_eq!(bounds_text(&cluster, "db"), bounds, "the deep monitor alone watches it too");
     }
 
     #[test]
     fn an_outage_is_unbounded_without_fencing_or_a_monitor() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["a"]);
-        assert_eq!(bounds_text(&w, "a")[1], "until an operator acts: no monitor watches a");
-        w.set_fencing_levels("n3", 0);
-        assert_eq!(bounds_text(&w, "a")[0], "until an operator acts: nothing proves n3 off: it has no fencing devices");
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["a"]);
+        assert_eq!(bounds_text(&cluster, "a")[1], "until an operator acts: no monitor watches a");
+        cluster.set_fencing_levels("n3", 0);
+        assert_eq!(
+            bounds_text(&cluster, "a")[0],
+            "until an operator acts: nothing proves n3 off: it has no fencing devices"
+        );
     }
 
     #[test]
     fn a_promotable_clone_is_down_for_its_promotion_and_others_are_not() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["drbd", "web"]);
-        w.add_clone("c-drbd", "drbd").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
-        w.add_clone("c-web", "web");
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["drbd", "web"]);
+        cluster.add_clone("c-drbd", "drbd").promotable = Some(hafen_model::Promotable { max: 1, per_node: 1 });
+        cluster.add_clone("c-web", "web");
         let names: Vec<String> =
-            worst_case_outages(&w.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
+            worst_case_outages(&cluster.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
         assert_eq!(names, ["drbd"]);
-        assert!(bounds_text(&w, "drbd")[0].ends_with("+ 20s promote of drbd = 1m21s500ms"));
+        assert!(bounds_text(&cluster, "drbd")[0].ends_with("+ 20s promote of drbd = 1m21s500ms"));
     }
 }

@@ -140,7 +140,7 @@ pub struct FaultSimulation {
     connectivity: Connectivity,
     initially_running: RunningResources,
     initially_unplaced: Vec<UnplacedResource>,
-    fenced: BTreeSet<NodeId>,
+    fenced_nodes: BTreeSet<NodeId>,
     replicas: SimulatedReplicas,
     attributes: SimulatedAttributes,
     boot_count: u64,
@@ -168,7 +168,7 @@ impl FaultSimulation {
             connectivity,
             initially_running,
             initially_unplaced,
-            fenced: BTreeSet::new(),
+            fenced_nodes: BTreeSet::new(),
             replicas,
             attributes,
             boot_count: 1,
@@ -241,7 +241,7 @@ impl FaultSimulation {
             never_placed,
             connectivity: self.connectivity.clone(),
             running,
-            fenced: self.fenced.clone(),
+            fenced: self.fenced_nodes.clone(),
             unset_attributes,
         }
     }
@@ -405,7 +405,7 @@ impl FaultSimulation {
                     return;
                 };
                 dry_run.pretend(&Step::fence(node));
-                self.fenced.insert(node.clone());
+                self.fenced_nodes.insert(node.clone());
                 events
                     .push(SimulationEvent { round, kind: SimulationEventKind::WatchdogExpired { node: node.clone() } });
                 continue;
@@ -420,7 +420,7 @@ impl FaultSimulation {
             );
             for decision in &next_round.fence_decisions {
                 dry_run.pretend(&Step::fence(&decision.node));
-                self.fenced.insert(decision.node.clone());
+                self.fenced_nodes.insert(decision.node.clone());
                 let FenceDecision { node, devices, executor, reason, .. } = decision.clone();
                 events.push(SimulationEvent {
                     round,
@@ -532,7 +532,7 @@ fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
         Role::Promoted => MonitorResult::FailedPromoted,
         Role::Started | Role::Unpromoted => MonitorResult::Failed,
     };
-    let index = LogIndex(state.index.0 + 1);
+    let log_index = LogIndex(state.index.0 + 1);
     let report = OperationReport {
         key: key.clone(),
         epoch: claim.epoch,
@@ -540,11 +540,11 @@ fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
         action,
         status: ExecStatus::Exited(1),
         reading: (action == ActionKind::Monitor).then_some(failed_reading),
-        began: index,
+        began: log_index,
         duration_ms: 0,
         text: "what if".into(),
     };
     let entry = Entry { at_ms: state.now_ms, commands: vec![Command::Report(report)] };
     // The report matches the current claim, so it cannot be refused.
-    let _ = state.apply(index, &entry);
+    let _ = state.apply(log_index, &entry);
 }

@@ -71,39 +71,39 @@ pub struct PlacementBlocker {
 impl RunningResources {
     /// The resources that run now, on nodes that are online.
     pub fn from_state(state: &State) -> Self {
-        let mut running = Self::default();
+        let mut running_resources = Self::default();
 
         for (key, claim) in &state.claims {
             if state.is_online(&key.node)
                 && !matches!(claim.phase, Phase::Starting | Phase::Stopping)
                 && claim.failure.is_none()
             {
-                running.add(&key.instance, &key.node, claim.role);
+                running_resources.add(&key.instance, &key.node, claim.role);
             }
         }
-        running.sorted()
+        running_resources.sorted()
     }
 
     /// The resources that will run after the assignment is carried out, on nodes that are online in this state. The
-    /// instances in `stuck_instances` are left out.
+    /// instances in `blocked_instances` are left out.
     pub fn from_assignment(
         assignment: &ProposedAssignment,
         state: &State,
-        stuck_instances: &BTreeSet<InstanceId>,
+        blocked_instances: &BTreeSet<InstanceId>,
     ) -> Self {
-        let mut running = Self::default();
-        let placed = assignment.placements.iter().filter_map(|(id, assigned)| Some((id, assigned.as_ref()?)));
+        let mut running_resources = Self::default();
+        let placements = assignment.placements.iter().filter_map(|(id, assigned)| Some((id, assigned.as_ref()?)));
         for (id, assigned) in
-            placed.filter(|(id, assigned)| state.is_online(&assigned.node) && !stuck_instances.contains(*id))
+            placements.filter(|(id, assigned)| state.is_online(&assigned.node) && !blocked_instances.contains(*id))
         {
             match assignment.verdicts.get(id) {
                 Some(InstanceVerdict::Blocked(_)) => {}
                 Some(InstanceVerdict::Keep | InstanceVerdict::Act | InstanceVerdict::Wait(_)) | None => {
-                    running.add(id, &assigned.node, assigned.role)
+                    running_resources.add(id, &assigned.node, assigned.role)
                 }
             }
         }
-        running.sorted()
+        running_resources.sorted()
     }
 
     fn add(&mut self, instance: &InstanceId, node: &NodeId, role: Role) {
@@ -130,13 +130,13 @@ impl RunningResources {
         let clones = spec.clones_by_resource();
         let mut shortfalls = BTreeMap::new();
         for (resource, previous_nodes) in previous.0.iter().filter(|(_, nodes)| !nodes.is_empty()) {
-            let count = self.nodes_of(resource).len();
+            let running_count = self.nodes_of(resource).len();
             let min_running = clones.get(resource).and_then(|clone| clone.min_running).unwrap_or(1);
             let needed_count = previous_nodes.len().min(min_running as usize);
-            let shortfall = if count == 0 {
+            let shortfall = if running_count == 0 {
                 AvailabilityShortfall::NotRunning
-            } else if count < needed_count {
-                AvailabilityShortfall::TooFewInstances(count, needed_count)
+            } else if running_count < needed_count {
+                AvailabilityShortfall::TooFewInstances(running_count, needed_count)
             } else if previous.is_promoted(resource) && !self.is_promoted(resource) {
                 AvailabilityShortfall::NotPromoted
             } else {
@@ -151,11 +151,14 @@ impl RunningResources {
 /// The resources that should run but neither run nor will start, and those that run but will be promoted nowhere.
 pub(super) fn unplaced_resources(spec: &Spec, state: &State, connectivity: &Connectivity) -> Vec<UnplacedResource> {
     let assignment = plan::assign(spec, state);
-    let running = RunningResources::from_state(state);
-    let blocked = assignment.verdicts.iter().filter(|(_, verdict)| matches!(verdict, InstanceVerdict::Blocked(_)));
-    let unplaced_ids = blocked.map(|(id, _)| id).chain(plan::unplaced_instances(&assignment).into_keys());
-    let names: BTreeSet<&ResourceId> =
-        unplaced_ids.map(|id| &id.resource).filter(|resource| running.nodes_of(resource).is_empty()).collect();
+    let running_resources = RunningResources::from_state(state);
+    let blocked_verdicts =
+        assignment.verdicts.iter().filter(|(_, verdict)| matches!(verdict, InstanceVerdict::Blocked(_)));
+    let unplaced_ids = blocked_verdicts.map(|(id, _)| id).chain(plan::unplaced_instances(&assignment).into_keys());
+    let names: BTreeSet<&ResourceId> = unplaced_ids
+        .map(|id| &id.resource)
+        .filter(|resource| running_resources.nodes_of(resource).is_empty())
+        .collect();
     let unpromoted = plan::unpromoted_resources(spec, state, &assignment);
     let unpromoted = unpromoted.iter().map(|entry| (&entry.resource, AvailabilityShortfall::NotPromoted));
     let shortfalls = names.into_iter().map(|resource| (resource, AvailabilityShortfall::NotRunning)).chain(unpromoted);

@@ -161,8 +161,8 @@ impl<'a> DryRun<'a> {
         let Some(node) = self.state.nodes.get(&key.node) else { return };
         let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
         // Only this prediction uses the definition, so its digest only has to be unique here.
-        let digest = definition.resource.identity_digest();
-        self.state.definitions.insert(digest, Arc::new(definition));
+        let definition_digest = definition.resource.identity_digest();
+        self.state.definitions.insert(definition_digest, Arc::new(definition));
         let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
         let preconditions =
             assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
@@ -170,7 +170,7 @@ impl<'a> DryRun<'a> {
         let claim = Claim {
             incarnation: node.incarnation.clone(),
             epoch: Epoch(self.state.last_epoch.0 + 1),
-            definition: digest,
+            definition: definition_digest,
             phase: Phase::Running,
             role: if is_promotable { Role::Unpromoted } else { Role::Started },
             granted_at: self.state.index,
@@ -195,10 +195,10 @@ impl<'a> DryRun<'a> {
 
     fn apply_reload(&mut self, key: &ClaimKey) {
         let Some(definition) = self.definition_of(&key.instance.resource) else { return };
-        let digest = definition.resource.identity_digest();
-        self.state.definitions.insert(digest, Arc::new(definition));
+        let definition_digest = definition.resource.identity_digest();
+        self.state.definitions.insert(definition_digest, Arc::new(definition));
         if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.definition = digest;
+            claim.definition = definition_digest;
             claim.phase = Phase::Running;
         }
         record_files_applied(self.spec, &mut self.state, key);
@@ -209,13 +209,13 @@ impl<'a> DryRun<'a> {
         source_claim.phase = Phase::Migrated;
         let source_claim = source_claim.clone();
         let Some(assigned) = self.state.assignment.get(&key.instance) else { return };
-        let target = ClaimKey { instance: key.instance.clone(), node: assigned.to.node.clone() };
-        let Some(node) = self.state.nodes.get(&target.node) else { return };
+        let destination_key = ClaimKey { instance: key.instance.clone(), node: assigned.to.node.clone() };
+        let Some(node) = self.state.nodes.get(&destination_key.node) else { return };
         let epoch = Epoch(self.state.last_epoch.0 + 1);
         self.state.last_epoch = epoch;
 
         // If the migration was already under way, the target node already has its claim.
-        self.state.claims.entry(target).or_insert(Claim {
+        self.state.claims.entry(destination_key).or_insert(Claim {
             incarnation: node.incarnation.clone(),
             epoch,
             phase: Phase::MigratingFrom,
@@ -252,8 +252,8 @@ mod tests {
     use crate::testing::TestCluster;
 
     /// The plans that are made until nothing is left to do.
-    fn count_plans(world: &TestCluster) -> usize {
-        let mut dry_run = DryRun::new(&world.spec, &world.state);
+    fn count_plans(cluster: &TestCluster) -> usize {
+        let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
         (1..100).find(|_| !dry_run.plan_and_simulate_waves(usize::MAX)).expect("it ends")
     }
 
@@ -261,12 +261,12 @@ mod tests {
     fn a_long_chain_is_planned_at_once() {
         let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let mut chain = TestCluster::new(&["n1", "n2"]);
-        chain.add_resources(&names);
-        names.windows(2).for_each(|pair| _ = chain.add_order(pair[0], pair[1]));
-        assert!(count_plans(&chain) <= 3);
-        let mut group = TestCluster::new(&["n1", "n2"]);
-        group.add_resources(&names).add_group("g", &names);
-        assert!(count_plans(&group) <= 3);
+        let mut ordered_cluster = TestCluster::new(&["n1", "n2"]);
+        ordered_cluster.add_resources(&names);
+        names.windows(2).for_each(|pair| _ = ordered_cluster.add_order(pair[0], pair[1]));
+        assert!(count_plans(&ordered_cluster) <= 3);
+        let mut grouped_cluster = TestCluster::new(&["n1", "n2"]);
+        grouped_cluster.add_resources(&names).add_group("g", &names);
+        assert!(count_plans(&grouped_cluster) <= 3);
     }
 }

@@ -40,11 +40,15 @@ pub fn record_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
 }
 
 fn record_file_report(spec: &Spec, state: &mut State, key: &ClaimKey, status: FileStatus) {
-    let (stamp, status) = match spec.files.of_resource(&key.instance.resource) {
+    let (file_set_stamp, status) = match spec.files.of_resource(&key.instance.resource) {
         Some(file_set) => (file_set.stamp, status),
         None => (Default::default(), FileStatus::Removed),
     };
-    let report =
-        FileReport { stamp, epoch: state.claims.get(key).map(|claim| claim.epoch), status, note: String::new() };
+    let report = FileReport {
+        stamp: file_set_stamp,
+        epoch: state.claims.get(key).map(|claim| claim.epoch),
+        status,
+        note: String::new(),
+    };
     state.store_file_report(&(&key.instance.resource).into(), &key.node, report, state.index);
 }

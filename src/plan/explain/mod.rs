@@ -81,11 +81,13 @@ pub struct NodeExplanation {
 #[serde(rename_all = "camelCase")]
 pub struct ScoreContribution {
     pub score: Score,
-    pub what: String,
+    #[serde(rename = "what")]
+    pub description: String,
     pub origin: Option<Origin>,
     /// The details of a contribution that comes from colocated resources: the scores that those resources give the
     /// node.
-    pub because: Vec<ScoreContribution>,
+    #[serde(rename = "because")]
+    pub causes: Vec<ScoreContribution>,
 }
 
 /// Explains the placement of a resource, group or clone. For a group or clone, the scores are those of its first
@@ -97,10 +99,10 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
     let orderings = order_edges(&ctx);
     let placer = solve_placement(&ctx, &orderings, Some(unit));
     let first_id = ctx.resources[first_member].id;
-    let traced_parts = placer.trace.iter().flat_map(|trace| &trace.node_score_parts);
+    let recorded_parts = placer.score_breakdown.iter().flat_map(|score_breakdown| &score_breakdown.node_score_parts);
     let mut score_parts: Vec<(NodeIdx, Score, ScoreSource<'_>)> = Vec::new();
     visit_score_parts(&ctx, first_member, &mut |node, score, source| score_parts.push((node, score, source)));
-    score_parts.extend(traced_parts.cloned());
+    score_parts.extend(recorded_parts.cloned());
     let mut nodes: BTreeMap<NodeId, NodeExplanation> = BTreeMap::new();
     for node_info in &ctx.nodes {
         let empty_explanation = NodeExplanation { score: Score::ZERO, chosen: false, contributions: Vec::new() };
@@ -113,9 +115,7 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
             ScoreSource::Dependant(name) => scores_from_colocated_resources(&placer, unit, first_member, name, node),
             _ => Vec::new(),
         };
-        entry
-            .contributions
-            .push(ScoreContribution { because: causes, ..to_score_contribution(spec, first_id, score, &source) });
+        entry.contributions.push(ScoreContribution { causes, ..to_score_contribution(spec, first_id, score, &source) });
     }
     let instances = explain_instances(spec, state, &ctx, resource);
     for instance in instances.iter().filter(|explained| &explained.instance.resource == ctx.resources[first_member].id)
@@ -138,9 +138,9 @@ fn to_score_contribution(
 ) -> ScoreContribution {
     ScoreContribution {
         score,
-        what: describe_score_source(source),
+        description: describe_score_source(source),
         origin: origin_of_score_source(spec, resource, source).cloned(),
-        because: Vec::new(),
+        causes: Vec::new(),
     }
 }
 
@@ -172,8 +172,10 @@ fn scores_from_colocated_resources(
             // Skip the bans of unavailable nodes. The scores of the explained resource already list them.
             if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
                 let contribution = to_score_contribution(ctx.spec, resource, score, &source);
-                contributions
-                    .push(ScoreContribution { what: format!("{resource}: {}", contribution.what), ..contribution });
+                contributions.push(ScoreContribution {
+                    description: format!("{resource}: {}", contribution.description),
+                    ..contribution
+                });
             }
         });
     }
@@ -187,7 +189,9 @@ fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: PlacementUnitId
         return Vec::new();
     }
     let mut explanations = Vec::new();
-    for (number, score_parts) in placer.trace.iter().flat_map(|trace| &trace.promotion_score_parts) {
+    for (number, score_parts) in
+        placer.score_breakdown.iter().flat_map(|score_breakdown| &score_breakdown.promotion_score_parts)
+    {
         let instance = placer.placements[unit].iter().flatten().find(|instance| instance.number == *number);
         let Some(instance) = instance else { continue };
         let Some(first_member) = placer.ctx.first_member_of_unit(unit) else { continue };

@@ -126,7 +126,9 @@ fn add_capacity_and_colocation_obstacles(
     let orderings = order_edges(ctx);
     for &member in members {
         let placer = solve_placement(ctx, &orderings, Some(ctx.placement_unit_of[member]));
-        for (node, delta, source) in placer.trace.iter().flat_map(|trace| &trace.node_score_parts) {
+        for (node, delta, source) in
+            placer.score_breakdown.iter().flat_map(|score_breakdown| &score_breakdown.node_score_parts)
+        {
             if only_node.is_none_or(|only_node| only_node == *node) && delta.is_never() {
                 if matches!(source, ScoreSource::Capacity) {
                     obstacles_by_node.entry(*node).or_default().push(to_obstacle(
@@ -208,15 +210,15 @@ pub fn resources_node_could_take_over(spec: &Spec, state: &State, node: &NodeId)
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let assigned_here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
     let assigned_here: BTreeSet<&ResourceId> = assigned_here.map(|(instance, _)| &instance.resource).collect();
-    let mut standby_resource_ids = Vec::new();
+    let mut resource_ids = Vec::new();
     for (resource, resource_info) in ctx.resources.iter_enumerated() {
         let is_on_this_node = assigned_here.contains(resource_info.id) || resource_info.claim_on(node_index).is_some();
         let should_run = resource_info.is_managed && resource_info.is_runnable && resource_info.stop_reason.is_none();
         if should_run && !is_on_this_node && !banned_nodes(&ctx, resource).contains(&node_index) {
-            standby_resource_ids.push(resource_info.id.clone());
+            resource_ids.push(resource_info.id.clone());
         }
     }
-    standby_resource_ids
+    resource_ids
 }
 
 /// The nodes that are banned for a resource or for any member of its group. A missing agent does not count as a ban
@@ -349,18 +351,24 @@ mod tests {
 
     #[test]
     fn a_node_that_may_take_over_is_named_when_it_lacks_the_agent() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["db", "web"]).add_running(&["db@n1"]).probe_all();
-        w.add_location("db", "n3", Strength::Forbidden, 1);
-        let standby_on = |w: &TestCluster, node: &str| resources_node_could_take_over(&w.spec, &w.state, &node.into());
-        assert_eq!(standby_on(&w, "n1"), ["web".into()]);
-        assert_eq!(standby_on(&w, "n2"), ["db".into(), "web".into()]);
-        assert_eq!(standby_on(&w, "n3"), ["web".into()]);
-        assert_eq!(missing_agents(&w.spec, &w.state), []);
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db", "web"]).add_running(&["db@n1"]).probe_all();
+        cluster.add_location("db", "n3", Strength::Forbidden, 1);
+        let could_take_over = |cluster: &TestCluster, node: &str| {
+            resources_node_could_take_over(&cluster.spec, &cluster.state, &node.into())
+        };
+        assert_eq!(could_take_over(&cluster, "n1"), ["web".into()]);
+        assert_eq!(could_take_over(&cluster, "n2"), ["db".into(), "web".into()]);
+        assert_eq!(could_take_over(&cluster, "n3"), ["web".into()]);
+        assert_eq!(missing_agents(&cluster.spec, &cluster.state), []);
         for node in ["n2", "n3"] {
-            w.set_probe("db", node, MonitorResult::NotInstalled).set_probe("web", node, MonitorResult::NotInstalled);
+            cluster.set_probe("db", node, MonitorResult::NotInstalled).set_probe(
+                "web",
+                node,
+                MonitorResult::NotInstalled,
+            );
         }
-        let nodes_missing_agent = missing_agents(&w.spec, &w.state);
+        let nodes_missing_agent = missing_agents(&cluster.spec, &cluster.state);
         let names: Vec<_> =
             nodes_missing_agent.iter().map(|entry| (entry.resource.as_str(), entry.node.as_str())).collect();
         assert_eq!(names, [("db", "n2")], "n3 may not run it, and web runs nowhere");

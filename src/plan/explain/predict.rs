@@ -27,7 +27,8 @@ pub struct PredictedAction {
     pub from: Option<NodeId>,
     pub reason: Reason,
     /// The total duration of the action's steps, without the time spent waiting for other actions.
-    pub takes: TimeEstimate,
+    #[serde(rename = "takes")]
+    pub duration: TimeEstimate,
     /// The positions of earlier actions of the prediction that must come before this one.
     #[serde(default)]
     pub after: Vec<u32>,
@@ -102,21 +103,14 @@ fn combine_steps_into_actions(spec: &Spec, steps: Vec<Step>, initial_state: &Sta
         let ClaimKey { instance: id, node } = step.key;
         let instance = if kind == PredictedKind::Fence { None } else { Some(id.clone()) };
         // `set_action_predecessors` fills in `after`.
-        let mut action = PredictedAction {
-            kind,
-            instance,
-            node,
-            from: None,
-            reason: step.reason,
-            takes: duration,
-            after: Vec::new(),
-        };
+        let mut action =
+            PredictedAction { kind, instance, node, from: None, reason: step.reason, duration, after: Vec::new() };
         if step.kind == StepKind::MigrateFrom {
             if let Some(migration_action) =
                 actions.iter_mut().find(|other| other.kind == kind && other.instance == action.instance)
             {
                 migration_action.from = Some(std::mem::replace(&mut migration_action.node, action.node));
-                migration_action.takes = migration_action.takes.plus(duration);
+                migration_action.duration = migration_action.duration.plus(duration);
                 continue;
             }
         } else if kind == PredictedKind::Start {
@@ -141,7 +135,7 @@ fn combine_steps_into_actions(spec: &Spec, steps: Vec<Step>, initial_state: &Sta
 
 /// Turns a stop into a restart or a move.
 fn merge_start_into_stop(stop: &mut PredictedAction, start: PredictedAction) {
-    stop.takes = stop.takes.plus(start.takes);
+    stop.duration = stop.duration.plus(start.duration);
     if stop.node == start.node {
         stop.kind = PredictedKind::Restart;
     } else {

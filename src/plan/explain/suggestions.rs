@@ -62,13 +62,17 @@ pub fn changes_to_run_on(
     node: &NodeId,
     has_time_left: &dyn Fn() -> bool,
 ) -> (Vec<Vec<SuggestedChange>>, SearchCoverage) {
-    let query = WantedPlacement { spec, state, related_resource_ids: related_resource_ids(spec, resource), node };
-    if query.members().next().is_none() || !spec.nodes.contains_key(node) || query.is_placed_on_node(spec, state) {
+    let wanted_placement =
+        WantedPlacement { spec, state, related_resource_ids: related_resource_ids(spec, resource), node };
+    if wanted_placement.members().next().is_none()
+        || !spec.nodes.contains_key(node)
+        || wanted_placement.is_placed_on_node(spec, state)
+    {
         return (Vec::new(), SearchCoverage::Complete);
     }
-    let edits = query.candidate_edits();
+    let edits = wanted_placement.candidate_edits();
     let mut search = SuggestionSearch {
-        query: &query,
+        wanted_placement: &wanted_placement,
         has_time_left,
         tries_left: MAX_HYPOTHETICAL_PLANS,
         coverage: SearchCoverage::Complete,
@@ -89,7 +93,7 @@ pub fn changes_to_run_on(
 
 /// Tries edits until [`MAX_HYPOTHETICAL_PLANS`] or the caller's time limit is reached.
 struct SuggestionSearch<'a> {
-    query: &'a WantedPlacement<'a>,
+    wanted_placement: &'a WantedPlacement<'a>,
     has_time_left: &'a dyn Fn() -> bool,
     tries_left: usize,
     coverage: SearchCoverage,
@@ -105,13 +109,13 @@ impl SuggestionSearch<'_> {
             return;
         }
         self.tries_left -= 1;
-        let mut spec = self.query.spec.clone();
-        let mut state = self.query.state.clone();
+        let mut spec = self.wanted_placement.spec.clone();
+        let mut state = self.wanted_placement.state.clone();
         for edit in edits {
-            self.query.apply(edit, &mut spec, &mut state);
+            self.wanted_placement.apply(edit, &mut spec, &mut state);
         }
-        if self.query.is_placed_on_node(&spec, &state) {
-            self.sufficient_changes.push(edits.iter().map(|edit| self.query.describe(edit)).collect());
+        if self.wanted_placement.is_placed_on_node(&spec, &state) {
+            self.sufficient_changes.push(edits.iter().map(|edit| self.wanted_placement.describe(edit)).collect());
         }
     }
 }
@@ -143,10 +147,11 @@ impl<'a> WantedPlacement<'a> {
 
     fn is_placed_on_node(&self, spec: &Spec, state: &State) -> bool {
         let placements = assign(spec, state).placements;
-        let on_node = placements
+        let placements_on_node = placements
             .iter()
             .filter(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| &assigned.node == self.node));
-        let resources_on_node: BTreeSet<&ResourceId> = on_node.map(|(instance, _)| &instance.resource).collect();
+        let resources_on_node: BTreeSet<&ResourceId> =
+            placements_on_node.map(|(instance, _)| &instance.resource).collect();
         self.members().all(|member| resources_on_node.contains(member))
     }
 
@@ -193,8 +198,8 @@ impl<'a> WantedPlacement<'a> {
         }
         for (name, colocation) in &self.spec.colocations {
             let edit = HypotheticalEdit::RemoveColocation(name.clone());
-            let ends = [&colocation.resource.resource, &colocation.with.resource];
-            if ends.into_iter().any(|end| self.related_resource_ids.contains(end)) {
+            let colocated_names = [&colocation.resource.resource, &colocation.with.resource];
+            if colocated_names.into_iter().any(|end| self.related_resource_ids.contains(end)) {
                 edits.push(edit)
             } else {
                 unrelated_edits.push(edit)
@@ -312,8 +317,9 @@ mod tests {
     use crate::testing::{TestCluster, TestClusterPlanning};
     use hafen_model::Strength;
 
-    fn suggestions_for(world: &TestCluster, resource: &str, node: &str) -> Vec<String> {
-        let (suggestions, _) = changes_to_run_on(&world.spec, &world.state, &resource.into(), &node.into(), &|| true);
+    fn suggestions_for(cluster: &TestCluster, resource: &str, node: &str) -> Vec<String> {
+        let (suggestions, _) =
+            changes_to_run_on(&cluster.spec, &cluster.state, &resource.into(), &node.into(), &|| true);
         let to_text = |changes: Vec<SuggestedChange>| {
             changes.into_iter().map(|change| change.description).collect::<Vec<_>>().join(" and ")
         };
@@ -321,21 +327,21 @@ mod tests {
     }
 
     fn running_cluster() -> TestCluster {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["db", "web"]).add_running(&["db@n1"]);
-        w.commit();
-        w
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db", "web"]).add_running(&["db@n1"]);
+        cluster.commit();
+        cluster
     }
 
     #[test]
     fn a_single_change_is_suggested_if_it_is_enough() {
-        let mut w = running_cluster();
-        assert_eq!(w.placement_text(), "db@n1 web@n2");
-        assert_eq!(suggestions_for(&w, "db", "n1"), [] as [&str; 0], "it is there");
-        w.add_location("db", "n2", Strength::Forbidden, 1);
-        w.add_location("db", "n1", Strength::Preferred, 100);
-        assert_eq!(suggestions_for(&w, "web", "n2"), [] as [&str; 0]);
-        let suggestions = suggestions_for(&w, "db", "n3");
+        let mut cluster = running_cluster();
+        assert_eq!(cluster.placement_text(), "db@n1 web@n2");
+        assert_eq!(suggestions_for(&cluster, "db", "n1"), [] as [&str; 0], "it is there");
+        cluster.add_location("db", "n2", Strength::Forbidden, 1);
+        cluster.add_location("db", "n1", Strength::Preferred, 100);
+        assert_eq!(suggestions_for(&cluster, "web", "n2"), [] as [&str; 0]);
+        let suggestions = suggestions_for(&cluster, "db", "n3");
         assert!(suggestions.contains(&"if it could not run on n1".to_owned()), "{suggestions:?}");
         assert!(
             !suggestions.iter().any(|suggestion| suggestion.contains("db-n2")),
@@ -345,11 +351,11 @@ mod tests {
 
     #[test]
     fn pairs_of_changes_are_suggested_if_no_single_one_is_enough() {
-        let mut w = running_cluster();
-        w.add_location("db", "n2", Strength::Forbidden, 1);
-        w.add_location("db", "n1", Strength::Preferred, 100);
-        w.suspect("n3");
-        let suggestions = suggestions_for(&w, "db", "n2");
+        let mut cluster = running_cluster();
+        cluster.add_location("db", "n2", Strength::Forbidden, 1);
+        cluster.add_location("db", "n1", Strength::Preferred, 100);
+        cluster.suspect("n3");
+        let suggestions = suggestions_for(&cluster, "db", "n2");
         assert!(
             !suggestions.is_empty() && suggestions.iter().all(|suggestion| suggestion.contains(" and ")),
             "{suggestions:?}"
@@ -360,17 +366,17 @@ mod tests {
                 .any(|suggestion| suggestion.contains("Location") && suggestion.contains("could not run on n1")),
             "{suggestions:?}"
         );
-        assert_eq!(suggestions_for(&w, "nothing", "n2"), [] as [&str; 0]);
-        assert_eq!(suggestions_for(&w, "db", "n9"), [] as [&str; 0]);
+        assert_eq!(suggestions_for(&cluster, "nothing", "n2"), [] as [&str; 0]);
+        assert_eq!(suggestions_for(&cluster, "db", "n9"), [] as [&str; 0]);
     }
 
     #[test]
     fn a_necessary_change_is_part_of_every_suggested_pair() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["db", "web"]).colocate("web", "db", Strength::Required, 1);
-        w.add_running(&["db@n1", "web@n1"]).commit();
-        w.drain("n2");
-        let suggestions = suggestions_for(&w, "web", "n2");
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["db", "web"]).colocate("web", "db", Strength::Required, 1);
+        cluster.add_running(&["db@n1", "web@n1"]).commit();
+        cluster.drain("n2");
+        let suggestions = suggestions_for(&cluster, "web", "n2");
         assert!(suggestions.iter().any(|suggestion| suggestion.contains("could not run on n1")), "{suggestions:?}");
         assert!(suggestions.iter().all(|suggestion| suggestion.contains("the drain of node n2")), "{suggestions:?}");
     }

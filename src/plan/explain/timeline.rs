@@ -74,12 +74,13 @@ pub struct PredictedOutage {
     /// The role that is missing. With `Promoted`, the instance may still run unpromoted.
     pub role: Role,
     /// How long the outage lasts. None: the instance does not come back.
-    pub lasts: Option<TimeEstimate>,
+    #[serde(rename = "lasts")]
+    pub duration: Option<TimeEstimate>,
 }
 
 impl PredictedOutage {
-    fn new(key: &ClaimKey, role: Role, lasts: Option<TimeEstimate>) -> Self {
-        Self { instance: key.instance.clone(), node: key.node.clone(), role, lasts }
+    fn new(key: &ClaimKey, role: Role, duration: Option<TimeEstimate>) -> Self {
+        Self { instance: key.instance.clone(), node: key.node.clone(), role, duration }
     }
 }
 
@@ -180,12 +181,12 @@ impl Timeline {
                 .iter()
                 .copied()
                 .filter(|step| step.kind == StepKind::Start && step.key.instance == key.instance);
-            let lasts = time_until_next_step_ends(down_at, starts);
+            let duration = time_until_next_step_ends(down_at, starts);
             let mut claims = initial_state.claims_of(&key.instance.resource);
             let runs_elsewhere = claims.any(|(other, _)| other != key && other.instance == key.instance);
             // If the instance also runs on another node, stopping it on this one is no outage.
-            if lasts.is_some() || !runs_elsewhere {
-                outages.push(PredictedOutage::new(key, claim.role, lasts));
+            if duration.is_some() || !runs_elsewhere {
+                outages.push(PredictedOutage::new(key, claim.role, duration));
             }
         }
         outages
@@ -214,8 +215,8 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
     let action = match &step.kind {
         StepKind::Probe | StepKind::Notify { .. } => return TimeEstimate::default(),
         StepKind::Fence { node } => {
-            let measured = state.longest_fence_duration(node);
-            return measured_duration_or_timeout(measured, spec.cluster.fencing.timeout);
+            let measured_duration = state.longest_fence_duration(node);
+            return measured_duration_or_timeout(measured_duration, spec.cluster.fencing.timeout);
         }
         StepKind::Start => ActionKind::Start,
         StepKind::Stop => ActionKind::Stop,
@@ -238,7 +239,7 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
     )
 }
 
-fn measured_duration_or_timeout(measured: Option<Duration>, timeout: Duration) -> TimeEstimate {
-    let basis = if measured.is_some() { EstimateSource::Measured } else { EstimateSource::TimeOut };
-    TimeEstimate { ms: u64::try_from(measured.unwrap_or(timeout).as_millis()).unwrap_or(u64::MAX), basis }
+fn measured_duration_or_timeout(measured_duration: Option<Duration>, timeout: Duration) -> TimeEstimate {
+    let basis = if measured_duration.is_some() { EstimateSource::Measured } else { EstimateSource::TimeOut };
+    TimeEstimate { ms: u64::try_from(measured_duration.unwrap_or(timeout).as_millis()).unwrap_or(u64::MAX), basis }
 }

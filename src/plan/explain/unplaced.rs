@@ -60,12 +60,12 @@ fn is_promoted_somewhere(state: &State, assignment: &ProposedAssignment, resourc
 
 fn describe_why_not_promoted(spec: &Spec, state: &State, resource: &ResourceId) -> String {
     let instances = super::explain(spec, state, resource).map(|explanation| explanation.promotion).unwrap_or_default();
-    let messages = instances.iter().flat_map(|instance| {
+    let reasons = instances.iter().flat_map(|instance| {
         let negative_parts = instance.contributions.iter().filter(|contribution| contribution.score < Score::ZERO);
-        negative_parts.map(move |contribution| format!("{}: {}", instance.node, contribution.what))
+        negative_parts.map(move |contribution| format!("{}: {}", instance.node, contribution.description))
     });
-    let messages: Vec<String> = messages.take(MAX_UNPROMOTED_REASONS_SHOWN).collect();
-    if messages.is_empty() { "no copy may be promoted".to_owned() } else { messages.join("; ") }
+    let reasons: Vec<String> = reasons.take(MAX_UNPROMOTED_REASONS_SHOWN).collect();
+    if reasons.is_empty() { "no copy may be promoted".to_owned() } else { reasons.join("; ") }
 }
 
 /// The instances that have no node: those that no node may run, and those that are ordered after such an instance.
@@ -102,26 +102,27 @@ mod tests {
 
     #[test]
     fn running_instances_without_a_promotion_are_reported() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["db"]).add_clone("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
-        let unpromoted_in = |w: &TestCluster| unpromoted_resources(&w.spec, &w.state, &w.assign());
-        assert_eq!(unpromoted_in(&w), [], "none runs yet");
-        w.add_running(&["db:0@n1", "db:1@n2"]);
-        let unpromoted = unpromoted_in(&w);
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["db"]).add_clone("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
+        let unpromoted_in =
+            |cluster: &TestCluster| unpromoted_resources(&cluster.spec, &cluster.state, &cluster.assign());
+        assert_eq!(unpromoted_in(&cluster), [], "none runs yet");
+        cluster.add_running(&["db:0@n1", "db:1@n2"]);
+        let unpromoted = unpromoted_in(&cluster);
         assert_eq!(unpromoted.len(), 1);
         assert!(unpromoted[0].reason.contains("n1: no promotion score"), "{unpromoted:?}");
-        w.set_attribute("n2", "master-db", "10");
-        assert_eq!(unpromoted_in(&w), []);
+        cluster.set_attribute("n2", "master-db", "10");
+        assert_eq!(unpromoted_in(&cluster), []);
     }
 
     #[test]
     fn resources_ordered_after_an_unplaced_one_are_unplaced_too() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["vip", "web", "mail", "other"]).add_order("vip", "web");
-        w.add_order("web", "mail");
-        w.add_location("vip", "n1", Strength::Forbidden, 1);
-        w.add_location("vip", "n2", Strength::Forbidden, 1);
-        let assignment = w.assign();
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["vip", "web", "mail", "other"]).add_order("vip", "web");
+        cluster.add_order("web", "mail");
+        cluster.add_location("vip", "n1", Strength::Forbidden, 1);
+        cluster.add_location("vip", "n2", Strength::Forbidden, 1);
+        let assignment = cluster.assign();
         let names: Vec<String> = unplaced_instances(&assignment).into_keys().map(ToString::to_string).collect();
         assert_eq!(names, ["mail", "vip", "web"]);
     }

@@ -11,7 +11,7 @@ use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, StepKind};
 use crate::order::instance_plans::predecessors::PredecessorIndex;
-use crate::order::instance_plans::{ClaimDisposition, InstanceIntents};
+use crate::order::instance_plans::{ClaimDisposition, InstancePlans};
 use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
@@ -38,9 +38,9 @@ enum StepPairingKey {
 }
 
 impl StepPairingKey {
-    fn new(ordering: &OrderEdge, intents: &InstanceIntents<'_>, instance: InstanceIdx, node: NodeIdx) -> Self {
+    fn new(ordering: &OrderEdge, instance_plans: &InstancePlans<'_>, instance: InstanceIdx, node: NodeIdx) -> Self {
         match ordering.pairing {
-            InstancePairing::SameInstance => Self::InstanceNumber(intents.instances[instance].id.number),
+            InstancePairing::SameInstance => Self::InstanceNumber(instance_plans.instances[instance].id.number),
             InstancePairing::SameNode => Self::Node(node),
             InstancePairing::All => Self::Any,
         }
@@ -66,20 +66,20 @@ impl StepGraphBuilder<'_, '_> {
             || (ordering.pairing == InstancePairing::All && self.ctx.resources[ordering.first].clone.is_some());
         let start_strength =
             if ordering.is_requirement() && has_alternatives { EdgeStrength::OrderOnly } else { edge_strength };
-        let intents = self.intents;
+        let instance_plans = self.instance_plans;
         if propagates_restart {
             self.block_stops_of_required_resource(ordering);
         }
         let mut then_steps = self.steps_of(ordering.then);
-        then_steps.sort_by_key(|then| StepPairingKey::new(ordering, intents, then.instance, then.node));
+        then_steps.sort_by_key(|then| StepPairingKey::new(ordering, instance_plans, then.instance, then.node));
         for first in self.steps_of(ordering.first) {
-            let key = StepPairingKey::new(ordering, intents, first.instance, first.node);
-            let start = then_steps
-                .partition_point(|then| StepPairingKey::new(ordering, intents, then.instance, then.node) < key);
-            for then in then_steps[start..]
-                .iter()
-                .take_while(|then| StepPairingKey::new(ordering, intents, then.instance, then.node) == key)
-            {
+            let pairing_key = StepPairingKey::new(ordering, instance_plans, first.instance, first.node);
+            let first_partner_index = then_steps.partition_point(|then| {
+                StepPairingKey::new(ordering, instance_plans, then.instance, then.node) < pairing_key
+            });
+            for then in then_steps[first_partner_index..].iter().take_while(|then| {
+                StepPairingKey::new(ordering, instance_plans, then.instance, then.node) == pairing_key
+            }) {
                 if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_by_order_on(&then_kind) {
                     self.add_edge(first.vertex, then.vertex, start_strength);
                 }
@@ -94,7 +94,7 @@ impl StepGraphBuilder<'_, '_> {
                     // Add the edge even if the log already records that `first` is stopping. That log entry may have
                     // been committed late, or together with a claim for `then`, so `then` may still need `first`. The
                     // edge does not interrupt a step that its node has begun.
-                    self.graph.graph.add_edge(then.vertex, first.vertex, edge_strength);
+                    self.graph.step_graph.add_edge(then.vertex, first.vertex, edge_strength);
                 }
                 // `then` stops because `first` restarts, so it must be down before `first` comes up.
                 if propagates_restart && first.kind.satisfies_order_on(&first_kind) && then.kind == then_reverse_kind {
@@ -113,7 +113,7 @@ impl StepGraphBuilder<'_, '_> {
         first: &InstanceStep,
         then: &InstanceStep,
     ) -> bool {
-        let claims = &self.intents.instances[then.instance].claims;
+        let claims = &self.instance_plans.instances[then.instance].claims;
         let is_migration = matches!(then.kind, StepKind::MigrateTo | StepKind::MigrateFrom);
         let first_goes_down = matches!(first.kind, StepKind::Stop | StepKind::Demote)
             && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
@@ -142,15 +142,15 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Blocks the stop of a resource if an instance that needs it cannot be stopped.
     fn block_stops_of_required_resource(&mut self, ordering: &OrderEdge) {
-        let intents = self.intents;
+        let instance_plans = self.instance_plans;
         let mut unstoppable_reasons: BTreeMap<StepPairingKey, &Reason> = BTreeMap::new();
-        for &then in &intents.by_resource[ordering.then] {
-            for (live_claim, disposition) in &intents.instances[then].claims {
+        for &then in &instance_plans.by_resource[ordering.then] {
+            for (live_claim, disposition) in &instance_plans.instances[then].claims {
                 if let ClaimDisposition::LeaveAlone(reason) = disposition
                     && self.blocks_stop_of_required_resource(ordering, live_claim, reason)
                 {
                     unstoppable_reasons
-                        .entry(StepPairingKey::new(ordering, intents, then, live_claim.node))
+                        .entry(StepPairingKey::new(ordering, instance_plans, then, live_claim.node))
                         .or_insert(reason);
                 }
             }
@@ -165,7 +165,7 @@ impl StepGraphBuilder<'_, '_> {
                 first.kind.counts_as_stop_or_demote(&reverse_kind) || (blocks_starts && first.kind == StepKind::Start);
             if is_affected
                 && let Some(&reason) =
-                    unstoppable_reasons.get(&StepPairingKey::new(ordering, intents, first.instance, first.node))
+                    unstoppable_reasons.get(&StepPairingKey::new(ordering, instance_plans, first.instance, first.node))
             {
                 self.block_step(first.vertex, InstanceVerdict::Blocked(reason.clone()));
             }
@@ -180,46 +180,46 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     fn block_unless_any_order_met(&mut self, alternatives: &[&OrderEdge]) {
-        let intents = self.intents;
+        let instance_plans = self.instance_plans;
         let then_kind = step_kind_for_order_action(alternatives[0].then_action);
         let mut waiting_steps = self.steps_of(alternatives[0].then);
         waiting_steps.retain(|step| {
-            let is_running_start = then_kind == StepKind::Start && self.graph.graph[step.vertex].is_running;
+            let is_running_start = then_kind == StepKind::Start && self.graph.step_graph[step.vertex].is_running;
             step.kind.is_delayed_by_order_on(&then_kind) && !is_running_start
         });
         if waiting_steps.is_empty() {
             return;
         }
         let predecessors: Vec<PredecessorIndex<'_>> =
-            alternatives.iter().map(|ordering| PredecessorIndex::new(ordering, intents)).collect();
+            alternatives.iter().map(|ordering| PredecessorIndex::new(ordering, instance_plans)).collect();
         // An order with `InstancePairing::All` has the same status for every waiting step, so compute it once.
         let mut shared_status = RequirementStatus::default();
         for ordering in alternatives.iter().filter(|ordering| ordering.pairing == InstancePairing::All) {
-            self.update_requirement_status(ordering, &intents.by_resource[ordering.first], &mut shared_status);
+            self.update_requirement_status(ordering, &instance_plans.by_resource[ordering.first], &mut shared_status);
         }
         if shared_status.is_satisfied {
             return;
         }
         for then in waiting_steps {
-            let mut status = shared_status.clone();
+            let mut requirement_status = shared_status.clone();
             for (ordering, predecessors) in alternatives.iter().zip(&predecessors) {
                 if ordering.pairing != InstancePairing::All {
                     self.update_requirement_status(
                         ordering,
-                        predecessors.predecessors_of(intents, then.instance, then.node),
-                        &mut status,
+                        predecessors.predecessors_of(instance_plans, then.instance, then.node),
+                        &mut requirement_status,
                     );
                 }
             }
-            if status.is_satisfied {
+            if requirement_status.is_satisfied {
                 continue;
             }
-            if !status.pending_steps.is_empty() {
-                self.graph.alternative_predecessors.push((then.vertex, status.pending_steps));
+            if !requirement_status.pending_steps.is_empty() {
+                self.graph.alternative_predecessors.push((then.vertex, requirement_status.pending_steps));
                 continue;
             }
-            let instance = match predecessors[0].predecessors_of(intents, then.instance, then.node).first() {
-                Some(&first) => intents.instances[first].id.clone(),
+            let instance = match predecessors[0].predecessors_of(instance_plans, then.instance, then.node).first() {
+                Some(&first) => instance_plans.instances[first].id.clone(),
                 None => self.ctx.representative_instance(alternatives[0].first),
             };
             let role = alternatives[0].waits_for_promotion().then_some(Role::Promoted);
@@ -236,8 +236,10 @@ impl StepGraphBuilder<'_, '_> {
         status: &mut RequirementStatus,
     ) {
         let min_instances = ordering.min_instances.unwrap_or(1) as usize;
-        let intents = predecessors.iter().map(|first| &self.intents.instances[*first]);
-        let running_count = intents.filter(|intent| intent.stays_up(self.ctx, ordering.waits_for_promotion())).count();
+        let instance_plans = predecessors.iter().map(|first| &self.instance_plans.instances[*first]);
+        let running_count = instance_plans
+            .filter(|instance_plan| instance_plan.keeps_running(self.ctx, ordering.waits_for_promotion()))
+            .count();
         if running_count >= min_instances {
             status.is_satisfied = true;
             return;
@@ -251,7 +253,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The step that starts or promotes an instance on its assigned node.
     fn start_or_promote_step(&self, ordering: &OrderEdge, first: InstanceIdx) -> Option<StepIdx> {
-        let (node, _) = self.intents.instances[first].assigned?;
+        let (node, _) = self.instance_plans.instances[first].assigned?;
         let kind = step_kind_for_order_action(ordering.first_action);
         let mut steps = self.steps_by_instance[first].iter().map(|step| &self.instance_steps[*step]);
         steps.find(|step| step.kind.satisfies_order_on(&kind) && step.node == node).map(|step| step.vertex)
@@ -266,7 +268,7 @@ impl StepGraphBuilder<'_, '_> {
             let starts = self.steps_sorted_by_instance(resource, &StepKind::Start);
             let mut stops = self.steps_sorted_by_instance(resource, &StepKind::Stop);
             stops.reverse();
-            stops.sort_by_key(|vertex| !self.graph.graph[*vertex].is_running);
+            stops.sort_by_key(|vertex| !self.graph.step_graph[*vertex].is_running);
             for pair in starts.windows(2).chain(stops.windows(2)) {
                 self.add_edge(pair[0], pair[1], EdgeStrength::OrderOnly);
             }
@@ -278,7 +280,7 @@ impl StepGraphBuilder<'_, '_> {
     fn steps_sorted_by_instance(&self, resource: ResourceIdx, kind: &StepKind) -> Vec<StepIdx> {
         let mut steps = self.steps_of(resource);
         steps.retain(|step| step.kind == *kind);
-        steps.sort_by_key(|step| (!self.graph.graph[step.vertex].is_running, step.instance));
+        steps.sort_by_key(|step| (!self.graph.step_graph[step.vertex].is_running, step.instance));
         steps.iter().map(|step| step.vertex).collect()
     }
 
@@ -286,15 +288,20 @@ impl StepGraphBuilder<'_, '_> {
     /// begun goes first. Otherwise the resource that the constraint names first goes first, unless other edges say the
     /// opposite.
     pub(super) fn collect_serialize_edges(&self, ordering: &OrderEdge, soft_edges: &mut Vec<SoftEdge>) {
-        let graph = &self.graph.graph;
+        let graph = &self.graph.step_graph;
         for &first in &self.steps_by_resource[ordering.first] {
             for &then in &self.steps_by_resource[ordering.then] {
-                let mut before = self.instance_steps[first].vertex;
-                let mut after = self.instance_steps[then].vertex;
-                if graph[after].is_running && !graph[before].is_running {
-                    std::mem::swap(&mut before, &mut after);
+                let mut earlier_step = self.instance_steps[first].vertex;
+                let mut later_step = self.instance_steps[then].vertex;
+                if graph[later_step].is_running && !graph[earlier_step].is_running {
+                    std::mem::swap(&mut earlier_step, &mut later_step);
                 }
-                soft_edges.push(SoftEdge { before, after, strength: EdgeStrength::OrderOnly, is_reversible: true });
+                soft_edges.push(SoftEdge {
+                    earlier_step,
+                    later_step,
+                    strength: EdgeStrength::OrderOnly,
+                    is_reversible: true,
+                });
             }
         }
     }

@@ -212,8 +212,8 @@ impl IndexMut<StepIdx> for StepGraph {
 /// returns it.
 #[derive(Debug, Clone, Default)]
 pub struct Graph {
-    pub graph: StepGraph,
-    pub index: BTreeMap<(StepKind, ClaimKey), StepIdx>,
+    pub step_graph: StepGraph,
+    pub vertex_by_step: BTreeMap<(StepKind, ClaimKey), StepIdx>,
     pub verdicts: BTreeMap<InstanceId, InstanceVerdict>,
     /// Pairs of a step and its alternative predecessors. The step needs at least one of them.
     pub alternative_predecessors: Vec<(StepIdx, Vec<StepIdx>)>,
@@ -232,8 +232,8 @@ impl Graph {
     /// The steps that `node` can begin now: they are on that node, have no predecessors and are not blocked.
     pub fn ready<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a Step> {
         let node = node.clone();
-        self.index.values().filter_map(move |vertex| {
-            let step = &self.graph[*vertex].step;
+        self.vertex_by_step.values().filter_map(move |vertex| {
+            let step = &self.step_graph[*vertex].step;
             let is_local_step = step.key.node == node && !matches!(step.kind, StepKind::Fence { .. });
             (is_local_step && self.is_ready(*vertex)).then_some(step)
         })
@@ -242,33 +242,33 @@ impl Graph {
     /// The clone operations for which `node` must request a notification of the replicas. These are the node's steps
     /// that wait for nothing but that notification. Each is grouped with the same operation on other nodes.
     pub fn pending_clone_notifications(&self, node: &NodeId) -> Vec<PendingCloneNotification> {
-        let mut groups: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
-        for vertex in self.index.values().filter(|vertex| {
-            self.graph[**vertex].needs_clone_notification && self.has_no_blocker_or_predecessor(**vertex)
+        let mut keys_by_operation: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
+        for vertex in self.vertex_by_step.values().filter(|vertex| {
+            self.step_graph[**vertex].needs_clone_notification && self.has_no_blocker_or_predecessor(**vertex)
         }) {
-            let step = &self.graph[*vertex].step;
+            let step = &self.step_graph[*vertex].step;
             if let Some(operation) = step.kind.operation() {
-                groups.entry((&step.key.instance.resource, operation)).or_default().push(step.key.clone());
+                keys_by_operation.entry((&step.key.instance.resource, operation)).or_default().push(step.key.clone());
             }
         }
-        groups.retain(|_, keys| keys.iter().any(|key| &key.node == node));
-        if groups.is_empty() {
+        keys_by_operation.retain(|_, keys| keys.iter().any(|key| &key.node == node));
+        if keys_by_operation.is_empty() {
             return Vec::new();
         }
-        let mut planned: BTreeMap<&ResourceId, Vec<(ActionKind, ClaimKey)>> =
-            groups.keys().map(|(resource, _)| (*resource, Vec::new())).collect();
+        let mut planned_by_resource: BTreeMap<&ResourceId, Vec<(ActionKind, ClaimKey)>> =
+            keys_by_operation.keys().map(|(resource, _)| (*resource, Vec::new())).collect();
         for step in self.steps() {
             if let (Some(operations), Some(operation)) =
-                (planned.get_mut(&step.key.instance.resource), step.kind.operation())
+                (planned_by_resource.get_mut(&step.key.instance.resource), step.kind.operation())
             {
                 operations.push((operation, step.key.clone()));
             }
         }
-        groups
+        keys_by_operation
             .into_iter()
             .map(|((resource, operation), keys)| {
-                let planned = planned.get(resource).cloned().unwrap_or_default();
-                PendingCloneNotification { resource: resource.clone(), operation, keys, planned }
+                let planned_operations = planned_by_resource.get(resource).cloned().unwrap_or_default();
+                PendingCloneNotification { resource: resource.clone(), operation, keys, planned: planned_operations }
             })
             .collect()
     }
@@ -277,31 +277,31 @@ impl Graph {
     pub fn has(&self, operation: ActionKind, key: &ClaimKey) -> bool {
         let kinds = [StepKind::Start, StepKind::Stop, StepKind::Promote, StepKind::Demote];
         let Some(kind) = kinds.into_iter().find(|kind| kind.operation() == Some(operation)) else { return false };
-        self.index.contains_key(&(kind, key.clone()))
+        self.vertex_by_step.contains_key(&(kind, key.clone()))
     }
 
     /// Every step, by kind and then by instance and node.
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
-        self.index.values().map(|vertex| &self.graph[*vertex].step)
+        self.vertex_by_step.values().map(|vertex| &self.step_graph[*vertex].step)
     }
 
     /// The direct predecessors of this step.
     pub fn predecessors_of(&self, step: &Step) -> Vec<&Step> {
-        let Some(vertex) = self.index.get(&(step.kind.clone(), step.key.clone())) else { return Vec::new() };
-        self.graph.predecessors(*vertex).map(|(vertex, _)| &self.graph[vertex].step).collect()
+        let Some(vertex) = self.vertex_by_step.get(&(step.kind.clone(), step.key.clone())) else { return Vec::new() };
+        self.step_graph.predecessors(*vertex).map(|(vertex, _)| &self.step_graph[vertex].step).collect()
     }
 
     /// Why a step cannot be done even when its predecessors are; None: it can.
     pub fn blocked(&self, step: &Step) -> Option<&InstanceVerdict> {
-        let vertex = self.index.get(&(step.kind.clone(), step.key.clone()))?;
-        self.graph[*vertex].blocker.as_ref()
+        let vertex = self.vertex_by_step.get(&(step.kind.clone(), step.key.clone()))?;
+        self.step_graph[*vertex].blocker.as_ref()
     }
 
     /// Pairs (before, after), in a fixed order.
     pub fn edges(&self) -> Vec<(&Step, &Step)> {
-        let mut edges: Vec<(StepIdx, StepIdx)> = self.graph.edges().collect();
+        let mut edges: Vec<(StepIdx, StepIdx)> = self.step_graph.edges().collect();
         edges.sort_unstable();
-        edges.into_iter().map(|(a, b)| (&self.graph[a].step, &self.graph[b].step)).collect()
+        edges.into_iter().map(|(a, b)| (&self.step_graph[a].step, &self.step_graph[b].step)).collect()
     }
 
     /// The verdict on every instance that has a claim or an assignment.
@@ -311,24 +311,24 @@ impl Graph {
 
     /// Every step with its index.
     pub fn indexed_steps(&self) -> impl Iterator<Item = (StepIdx, &Step)> {
-        self.index.values().map(|vertex| (*vertex, &self.graph[*vertex].step))
+        self.vertex_by_step.values().map(|vertex| (*vertex, &self.step_graph[*vertex].step))
     }
 
     /// The steps that do not happen in this plan: blocked steps, and the steps that must come after them.
     ///
     /// A step that only waits for a node to be proven off does happen.
     pub fn transitively_blocked_steps(&self) -> BTreeSet<StepIdx> {
-        let mut blocked: BTreeSet<StepIdx> =
-            self.graph.vertices().filter(|vertex| self.graph[*vertex].is_permanently_blocked()).collect();
-        if blocked.is_empty() {
-            return blocked;
+        let mut blocked_steps: BTreeSet<StepIdx> =
+            self.step_graph.vertices().filter(|vertex| self.step_graph[*vertex].is_permanently_blocked()).collect();
+        if blocked_steps.is_empty() {
+            return blocked_steps;
         }
         let mut required_successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();
-        for after in self.graph.vertices() {
-            for (before, _) in
-                self.graph.predecessors(after).filter(|(_, strength)| *strength == EdgeStrength::Required)
+        for successor in self.step_graph.vertices() {
+            for (predecessor, _) in
+                self.step_graph.predecessors(successor).filter(|(_, strength)| *strength == EdgeStrength::Required)
             {
-                required_successors.entry(before).or_default().push(after);
+                required_successors.entry(predecessor).or_default().push(successor);
             }
         }
         // For each step with alternative predecessors, count how many of the alternatives may still happen.
@@ -336,31 +336,31 @@ impl Graph {
             self.alternative_predecessors.iter().map(|(_, alternatives)| alternatives.len()).collect();
         let mut alternative_lists_by_step: BTreeMap<StepIdx, Vec<usize>> = BTreeMap::new();
         for (list_index, (_, alternatives)) in self.alternative_predecessors.iter().enumerate() {
-            for before in alternatives {
-                alternative_lists_by_step.entry(*before).or_default().push(list_index);
+            for predecessor in alternatives {
+                alternative_lists_by_step.entry(*predecessor).or_default().push(list_index);
             }
         }
-        let mut queue: Vec<StepIdx> = blocked.iter().copied().collect();
+        let mut queue: Vec<StepIdx> = blocked_steps.iter().copied().collect();
         while let Some(vertex) = queue.pop() {
-            for after in required_successors.get(&vertex).into_iter().flatten() {
-                if blocked.insert(*after) {
-                    queue.push(*after);
+            for successor in required_successors.get(&vertex).into_iter().flatten() {
+                if blocked_steps.insert(*successor) {
+                    queue.push(*successor);
                 }
             }
             for list_index in alternative_lists_by_step.get(&vertex).into_iter().flatten() {
                 alternatives_left[*list_index] -= 1;
-                let after = self.alternative_predecessors[*list_index].0;
-                if alternatives_left[*list_index] == 0 && blocked.insert(after) {
-                    queue.push(after);
+                let successor = self.alternative_predecessors[*list_index].0;
+                if alternatives_left[*list_index] == 0 && blocked_steps.insert(successor) {
+                    queue.push(successor);
                 }
             }
         }
-        blocked
+        blocked_steps
     }
 
     /// Instances that should start and will not: their start is blocked, or must come after a blocked step.
     pub fn instances_with_blocked_start(&self) -> BTreeSet<InstanceId> {
-        let steps = self.transitively_blocked_steps().into_iter().map(|vertex| &self.graph[vertex].step);
+        let steps = self.transitively_blocked_steps().into_iter().map(|vertex| &self.step_graph[vertex].step);
         steps.filter(|step| step.kind == StepKind::Start).map(|step| step.key.instance.clone()).collect()
     }
 
@@ -370,27 +370,27 @@ impl Graph {
     pub fn waves(&self) -> Vec<Vec<Step>> {
         let mut predecessors_left: BTreeMap<StepIdx, usize> = BTreeMap::new();
         let mut successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();
-        for (before, after) in self.graph.edges() {
+        for (before, after) in self.step_graph.edges() {
             successors.entry(before).or_default().push(after);
             *predecessors_left.entry(after).or_default() += 1;
         }
-        let mut wave: Vec<StepIdx> = self.index.values().copied().collect();
+        let mut wave: Vec<StepIdx> = self.vertex_by_step.values().copied().collect();
         wave.retain(|vertex| {
-            self.is_ready(*vertex) && !matches!(self.graph[*vertex].step.kind, StepKind::Fence { .. })
+            self.is_ready(*vertex) && !matches!(self.step_graph[*vertex].step.kind, StepKind::Fence { .. })
         });
         let mut waves: Vec<Vec<Step>> = Vec::new();
         while !wave.is_empty() {
             wave.sort_by_key(|vertex| {
-                let step = &self.graph[*vertex].step;
+                let step = &self.step_graph[*vertex].step;
                 (&step.key.node, &step.kind, &step.key)
             });
-            waves.push(wave.iter().map(|vertex| self.graph[*vertex].step.clone()).collect());
+            waves.push(wave.iter().map(|vertex| self.step_graph[*vertex].step.clone()).collect());
             let mut next_wave: Vec<StepIdx> = Vec::new();
-            wave.retain(|vertex| self.graph[*vertex].has_predictable_result());
+            wave.retain(|vertex| self.step_graph[*vertex].has_predictable_result());
             for successor in wave.iter().filter_map(|vertex| successors.get(vertex)).flatten() {
                 let Some(count) = predecessors_left.get_mut(successor) else { continue };
                 *count -= 1;
-                let vertex = &self.graph[*successor];
+                let vertex = &self.step_graph[*successor];
                 if *count == 0
                     && vertex.has_predictable_result()
                     && vertex.blocker.is_none()
@@ -406,38 +406,40 @@ impl Graph {
 
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
-        self.index.is_empty()
+        self.vertex_by_step.is_empty()
     }
 
     /// Whether a step can be done now.
     pub fn is_ready(&self, vertex: StepIdx) -> bool {
-        !self.graph[vertex].needs_clone_notification && self.has_no_blocker_or_predecessor(vertex)
+        !self.step_graph[vertex].needs_clone_notification && self.has_no_blocker_or_predecessor(vertex)
     }
 
     /// Whether a step has neither a blocker nor a predecessor. The replicas of its clone may still have to be notified
     /// of it.
     pub fn has_no_blocker_or_predecessor(&self, vertex: StepIdx) -> bool {
-        self.graph[vertex].blocker.is_none() && self.graph.predecessors(vertex).next().is_none()
+        self.step_graph[vertex].blocker.is_none() && self.step_graph.predecessors(vertex).next().is_none()
     }
 
     /// What a step waits for, as a verdict; `Act` if it waits for nothing.
     pub fn verdict_of(&self, vertex: StepIdx) -> InstanceVerdict {
-        if let Some(blocker) = &self.graph[vertex].blocker {
+        if let Some(blocker) = &self.step_graph[vertex].blocker {
             return blocker.clone();
         }
-        let Some((before, _)) = self.graph.predecessors(vertex).next() else { return InstanceVerdict::Act };
-        let before = &self.graph[before].step;
-        InstanceVerdict::Wait(match &before.kind {
+        let Some((predecessor, _)) = self.step_graph.predecessors(vertex).next() else { return InstanceVerdict::Act };
+        let predecessor = &self.step_graph[predecessor].step;
+        InstanceVerdict::Wait(match &predecessor.kind {
             StepKind::Fence { node } => Reason::Fencing { node: node.clone() },
-            StepKind::Probe => Reason::NotProbed { node: before.key.node.clone() },
-            StepKind::Notify { .. } => Reason::Told { instance: before.key.instance.clone() },
-            StepKind::Promote => Reason::After { instance: before.key.instance.clone(), role: Some(Role::Promoted) },
+            StepKind::Probe => Reason::NotProbed { node: predecessor.key.node.clone() },
+            StepKind::Notify { .. } => Reason::Told { instance: predecessor.key.instance.clone() },
+            StepKind::Promote => {
+                Reason::After { instance: predecessor.key.instance.clone(), role: Some(Role::Promoted) }
+            }
             StepKind::Start
             | StepKind::Stop
             | StepKind::Demote
             | StepKind::Reload
             | StepKind::MigrateTo
-            | StepKind::MigrateFrom => Reason::After { instance: before.key.instance.clone(), role: None },
+            | StepKind::MigrateFrom => Reason::After { instance: predecessor.key.instance.clone(), role: None },
         })
     }
 }

@@ -24,7 +24,7 @@ mod waits;
 use crate::InstanceVerdict;
 use crate::index::{IndexVec, InstanceIdx, InstanceStepIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, Graph, Step, StepKind, StepVertex};
-use crate::order::instance_plans::{InstanceIntents, decide_intents};
+use crate::order::instance_plans::{InstancePlans, plan_instances};
 use crate::place::context::PlanContext;
 use crate::place::nodes::NodeAvailability;
 use crate::place::order_edges::order_edges;
@@ -54,16 +54,16 @@ enum CloneNotificationMode {
     Omit,
 }
 
-fn build_graph(ctx: &PlanContext<'_>, notices: CloneNotificationMode) -> Graph {
+fn build_graph(ctx: &PlanContext<'_>, notification_mode: CloneNotificationMode) -> Graph {
     let orderings = order_edges(ctx);
-    let intents = decide_intents(ctx, &orderings);
+    let instance_plans = plan_instances(ctx, &orderings);
     let mut builder = StepGraphBuilder {
         ctx,
-        intents: &intents,
+        instance_plans: &instance_plans,
         graph: Graph::default(),
         instance_steps: IndexVec::default(),
         steps_by_resource: IndexVec::filled(Vec::new(), ctx.resources.len()),
-        steps_by_instance: IndexVec::filled(Vec::new(), intents.instances.len()),
+        steps_by_instance: IndexVec::filled(Vec::new(), instance_plans.instances.len()),
         probes_by_resource: IndexVec::filled(Vec::new(), ctx.resources.len()),
     };
     builder.add_steps();
@@ -82,10 +82,10 @@ fn build_graph(ctx: &PlanContext<'_>, notices: CloneNotificationMode) -> Graph {
         builder.collect_serialize_edges(ordering, &mut soft_edges);
     }
     builder.add_soft_edges(&soft_edges);
-    if notices == CloneNotificationMode::Plan {
+    if notification_mode == CloneNotificationMode::Plan {
         builder.add_clone_notification_edges();
     }
-    builder.graph.graph.dedup_edges();
+    builder.graph.step_graph.dedup_edges();
     builder.set_verdicts();
     builder.graph
 }
@@ -102,7 +102,7 @@ struct InstanceStep {
 /// A graph under construction, with indexes of its steps.
 struct StepGraphBuilder<'w, 'a> {
     ctx: &'w PlanContext<'a>,
-    intents: &'w InstanceIntents<'a>,
+    instance_plans: &'w InstancePlans<'a>,
     graph: Graph,
     instance_steps: IndexVec<InstanceStepIdx, InstanceStep>,
     steps_by_resource: IndexVec<ResourceIdx, Vec<InstanceStepIdx>>,
@@ -119,11 +119,13 @@ impl StepGraphBuilder<'_, '_> {
         {
             return;
         }
-        let key =
-            ClaimKey { instance: self.intents.instances[instance].id.clone(), node: self.ctx.nodes[node].id.clone() };
+        let key = ClaimKey {
+            instance: self.instance_plans.instances[instance].id.clone(),
+            node: self.ctx.nodes[node].id.clone(),
+        };
         let vertex = self.ensure_vertex(kind.clone(), key, reason, is_running);
         let step = self.instance_steps.push(InstanceStep { kind, instance, node, vertex });
-        if let Some(resource) = self.intents.instances[instance].resource {
+        if let Some(resource) = self.instance_plans.instances[instance].resource {
             self.steps_by_resource[resource].push(step);
         }
         self.steps_by_instance[instance].push(step);
@@ -136,17 +138,17 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The vertex of a step. Adds it if it is new.
     fn ensure_vertex(&mut self, kind: StepKind, key: ClaimKey, reason: Reason, is_running: bool) -> StepIdx {
-        if let Some(vertex) = self.graph.index.get(&(kind.clone(), key.clone())) {
+        if let Some(vertex) = self.graph.vertex_by_step.get(&(kind.clone(), key.clone())) {
             return *vertex;
         }
         let step = Step { kind: kind.clone(), key: key.clone(), reason };
-        let vertex = self.graph.graph.add_vertex(StepVertex {
+        let vertex = self.graph.step_graph.add_vertex(StepVertex {
             step,
             blocker: None,
             is_running,
             needs_clone_notification: false,
         });
-        self.graph.index.insert((kind, key), vertex);
+        self.graph.vertex_by_step.insert((kind, key), vertex);
         vertex
     }
 
@@ -156,14 +158,14 @@ impl StepGraphBuilder<'_, '_> {
 
     fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
         // A step that its node has already begun cannot be delayed.
-        if !self.graph.graph[after].is_running {
-            self.graph.graph.add_edge(before, after, strength);
+        if !self.graph.step_graph[after].is_running {
+            self.graph.step_graph.add_edge(before, after, strength);
         }
     }
 
     /// Records why a step cannot be done. If there are several reasons, the first one wins.
     fn block_step(&mut self, step: StepIdx, verdict: InstanceVerdict) {
-        let vertex = &mut self.graph.graph[step];
+        let vertex = &mut self.graph.step_graph[step];
         if !vertex.is_running {
             match &vertex.blocker {
                 // `NotInThisVersion` may be replaced, because any other reason tells the operator more.
@@ -176,7 +178,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     fn stop_step_of(&self, key: &ClaimKey) -> Option<StepIdx> {
-        self.graph.index.get(&(StepKind::Stop, key.clone())).copied()
+        self.graph.vertex_by_step.get(&(StepKind::Stop, key.clone())).copied()
     }
 
     fn steps_of(&self, resource: ResourceIdx) -> Vec<InstanceStep> {

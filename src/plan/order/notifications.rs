@@ -19,62 +19,68 @@ impl StepGraphBuilder<'_, '_> {
     pub(super) fn add_clone_notification_edges(&mut self) {
         let state = self.ctx.state;
         let mut has_notify_by_resource: BTreeMap<&ResourceId, bool> = BTreeMap::new();
-        let mut notice_by_operation: BTreeMap<(ActionKind, &ClaimKey), Epoch> = BTreeMap::new();
-        for (notice_id, notice) in &state.notices {
-            let pending_members =
-                notice.members.iter().filter(|(_, member)| matches!(member, NotifiedOperationProgress::Pending(_)));
+        let mut notification_by_operation: BTreeMap<(ActionKind, &ClaimKey), Epoch> = BTreeMap::new();
+        for (notification_id, notification) in &state.notices {
+            let pending_members = notification
+                .members
+                .iter()
+                .filter(|(_, member)| matches!(member, NotifiedOperationProgress::Pending(_)));
             for (key, _) in pending_members {
-                notice_by_operation.entry((notice.operation, key)).or_insert(*notice_id);
+                notification_by_operation.entry((notification.operation, key)).or_insert(*notification_id);
             }
         }
-        let mut steps_by_notice: BTreeMap<_, Vec<StepIdx>> = BTreeMap::new();
+        let mut steps_by_notification: BTreeMap<_, Vec<StepIdx>> = BTreeMap::new();
         for step in &self.instance_steps {
             let Some(operation) = step.kind.operation() else { continue };
-            let resource = &self.intents.instances[step.instance].id.resource;
+            let resource = &self.instance_plans.instances[step.instance].id.resource;
             let has_notify = *has_notify_by_resource.entry(resource).or_insert_with(|| state.has_notify(resource));
-            let vertex = &mut self.graph.graph[step.vertex];
+            let vertex = &mut self.graph.step_graph[step.vertex];
             if vertex.is_running || !has_notify {
                 continue;
             }
-            let notice = notice_by_operation.get(&(operation, &vertex.step.key)).copied();
-            vertex.needs_clone_notification = notice.is_none();
+            let notification = notification_by_operation.get(&(operation, &vertex.step.key)).copied();
+            vertex.needs_clone_notification = notification.is_none();
             // A step that a notice has announced waits until the replicas have answered that notice. Other steps wait
             // until the replicas have been notified of the earlier operations.
-            steps_by_notice.entry((resource.clone(), notice)).or_default().push(step.vertex);
+            steps_by_notification.entry((resource.clone(), notification)).or_default().push(step.vertex);
         }
-        for (notice_id, notice) in &state.notices {
-            let waiting_steps = match notice.stage {
-                CloneNotificationStage::Before => steps_by_notice.get(&(notice.resource.clone(), Some(*notice_id))),
+        for (notification_id, notification) in &state.notices {
+            let waiting_steps = match notification.stage {
+                CloneNotificationStage::Before => {
+                    steps_by_notification.get(&(notification.resource.clone(), Some(*notification_id)))
+                }
                 CloneNotificationStage::Doing | CloneNotificationStage::After => {
-                    steps_by_notice.get(&(notice.resource.clone(), None))
+                    steps_by_notification.get(&(notification.resource.clone(), None))
                 }
             };
-            let conflicting_kinds = match notice.operation {
+            let conflicting_kinds = match notification.operation {
                 ActionKind::Start => Some((StepKind::Start, StepKind::Promote)),
                 ActionKind::Promote => Some((StepKind::Promote, StepKind::Start)),
                 _ => None,
             };
             if let Some((first, then)) = conflicting_kinds {
-                let pending_members =
-                    notice.members.iter().filter(|(_, member)| matches!(member, NotifiedOperationProgress::Pending(_)));
+                let pending_members = notification
+                    .members
+                    .iter()
+                    .filter(|(_, member)| matches!(member, NotifiedOperationProgress::Pending(_)));
                 let announced_steps =
-                    pending_members.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
+                    pending_members.filter_map(|(key, _)| self.graph.vertex_by_step.get(&(first.clone(), key.clone())));
                 // Wait only for announced steps that have no other predecessor. Such a predecessor could be the
                 // conflicting start or promotion itself, which would deadlock.
                 let unobstructed_steps: Vec<StepIdx> =
                     announced_steps.copied().filter(|step| self.graph.has_no_blocker_or_predecessor(*step)).collect();
-                for &step in steps_by_notice.get(&(notice.resource.clone(), None)).into_iter().flatten() {
-                    if self.graph.graph[step].step.kind == then {
+                for &step in steps_by_notification.get(&(notification.resource.clone(), None)).into_iter().flatten() {
+                    if self.graph.step_graph[step].step.kind == then {
                         for &first in &unobstructed_steps {
                             self.add_required_edge(first, step);
                         }
                     }
                 }
             }
-            for key in notice.awaited_answers.keys() {
+            for key in notification.awaited_answers.keys() {
                 let reason = Reason::Told { instance: key.instance.clone() };
                 let notify_step =
-                    self.ensure_vertex(StepKind::Notify { notice: *notice_id }, key.clone(), reason, false);
+                    self.ensure_vertex(StepKind::Notify { notice: *notification_id }, key.clone(), reason, false);
                 for step in waiting_steps.into_iter().flatten() {
                     self.add_required_edge(notify_step, *step);
                 }

@@ -52,7 +52,7 @@ impl StepGraphBuilder<'_, '_> {
         }
         let state = self.ctx.state;
         for (then, claim) in &state.claims {
-            let Some(before) = self.stop_step_of(then) else { continue };
+            let Some(earlier_step) = self.stop_step_of(then) else { continue };
             for instance in &claim.after {
                 let both_in_spec =
                     [&then.instance, instance].iter().all(|id| self.ctx.resource_indexes.contains_key(&id.resource));
@@ -61,11 +61,11 @@ impl StepGraphBuilder<'_, '_> {
                 }
                 for (first, _) in state.claims_of(&instance.resource) {
                     if &first.instance == instance
-                        && let Some(after) = self.stop_step_of(first)
+                        && let Some(later_step) = self.stop_step_of(first)
                     {
                         soft_edges.push(SoftEdge {
-                            before,
-                            after,
+                            earlier_step,
+                            later_step,
                             strength: EdgeStrength::Required,
                             is_reversible: false,
                         });

@@ -63,8 +63,12 @@ impl StepGraphBuilder<'_, '_> {
             return self.steps_of(connection).into_iter().map(|step| (step.kind, step.vertex)).collect();
         }
         // The connection was removed from the spec, so it can only stop.
-        let name = self.ctx.nodes[node].document.and_then(|document| document.connection.as_ref());
-        let claims = self.ctx.orphan_claims.iter().filter(|live_claim| Some(&live_claim.key.instance.resource) == name);
+        let connection_name = self.ctx.nodes[node].document.and_then(|document| document.connection.as_ref());
+        let claims = self
+            .ctx
+            .orphan_claims
+            .iter()
+            .filter(|live_claim| Some(&live_claim.key.instance.resource) == connection_name);
         claims.filter_map(|live_claim| Some((StepKind::Stop, self.stop_step_of(live_claim.key)?))).collect()
     }
 }

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 /// An edge that is wanted, but not required.
 pub(super) struct SoftEdge {
-    pub before: StepIdx,
-    pub after: StepIdx,
+    pub earlier_step: StepIdx,
+    pub later_step: StepIdx,
     pub strength: EdgeStrength,
     /// What to do if the edge would form a cycle. True: add the opposite edge. False: add no edge.
     pub is_reversible: bool,
@@ -26,10 +26,10 @@ impl StepGraphBuilder<'_, '_> {
         }
         let ranks = self.topological_ranks(soft_edges);
         for edge in soft_edges {
-            if ranks[edge.before] < ranks[edge.after] {
-                self.add_edge(edge.before, edge.after, edge.strength);
+            if ranks[edge.earlier_step] < ranks[edge.later_step] {
+                self.add_edge(edge.earlier_step, edge.later_step, edge.strength);
             } else if edge.is_reversible {
-                self.add_edge(edge.after, edge.before, edge.strength);
+                self.add_edge(edge.later_step, edge.earlier_step, edge.strength);
             }
         }
     }
@@ -39,19 +39,19 @@ impl StepGraphBuilder<'_, '_> {
     /// A vertex comes after everything that must precede it and, if possible, after its predecessors by soft edges.
     /// Running steps come early. Vertices in a cycle of existing edges come last.
     fn topological_ranks(&self, soft_edges: &[SoftEdge]) -> IndexVec<StepIdx, usize> {
-        let graph = &self.graph.graph;
+        let graph = &self.graph.step_graph;
         let vertex_count = graph.vertices().count();
         let mut hard_in_degree = IndexVec::filled(0_usize, vertex_count);
         let mut soft_in_degree = IndexVec::filled(0_usize, vertex_count);
         let mut hard_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
         let mut soft_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
-        for (before, after) in graph.edges() {
-            hard_in_degree[after] += 1;
-            hard_successors[before].push(after);
+        for (earlier_step, later_step) in graph.edges() {
+            hard_in_degree[later_step] += 1;
+            hard_successors[earlier_step].push(later_step);
         }
         for edge in soft_edges {
-            soft_in_degree[edge.after] += 1;
-            soft_successors[edge.before].push(edge.after);
+            soft_in_degree[edge.later_step] += 1;
+            soft_successors[edge.earlier_step].push(edge.later_step);
         }
 
         let mut ready_vertices: BTreeSet<_> = graph
@@ -64,19 +64,19 @@ impl StepGraphBuilder<'_, '_> {
         while let Some(TopologicalSortCandidate { vertex, .. }) = ready_vertices.pop_first() {
             ranks[vertex] = next_rank;
             next_rank += 1;
-            for &after in &soft_successors[vertex] {
-                let remaining_soft_edges = &mut soft_in_degree[after];
+            for &later_step in &soft_successors[vertex] {
+                let remaining_soft_edges = &mut soft_in_degree[later_step];
                 let was_ready =
-                    ready_vertices.remove(&TopologicalSortCandidate::new(graph, after, *remaining_soft_edges));
+                    ready_vertices.remove(&TopologicalSortCandidate::new(graph, later_step, *remaining_soft_edges));
                 *remaining_soft_edges -= 1;
                 if was_ready {
-                    ready_vertices.insert(TopologicalSortCandidate::new(graph, after, *remaining_soft_edges));
+                    ready_vertices.insert(TopologicalSortCandidate::new(graph, later_step, *remaining_soft_edges));
                 }
             }
-            for &after in &hard_successors[vertex] {
-                hard_in_degree[after] -= 1;
-                if hard_in_degree[after] == 0 {
-                    ready_vertices.insert(TopologicalSortCandidate::new(graph, after, soft_in_degree[after]));
+            for &later_step in &hard_successors[vertex] {
+                hard_in_degree[later_step] -= 1;
+                if hard_in_degree[later_step] == 0 {
+                    ready_vertices.insert(TopologicalSortCandidate::new(graph, later_step, soft_in_degree[later_step]));
                 }
             }
         }

@@ -29,15 +29,15 @@ impl StepGraphBuilder<'_, '_> {
                 self.probes_by_resource[resource].push((node, probe));
             }
         }
-        for instance in self.intents.instances.indexes() {
+        for instance in self.instance_plans.instances.indexes() {
             self.add_steps_for_existing_claims(instance);
             self.add_start_steps(instance);
         }
     }
 
     fn add_steps_for_existing_claims(&mut self, instance: InstanceIdx) {
-        let intents = self.intents;
-        for (live_claim, disposition) in &intents.instances[instance].claims {
+        let instance_plans = self.instance_plans;
+        for (live_claim, disposition) in &instance_plans.instances[instance].claims {
             match disposition {
                 ClaimDisposition::Stay
                     if !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart)
@@ -48,7 +48,7 @@ impl StepGraphBuilder<'_, '_> {
                 ClaimDisposition::Stay => self.add_steps_for_staying_instance(instance, live_claim),
                 ClaimDisposition::Stop(reason)
                     if !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart)
-                        && intents.instances[instance].migrates_live =>
+                        && instance_plans.instances[instance].migrates_live =>
                 {
                     self.add_migration_steps(instance, live_claim, reason);
                 }
@@ -63,30 +63,31 @@ impl StepGraphBuilder<'_, '_> {
     /// Adds the steps of an instance that stays on its node: an operation that is under way, a reload, or a change of
     /// role.
     fn add_steps_for_staying_instance(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
-        let intent = &self.intents.instances[instance];
+        let instance_plan = &self.instance_plans.instances[instance];
         let is_promoted = live_claim.claim.role == Role::Promoted;
         let phase = live_claim.claim.phase;
-        let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
+        let reason = instance_plan.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
         // If the definition changed and the instance still stays, its agent can apply the change with a reload. Plan
         // nothing else until the reload is done.
         let is_definition_changed =
-            intent.resource.is_some_and(|resource| !self.ctx.has_current_definition(resource, live_claim.claim));
+            instance_plan.resource.is_some_and(|resource| !self.ctx.has_current_definition(resource, live_claim.claim));
         // Reload changed files only when no promotion or demotion is pending, because that may be an urgent failover.
-        let must_reload_files = is_promoted == intent.should_be_in_promoted_role()
-            && intent.resource.is_some_and(|resource| self.ctx.must_reload_files(resource, live_claim));
+        let must_reload_files = is_promoted == instance_plan.should_be_in_promoted_role()
+            && instance_plan.resource.is_some_and(|resource| self.ctx.must_reload_files(resource, live_claim));
         if phase == Phase::Reloading || (phase == Phase::Running && (is_definition_changed || must_reload_files)) {
-            let has_file_set = intent.resource.is_some_and(|resource| self.ctx.resources[resource].file_set.is_some());
+            let has_file_set =
+                instance_plan.resource.is_some_and(|resource| self.ctx.resources[resource].file_set.is_some());
             let reason = if has_file_set && !is_definition_changed { Reason::FilesChanged } else { Reason::Changed };
             return self.add_step(StepKind::Reload, instance, live_claim.node, reason, phase == Phase::Reloading);
         }
-        let demote_reason = intent.demote_reason.clone().unwrap_or_else(|| reason.clone());
+        let demote_reason = instance_plan.demote_reason.clone().unwrap_or_else(|| reason.clone());
         if phase == Phase::Starting {
             self.add_step(StepKind::Start, instance, live_claim.node, reason.clone(), true);
         }
         if phase == Phase::Demoting {
             self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason.clone(), true);
         }
-        if intent.should_be_in_promoted_role() {
+        if instance_plan.should_be_in_promoted_role() {
             if !is_promoted || phase == Phase::Demoting {
                 self.add_step(StepKind::Promote, instance, live_claim.node, reason, phase == Phase::Promoting);
             }
@@ -95,8 +96,8 @@ impl StepGraphBuilder<'_, '_> {
         }
         // The instance is demoted only because a resource that it requires is stopping. Promote it again once that
         // resource is back.
-        let must_repromote = intent.demote_reason.is_some()
-            && intent.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted);
+        let must_repromote = instance_plan.demote_reason.is_some()
+            && instance_plan.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted);
         if must_repromote {
             self.add_step(StepKind::Promote, instance, live_claim.node, Reason::Placed, false);
         }
@@ -138,8 +139,10 @@ impl StepGraphBuilder<'_, '_> {
             // migration.
             Phase::MigratingFrom => {
                 self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false);
-                for (source, disposition) in
-                    self.intents.instances[instance].claims.iter().filter(|(other, _)| other.node != live_claim.node)
+                for (source, disposition) in self.instance_plans.instances[instance]
+                    .claims
+                    .iter()
+                    .filter(|(other, _)| other.node != live_claim.node)
                 {
                     self.wait_for_migration_source(
                         instance,
@@ -172,9 +175,9 @@ impl StepGraphBuilder<'_, '_> {
     /// retry.
     fn failed_migration_cleanup_reason(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
         let state = self.ctx.state;
-        let record = state.history.get(live_claim.key).filter(|record| record.last_action == ActionKind::Stop)?;
+        let history = state.history.get(live_claim.key).filter(|history| history.last_action == ActionKind::Stop)?;
         let awaits_retry = live_claim.claim.is_migration_cleanup()
-            && record.retry_ms > state.now_ms
+            && history.retry_ms > state.now_ms
             && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
         if !awaits_retry || state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
             return None;
@@ -185,32 +188,34 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Whether the instance is arriving on this node by live migration.
     fn is_arriving(&self, instance: InstanceIdx, node: NodeIdx) -> bool {
-        let mut claims = self.intents.instances[instance].claims.iter();
+        let mut claims = self.instance_plans.instances[instance].claims.iter();
         claims.any(|(live_claim, _)| live_claim.node == node && live_claim.claim.phase == Phase::MigratingFrom)
     }
 
     /// Adds the two steps of a live migration. Adds nothing if the target node has been banned since the assignment,
     /// because the leader will then choose another node.
     fn add_migration_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
-        let intent = &self.intents.instances[instance];
-        let Some(resource) = intent.resource else { return };
-        let Some((target, assigned)) = intent.assigned else { return };
-        if !self.is_banned(resource, target) {
+        let instance_plan = &self.instance_plans.instances[instance];
+        let Some(resource) = instance_plan.resource else { return };
+        let Some((destination, assigned)) = instance_plan.assigned else { return };
+        if !self.is_banned(resource, destination) {
             self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason.clone(), false);
-            self.add_step(StepKind::MigrateFrom, instance, target, assigned.reason.clone(), false);
+            self.add_step(StepKind::MigrateFrom, instance, destination, assigned.reason.clone(), false);
         }
     }
 
     /// Adds the next step on the source or the target node of a migration that is under way.
     fn continue_migration(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
-        let intent = &self.intents.instances[instance];
-        let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
+        let instance_plan = &self.instance_plans.instances[instance];
+        let reason = instance_plan.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
         match live_claim.claim.phase {
             Phase::MigratingTo => self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason, true),
             Phase::MigratingFrom => {
-                let has_left_source = intent.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
+                let has_left_source =
+                    instance_plan.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
                 self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left_source);
-                let source = intent.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
+                let source =
+                    instance_plan.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
                 if !has_left_source && let Some(node) = source {
                     self.wait_for_migration_source(instance, StepKind::MigrateFrom, live_claim.node, node, None);
                 }
@@ -249,16 +254,16 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Adds the start on the assigned node, and the promotion there, unless the instance already runs.
     fn add_start_steps(&mut self, instance: InstanceIdx) {
-        let intent = &self.intents.instances[instance];
+        let instance_plan = &self.instance_plans.instances[instance];
         // A preview of Pacemaker's plan uses a stop and a start instead, which `transition` combines into a migration.
-        if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
+        if instance_plan.migrates_live && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
             return;
         }
-        let Some(resource) = intent.resource else { return };
-        let Some((node, assigned)) = intent.assigned else { return };
+        let Some(resource) = instance_plan.resource else { return };
+        let Some((node, assigned)) = instance_plan.assigned else { return };
         let resource_info = &self.ctx.resources[resource];
-        let claim_on_target = intent.claims.iter().find(|(live_claim, _)| live_claim.node == node);
-        let should_start = match claim_on_target.map(|(_, disposition)| disposition) {
+        let claim_on_assigned_node = instance_plan.claims.iter().find(|(live_claim, _)| live_claim.node == node);
+        let should_start = match claim_on_assigned_node.map(|(_, disposition)| disposition) {
             None => true,
             Some(ClaimDisposition::Stop(Reason::MultipleActive)) => {
                 resource_info.spec.multiple_active != MultipleActive::StopOnly
@@ -272,7 +277,7 @@ impl StepGraphBuilder<'_, '_> {
             ) => false,
         };
         // Do not start the instance while it stays on another node, or was found there.
-        let runs_elsewhere = intent.claims.iter().any(|(live_claim, disposition)| {
+        let runs_elsewhere = instance_plan.claims.iter().any(|(live_claim, disposition)| {
             *disposition == ClaimDisposition::AdoptWhereFound
                 || (live_claim.node != node && *disposition == ClaimDisposition::Stay)
         });
@@ -308,24 +313,24 @@ impl StepGraphBuilder<'_, '_> {
     /// Orders the steps of each instance among themselves.
     pub(super) fn add_edges_within_instances(&mut self) {
         for instance in self.steps_by_instance.indexes() {
-            for earlier in self.steps_by_instance[instance].clone() {
-                for later in self.steps_by_instance[instance].clone() {
-                    let earlier = &self.instance_steps[earlier];
-                    let later = &self.instance_steps[later];
-                    let is_same_node = earlier.node == later.node;
-                    let must_precede = match (&earlier.kind, &later.kind) {
+            for earlier_step in self.steps_by_instance[instance].clone() {
+                for later_step in self.steps_by_instance[instance].clone() {
+                    let earlier_step = &self.instance_steps[earlier_step];
+                    let later_step = &self.instance_steps[later_step];
+                    let is_same_node = earlier_step.node == later_step.node;
+                    let must_precede = match (&earlier_step.kind, &later_step.kind) {
                         (StepKind::Demote, StepKind::Stop) => is_same_node,
                         (StepKind::Start | StepKind::Demote, StepKind::Promote) => is_same_node,
                         // An instance must stop on all nodes before it starts again.
                         (StepKind::Stop, StepKind::Start) => true,
                         (StepKind::MigrateTo, StepKind::MigrateFrom) => true,
                         (StepKind::Stop, StepKind::Stop) => {
-                            !is_same_node && self.is_arriving(later.instance, later.node)
+                            !is_same_node && self.is_arriving(later_step.instance, later_step.node)
                         }
                         (_, _) => false,
                     };
                     if must_precede {
-                        self.add_required_edge(earlier.vertex, later.vertex);
+                        self.add_required_edge(earlier_step.vertex, later_step.vertex);
                     }
                 }
             }

@@ -3,7 +3,7 @@
 use crate::InstanceVerdict;
 use crate::index::NodeIdx;
 use crate::order::StepGraphBuilder;
-use crate::order::instance_plans::{ClaimDisposition, InstanceIntent};
+use crate::order::instance_plans::{ClaimDisposition, InstancePlan};
 use crate::place::fencing::unclean_node_verdict;
 use crate::place::nodes::NodeAvailability;
 use hafen_model::{InstanceId, Reason};
@@ -14,23 +14,23 @@ impl StepGraphBuilder<'_, '_> {
     /// instance's claims.
     pub(super) fn set_verdicts(&mut self) {
         let mut verdicts: BTreeMap<InstanceId, InstanceVerdict> = BTreeMap::new();
-        for intent in &self.intents.instances {
-            let claim_verdict = intent.claims.iter().find_map(|(live_claim, disposition)| match disposition {
+        for instance_plan in &self.instance_plans.instances {
+            let claim_verdict = instance_plan.claims.iter().find_map(|(live_claim, disposition)| match disposition {
                 ClaimDisposition::LeaveAlone(reason) => Some(InstanceVerdict::Blocked(reason.clone())),
                 ClaimDisposition::AdoptWhereFound => Some(InstanceVerdict::Wait(Reason::Placed)),
                 ClaimDisposition::AwaitNodeProvenOff => Some(unclean_node_verdict(self.ctx, live_claim.node)),
                 ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
             });
-            let awaits_start = intent.assigned.is_some() && intent.claims.is_empty();
-            let idle_verdict = match intent.assigned {
-                Some((node, _)) if awaits_start => self.verdict_without_steps(intent, node),
+            let awaits_start = instance_plan.assigned.is_some() && instance_plan.claims.is_empty();
+            let idle_verdict = match instance_plan.assigned {
+                Some((node, _)) if awaits_start => self.verdict_without_steps(instance_plan, node),
                 Some(_) | None => InstanceVerdict::Keep,
             };
-            verdicts.insert(intent.id.clone(), claim_verdict.unwrap_or(idle_verdict));
+            verdicts.insert(instance_plan.id.clone(), claim_verdict.unwrap_or(idle_verdict));
         }
         let mut step_verdicts: BTreeMap<InstanceId, InstanceVerdict> = BTreeMap::new();
         for step in &self.instance_steps {
-            let id = self.intents.instances[step.instance].id.clone();
+            let id = self.instance_plans.instances[step.instance].id.clone();
             let verdict = self.graph.verdict_of(step.vertex);
             let is_better = step_verdicts.get(&id).is_none_or(|current| verdict_rank(&verdict) < verdict_rank(current));
             if is_better {
@@ -48,9 +48,9 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The verdict for an instance that is assigned but has neither a claim nor a step. Unless it is unmanaged, its
     /// assignment is outdated and about to change.
-    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> InstanceVerdict {
+    fn verdict_without_steps(&self, instance_plan: &InstancePlan<'_>, node: NodeIdx) -> InstanceVerdict {
         let node_info = &self.ctx.nodes[node];
-        let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
+        let is_managed = instance_plan.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
         if !is_managed {
             return InstanceVerdict::Blocked(Reason::Unmanaged);
         }

@@ -24,8 +24,8 @@ impl StepGraphBuilder<'_, '_> {
             if ctx.resources[resource].clone.is_none() || self.steps_by_resource[resource].is_empty() {
                 continue;
             }
-            let is_at_instance_limit = self.at_instance_limit(resource);
-            let is_at_promoted_limit = self.at_promoted_limit(resource);
+            let is_at_instance_limit = self.is_at_instance_limit(resource);
+            let is_at_promoted_limit = self.is_at_promoted_limit(resource);
             let mut steps = self.steps_of(resource);
             steps.sort_by_key(|step| step.node);
             let stops: Vec<InstanceStep> = steps.iter().filter(|step| step.kind == StepKind::Stop).cloned().collect();
@@ -33,9 +33,10 @@ impl StepGraphBuilder<'_, '_> {
                 steps.iter().filter(|step| self.stops_or_demotes_promoted_replica(step)).cloned().collect();
             for later in steps {
                 let (predecessors, waits_for_all_nodes) = match later.kind {
-                    StepKind::Start => {
-                        (&stops, is_at_instance_limit && self.intents.instances[later.instance].claims.is_empty())
-                    }
+                    StepKind::Start => (
+                        &stops,
+                        is_at_instance_limit && self.instance_plans.instances[later.instance].claims.is_empty(),
+                    ),
                     StepKind::Promote => (&demotions, is_at_promoted_limit),
                     StepKind::Stop
                     | StepKind::Demote
@@ -57,14 +58,14 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Whether a step stops or demotes a replica that may be promoted.
     fn stops_or_demotes_promoted_replica(&self, step: &InstanceStep) -> bool {
-        let mut claims = self.intents.instances[step.instance].claims.iter();
+        let mut claims = self.instance_plans.instances[step.instance].claims.iter();
         matches!(step.kind, StepKind::Stop | StepKind::Demote)
             && claims.any(|(live_claim, _)| live_claim.node == step.node && live_claim.claim.may_be_promoted())
     }
 
     /// Whether a resource already has as many claims as it may have instances. Also true if an instance started before
     /// the resource became a clone, because it must stop before any replica starts.
-    fn at_instance_limit(&self, resource: ResourceIdx) -> bool {
+    fn is_at_instance_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let Some(clone) = resource_info.clone else { return true };
         let predates_clone = !self.ctx.quirks.has(Quirk::IgnoresDefinitionUsedAtStart)
@@ -73,7 +74,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Whether the limit of promoted replicas may be reached already.
-    fn at_promoted_limit(&self, resource: ResourceIdx) -> bool {
+    fn is_at_promoted_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let promotable = resource_info.clone.and_then(|clone| self.ctx.clones[clone].spec.promotable);
         let promoted_count =
@@ -90,7 +91,7 @@ impl StepGraphBuilder<'_, '_> {
             let mut starts = self.steps_of(resource);
             starts.retain(|step| {
                 let activates_instance = matches!(step.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
-                activates_instance && !self.graph.graph[step.vertex].is_running
+                activates_instance && !self.graph.step_graph[step.vertex].is_running
             });
             if starts.is_empty() {
                 continue;
@@ -99,7 +100,7 @@ impl StepGraphBuilder<'_, '_> {
                 for start in &starts {
                     // For Pacemaker, an instance that already has a claim does not wait for probes.
                     let skips_probes = ctx.quirks.has(Quirk::AssumesPendingActionsSucceed)
-                        && !self.intents.instances[start.instance].claims.is_empty();
+                        && !self.instance_plans.instances[start.instance].claims.is_empty();
                     if start.kind != StepKind::Promote
                         && !skips_probes
                         && (start.node == node || !planted(Planted::ProbedByOne))
@@ -136,24 +137,24 @@ impl StepGraphBuilder<'_, '_> {
     /// leaves alone. Also blocks starts that lack the quorum, fencing or a supported feature.
     pub(super) fn wait_for_conflicting_claims(&mut self, resource: ResourceIdx, starts: &[InstanceStep]) {
         let ctx = self.ctx;
-        let intents = self.intents;
+        let instance_plans = self.instance_plans;
         let resource_info = &ctx.resources[resource];
         let clone_info = resource_info.clone.map(|clone| &ctx.clones[clone]);
-        let is_at_instance_limit = self.at_instance_limit(resource);
-        let is_at_promoted_limit = self.at_promoted_limit(resource);
-        let claims = intents.by_resource[resource]
-            .iter()
-            .flat_map(|instance| intents.instances[*instance].claims.iter().map(move |claim| (*instance, claim)));
+        let is_at_instance_limit = self.is_at_instance_limit(resource);
+        let is_at_promoted_limit = self.is_at_promoted_limit(resource);
+        let claims = instance_plans.by_resource[resource].iter().flat_map(|instance| {
+            instance_plans.instances[*instance].claims.iter().map(move |claim| (*instance, claim))
+        });
         let unstoppable_claims: Vec<(InstanceIdx, &(LiveClaim<'_>, ClaimDisposition))> = claims
             .filter(|(_, (_, disposition))| {
                 matches!(disposition, ClaimDisposition::AwaitNodeProvenOff | ClaimDisposition::LeaveAlone(_))
             })
             .collect();
-        let unfenced_reason = self.unfenceable_node_block_reason(resource);
+        let unfenceable_node_reason = self.unfenceable_node_block_reason(resource);
         let is_frozen_by_quorum_loss = ctx.is_frozen_by_quorum_loss(resource);
         for start in starts {
             // An instance that holds a claim is already counted in the limit.
-            let has_claim = !intents.instances[start.instance].claims.is_empty();
+            let has_claim = !instance_plans.instances[start.instance].claims.is_empty();
             for (other_instance, (live_claim, disposition)) in &unstoppable_claims {
                 let is_own_claim = *other_instance == start.instance && live_claim.node == start.node;
                 let claim_blocks_step = match start.kind {
@@ -183,10 +184,10 @@ impl StepGraphBuilder<'_, '_> {
                     ClaimDisposition::Stay | ClaimDisposition::Stop(_) | ClaimDisposition::AdoptWhereFound => {}
                 }
             }
-            if let Some(reason) = &unfenced_reason {
+            if let Some(reason) = &unfenceable_node_reason {
                 self.block_step(start.vertex, InstanceVerdict::Blocked(reason.clone()));
             }
-            let is_active = intents.instances[start.instance]
+            let is_active = instance_plans.instances[start.instance]
                 .claims
                 .iter()
                 .any(|(live_claim, _)| !ctx.nodes[live_claim.node].is_unclean());
@@ -205,10 +206,10 @@ impl StepGraphBuilder<'_, '_> {
     /// Why a resource that requires fencing cannot start. With `fencing.when: Always`, every lost node must be proven
     /// off first, whatever ran there. Returns the reason if that is impossible for some node.
     pub(super) fn unfenceable_node_block_reason(&self, resource: ResourceIdx) -> Option<Reason> {
-        let fencing = &self.ctx.spec.cluster.fencing;
+        let fencing_policy = &self.ctx.spec.cluster.fencing;
         let requires_fencing =
             matches!(self.ctx.resources[resource].spec.requires, Requires::Fencing | Requires::Unfencing);
-        if !requires_fencing || !fencing.enabled || fencing.when == FenceWhen::Needed {
+        if !requires_fencing || !fencing_policy.enabled || fencing_policy.when == FenceWhen::Needed {
             return None;
         }
         for node_info in &self.ctx.nodes {
@@ -223,18 +224,18 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Makes a step wait until a node is proven off.
-    pub(super) fn wait_for_fencing(&mut self, node: NodeIdx, start: StepIdx) {
+    pub(super) fn wait_for_fencing(&mut self, node: NodeIdx, step: StepIdx) {
         let node_info = &self.ctx.nodes[node];
         let id = node_info.id.clone();
         match &node_info.fence_method {
             FenceMethod::Device => {
                 let Step { kind, key, reason } = Step::fence(&id);
-                let fence = self.ensure_vertex(kind, key, reason, false);
-                self.add_required_edge(fence, start);
+                let fence_step = self.ensure_vertex(kind, key, reason, false);
+                self.add_required_edge(fence_step, step);
             }
-            FenceMethod::Timeout => self.block_step(start, InstanceVerdict::Wait(Reason::NodeLost { node: id })),
+            FenceMethod::Timeout => self.block_step(step, InstanceVerdict::Wait(Reason::NodeLost { node: id })),
             FenceMethod::Impossible(obstacle) => {
-                self.block_step(start, InstanceVerdict::Blocked(obstacle.to_reason(node_info.id)));
+                self.block_step(step, InstanceVerdict::Blocked(obstacle.to_reason(node_info.id)));
             }
         }
     }
@@ -242,7 +243,7 @@ impl StepGraphBuilder<'_, '_> {
 
 /// The steps on one node. `steps` must be sorted by node.
 fn steps_on_node(steps: &[InstanceStep], node: NodeIdx) -> &[InstanceStep] {
-    let start = steps.partition_point(|step| step.node < node);
-    let count = steps[start..].partition_point(|step| step.node == node);
-    &steps[start..start + count]
+    let first_index = steps.partition_point(|step| step.node < node);
+    let step_count = steps[first_index..].partition_point(|step| step.node == node);
+    &steps[first_index..first_index + step_count]
 }

@@ -86,8 +86,8 @@ pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
             node_info.unavailability = Some(UnavailableReason::RemoteNodeDisconnected);
         }
     }
-    let will_connect_flags = connections_that_will_run(ctx, &statuses);
-    for (status, will_connect) in statuses.iter().zip(will_connect_flags) {
+    let will_connect_by_node = connections_that_will_run(ctx, &statuses);
+    for (status, will_connect) in statuses.iter().zip(will_connect_by_node) {
         set_remote_node_availability(ctx, status, will_connect);
     }
     let nodes = &ctx.nodes;
@@ -147,8 +147,9 @@ fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Opti
         RemoteNodeStatus { node, access, is_connected: false, has_claims, is_lost: false, is_proven_off: false };
     let Some(connection) = access.connection else {
         // The node was removed from the spec with its connection. It exists as long as that connection runs.
-        let name = node_info.document.and_then(|document| document.connection.as_ref());
-        let claim = ctx.orphan_claims.iter().find(|live_claim| Some(&live_claim.key.instance.resource) == name);
+        let connection_name = node_info.document.and_then(|document| document.connection.as_ref());
+        let claim =
+            ctx.orphan_claims.iter().find(|live_claim| Some(&live_claim.key.instance.resource) == connection_name);
         status.is_connected = claim.is_some_and(|live_claim| is_healthy(ctx, live_claim));
         return Some(status);
     };
@@ -174,14 +175,14 @@ fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Opti
     } else {
         status.is_proven_off = node_state.fenced_boots.contains(&node_state.incarnation.boot);
         status.has_claims = has_claims && !status.is_proven_off;
-        let connection_broke =
+        let has_connection_failed =
             failures_on_clean_nodes(ctx, connection).any(|failure| has_claims || failed_after_connecting(failure));
         // If fencing is disabled, the node does not count as lost, because connecting again is the only way to recover
         // it.
         status.is_lost = connection_info.is_managed
             && !status.is_proven_off
             && ctx.spec.cluster.fencing.enabled
-            && (connection_broke || has_fencing_failure);
+            && (has_connection_failed || has_fencing_failure);
     }
     Some(status)
 }
@@ -207,7 +208,7 @@ fn apply_remote_node_failures(ctx: &mut PlanContext<'_>, status: &RemoteNodeStat
     let id = ctx.nodes[status.node].id.clone();
     ctx.nodes[status.node].remote_node_access = Some(status.access);
     // Do not reconnect to a node that is being shut down.
-    let is_shutting_down = ctx.nodes[status.node].node_evacuation_override() == Some(&OverrideKind::Shutdown);
+    let is_shutting_down = ctx.nodes[status.node].evacuating_override_kind() == Some(&OverrideKind::Shutdown);
     if status.access.is_container_stopping
         && let Some(container) = status.access.container
     {
@@ -249,7 +250,7 @@ fn connection_will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool
     // Having a node does not prove that the connection runs: a pinned instance keeps its node even if it has failed or
     // the node is lost.
     placer.placements[ctx.placement_unit_of[connection]].iter().flatten().any(|instance| {
-        instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_pinned && has_failed)
+        instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_immovable && has_failed)
     })
 }
 
@@ -342,9 +343,9 @@ impl PlanContext<'_> {
                         live_claim.claim.failure.is_some() || must_restart
                     }
                 });
-                let container_is_gone =
+                let is_container_gone =
                     claims.is_empty() && !self.claims_of(resource_inside_container, Some(number)).is_empty();
-                if container_is_gone || is_ending {
+                if is_container_gone || is_ending {
                     reset_nodes.push(NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, number)));
                 }
             }

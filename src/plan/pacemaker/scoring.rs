@@ -78,11 +78,11 @@ pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: PlacementUnitIdx) 
         && ctx.resources[resource].group.is_some_and(|group| ctx.members(group).len() > 1)
     {
         return &[
-            ColocationPass { primaries: ColocationFilter::Mandatory, dependants: ColocationFilter::Implied },
-            ColocationPass { primaries: ColocationFilter::Advisory, dependants: ColocationFilter::Explicit },
+            ColocationPass { as_dependant: ColocationFilter::Mandatory, as_with_resource: ColocationFilter::Implied },
+            ColocationPass { as_dependant: ColocationFilter::Advisory, as_with_resource: ColocationFilter::Explicit },
         ];
     }
-    &[ColocationPass { primaries: ColocationFilter::All, dependants: ColocationFilter::All }]
+    &[ColocationPass { as_dependant: ColocationFilter::All, as_with_resource: ColocationFilter::All }]
 }
 
 /// Whether Pacemaker lets a colocation of the promoted role also decide where the replicas run. If it has the choice,
@@ -95,8 +95,12 @@ pub fn promotion_colocation_affects_placement(ctx: &PlanContext<'_>, colocation:
 /// Multiplies a score by `factor` and rounds as Pacemaker does. If a non-zero score would round to zero, the result is
 /// 1 or -1, with the sign of `factor`.
 pub fn round_scaled_score(score: Score, factor: f64) -> Score {
-    let rounded = (factor * f64::from(score.value())).round();
-    if score != Score::ZERO && rounded == 0.0 { Score::new(factor.signum() as i64) } else { Score::new(rounded as i64) }
+    let rounded_score = (factor * f64::from(score.value())).round();
+    if score != Score::ZERO && rounded_score == 0.0 {
+        Score::new(factor.signum() as i64)
+    } else {
+        Score::new(rounded_score as i64)
+    }
 }
 
 impl Placer<'_, '_> {
@@ -165,9 +169,9 @@ impl Placer<'_, '_> {
     /// Applies the colocations again before the next replica is placed. Pacemaker ignores a colocation that would ban
     /// all free nodes, and the free nodes change with each replica.
     pub fn rescore_free_nodes(&mut self, unit: PlacementUnitIdx, free_node_scores: NodeScores) -> NodeScores {
-        let trace = self.trace.take();
+        let score_breakdown = self.score_breakdown.take();
         let mut scores = self.combined_scores(unit, free_node_scores);
-        self.trace = trace;
+        self.score_breakdown = score_breakdown;
         for score in &mut scores {
             if !self.ctx.score_allows_placement(*score) {
                 *score = Score::NEVER;

@@ -55,9 +55,9 @@ pub fn sequence_entries(
         };
         predecessors.entry(later).or_default().extend(direct_entries);
     }
-    let mut order: Vec<usize> = (0..entry_count).collect();
-    order.sort_by_key(|entry| sort_key(*entry));
-    order
+    let mut sorted_entries: Vec<usize> = (0..entry_count).collect();
+    sorted_entries.sort_by_key(|entry| sort_key(*entry));
+    sorted_entries
         .into_iter()
         .map(|entry| SequencedEntry { entry, after: predecessors.remove(&entry).unwrap_or_default() })
         .collect()
@@ -83,9 +83,12 @@ fn vertex_ranks(vertex_count: usize, edges: impl Iterator<Item = (usize, usize)>
     let mut ranks: Vec<Option<VertexRank>> = vec![None; vertex_count];
     // petgraph returns the components in reverse topological order.
     for component in kosaraju_scc(&graph).into_iter().rev() {
-        let incoming = component.iter().flat_map(|vertex| graph.neighbors_directed(*vertex, Direction::Incoming));
-        let chain_length =
-            incoming.filter_map(|vertex| ranks[vertex.index()]).map(|rank| rank.chain_length + 1).max().unwrap_or(0);
+        let predecessors = component.iter().flat_map(|vertex| graph.neighbors_directed(*vertex, Direction::Incoming));
+        let chain_length = predecessors
+            .filter_map(|vertex| ranks[vertex.index()])
+            .map(|rank| rank.chain_length + 1)
+            .max()
+            .unwrap_or(0);
         let lowest_vertex = component.iter().map(|vertex| vertex.index()).min().unwrap_or(0);
         for vertex in component {
             ranks[vertex.index()] = Some(VertexRank { chain_length, lowest_vertex });
@@ -101,41 +104,41 @@ mod tests {
     use crate::transition;
 
     /// The plan's entries in order, as text such as `z, a after z`.
-    fn sequence_text(w: &TestCluster) -> String {
-        let outcome = transition(&w.spec, &w.state);
-        let name_of = |entry: usize| match entry.checked_sub(outcome.fenced.len()) {
+    fn sequence_text(cluster: &TestCluster) -> String {
+        let outcome = transition(&cluster.spec, &cluster.state);
+        let entry_name = |entry: usize| match entry.checked_sub(outcome.fenced.len()) {
             Some(action) => outcome.actions[action].resource.clone(),
             None => outcome.fenced[entry].to_string(),
         };
-        let describe = |sequenced: &SequencedEntry| {
-            let after: Vec<String> = sequenced.after.iter().map(|entry| name_of(*entry)).collect();
+        let describe_entry = |sequenced: &SequencedEntry| {
+            let after: Vec<String> = sequenced.after.iter().map(|entry| entry_name(*entry)).collect();
             let after = if after.is_empty() { String::new() } else { format!(" after {}", after.join(" and ")) };
-            name_of(sequenced.entry) + &after
+            entry_name(sequenced.entry) + &after
         };
-        outcome.sequence.iter().map(describe).collect::<Vec<_>>().join(", ")
+        outcome.sequence.iter().map(describe_entry).collect::<Vec<_>>().join(", ")
     }
 
     #[test]
     fn required_resources_start_first() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["a", "m", "z"]).add_order("z", "m");
-        w.add_order("m", "a");
-        assert_eq!(sequence_text(&w), "z, m after z, a after m");
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["a", "m", "z"]).add_order("z", "m");
+        cluster.add_order("m", "a");
+        assert_eq!(sequence_text(&cluster), "z, m after z, a after m");
     }
 
     #[test]
     fn resources_that_move_together_are_sorted_by_their_starts() {
-        let mut w = TestCluster::new(&["n1", "n2"]);
-        w.add_resources(&["app", "mount", "zpool"]).add_running(&["app@n1", "mount@n1", "zpool@n1"]);
-        w.add_group("g", &["zpool", "mount", "app"]).drain("n1");
-        assert_eq!(sequence_text(&w), "zpool, mount after zpool, app after mount");
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.add_resources(&["app", "mount", "zpool"]).add_running(&["app@n1", "mount@n1", "zpool@n1"]);
+        cluster.add_group("g", &["zpool", "mount", "app"]).drain("n1");
+        assert_eq!(sequence_text(&cluster), "zpool, mount after zpool, app after mount");
     }
 
     #[test]
     fn a_lost_node_is_fenced_first() {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["a", "z"]).add_running(&["a@n1", "z@n1"]).add_order("z", "a");
-        w.suspect("n1");
-        assert_eq!(sequence_text(&w), "n1, z after n1, a after n1 and z");
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["a", "z"]).add_running(&["a@n1", "z@n1"]).add_order("z", "a");
+        cluster.suspect("n1");
+        assert_eq!(sequence_text(&cluster), "n1, z after n1, a after n1 and z");
     }
 }

@@ -46,7 +46,7 @@ pub fn apply_tickets(ctx: &mut PlanContext<'_>) {
 }
 
 fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss, members: &[ResourceIdx]) {
-    let promoted_only = ticket.role == Some(Role::Promoted);
+    let affects_only_promotion = ticket.role == Some(Role::Promoted);
     let reason = Reason::NoTicket { ticket: ticket.ticket.clone() };
     let mut is_frozen = false;
     for &member in members {
@@ -56,24 +56,24 @@ fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss
                 is_frozen = true;
                 resource_info.is_managed = false;
             }
-            OnLoss::Freeze | OnLoss::Demote if promoted_only => {}
+            OnLoss::Freeze | OnLoss::Demote if affects_only_promotion => {}
             OnLoss::Fence => {
                 let dependent_claims = resource_info
                     .claims
                     .iter()
-                    .filter(|live_claim| !promoted_only || live_claim.claim.role == Role::Promoted);
+                    .filter(|live_claim| !affects_only_promotion || live_claim.claim.role == Role::Promoted);
                 for live_claim in dependent_claims {
                     let message = format!("the ticket {} was lost", ticket.ticket);
                     ctx.ticket_fence_reasons.entry(live_claim.node).or_insert(message);
                 }
-                if !promoted_only {
+                if !affects_only_promotion {
                     resource_info.stop_reason = Some(reason.clone());
                 }
             }
             OnLoss::Stop | OnLoss::Demote | OnLoss::Freeze => resource_info.stop_reason = Some(reason.clone()),
         }
     }
-    if promoted_only && !is_frozen {
+    if affects_only_promotion && !is_frozen {
         for &member in members {
             if let Some(clone) = ctx.resources[member].clone {
                 ctx.clones[clone].lacks_ticket = true;

@@ -135,13 +135,13 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
         State { assignment: state.assignment.clone(), index: state.index, now_ms: state.now_ms, ..State::default() };
     assignment.commit(&mut committed_state);
     let ctx = ctx.with_assignment(&committed_state.assignment);
-    let mut fenced = nodes_to_fence(&ctx, &assignment.placements);
-    fenced.extend(ctx.guest_nodes_being_reset().map(|node| ctx.nodes[node].id.clone()));
-    fenced.extend(ctx.bundle_replicas_being_reset());
+    let mut fenced_nodes = nodes_to_fence(&ctx, &assignment.placements);
+    fenced_nodes.extend(ctx.guest_nodes_being_reset().map(|node| ctx.nodes[node].id.clone()));
+    fenced_nodes.extend(ctx.bundle_replicas_being_reset());
     let graph = order_steps_with_context(&ctx);
-    let blocked = graph.transitively_blocked_steps();
+    let blocked_steps = graph.transitively_blocked_steps();
     let requirements = resources_required_for_start(&ctx);
-    let mut plan = TransitionPlan { ctx: &ctx, requirements, fenced: &fenced, instances: BTreeMap::new() };
+    let mut plan = TransitionPlan { ctx: &ctx, requirements, fenced_nodes: &fenced_nodes, instances: BTreeMap::new() };
     for (key, claim) in &state.claims {
         plan.instances.entry(&key.instance).or_default().claims.push((key, claim));
     }
@@ -155,7 +155,7 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
             kind: &step.kind,
             node: &step.key.node,
             reason: &step.reason,
-            is_blocked: blocked.contains(&vertex),
+            is_blocked: blocked_steps.contains(&vertex),
         };
         match step.kind {
             // A preview plans no migration steps. `can_migrate` finds the live migrations among the moves instead.
@@ -175,7 +175,7 @@ struct TransitionPlan<'w, 'a> {
     ctx: &'w PlanContext<'a>,
     /// The resources that each resource needs to start.
     requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>>,
-    fenced: &'w BTreeSet<NodeId>,
+    fenced_nodes: &'w BTreeSet<NodeId>,
     instances: BTreeMap<&'w InstanceId, InstanceTransition<'w>>,
 }
 
@@ -244,22 +244,22 @@ impl TransitionPlan<'_, '_> {
         let mut actions = Vec::new();
         let mut reasons = Vec::new();
         let mut entry_by_step = self.entry_indexes_of_fencings(graph);
-        let names = DisplayNames::new(self.ctx.spec);
+        let display_names = DisplayNames::new(self.ctx.spec);
         for (id, instance) in &self.instances {
-            let display = names.instance_display(id, self.is_globally_unique(id));
-            let is_promotable = self.is_promotable(id) && display.has_role;
-            if let Some(name) = &display.name_in_placements {
+            let output_names = display_names.instance_display(id, self.is_globally_unique(id));
+            let is_promotable = self.is_promotable(id) && output_names.has_role;
+            if let Some(name) = &output_names.name_in_placements {
                 for (node, role) in self.final_placements(instance, is_promotable) {
                     roles.entry(name.clone()).or_default().entry(node).or_default().push(role);
                 }
             }
-            for action in self.actions(&display.name_in_actions, is_promotable, instance) {
+            for action in self.actions(&output_names.name_in_actions, is_promotable, instance) {
                 let steps: Vec<&PlannedStep<'_>> = instance.steps_of(&action).collect();
-                let Some(action) = action_for_display(action, &display) else { continue };
-                let entry = self.fenced.len() + actions.len();
+                let Some(action) = action_for_display(action, &output_names) else { continue };
+                let entry_index = self.fenced_nodes.len() + actions.len();
                 if !action.blocked {
                     for step in &steps {
-                        entry_by_step.entry(step.vertex).or_insert(entry);
+                        entry_by_step.entry(step.vertex).or_insert(entry_index);
                     }
                 }
                 let first_step =
@@ -273,11 +273,11 @@ impl TransitionPlan<'_, '_> {
             placement.insert(name, nodes.into_iter().map(|(node, roles)| (node, NodeRoles::new(roles))).collect());
         }
         let unfenced = self.nodes_to_unfence();
-        let sequence = sequence_entries(&graph.graph, self.fenced.len() + actions.len(), &entry_by_step);
+        let sequence = sequence_entries(&graph.step_graph, self.fenced_nodes.len() + actions.len(), &entry_by_step);
         TransitionOutcome {
             placement,
             actions,
-            fenced: self.fenced.iter().cloned().collect(),
+            fenced: self.fenced_nodes.iter().cloned().collect(),
             unfenced,
             sequence,
             reasons,
@@ -290,7 +290,7 @@ impl TransitionPlan<'_, '_> {
         let mut entries = BTreeMap::new();
         for (vertex, step) in graph.indexed_steps() {
             if let StepKind::Fence { node } = &step.kind
-                && let Some(entry) = self.fenced.iter().position(|fenced| fenced == node)
+                && let Some(entry) = self.fenced_nodes.iter().position(|fenced| fenced == node)
             {
                 entries.insert(vertex, entry);
             }
@@ -355,7 +355,7 @@ impl TransitionPlan<'_, '_> {
     /// again only in the next plan.
     fn is_promotion_left_to_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
         let ctx = self.ctx;
-        if ctx.spec.cluster.scoring != Scoring::Pacemaker || self.fenced.contains(node) {
+        if ctx.spec.cluster.scoring != Scoring::Pacemaker || self.fenced_nodes.contains(node) {
             return false;
         }
         let Some((key, claim)) = instance.claims.iter().find(|(key, _)| &key.node == node) else { return false };
@@ -389,7 +389,7 @@ impl TransitionPlan<'_, '_> {
         let node_info = self.ctx.node_indexes.get(&key.node).map(|node| &self.ctx.nodes[*node]);
         let ends_by_timeout =
             node_info.is_some_and(|node_info| node_info.is_unclean() && node_info.fence_method == FenceMethod::Timeout);
-        self.fenced.contains(&key.node) || ends_by_timeout || instance.performs_step(&StepKind::Stop, &key.node)
+        self.fenced_nodes.contains(&key.node) || ends_by_timeout || instance.performs_step(&StepKind::Stop, &key.node)
     }
 
     /// The source and target node of a live migration that an earlier plan began and that this plan lets finish.
@@ -522,13 +522,13 @@ impl TransitionPlan<'_, '_> {
 }
 
 /// Rewrites an action for output; None: the action is left out.
-fn action_for_display(mut action: TransitionAction, display: &InstanceOutputNames) -> Option<TransitionAction> {
-    if let Some(bundle_guest_node) = &display.bundle_guest_node {
+fn action_for_display(mut action: TransitionAction, output_names: &InstanceOutputNames) -> Option<TransitionAction> {
+    if let Some(bundle_guest_node) = &output_names.bundle_guest_node {
         for node in [&mut action.from, &mut action.to].into_iter().flatten() {
             node.clone_from(bundle_guest_node);
         }
     }
-    if !display.has_role {
+    if !output_names.has_role {
         // Only the resource inside the container has a role.
         action.op = match action.op {
             TransitionOp::Promote if action.from.is_none() => TransitionOp::Start,
@@ -548,13 +548,13 @@ fn action_for_display(mut action: TransitionAction, display: &InstanceOutputName
 /// The promotion, demotion or reload of an instance that keeps running on its node, if one is planned.
 fn role_change_or_reload_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim) -> Option<TransitionOp> {
     // A step that is already under way is not part of this plan.
-    let promotes = instance.performs_step(&StepKind::Promote, &key.node) && claim.phase != Phase::Promoting;
-    let demotes = instance.performs_step(&StepKind::Demote, &key.node) && claim.role == Role::Promoted;
-    if demotes && promotes {
+    let is_promoting = instance.performs_step(&StepKind::Promote, &key.node) && claim.phase != Phase::Promoting;
+    let is_demoting = instance.performs_step(&StepKind::Demote, &key.node) && claim.role == Role::Promoted;
+    if is_demoting && is_promoting {
         Some(TransitionOp::Repromote)
-    } else if demotes {
+    } else if is_demoting {
         Some(TransitionOp::Demote)
-    } else if promotes {
+    } else if is_promoting {
         Some(TransitionOp::Promote)
     } else {
         instance.performs_step(&StepKind::Reload, &key.node).then_some(TransitionOp::Reload)
@@ -581,10 +581,11 @@ fn resources_required_for_start(ctx: &PlanContext<'_>) -> IndexVec<ResourceIdx, 
     let mut requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>> = IndexVec::filled(Vec::new(), ctx.resources.len());
     let ordered_names: BTreeSet<&ResourceId> = ctx.spec.orders.values().map(|order| &order.then.resource).collect();
     for ordering in order_edges(ctx) {
-        let then = &ctx.resources[ordering.then];
+        let then_resource = &ctx.resources[ordering.then];
         // In Pacemaker, a resource that a whole group requires does not keep the group's members from migrating.
-        let is_implied_by_group =
-            then.group.is_some() && !ordering.names_primitives_directly && !ordered_names.contains(then.id);
+        let is_implied_by_group = then_resource.group.is_some()
+            && !ordering.names_primitives_directly
+            && !ordered_names.contains(then_resource.id);
         let is_ignored = is_implied_by_group && ctx.spec.cluster.scoring == Scoring::Pacemaker;
         if ordering.then_action == OrderAction::Start && ordering.is_requirement() && !is_ignored {
             requirements[ordering.then].push(ordering.first);

@@ -73,8 +73,8 @@ impl ProposedAssignment {
         for change in changes {
             match change.to {
                 Some(assigned) => {
-                    let committed = Assignment { to: assigned, index: state.index, since_ms: state.now_ms };
-                    state.assignment.insert(change.instance, committed);
+                    let committed_assignment = Assignment { to: assigned, index: state.index, since_ms: state.now_ms };
+                    state.assignment.insert(change.instance, committed_assignment);
                 }
                 None => {
                     state.assignment.remove(&change.instance);
@@ -116,15 +116,15 @@ fn collect_placements(
                     placements.insert(id, None);
                     continue;
                 };
-                let (after, after_promote) = preconditions(placer, &requirements[member], instance);
-                let assigned = AssignedPlacement {
+                let (before_start, before_promote) = preconditions(placer, &requirements[member], instance);
+                let placement = AssignedPlacement {
                     node: ctx.nodes[node].id.clone(),
                     role: role_of(ctx, member, instance),
                     reason: instance.reason.clone(),
-                    after,
-                    after_promote,
+                    after: before_start,
+                    after_promote: before_promote,
                 };
-                placements.insert(id, Some(assigned));
+                placements.insert(id, Some(placement));
             }
         }
     }
@@ -170,7 +170,7 @@ fn collect_verdicts(
                 let id = ctx.instance_id(member, instance.number);
                 let claims = ctx.claims_of(member, instance.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
-                    _ if instance.is_pinned => pinned_verdict(instance),
+                    _ if instance.is_immovable => immovable_verdict(instance),
                     // No node has capacity for the instance. If the instance may still run on a lost node, report that
                     // it waits for that node, because the planner evicts other instances only after the lost node is
                     // proven off.
@@ -196,7 +196,7 @@ fn collect_verdicts(
     verdicts
 }
 
-fn pinned_verdict(instance: &PlacedInstance) -> InstanceVerdict {
+fn immovable_verdict(instance: &PlacedInstance) -> InstanceVerdict {
     match &instance.reason {
         reason @ Reason::NodeLost { .. } => InstanceVerdict::Wait(reason.clone()),
         reason => InstanceVerdict::Blocked(reason.clone()),

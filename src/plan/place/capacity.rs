@@ -59,13 +59,13 @@ impl<'a> Placer<'_, 'a> {
         if ctx.spec.cluster.placement == Placement::Balanced {
             nodes.sort_by_cached_key(|node| self.count_emptier_nodes(*node));
         }
-        let mut key = Vec::with_capacity(nodes.len() + 2);
+        let mut sort_key = Vec::with_capacity(nodes.len() + 2);
         if !ctx.quirks.has(Quirk::NoCapacityReservations) {
-            key.push(Reverse(self.share_of_cluster_capacity(unit)));
+            sort_key.push(Reverse(self.share_of_cluster_capacity(unit)));
         }
-        key.push(Reverse(self.current_node_score(&members, &scores)));
-        key.extend(nodes.into_iter().map(|node| Reverse(scores[node])));
-        key
+        sort_key.push(Reverse(self.current_node_score(&members, &scores)));
+        sort_key.extend(nodes.into_iter().map(|node| Reverse(scores[node])));
+        sort_key
     }
 
     /// The score of the node on which `members` run now. If they have several claims, the oldest claim decides.
@@ -197,9 +197,9 @@ impl<'a> Placer<'_, 'a> {
 
     /// For how many kinds of capacity node `a` has more left than node `b`.
     pub fn count_capacity_kinds_more_free(&self, a: NodeIdx, b: NodeIdx) -> usize {
-        let documents = [a, b].into_iter().filter_map(|node| self.ctx.nodes[node].document);
-        let kinds: BTreeSet<&String> = documents.flat_map(|document| document.capacity.keys()).collect();
-        kinds
+        let node_documents = [a, b].into_iter().filter_map(|node| self.ctx.nodes[node].document);
+        let capacity_kinds: BTreeSet<&String> = node_documents.flat_map(|document| document.capacity.keys()).collect();
+        capacity_kinds
             .into_iter()
             .filter(|kind| self.free_capacity_of_kind(a, kind) > self.free_capacity_of_kind(b, kind))
             .count()
@@ -227,7 +227,7 @@ impl<'a> Placer<'_, 'a> {
     /// A placement unit, and the units that must run with it.
     pub fn colocated_units(&self, unit: PlacementUnitIdx, scope: ColocationSearchScope) -> Vec<PlacementUnitIdx> {
         let mut units = vec![unit];
-        let mut visited = BTreeSet::from([unit]);
+        let mut visited_units = BTreeSet::from([unit]);
         let mut next_index = 0;
         while let Some(&unit) = units.get(next_index) {
             let colocations = self.colocations_as_dependant[unit]
@@ -235,9 +235,12 @@ impl<'a> Placer<'_, 'a> {
                 .chain(&self.colocations_of_dependants[unit])
                 .map(|colocation| self.colocations[*colocation]);
             for colocation in colocations.filter(|colocation| colocation.score.is_infinite()) {
-                let other = if colocation.dependant == unit { colocation.colocated_with } else { colocation.dependant };
-                if (scope == ColocationSearchScope::All || self.placements[other].is_none()) && visited.insert(other) {
-                    units.push(other);
+                let partner_unit =
+                    if colocation.dependant == unit { colocation.colocated_with } else { colocation.dependant };
+                if (scope == ColocationSearchScope::All || self.placements[partner_unit].is_none())
+                    && visited_units.insert(partner_unit)
+                {
+                    units.push(partner_unit);
                 }
             }
             next_index += 1;

@@ -45,8 +45,8 @@ impl ColocationEdge<'_> {
 
     /// Sorts colocations: the strongest first, then by priority, then by the order of the resources' documents.
     pub fn strength_sort_key(&self, ctx: &PlanContext<'_>) -> impl Ord + use<> {
-        let ranks = [ctx.manifest_position(self.dependant), ctx.manifest_position(self.colocated_with)];
-        (Reverse(self.score.value().abs()), self.priority_sort_key(ctx), ranks)
+        let manifest_positions = [ctx.manifest_position(self.dependant), ctx.manifest_position(self.colocated_with)];
+        (Reverse(self.score.value().abs()), self.priority_sort_key(ctx), manifest_positions)
     }
 
     /// Sorts colocations by the priority of the dependant, then by that of the `with` resource, the highest first.
@@ -64,7 +64,7 @@ impl<'a> PlanContext<'a> {
         for (name, colocation) in &self.spec.colocations {
             self.add_declared_colocation(name, colocation, &mut edges);
         }
-        for (contained, container) in self.resource_container_pairs() {
+        for (contained, container) in self.resources_with_containers() {
             edges.push(self.implied_colocation(contained, container, Influence::Always));
         }
         for group in self.spec.groups.keys() {
@@ -161,7 +161,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Pairs of a resource and the container that it runs inside, if they belong to different placement units.
-    pub fn resource_container_pairs(&self) -> impl Iterator<Item = (ResourceIdx, ResourceIdx)> {
+    pub fn resources_with_containers(&self) -> impl Iterator<Item = (ResourceIdx, ResourceIdx)> {
         let pairs = self
             .resources
             .iter_enumerated()

@@ -26,15 +26,15 @@ const MAX_ALTERNATIVE_PLACEMENTS: usize = 32;
 /// other instances in the next pass.
 const MAX_PLACEMENT_PASSES: usize = 8;
 
-/// Places every placement unit, and revokes placements with unmet requirements. `traced_unit` is the one `explain` asks
-/// about.
+/// Places every placement unit, and revokes placements with unmet requirements. `explained_unit` is the one `explain`
+/// asks about.
 pub fn solve_placement<'w, 'a>(
     ctx: &'w PlanContext<'a>,
     orderings: &[OrderEdge],
-    traced_unit: Option<PlacementUnitIdx>,
+    explained_unit: Option<PlacementUnitIdx>,
 ) -> Placer<'w, 'a> {
-    let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_ALTERNATIVE_PLACEMENTS };
-    let placer = Placer::new(ctx, traced_unit);
+    let mut search = EvictionSearch { ctx, orderings, explained_unit, tries_left: MAX_ALTERNATIVE_PLACEMENTS };
+    let placer = Placer::new(ctx, explained_unit);
     let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoCapacityReservations);
     if !uses_reservations || planted(Planted::MovedServiceEvicts) {
         return search.run_placer(placer, &[]);
@@ -45,10 +45,11 @@ pub fn solve_placement<'w, 'a>(
     if best_placement.units_lacking_capacity().is_empty() {
         return best_placement;
     }
-    let packed = Placer::new(ctx, None).reserve_for_remaining_resources(&current_reservations);
-    let packed = search.repeat_until_stable(search.place_with_reservations(&packed), packed);
-    if packed.should_replace_placement(&best_placement) {
-        best_placement = packed;
+    let packed_reservations = Placer::new(ctx, None).reserve_for_remaining_resources(&current_reservations);
+    let packed_placement =
+        search.repeat_until_stable(search.place_with_reservations(&packed_reservations), packed_reservations);
+    if packed_placement.should_replace_placement(&best_placement) {
+        best_placement = packed_placement;
     }
     while let Some(better_placement) = search.evict_for_unplaced_instances(&best_placement) {
         best_placement = better_placement;
@@ -66,13 +67,13 @@ pub fn solve_placement<'w, 'a>(
 struct EvictionSearch<'w, 'a, 'l> {
     ctx: &'w PlanContext<'a>,
     orderings: &'l [OrderEdge],
-    traced_unit: Option<PlacementUnitIdx>,
+    explained_unit: Option<PlacementUnitIdx>,
     tries_left: usize,
 }
 
 impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
     fn place_with_reservations(&self, reservations: &[Reservation]) -> Placer<'w, 'a> {
-        self.run_placer(Placer::new(self.ctx, self.traced_unit), reservations)
+        self.run_placer(Placer::new(self.ctx, self.explained_unit), reservations)
     }
 
     fn run_placer(&self, mut placer: Placer<'w, 'a>, reservations: &[Reservation]) -> Placer<'w, 'a> {
@@ -107,11 +108,14 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
             {
                 self.tries_left -= 1;
                 let reservations = eviction.reservations(&reservations_of_placed);
-                let candidate = self.repeat_until_stable(self.place_with_reservations(&reservations), reservations);
-                if candidate.should_replace_placement(current_placement)
-                    && best_placement.as_ref().is_none_or(|best_placement| candidate.is_better_than(best_placement))
+                let candidate_placement =
+                    self.repeat_until_stable(self.place_with_reservations(&reservations), reservations);
+                if candidate_placement.should_replace_placement(current_placement)
+                    && best_placement
+                        .as_ref()
+                        .is_none_or(|best_placement| candidate_placement.is_better_than(best_placement))
                 {
-                    best_placement = Some(candidate);
+                    best_placement = Some(candidate_placement);
                 }
             }
             if best_placement.is_some() || self.tries_left == 0 {
@@ -226,11 +230,11 @@ impl<'a> Placer<'_, 'a> {
     /// priority is lower, or if the priorities are equal and another node has room for it.
     fn may_evict(&self, Reservation { resource, node }: Reservation, priority: i32) -> bool {
         let ctx = self.ctx;
-        let is_pinned = self.placements[ctx.placement_unit_of[resource]]
+        let is_immovable = self.placements[ctx.placement_unit_of[resource]]
             .iter()
             .flatten()
-            .any(|instance| instance.is_pinned && instance.node == Some(node));
-        if is_pinned || ctx.resources[resource].spec.utilization.is_empty() || ctx.priority(resource) > priority {
+            .any(|instance| instance.is_immovable && instance.node == Some(node));
+        if is_immovable || ctx.resources[resource].spec.utilization.is_empty() || ctx.priority(resource) > priority {
             return false;
         }
         let mut other_nodes = ctx.nodes.indexes().filter(|other| *other != node);

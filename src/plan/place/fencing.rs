@@ -51,13 +51,13 @@ pub fn decide_fencing(
     if !ctx.nodes.iter().any(NodeInfo::needs_fence_attempt) {
         return decisions;
     }
-    let dependencies = ServicesDependingOnNodes::new(ctx, placements);
-    let doubtful_devices = UnreliableFenceDevices::new(ctx);
+    let node_dependants = NodeDependants::new(ctx, placements);
+    let unreliable_devices = UnreliableFenceDevices::new(ctx);
     for (node, node_info) in ctx.nodes.iter_enumerated() {
         if node_info.needs_fence_attempt()
-            && let Some(reason) = fencing_reason(ctx, &dependencies, node)
+            && let Some(reason) = fencing_reason(ctx, &node_dependants, node)
         {
-            decisions.extend(next_fence_attempt(ctx, &dependencies, &doubtful_devices, node, reason));
+            decisions.extend(next_fence_attempt(ctx, &node_dependants, &unreliable_devices, node, reason));
         }
     }
     decisions
@@ -65,7 +65,7 @@ pub fn decide_fencing(
 
 /// The fencing devices whose report "off" is no evidence, each with the reason.
 struct UnreliableFenceDevices {
-    unreliable_fence_devices: BTreeMap<DeviceId, String>,
+    reason_by_device: BTreeMap<DeviceId, String>,
     /// The fencing devices that may switch off another node's machine. They are never used.
     shared_devices: BTreeMap<DeviceId, String>,
 }
@@ -75,7 +75,7 @@ impl UnreliableFenceDevices {
         let unreliable_fence_devices = ctx.state.unreliable_fence_devices();
         let shared_devices =
             if unreliable_fence_devices.is_empty() { BTreeMap::new() } else { ctx.spec.shared_devices() };
-        Self { unreliable_fence_devices, shared_devices }
+        Self { reason_by_device: unreliable_fence_devices, shared_devices }
     }
 }
 
@@ -88,9 +88,9 @@ pub fn nodes_to_fence(
     if !ctx.nodes.iter().any(NodeInfo::needs_fence_attempt) {
         return nodes;
     }
-    let dependencies = ServicesDependingOnNodes::new(ctx, placements);
+    let node_dependants = NodeDependants::new(ctx, placements);
     for (node, node_info) in ctx.nodes.iter_enumerated() {
-        if node_info.needs_fence_attempt() && fencing_reason(ctx, &dependencies, node).is_some() {
+        if node_info.needs_fence_attempt() && fencing_reason(ctx, &node_dependants, node).is_some() {
             nodes.insert(node_info.id.clone());
         }
     }
@@ -111,11 +111,11 @@ pub fn nodes_to_prove_off(
     if suspect_nodes.peek().is_none() {
         return awaited_node_ids;
     }
-    let dependencies = ServicesDependingOnNodes::new(ctx, placements);
+    let node_dependants = NodeDependants::new(ctx, placements);
     for (node, node_info) in suspect_nodes {
         // A node for which fencing was requested must be proven off too, even if nothing depends on it.
         let is_fencing_requested = ctx.state.fence_request_reason(node_info.id).is_some();
-        if is_fencing_requested || fencing_reason(ctx, &dependencies, node).is_some() {
+        if is_fencing_requested || fencing_reason(ctx, &node_dependants, node).is_some() {
             awaited_node_ids.insert(node_info.id.clone());
         }
     }
@@ -123,48 +123,48 @@ pub fn nodes_to_prove_off(
 }
 
 /// For each node, the claims and starts that depend on it. They decide whether a lost node must be fenced.
-struct ServicesDependingOnNodes<'a> {
+struct NodeDependants<'a> {
     /// For each unclean node: one of its claims that another node could take over, if it has any.
     claim_that_can_fail_over: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
     /// For each node: one resource that cannot start until the node has reported whether the resource runs there.
     resource_awaiting_probe: IndexVec<NodeIdx, Option<ResourceIdx>>,
     /// How many claims the node holds.
-    claim_count: IndexVec<NodeIdx, usize>,
+    claim_counts: IndexVec<NodeIdx, usize>,
 }
 
-impl<'a> ServicesDependingOnNodes<'a> {
+impl<'a> NodeDependants<'a> {
     fn new(ctx: &PlanContext<'a>, placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>) -> Self {
         let node_count = ctx.nodes.len();
-        let mut dependencies = Self {
+        let mut node_dependants = Self {
             claim_that_can_fail_over: IndexVec::filled(None, node_count),
             resource_awaiting_probe: IndexVec::filled(None, node_count),
-            claim_count: IndexVec::filled(0, node_count),
+            claim_counts: IndexVec::filled(0, node_count),
         };
         for (resource, resource_info) in ctx.resources.iter_enumerated() {
             for live_claim in &resource_info.claims {
-                dependencies.claim_count[live_claim.node] += 1;
-                if dependencies.claim_that_can_fail_over[live_claim.node].is_none()
+                node_dependants.claim_counts[live_claim.node] += 1;
+                if node_dependants.claim_that_can_fail_over[live_claim.node].is_none()
                     && ctx.nodes[live_claim.node].is_unclean()
                     && has_other_eligible_node(ctx, resource, live_claim.node)
                 {
-                    dependencies.claim_that_can_fail_over[live_claim.node] = Some(live_claim.key);
+                    node_dependants.claim_that_can_fail_over[live_claim.node] = Some(live_claim.key);
                 }
             }
         }
         for live_claim in &ctx.orphan_claims {
-            dependencies.claim_count[live_claim.node] += 1;
+            node_dependants.claim_counts[live_claim.node] += 1;
         }
         for resource in resources_waiting_to_start(ctx, placements) {
             for node in &ctx.resources[resource].unprobed_nodes {
-                dependencies.resource_awaiting_probe[*node].get_or_insert(resource);
+                node_dependants.resource_awaiting_probe[*node].get_or_insert(resource);
             }
         }
-        dependencies
+        node_dependants
     }
 }
 
 /// Why a node must be proven off; None: nothing depends on it.
-fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &ServicesDependingOnNodes<'_>, node: NodeIdx) -> Option<String> {
+fn fencing_reason(ctx: &PlanContext<'_>, node_dependants: &NodeDependants<'_>, node: NodeIdx) -> Option<String> {
     let node_info = &ctx.nodes[node];
     if let Some(reason) = &node_info.fence_reason {
         return Some(reason.clone());
@@ -180,10 +180,10 @@ fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &ServicesDependingOnNodes
     {
         return Some("it was proven off, but sends heartbeats".into());
     }
-    if let Some(key) = dependencies.claim_that_can_fail_over[node] {
+    if let Some(key) = node_dependants.claim_that_can_fail_over[node] {
         return Some(format!("{}; it may run {}", suspicion_reason, key.instance));
     }
-    let resource = dependencies.resource_awaiting_probe[node]?;
+    let resource = node_dependants.resource_awaiting_probe[node]?;
     Some(format!(
         "{}; {} cannot start before it is certain that it does not run there",
         suspicion_reason, ctx.resources[resource].id
@@ -212,28 +212,31 @@ fn resources_waiting_to_start(
 /// ended, or no fencing level or executor is available.
 fn next_fence_attempt(
     ctx: &PlanContext<'_>,
-    dependencies: &ServicesDependingOnNodes<'_>,
-    doubtful_devices: &UnreliableFenceDevices,
+    node_dependants: &NodeDependants<'_>,
+    unreliable_devices: &UnreliableFenceDevices,
     node: NodeIdx,
     reason: String,
 ) -> Option<FenceDecision> {
     let node_info = &ctx.nodes[node];
-    let state = node_info.state?;
+    let node_state = node_info.state?;
     let now_ms = ctx.state.now_ms;
-    let boot = &state.incarnation.boot;
-    let stored_document = state.document.as_deref();
+    let boot = &node_state.incarnation.boot;
+    let stored_document = node_state.document.as_deref();
     let levels = &stored_document.map(|stored_document| &stored_document.node).or(node_info.document)?.fencing;
     let attempts: Vec<&FenceAttempt> = fence_attempts_against(ctx, node).collect();
     if attempts.iter().any(|attempt| is_fence_attempt_in_progress(ctx, attempt)) {
         return None;
     }
-    let level = choose_fence_level(ctx, doubtful_devices, node, levels, &attempts)?;
+    let level = choose_fence_level(ctx, unreliable_devices, node, levels, &attempts)?;
     let failed_executor =
         attempts.iter().rev().find(|attempt| attempt.level as usize == level).map(|attempt| &attempt.executor_node);
-    let executor = choose_fence_executor(ctx, dependencies, node, failed_executor, &levels[level])?;
+    let executor = choose_fence_executor(ctx, node_dependants, node, failed_executor, &levels[level])?;
     let policy = &ctx.spec.cluster.fencing;
-    let action =
-        if policy.leaves_node_off_after(state.recent_fences(now_ms) + 1) { FencingAction::Off } else { policy.action };
+    let action = if policy.leaves_node_off_after(node_state.recent_fences(now_ms) + 1) {
+        FencingAction::Off
+    } else {
+        policy.action
+    };
     Some(FenceDecision {
         node: node_info.id.clone(),
         boot: boot.clone(),
@@ -266,10 +269,10 @@ struct FenceLevelRank {
 }
 
 impl FenceLevelRank {
-    fn new(doubtful_devices: &UnreliableFenceDevices, levels: &[Vec<DeviceId>], level: usize) -> Self {
+    fn new(unreliable_devices: &UnreliableFenceDevices, levels: &[Vec<DeviceId>], level: usize) -> Self {
         let mut devices = levels.get(level).into_iter().flatten();
         Self {
-            has_unreliable_device: devices.any(|device| doubtful_devices.unreliable_fence_devices.contains_key(device)),
+            has_unreliable_device: devices.any(|device| unreliable_devices.reason_by_device.contains_key(device)),
             level,
         }
     }
@@ -279,7 +282,7 @@ impl FenceLevelRank {
 /// before the next round has not ended.
 fn choose_fence_level(
     ctx: &PlanContext<'_>,
-    doubtful_devices: &UnreliableFenceDevices,
+    unreliable_devices: &UnreliableFenceDevices,
     node: NodeIdx,
     levels: &[Vec<DeviceId>],
     attempts: &[&FenceAttempt],
@@ -294,14 +297,14 @@ fn choose_fence_level(
         let has_reported_off = attempts
             .iter()
             .any(|attempt| attempt.level as usize == level && attempt.outcome == Some(FenceOutcome::Off));
-        let has_shared_device = devices.iter().any(|device| doubtful_devices.shared_devices.contains_key(device));
+        let has_shared_device = devices.iter().any(|device| unreliable_devices.shared_devices.contains_key(device));
         let has_fence_agent = devices.iter().any(|device| !is_watchdog(ctx.spec, stored_document, device));
         if level_under_test.is_none_or(|tested| tested == level)
             && has_fence_agent
             && !has_reported_off
             && !has_shared_device
         {
-            usable_levels.push(FenceLevelRank::new(doubtful_devices, levels, level));
+            usable_levels.push(FenceLevelRank::new(unreliable_devices, levels, level));
         }
     }
     usable_levels.sort();
@@ -315,7 +318,7 @@ fn choose_fence_level(
     // node tries the same level at once.
     let now_ms = ctx.state.now_ms;
     let was_executor_lost = last_attempt.outcome.is_none() && now_ms < last_attempt.deadline_ms;
-    let last_rank = FenceLevelRank::new(doubtful_devices, levels, last_attempt.level as usize);
+    let last_rank = FenceLevelRank::new(unreliable_devices, levels, last_attempt.level as usize);
     if let Some(next) =
         usable_levels.iter().find(|rank| **rank > last_rank || (was_executor_lost && **rank == last_rank))
     {
@@ -364,11 +367,11 @@ fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
 /// The reason why a node is not fenced, if each of its fencing levels has a device that may switch off another node's
 /// machine.
 fn shared_fence_device_block_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String> {
-    let doubtful_devices = UnreliableFenceDevices::new(ctx);
+    let unreliable_devices = UnreliableFenceDevices::new(ctx);
     let levels = &ctx.spec.nodes.get(node)?.fencing;
     let mut first_reason = None;
     for level in levels {
-        let (device, why) = level.iter().find_map(|device| doubtful_devices.shared_devices.get_key_value(device))?;
+        let (device, why) = level.iter().find_map(|device| unreliable_devices.shared_devices.get_key_value(device))?;
         first_reason.get_or_insert_with(|| format!("{device} is not used: {why}"));
     }
     first_reason
@@ -391,14 +394,14 @@ pub fn is_fence_attempt_in_progress(ctx: &PlanContext<'_>, attempt: &FenceAttemp
 /// not fail with this fencing level last time; its checks of these devices pass; it is no witness; it holds few claims.
 fn choose_fence_executor(
     ctx: &PlanContext<'_>,
-    dependencies: &ServicesDependingOnNodes<'_>,
-    victim: NodeIdx,
+    node_dependants: &NodeDependants<'_>,
+    node_to_fence: NodeIdx,
     failed_executor: Option<&NodeId>,
     devices: &[DeviceId],
 ) -> Option<NodeIdx> {
     ctx.nodes
         .indexes()
-        .filter(|node| *node != victim && ctx.nodes[*node].availability == NodeAvailability::Online)
+        .filter(|node| *node != node_to_fence && ctx.nodes[*node].availability == NodeAvailability::Online)
         .min_by_key(|node| {
             let node_info = &ctx.nodes[*node];
             let has_failed_checks = node_info
@@ -409,7 +412,7 @@ fn choose_fence_executor(
                 failed_executor == Some(node_info.id),
                 has_failed_checks,
                 !node_info.can_run_resources,
-                dependencies.claim_count[*node],
+                node_dependants.claim_counts[*node],
                 *node,
             )
         })
@@ -425,47 +428,56 @@ mod tests {
 
     /// The devices of the first attempt against n2, which runs db and has two levels.
     fn first_attempt_devices(change: impl FnOnce(&mut TestCluster)) -> Option<Vec<DeviceId>> {
-        let mut w = TestCluster::new(&["n1", "n2", "n3"]);
-        w.add_resources(&["db"]).add_running(&["db@n2"]);
-        w.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
-        let second_device = w.spec.devices["pdu-n2"].clone();
-        w.spec.devices.insert("bmc-n2".into(), second_device);
-        w.spec.nodes.get_mut("n2").unwrap().fencing = vec![vec!["pdu-n2".into()], vec!["bmc-n2".into()]];
-        change(&mut w);
-        w.sync_node_manifest("n2");
-        w.suspect("n2");
-        w.state.specs.insert(Default::default(), Arc::new(w.spec.clone()));
-        let (revision, accepted_at) = (hafen_model::Revision::new("a".repeat(40)), w.state.index);
+        let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        cluster.add_resources(&["db"]).add_running(&["db@n2"]);
+        cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        let second_device = cluster.spec.devices["pdu-n2"].clone();
+        cluster.spec.devices.insert("bmc-n2".into(), second_device);
+        cluster.spec.nodes.get_mut("n2").unwrap().fencing = vec![vec!["pdu-n2".into()], vec!["bmc-n2".into()]];
+        change(&mut cluster);
+        cluster.sync_node_manifest("n2");
+        cluster.suspect("n2");
+        cluster.state.specs.insert(Default::default(), Arc::new(cluster.spec.clone()));
+        let (revision, accepted_at) = (hafen_model::Revision::new("a".repeat(40)), cluster.state.index);
         let target =
             hafen_state::Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by: "ann".into() };
-        w.state.target = Some(target);
-        assign(&w.spec, &w.state).fence.into_iter().next().map(|decision| decision.devices)
+        cluster.state.target = Some(target);
+        assign(&cluster.spec, &cluster.state).fence.into_iter().next().map(|decision| decision.devices)
     }
 
-    fn distrust(w: &mut TestCluster, devices: &[&str]) {
-        let distrusted = devices.iter().map(|name| (DeviceId::new(*name), "it reads off".to_owned()));
-        w.state.distrusted_devices.insert("n3".into(), distrusted.collect());
+    fn distrust_devices(cluster: &mut TestCluster, devices: &[&str]) {
+        let distrusted_devices = devices.iter().map(|name| (DeviceId::new(*name), "it reads off".to_owned()));
+        cluster.state.distrusted_devices.insert("n3".into(), distrusted_devices.collect());
     }
 
     #[test]
     fn trusted_levels_come_first_and_untrusted_ones_are_the_fallback() {
         assert_eq!(first_attempt_devices(|_| {}), Some(vec!["pdu-n2".into()]));
-        assert_eq!(first_attempt_devices(|w| distrust(w, &["pdu-n2"])), Some(vec!["bmc-n2".into()]));
-        assert_eq!(first_attempt_devices(|w| distrust(w, &["pdu-n2", "bmc-n2"])), Some(vec!["pdu-n2".into()]));
+        assert_eq!(
+            first_attempt_devices(|cluster| distrust_devices(cluster, &["pdu-n2"])),
+            Some(vec!["bmc-n2".into()])
+        );
+        assert_eq!(
+            first_attempt_devices(|cluster| distrust_devices(cluster, &["pdu-n2", "bmc-n2"])),
+            Some(vec!["pdu-n2".into()])
+        );
     }
 
     /// Validation refuses a fencing device that switches another node's machine. But a cluster may still run a manifest
     /// that an older version accepted.
     #[test]
     fn a_device_that_switches_another_nodes_machine_is_never_used() {
-        let share_address = |w: &mut TestCluster, names: &[&str]| {
+        let give_same_address = |cluster: &mut TestCluster, names: &[&str]| {
             for name in names {
-                let device = w.spec.devices.get_mut(*name).unwrap();
+                let device = cluster.spec.devices.get_mut(*name).unwrap();
                 device.agent = "fence_ipmilan".into();
                 device.params.insert("ip".into(), "192.0.2.21".into());
             }
         };
-        assert_eq!(first_attempt_devices(|w| share_address(w, &["pdu-n1", "pdu-n2"])), Some(vec!["bmc-n2".into()]));
-        assert_eq!(first_attempt_devices(|w| share_address(w, &["pdu-n1", "pdu-n2", "bmc-n2"])), None);
+        assert_eq!(
+            first_attempt_devices(|cluster| give_same_address(cluster, &["pdu-n1", "pdu-n2"])),
+            Some(vec!["bmc-n2".into()])
+        );
+        assert_eq!(first_attempt_devices(|cluster| give_same_address(cluster, &["pdu-n1", "pdu-n2", "bmc-n2"])), None);
     }
 }

@@ -73,7 +73,7 @@ impl<'a> PlanContext<'a> {
     /// How much of each kind of capacity a resource needs. A guest keeps the memory with which it was started.
     pub fn utilization(&self, resource: ResourceIdx) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
         let resource_info = &self.resources[resource];
-        let mut extra_memory = 0;
+        let mut memory_difference = 0;
         if let Some(started_guest) = self.state.started_guests.get(resource_info.id)
             && let Some(guest_spec) = self.spec.guests.all.get(resource_info.id)
             && resource_info
@@ -81,11 +81,12 @@ impl<'a> PlanContext<'a> {
                 .iter()
                 .any(|live_claim| !live_claim.is_ending() && !self.nodes[live_claim.node].is_unclean())
         {
-            extra_memory = started_guest.memory.0 as i64 - guest_spec.memory.0 as i64;
+            memory_difference = started_guest.memory.0 as i64 - guest_spec.memory.0 as i64;
         }
         let amounts = resource_info.spec.utilization.iter();
-        amounts
-            .map(move |(kind, amount)| (kind.as_str(), if kind == "memory" { amount + extra_memory } else { *amount }))
+        amounts.map(move |(kind, amount)| {
+            (kind.as_str(), if kind == "memory" { amount + memory_difference } else { *amount })
+        })
     }
 
     /// The promotion score of the replica on `node`, for resources whose score comes from hafen and not from their

@@ -99,22 +99,23 @@ impl PlanContext<'_> {
 impl Placer<'_, '_> {
     /// The placement of an uncloned resource that must stay as it is, for example because it is unmanaged or blocked.
     /// None: the scores decide.
-    pub fn pinned_placement(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
+    pub fn immovable_placement(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
 
         let non_migrating_claims =
             resource_info.claims.iter().filter(|live_claim| !self.is_migrating_away(resource, live_claim));
-        if let Some(instance) =
-            non_migrating_claims.clone().find_map(|live_claim| self.pin_if_claim_cannot_end(resource, live_claim))
+        if let Some(instance) = non_migrating_claims
+            .clone()
+            .find_map(|live_claim| self.keep_in_place_if_claim_cannot_end(resource, live_claim))
         {
             return Some(instance);
         }
         let current_node = non_migrating_claims.map(|live_claim| live_claim.node).next();
 
-        let in_maintenance = current_node.is_some_and(|node| self.ctx.nodes[node].in_maintenance)
+        let is_in_maintenance = current_node.is_some_and(|node| self.ctx.nodes[node].is_in_maintenance)
             || self.ctx.is_frozen_by_maintenance(resource);
-        if !resource_info.is_managed || in_maintenance {
-            return Some(PlacedInstance::pinned(
+        if !resource_info.is_managed || is_in_maintenance {
+            return Some(PlacedInstance::immovable(
                 current_node.or_else(|| self.ctx.assigned_node(resource)),
                 Reason::Unmanaged,
             ));
@@ -122,13 +123,13 @@ impl Placer<'_, '_> {
         if let Some(node) = self.ctx.node_found_running_unassigned(resource) {
             // Keep the current assignment. A resource that should be stopped has no assignment, and does not get one
             // here.
-            return Some(PlacedInstance::pinned(
+            return Some(PlacedInstance::immovable(
                 self.ctx.assigned_node(resource),
                 Reason::Drift { node: self.ctx.nodes[node].id.clone() },
             ));
         }
         if self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::Block {
-            return Some(PlacedInstance::pinned(
+            return Some(PlacedInstance::immovable(
                 self.ctx.assigned_node(resource).or(current_node),
                 Reason::MultipleActive,
             ));
@@ -194,11 +195,11 @@ impl Placer<'_, '_> {
 
     /// Pins a resource to its current node until its failed live migration is retried. The placer calls this if no
     /// other node can take the resource now. None: no retry is pending, or the current node is shutting down.
-    pub fn pin_until_migration_retry(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
+    pub fn keep_in_place_until_migration_retry(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
         let live_claim = resource_info.claims.iter().find(|live_claim| self.ctx.may_still_run(live_claim))?;
         let node_info = &self.ctx.nodes[live_claim.node];
-        let is_node_going_down = node_info.node_evacuation_override().is_some_and(|kind| *kind != OverrideKind::Drain);
+        let is_node_going_down = node_info.evacuating_override_kind().is_some_and(|kind| *kind != OverrideKind::Drain);
         let failed_migration = resource_info
             .history
             .iter()
@@ -208,12 +209,16 @@ impl Placer<'_, '_> {
             return None;
         }
         let reason = Reason::FailedBlocked { what: record.last_failure.clone() };
-        Some(PlacedInstance::pinned(Some(live_claim.node), reason))
+        Some(PlacedInstance::immovable(Some(live_claim.node), reason))
     }
 
     /// Pins an instance to the node of its claim if nothing can end the claim now. This happens after a blocking
     /// failure, and on a lost node that is not going to be fenced.
-    pub fn pin_if_claim_cannot_end(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
+    pub fn keep_in_place_if_claim_cannot_end(
+        &self,
+        resource: ResourceIdx,
+        live_claim: &LiveClaim<'_>,
+    ) -> Option<PlacedInstance> {
         let node_info = &self.ctx.nodes[live_claim.node];
         if node_info.is_unclean() && self.is_always_fenced(live_claim.node) {
             return None;
@@ -232,7 +237,7 @@ impl Placer<'_, '_> {
             }
             (_, _) => return None,
         };
-        Some(PlacedInstance::pinned_to_claim(live_claim, reason))
+        Some(PlacedInstance::immovable_on_claimed_node(live_claim, reason))
     }
 
     fn is_always_fenced(&self, node: NodeIdx) -> bool {

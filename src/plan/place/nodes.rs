@@ -31,7 +31,7 @@ pub struct NodeInfo<'a> {
     /// Why the node gets no instances; None: it may get some.
     pub unavailability: Option<UnavailableReason<'a>>,
     /// The node is in maintenance: the planner leaves alone what runs there.
-    pub in_maintenance: bool,
+    pub is_in_maintenance: bool,
     /// Why the node must be fenced even if it still sends heartbeats: a failed operation, a request, a lost ticket or
     /// the lost quorum.
     pub fence_reason: Option<String>,
@@ -69,7 +69,7 @@ impl NodeInfo<'_> {
     }
 
     /// The kind of the override that makes the node unavailable, if one does.
-    pub fn node_evacuation_override(&self) -> Option<&OverrideKind> {
+    pub fn evacuating_override_kind(&self) -> Option<&OverrideKind> {
         match &self.unavailability {
             Some(UnavailableReason::Drained(override_entry)) => Some(&override_entry.kind),
             _ => None,
@@ -142,31 +142,31 @@ pub enum FenceObstacle {
 impl FenceObstacle {
     /// Converts the obstacle into the reason that is shown for instances that wait for the lost `node`.
     pub fn to_reason(&self, node: &NodeId) -> Reason {
-        let why = match self {
+        let explanation = match self {
             Self::NoQuorum => "there is no quorum",
             Self::FencingDisabled => "fencing is disabled",
             Self::NoDevices => "it has no fencing devices",
             Self::NoManagedResources => "nothing is managed",
-            Self::WatchdogLeaseUnusable(why) => why,
+            Self::WatchdogLeaseUnusable(explanation) => explanation,
         };
-        Reason::NotProvenOff { node: node.clone(), why: why.to_owned() }
+        Reason::NotProvenOff { node: node.clone(), why: explanation.to_owned() }
     }
 }
 
 /// The classified nodes, in order of name.
 pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> IndexVec<NodeIdx, NodeInfo<'a>> {
-    let names: BTreeSet<&NodeId> = spec.nodes.keys().chain(state.nodes.keys()).collect();
-    let all_in_maintenance = is_cluster_in_maintenance(state);
-    let mut overrides: BTreeMap<&NodeId, Vec<&'a Override>> = BTreeMap::new();
+    let node_ids: BTreeSet<&NodeId> = spec.nodes.keys().chain(state.nodes.keys()).collect();
+    let is_whole_cluster_in_maintenance = is_cluster_in_maintenance(state);
+    let mut overrides_by_node: BTreeMap<&NodeId, Vec<&'a Override>> = BTreeMap::new();
     for override_entry in state.overrides.values().filter(|override_entry| is_override_active(state, override_entry)) {
         if let OverrideScope::Node(node) = &override_entry.scope {
-            overrides.entry(node).or_default().push(override_entry);
+            overrides_by_node.entry(node).or_default().push(override_entry);
         }
     }
-    let mut nodes = Vec::with_capacity(names.len());
-    for id in names {
-        let node_overrides = overrides.get(id).map(Vec::as_slice).unwrap_or_default();
-        nodes.push(classify_node(spec, state, id, node_overrides, all_in_maintenance));
+    let mut nodes = Vec::with_capacity(node_ids.len());
+    for id in node_ids {
+        let node_overrides = overrides_by_node.get(id).map(Vec::as_slice).unwrap_or_default();
+        nodes.push(classify_node(spec, state, id, node_overrides, is_whole_cluster_in_maintenance));
     }
     apply_standby(spec, state, &mut nodes);
     nodes.into()
@@ -198,7 +198,7 @@ fn classify_node<'a>(
     state: &'a State,
     id: &'a NodeId,
     overrides: &[&'a Override],
-    all_in_maintenance: bool,
+    is_whole_cluster_in_maintenance: bool,
 ) -> NodeInfo<'a> {
     let node_state = state.nodes.get(id);
     let stored_document = node_state.and_then(|node_state| node_state.document.as_deref());
@@ -208,7 +208,7 @@ fn classify_node<'a>(
         Some(Membership::Suspect) => NodeAvailability::Suspect,
         Some(Membership::Fenced | Membership::Left) | None => NodeAvailability::Absent,
     };
-    let in_maintenance = all_in_maintenance
+    let is_in_maintenance = is_whole_cluster_in_maintenance
         || overrides.iter().any(|override_entry| matches!(override_entry.kind, OverrideKind::Maintenance));
     let drain_override = overrides.iter().copied().find(|override_entry| evacuates_node(&override_entry.kind));
     let spec_document = spec.nodes.get(id);
@@ -219,7 +219,7 @@ fn classify_node<'a>(
             Some(UnavailableReason::NotOnline(availability))
         }
         (Some(_), NodeAvailability::Online, Some(drain_override)) => Some(UnavailableReason::Drained(drain_override)),
-        (Some(_), NodeAvailability::Online, None) if in_maintenance => Some(UnavailableReason::Maintenance),
+        (Some(_), NodeAvailability::Online, None) if is_in_maintenance => Some(UnavailableReason::Maintenance),
         (Some(_), NodeAvailability::Online, None) => None,
     };
     let document = spec_document.or(stored_document.map(|stored_document| &stored_document.node));
@@ -229,7 +229,7 @@ fn classify_node<'a>(
         state: node_state,
         availability,
         unavailability,
-        in_maintenance,
+        is_in_maintenance,
         fence_reason: None,
         fence_method: current_fence_method(spec, state, id, availability, document),
         can_run_resources: document.is_none_or(|document| document.role.runs_resources()),
@@ -317,10 +317,10 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     let must_self_fence = must_fence_own_nodes(ctx);
     for (node, node_info) in ctx.nodes.iter_enumerated_mut() {
         // A Pacemaker guest node is not powered off. Its container is restarted instead.
-        let is_guest = node_info.remote_node_access.is_some_and(|access| access.container.is_some());
+        let is_guest_node = node_info.remote_node_access.is_some_and(|access| access.container.is_some());
         if node_info.availability == NodeAvailability::Absent
             || node_info.fence_method != FenceMethod::Device
-            || is_guest
+            || is_guest_node
         {
             continue;
         }
@@ -346,11 +346,11 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
 impl PlanContext<'_> {
     /// The reason to show for a failed claim that only an operator can resolve.
     pub fn blocked_reason(&self, failure: &ClaimFailure, node: NodeIdx) -> Reason {
-        let name = self.nodes[node].id;
-        if failure.fence && !self.state.may_fence_for_failure(name) {
-            let text = failure.text.trim_end_matches([':', ' ']);
+        let node_id = self.nodes[node].id;
+        if failure.fence && !self.state.may_fence_for_failure(node_id) {
+            let failure_text = failure.text.trim_end_matches([':', ' ']);
             return Reason::FailedBlocked {
-                what: format!("{text}; {name} is not fenced, because the quorum needs it"),
+                what: format!("{failure_text}; {node_id} is not fenced, because the quorum needs it"),
             };
         }
         Reason::FailedBlocked { what: failure.text.clone() }

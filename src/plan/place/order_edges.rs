@@ -98,7 +98,7 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
             }
         }
     }
-    for (contained, container) in ctx.resource_container_pairs() {
+    for (contained, container) in ctx.resources_with_containers() {
         orderings.push(OrderEdge::implied(container, contained, InstancePairing::All));
     }
     for (order_index, order) in ctx.spec.orders.values().enumerate() {
@@ -141,14 +141,14 @@ fn add_orders_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderE
 
 /// Whether `resource` is ordered after `predecessor`, directly or through other resources.
 fn is_ordered_after(orderings: &[OrderEdge], resource: ResourceIdx, predecessor: ResourceIdx) -> bool {
-    let mut visited = BTreeSet::from([resource]);
+    let mut visited_resources = BTreeSet::from([resource]);
     let mut queue = vec![resource];
     while let Some(then) = queue.pop() {
         let incoming_edges =
-            orderings.iter().filter(|ordering| ordering.then == then && visited.insert(ordering.first));
+            orderings.iter().filter(|ordering| ordering.then == then && visited_resources.insert(ordering.first));
         queue.extend(incoming_edges.map(|ordering| ordering.first));
     }
-    visited.contains(&predecessor)
+    visited_resources.contains(&predecessor)
 }
 
 /// The edge from `first_end` to the `then` of an order constraint. `first_end` is the order's `first` or one of its

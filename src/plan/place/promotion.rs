@@ -41,7 +41,7 @@ impl<'a> Placer<'_, 'a> {
         let mut candidates = Vec::new();
         for (position, instance) in instances.iter().enumerate() {
             let Some(node) = instance.node else { continue };
-            if instance.is_pinned {
+            if instance.is_immovable {
                 continue;
             }
             let Some(mut score) = self.promotion_score(unit, clone, instance, node) else { continue };
@@ -80,9 +80,9 @@ impl<'a> Placer<'_, 'a> {
             return add_scores(&own_scores, &self.promotion_scores_from_dependants(unit));
         }
         // Switch tracing off: these score parts were already recorded when the replicas were placed.
-        let trace = self.trace.take();
+        let score_breakdown = self.score_breakdown.take();
         let scores = self.combined_scores(unit, own_scores);
-        self.trace = trace;
+        self.score_breakdown = score_breakdown;
         scores
     }
 
@@ -94,21 +94,21 @@ impl<'a> Placer<'_, 'a> {
         instance: &PlacedInstance,
         node: NodeIdx,
     ) -> Option<Score> {
-        let is_traced = self.is_traced(unit);
+        let is_explained = self.is_explained(unit);
         let mut score = Score::ZERO;
         let mut eligibility_score = Score::ZERO;
-        let mut traced_parts = Vec::new();
+        let mut recorded_parts = Vec::new();
         self.visit_promotion_score_parts(unit, clone, instance, node, &mut |delta, source| {
             score += delta;
             if decides_if_promotable(self.ctx, delta, &source) {
                 eligibility_score += delta;
             }
-            if is_traced {
-                traced_parts.push((delta, source));
+            if is_explained {
+                recorded_parts.push((delta, source));
             }
         });
-        if let Some(trace) = self.trace_of(unit) {
-            trace.promotion_score_parts.push((instance.number, traced_parts));
+        if let Some(score_breakdown) = self.score_breakdown_of(unit) {
+            score_breakdown.promotion_score_parts.push((instance.number, recorded_parts));
         }
         (eligibility_score >= Score::ZERO).then_some(score)
     }
@@ -132,15 +132,15 @@ impl<'a> Placer<'_, 'a> {
         }
         let clone_info = &ctx.clones[clone];
         let is_scored_by_host = clone_info.bundle.is_some_and(|(_, bundle)| bundle.scores == ScoresOf::Host);
-        let own_number = if clone_info.spec.globally_unique && !is_scored_by_host { number } else { None };
-        let attribute = promotion_attribute_name(ctx.resources[member].id, own_number);
-        let mut value = ctx.label(node, &attribute);
+        let replica_number = if clone_info.spec.globally_unique && !is_scored_by_host { number } else { None };
+        let attribute_name = promotion_attribute_name(ctx.resources[member].id, replica_number);
+        let mut attribute_value = ctx.label(node, &attribute_name);
         // The promotion score of a replica inside a container moves with the container, so it may be stored on another
         // node.
-        if value.is_none() && clone_info.bundle.is_some() && own_number.is_some() {
-            value = ctx.nodes.indexes().find_map(|other_node| ctx.label(other_node, &attribute));
+        if attribute_value.is_none() && clone_info.bundle.is_some() && replica_number.is_some() {
+            attribute_value = ctx.nodes.indexes().find_map(|other_node| ctx.label(other_node, &attribute_name));
         }
-        Score::parse(value?)
+        Score::parse(attribute_value?)
     }
 
     /// Passes every part of a replica's promotion score to the sink.
@@ -175,8 +175,11 @@ impl<'a> Placer<'_, 'a> {
                 if self.location_selects_instance(location, clone, instance, node, document) {
                     // A replica without a promotion score from its agent starts at -1. A required Location adds 1 to
                     // cancel that.
-                    let bonus = Score::new(i64::from(attribute_score.is_none() && is_required));
-                    sink(bonus + location.score(|name| self.ctx.label(node, name)), ScoreSource::Location(name));
+                    let missing_score_offset = Score::new(i64::from(attribute_score.is_none() && is_required));
+                    sink(
+                        missing_score_offset + location.score(|name| self.ctx.label(node, name)),
+                        ScoreSource::Location(name),
+                    );
                 } else if is_required {
                     sink(Score::NEVER, ScoreSource::Location(name));
                 }
@@ -263,9 +266,9 @@ impl<'a> Placer<'_, 'a> {
 
     fn promotion_attribute_names(&self, clone: CloneIdx) -> String {
         let members = self.ctx.clones[clone].members.iter();
-        let names: Vec<String> =
+        let attribute_names: Vec<String> =
             members.map(|member| promotion_attribute_name(self.ctx.resources[*member].id, None)).collect();
-        names.join(" + ")
+        attribute_names.join(" + ")
     }
 
     /// Calls `sink` with the effect of each colocation that involves the promoted role of this clone, as dependant or
@@ -299,7 +302,7 @@ impl<'a> Placer<'_, 'a> {
             if colocation.colocated_with_role != Some(Role::Promoted) {
                 continue;
             }
-            let previous_score = preferences[node];
+            let preference_before = preferences[node];
             let mut walk = ColocationWalk::new(unit);
             self.add_colocated_preferences(
                 ColocatedPreferenceEffect::Placement,
@@ -308,7 +311,7 @@ impl<'a> Placer<'_, 'a> {
                 &mut preferences,
                 &mut walk,
             );
-            let delta = score_delta(previous_score, preferences[node]);
+            let delta = score_delta(preference_before, preferences[node]);
             if delta != Score::ZERO {
                 sink(delta, ScoreSource::Dependant(colocation.name));
             }

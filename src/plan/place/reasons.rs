@@ -29,7 +29,7 @@ impl Placer<'_, '_> {
 
     /// Why no node may run a resource, with the reason for each node.
     pub fn unplaced_reason(&self, unit: PlacementUnitIdx, resource: ResourceIdx) -> Reason {
-        if let Some((node, until_ms)) = self.base_scores[resource].backoff {
+        if let Some((node, until_ms)) = self.base_scores[resource].next_start_retry {
             return Reason::Backoff { node: self.ctx.nodes[node].id.clone(), until_ms };
         }
         for edge in self.colocations_as_dependant[unit]
@@ -38,8 +38,8 @@ impl Placer<'_, '_> {
             .filter(|edge| edge.score.is_infinite())
         {
             if !self.nodes_satisfying_colocation(&edge).contains(&true) {
-                let primary = self.ctx.resources[edge.colocated_with_resource].id;
-                return Reason::colocation_partner_missing(primary, ColocationPartnerState::RunsNowhere);
+                let partner_id = self.ctx.resources[edge.colocated_with_resource].id;
+                return Reason::colocation_partner_missing(partner_id, ColocationPartnerState::RunsNowhere);
             }
         }
         let mut node_reasons: Vec<String> = Vec::new();

@@ -122,12 +122,13 @@ pub fn preconditions(
         let Some((number, node)) = predecessors.predecessor_for(ordering, instance) else { continue };
         satisfied_alternatives_ids.insert(ordering.alternatives_group_id);
         let first_id = placer.ctx.instance_id(ordering.first, number);
-        let phase = if ordering.waits_for_promotion() {
+        let required_state = if ordering.waits_for_promotion() {
             RequiredInstanceState::Promoted
         } else {
             RequiredInstanceState::Running
         };
-        let precondition = Precondition { instance: first_id, node: Some(placer.ctx.nodes[node].id.clone()), phase };
+        let precondition =
+            Precondition { instance: first_id, node: Some(placer.ctx.nodes[node].id.clone()), phase: required_state };
         let action_preconditions = match ordering.then_action {
             OrderAction::Promote => &mut before_promote,
             OrderAction::Start | OrderAction::Stop | OrderAction::Demote => &mut before_start,
@@ -187,7 +188,7 @@ fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Op
     let ordering = alternatives.first()?;
     let predecessors: Vec<(&OrderEdge, PlacedPredecessors)> =
         alternatives.iter().map(|ordering| (*ordering, PlacedPredecessors::new(placer, ordering))).collect();
-    let revocation = if ordering.then_action == OrderAction::Promote {
+    let revocation_scope = if ordering.then_action == OrderAction::Promote {
         RevocationScope::Promotion
     } else {
         RevocationScope::Placement
@@ -197,12 +198,12 @@ fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Op
         role: ordering.waits_for_promotion().then_some(Role::Promoted),
     };
     let unit = ctx.placement_unit_of[ordering.then];
-    revoke_placements(placer, unit, ctx.position_in_unit(ordering.then), revocation, make_reason, |instance| {
+    revoke_placements(placer, unit, ctx.position_in_unit(ordering.then), revocation_scope, make_reason, |instance| {
         let has_predecessor = predecessors
             .iter()
             .any(|(ordering, predecessors)| predecessors.predecessor_for(ordering, instance).is_some());
         // An order that is not symmetric stops nothing that already runs.
-        has_predecessor || (!ordering.symmetric && runs_as_placed(ctx, ordering.then, instance, revocation))
+        has_predecessor || (!ordering.symmetric && runs_as_placed(ctx, ordering.then, instance, revocation_scope))
     })
 }
 
@@ -212,12 +213,12 @@ fn runs_as_placed(
     ctx: &PlanContext<'_>,
     resource: ResourceIdx,
     instance: &PlacedInstance,
-    revocation: RevocationScope,
+    revocation_scope: RevocationScope,
 ) -> bool {
     ctx.claims_of(resource, instance.number).iter().any(|live_claim| {
         Some(live_claim.node) == instance.node
             && !live_claim.is_ending()
-            && (revocation == RevocationScope::Placement || live_claim.claim.role == Role::Promoted)
+            && (revocation_scope == RevocationScope::Placement || live_claim.claim.role == Role::Promoted)
     })
 }
 
@@ -231,12 +232,12 @@ fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: ColocationIdx) -> Optio
             ColocationPartnerState::NotOnNode,
         )
     };
-    let revocation = if colocation.dependant_role == Some(Role::Promoted) {
+    let revocation_scope = if colocation.dependant_role == Some(Role::Promoted) {
         RevocationScope::Promotion
     } else {
         RevocationScope::Placement
     };
-    revoke_placements(placer, colocation.dependant, 0, revocation, make_reason, |instance| {
+    revoke_placements(placer, colocation.dependant, 0, revocation_scope, make_reason, |instance| {
         instance.node.is_none_or(|node| satisfying_nodes[node])
     })
 }
@@ -271,7 +272,7 @@ fn prevent_partial_group_start(placer: &mut Placer<'_, '_>, members: &[ResourceI
     let missing_member = members.iter().find(|member| {
         let mut instances = placer.placements[ctx.placement_unit_of[**member]].iter().flatten();
         ctx.resources[**member].stop_reason.is_none()
-            && !instances.any(|instance| instance.node.is_some() || instance.is_pinned)
+            && !instances.any(|instance| instance.node.is_some() || instance.is_immovable)
     });
     let Some(&missing_member) = missing_member else { return Vec::new() };
     let reason =
@@ -346,22 +347,22 @@ fn revoke_placements(
     placer: &mut Placer<'_, '_>,
     unit: PlacementUnitIdx,
     from_position: usize,
-    revocation: RevocationScope,
+    revocation_scope: RevocationScope,
     make_reason: impl Fn() -> Reason,
     is_satisfied: impl Fn(&PlacedInstance) -> bool,
 ) -> Option<PlacementUnitIdx> {
     let mut changed_unit = None;
     for instance in placer.placements[unit].iter_mut().flatten() {
-        let is_affected = !instance.is_pinned
+        let is_affected = !instance.is_immovable
             && instance.node.is_some()
             && instance.running_member_count > from_position
-            && (revocation == RevocationScope::Placement || instance.is_promoted);
+            && (revocation_scope == RevocationScope::Placement || instance.is_promoted);
         if !is_affected || is_satisfied(instance) {
             continue;
         }
         changed_unit = Some(unit);
         instance.is_promoted = false;
-        if revocation == RevocationScope::Placement {
+        if revocation_scope == RevocationScope::Placement {
             instance.running_member_count = from_position;
             if from_position == 0 {
                 instance.node = None;

@@ -70,7 +70,7 @@ pub fn add_capacity_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl Int
 struct AntiColocatedResource {
     node: NodeIdx,
     resource: ResourceIdx,
-    edge: ColocationIdx,
+    colocation_index: ColocationIdx,
 }
 
 impl Placer<'_, '_> {
@@ -150,10 +150,10 @@ impl Placer<'_, '_> {
                 ctx.priority(dependant.resource) > ctx.priority(resource) || scores[dependant.node] <= best_other_score
             });
         }
-        for AntiColocatedResource { node, edge, .. } in evicted_dependants {
+        for AntiColocatedResource { node, colocation_index, .. } in evicted_dependants {
             let mut deltas = NodeScores::filled(Score::ZERO, scores.len());
             deltas[node] = Score::NEVER;
-            self.record_score_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
+            self.record_score_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[colocation_index].name));
             scores = add_scores(&scores, &deltas);
         }
         if !self.has_allowed_node(&scores) {
@@ -171,8 +171,8 @@ impl Placer<'_, '_> {
     ) -> Vec<AntiColocatedResource> {
         let ctx = self.ctx;
         let mut evicted_dependants = Vec::new();
-        for &edge in &self.colocations_of_dependants[unit] {
-            let colocation = &self.colocations[edge];
+        for &colocation_index in &self.colocations_of_dependants[unit] {
+            let colocation = &self.colocations[colocation_index];
             let PlacementUnit::Primitive(dependant) = ctx.units[colocation.dependant] else { continue };
             let is_unplaced =
                 self.placements[colocation.dependant].is_none() && ctx.resources[dependant].stop_reason.is_none();
@@ -184,7 +184,7 @@ impl Placer<'_, '_> {
                 let is_on_best_node =
                     !own_scores[node].is_never() && own_scores.iter().all(|score| *score <= own_scores[node]);
                 if is_on_best_node && ctx.runs_on(dependant, node) && !ctx.runs_on(resource, node) {
-                    evicted_dependants.push(AntiColocatedResource { node, resource: dependant, edge });
+                    evicted_dependants.push(AntiColocatedResource { node, resource: dependant, colocation_index });
                 }
             }
         }

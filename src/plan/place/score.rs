@@ -91,7 +91,7 @@ pub struct BaseScores {
     /// Like `scores`, but without the bans for failed starts that may be retried now. None: there is no such ban.
     pub scores_allowing_start_retry: Option<NodeScores>,
     /// The next retry of a failed start: node and time in milliseconds.
-    pub backoff: Option<(NodeIdx, u64)>,
+    pub next_start_retry: Option<(NodeIdx, u64)>,
 }
 
 /// Adds up the parts of a resource's scores.
@@ -100,7 +100,7 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     let mut scores = NodeScores::filled(Score::ZERO, node_count);
     let mut scores_allowing_start_retry = NodeScores::filled(Score::ZERO, node_count);
     let mut is_retry_due = false;
-    let mut backoff: Option<(NodeIdx, u64)> = None;
+    let mut next_start_retry: Option<(NodeIdx, u64)> = None;
     visit_score_parts(ctx, resource, &mut |node, delta, source| {
         scores[node] += delta;
         if let ScoreSource::StartFailed { retry_ms } = source {
@@ -108,13 +108,17 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
                 is_retry_due = true;
                 return;
             }
-            if backoff.is_none_or(|(_, earliest_ms)| retry_ms < earliest_ms) {
-                backoff = Some((node, retry_ms));
+            if next_start_retry.is_none_or(|(_, earliest_ms)| retry_ms < earliest_ms) {
+                next_start_retry = Some((node, retry_ms));
             }
         }
         scores_allowing_start_retry[node] += delta;
     });
-    BaseScores { scores, scores_allowing_start_retry: is_retry_due.then_some(scores_allowing_start_retry), backoff }
+    BaseScores {
+        scores,
+        scores_allowing_start_retry: is_retry_due.then_some(scores_allowing_start_retry),
+        next_start_retry,
+    }
 }
 
 /// Passes every part of a resource's scores to the sink.
@@ -270,7 +274,7 @@ fn visit_failure_bans<'a>(
     sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
 ) {
     let resource_info = &ctx.resources[resource];
-    let threshold = resource_info.spec.failure.threshold;
+    let failure_threshold = resource_info.spec.failure.threshold;
     let mut fail_counts = IndexVec::filled(0_u32, ctx.nodes.len());
     // A failure inside a container counts as a failure of the container.
     for contained in &resource_info.contained_resources {
@@ -291,7 +295,7 @@ fn visit_failure_bans<'a>(
         }
     }
     for (node, &fail_count) in fail_counts.iter_enumerated() {
-        if threshold > 0 && fail_count >= threshold {
+        if failure_threshold > 0 && fail_count >= failure_threshold {
             sink(node, Score::NEVER, ScoreSource::FailureThreshold(fail_count));
         }
     }

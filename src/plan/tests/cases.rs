@@ -32,17 +32,17 @@ fn every_case_has_the_plan_it_shows() {
 
 fn plan_for(input: &str, file: &Path) -> String {
     assert!(input.starts_with('#'), "{}: it begins with what it shows", file.display());
-    let (head, manifests) = input.split_once("[manifests]\n").unwrap_or_else(|| panic!("{}", file.display()));
-    let (_, state) = head.split_once("[state]\n").unwrap_or_else(|| panic!("{}", file.display()));
+    let (header, manifests) = input.split_once("[manifests]\n").unwrap_or_else(|| panic!("{}", file.display()));
+    let (_, state) = header.split_once("[state]\n").unwrap_or_else(|| panic!("{}", file.display()));
     let mut lines = state.lines().filter(|line| !line.trim().is_empty());
     let nodes: Vec<&str> = lines.next().and_then(|line| line.strip_prefix("nodes ")).unwrap().split(' ').collect();
-    let mut world = TestCluster::new(&nodes);
-    use_spec(&mut world, load_spec(manifests, &nodes, file));
-    world.probe_all();
+    let mut cluster = TestCluster::new(&nodes);
+    use_spec(&mut cluster, load_spec(manifests, &nodes, file));
+    cluster.probe_all();
     for line in lines {
-        apply_state_line(&mut world, line);
+        apply_state_line(&mut cluster, line);
     }
-    format_outcome(&transition(&world.spec, &world.state))
+    format_outcome(&transition(&cluster.spec, &cluster.state))
 }
 
 fn load_spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
@@ -50,67 +50,68 @@ fn load_spec(manifests: &str, nodes: &[&str], file: &Path) -> Spec {
     if !manifests.contains("kind: Cluster") {
         documents.push("{ kind: Cluster, metadata: { name: test }, spec: {} }\n".into());
     }
-    let pdu = "kind: FencingDevice, metadata: { name: pdu }";
-    if !manifests.contains(pdu) {
-        documents.push(format!("{{ {pdu}, spec: {{ agent: fence_dummy }} }}\n"));
+    let pdu_header = "kind: FencingDevice, metadata: { name: pdu }";
+    if !manifests.contains(pdu_header) {
+        documents.push(format!("{{ {pdu_header}, spec: {{ agent: fence_dummy }} }}\n"));
     }
     for (index, name) in nodes.iter().enumerate() {
-        let head = format!("kind: Node, metadata: {{ name: {name} }}");
-        let labelled = format!("kind: Node, metadata: {{ name: {name}, ");
-        if !manifests.contains(&head) && !manifests.contains(&labelled) {
-            documents.push(format!("{{ {head}, spec: {{ addresses: [192.0.2.{}], fencing: [[pdu]] }} }}\n", index + 1));
+        let header = format!("kind: Node, metadata: {{ name: {name} }}");
+        let labelled_header = format!("kind: Node, metadata: {{ name: {name}, ");
+        if !manifests.contains(&header) && !manifests.contains(&labelled_header) {
+            documents
+                .push(format!("{{ {header}, spec: {{ addresses: [192.0.2.{}], fencing: [[pdu]] }} }}\n", index + 1));
         }
     }
-    let with_version = |document: &String| match document.trim_start().strip_prefix('{') {
-        Some(rest) => format!("{{ apiVersion: hafen/v1alpha1,{rest}"),
+    let with_api_version = |document: &String| match document.trim_start().strip_prefix('{') {
+        Some(remainder) => format!("{{ apiVersion: hafen/v1alpha1,{remainder}"),
         None => format!("apiVersion: hafen/v1alpha1\n{document}"),
     };
-    let versioned: Vec<String> = documents.iter().map(with_version).collect();
-    let bytes = versioned.join("---\n").into_bytes();
-    let loaded =
+    let versioned_documents: Vec<String> = documents.iter().map(with_api_version).collect();
+    let bytes = versioned_documents.join("---\n").into_bytes();
+    let loaded_manifests =
         load_for_purpose(Purpose::Plan, &[SourceFile { path: "case.yaml".into(), bytes }], &AgentCatalogue::default());
-    loaded.spec.unwrap_or_else(|| panic!("{}: {:#?}", file.display(), loaded.diagnostics))
+    loaded_manifests.spec.unwrap_or_else(|| panic!("{}: {:#?}", file.display(), loaded_manifests.diagnostics))
 }
 
 /// Uses the spec, and copies its node documents into the state.
-fn use_spec(world: &mut TestCluster, spec: Spec) {
-    world.spec = spec;
-    let nodes: Vec<NodeId> = world.state.nodes.keys().cloned().collect();
-    nodes.iter().for_each(|node| world.sync_node_manifest(node.as_str()));
+fn use_spec(cluster: &mut TestCluster, spec: Spec) {
+    cluster.spec = spec;
+    let nodes: Vec<NodeId> = cluster.state.nodes.keys().cloned().collect();
+    nodes.iter().for_each(|node| cluster.sync_node_manifest(node.as_str()));
 }
 
-fn apply_state_line(world: &mut TestCluster, line: &str) {
+fn apply_state_line(cluster: &mut TestCluster, line: &str) {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
-        ["run", key, rest @ ..] => {
-            world.add_running(&[key]);
-            for word in rest {
+        ["run", key, remainder @ ..] => {
+            cluster.add_running(&[key]);
+            for word in remainder {
                 match *word {
-                    "promoted" => _ = world.add_promoted(key),
-                    "failed" => _ = world.add_failure(key, FailureKind::Failed),
-                    "blocked" => world.add_failure(key, FailureKind::Failed).blocked = true,
-                    "fence" => world.add_failure(key, FailureKind::Failed).fence = true,
-                    "leaving" => _ = world.add_claim(key, Phase::MigratingTo, Role::Started),
-                    "arriving" => _ = world.add_claim(key, Phase::MigratingFrom, Role::Started),
-                    "stopping" => _ = world.add_claim(key, Phase::Stopping, Role::Started),
-                    "starting" => _ = world.add_claim(key, Phase::Starting, Role::Started),
+                    "promoted" => _ = cluster.add_promoted(key),
+                    "failed" => _ = cluster.add_failure(key, FailureKind::Failed),
+                    "blocked" => cluster.add_failure(key, FailureKind::Failed).blocked = true,
+                    "fence" => cluster.add_failure(key, FailureKind::Failed).fence = true,
+                    "leaving" => _ = cluster.add_claim(key, Phase::MigratingTo, Role::Started),
+                    "arriving" => _ = cluster.add_claim(key, Phase::MigratingFrom, Role::Started),
+                    "stopping" => _ = cluster.add_claim(key, Phase::Stopping, Role::Started),
+                    "starting" => _ = cluster.add_claim(key, Phase::Starting, Role::Started),
                     other => panic!("a resource cannot be {other}"),
                 }
             }
         }
-        ["failures", key, count] => _ = world.add_history(key, count.parse().unwrap()),
-        ["node", node, "suspect"] => _ = world.suspect(node),
-        ["node", node, class] => {
-            world.state.nodes.get_mut(*node).unwrap().membership = match *class {
+        ["failures", key, count] => _ = cluster.add_history(key, count.parse().unwrap()),
+        ["node", node, "suspect"] => _ = cluster.suspect(node),
+        ["node", node, membership] => {
+            cluster.state.nodes.get_mut(*node).unwrap().membership = match *membership {
                 "joining" => Membership::Joining,
                 "left" => Membership::Left,
                 "fenced" => Membership::Fenced,
                 other => panic!("a node cannot be {other}"),
             };
         }
-        ["attribute", node, name, value] => _ = world.set_attribute(node, name, value),
-        ["unprobed", resource, node] => _ = world.remove_probe(resource, node),
-        ["drain", node] => _ = world.add_override(OverrideScope::Node((*node).into()), OverrideKind::Drain),
+        ["attribute", node, name, value] => _ = cluster.set_attribute(node, name, value),
+        ["unprobed", resource, node] => _ = cluster.remove_probe(resource, node),
+        ["drain", node] => _ = cluster.add_override(OverrideScope::Node((*node).into()), OverrideKind::Drain),
         ["ticket", name, status] => {
             let (granted, standby) = match *status {
                 "granted" => (true, false),
@@ -118,11 +119,13 @@ fn apply_state_line(world: &mut TestCluster, line: &str) {
                 "revoked" => (false, false),
                 other => panic!("a ticket cannot be {other}"),
             };
-            world.state.tickets.insert((*name).into(), hafen_state::TicketState { granted, standby });
+            cluster.state.tickets.insert((*name).into(), hafen_state::TicketState { granted, standby });
         }
-        ["without-quorum"] => world.state.without_quorum = true,
-        ["maintenance", node] => _ = world.add_override(OverrideScope::Node((*node).into()), OverrideKind::Maintenance),
-        ["maintenance"] => _ = world.add_override(OverrideScope::Cluster, OverrideKind::Maintenance),
+        ["without-quorum"] => cluster.state.without_quorum = true,
+        ["maintenance", node] => {
+            _ = cluster.add_override(OverrideScope::Node((*node).into()), OverrideKind::Maintenance)
+        }
+        ["maintenance"] => _ = cluster.add_override(OverrideScope::Cluster, OverrideKind::Maintenance),
         other => panic!("no such line: {other:?}"),
     }
 }
@@ -138,8 +141,8 @@ fn format_outcome(outcome: &crate::TransitionOutcome) -> String {
             (Some(node), None) | (None, Some(node)) => format!("on {node}"),
             (None, None) => String::new(),
         };
-        let blocked = if action.blocked { " (blocked)" } else { "" };
-        writeln!(text, "{op} {} {nodes_text}{blocked}", action.resource).unwrap();
+        let blocked_suffix = if action.blocked { " (blocked)" } else { "" };
+        writeln!(text, "{op} {} {nodes_text}{blocked_suffix}", action.resource).unwrap();
     }
     writeln!(text, "in the end").unwrap();
     for (name, nodes) in &outcome.placement {
@@ -148,9 +151,9 @@ fn format_outcome(outcome: &crate::TransitionOutcome) -> String {
                 NodeRoles::One(role) => vec![*role],
                 NodeRoles::Several(roles) => roles.clone(),
             };
-            let marks: Vec<String> =
+            let node_labels: Vec<String> =
                 roles.iter().map(|role| format!("{node}{}", if *role == Role::Promoted { "*" } else { "" })).collect();
-            marks.join(" ")
+            node_labels.join(" ")
         };
         let nodes: Vec<String> = nodes.iter().map(format_node).collect();
         writeln!(text, "  {name}: {}", nodes.join(" ")).unwrap();

@@ -4,39 +4,42 @@ use super::*;
 
 #[test]
 fn a_primitive_that_runs_twice_stops_by_policy() {
-    let mut w = two_nodes();
-    w.add_resources(&["a"]).add_running(&["a@n2"]).add_claim("a@n1", Phase::Running, Role::Started).found_by_probe =
-        true;
-    assert_eq!(w.steps_text(), "Start a@n2, !Stop a@n1, !Stop a@n2");
-    w.resource_mut("a").multiple_active = MultipleActive::StopUnexpected;
-    assert_eq!(w.steps_text(), "!Stop a@n1");
-    w.resource_mut("a").multiple_active = MultipleActive::Block;
-    assert_eq!(w.steps_text(), "");
-    assert_eq!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::MultipleActive));
-    w.resource_mut("a").multiple_active = MultipleActive::StopOnly;
-    assert_eq!(w.steps_text(), "!Stop a@n1, !Stop a@n2");
+    let mut cluster = two_nodes();
+    cluster
+        .add_resources(&["a"])
+        .add_running(&["a@n2"])
+        .add_claim("a@n1", Phase::Running, Role::Started)
+        .found_by_probe = true;
+    assert_eq!(cluster.steps_text(), "Start a@n2, !Stop a@n1, !Stop a@n2");
+    cluster.resource_mut("a").multiple_active = MultipleActive::StopUnexpected;
+    assert_eq!(cluster.steps_text(), "!Stop a@n1");
+    cluster.resource_mut("a").multiple_active = MultipleActive::Block;
+    assert_eq!(cluster.steps_text(), "");
+    assert_eq!(verdict(&cluster, "a"), InstanceVerdict::Blocked(Reason::MultipleActive));
+    cluster.resource_mut("a").multiple_active = MultipleActive::StopOnly;
+    assert_eq!(cluster.steps_text(), "!Stop a@n1, !Stop a@n2");
 }
 
 #[test]
 fn a_service_found_running_is_adopted_where_it_is() {
-    let mut w = two_nodes();
-    w.add_resources(&["a"]).add_claim("a@n2", Phase::Running, Role::Started).found_by_probe = true;
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a"]).add_claim("a@n2", Phase::Running, Role::Started).found_by_probe = true;
     // Nothing stops the service before the leader has decided where it belongs.
-    assert!(w.graph().is_empty());
-    w.add_assignment("a@n1", Role::Started);
-    assert!(w.graph().steps().all(|step| step.kind == StepKind::Probe), "{:?}", w.graph());
-    assert_eq!(w.steps_text(), "");
-    assert_eq!(w.placement_text(), "a@n2");
+    assert!(cluster.graph().is_empty());
+    cluster.add_assignment("a@n1", Role::Started);
+    assert!(cluster.graph().steps().all(|step| step.kind == StepKind::Probe), "{:?}", cluster.graph());
+    assert_eq!(cluster.steps_text(), "");
+    assert_eq!(cluster.placement_text(), "a@n2");
 }
 
 #[test]
 fn why_names_every_score_part_and_its_manifest_line() {
-    let mut w = two_nodes();
-    w.add_resources(&["a"]).add_running(&["a@n1"]).add_location("a", "n2", Strength::Preferred, 7);
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a"]).add_running(&["a@n1"]).add_location("a", "n2", Strength::Preferred, 7);
     let origin = Origin { file: "x.yaml".into(), line: 3, column: 1 };
-    w.spec.origins.insert(DocumentRef { kind: Kind::Location, name: "a-n2-0".into() }, origin.clone());
-    w.drain("n1");
-    let explanation = crate::explain(&w.spec, &w.state, &"a".into()).unwrap();
+    cluster.spec.origins.insert(DocumentRef { kind: Kind::Location, name: "a-n2-0".into() }, origin.clone());
+    cluster.drain("n1");
+    let explanation = crate::explain(&cluster.spec, &cluster.state, &"a".into()).unwrap();
     assert!(explanation.nodes[&NodeId::from("n2")].chosen);
     assert_eq!(explanation.nodes[&NodeId::from("n2")].contributions[0].origin, Some(origin));
     assert!(explanation.nodes[&NodeId::from("n1")].score.is_never());
@@ -44,68 +47,71 @@ fn why_names_every_score_part_and_its_manifest_line() {
         explanation.nodes[&NodeId::from("n1")]
             .contributions
             .iter()
-            .any(|contribution| contribution.what.contains("drained"))
+            .any(|contribution| contribution.description.contains("drained"))
     );
     assert_eq!(explanation.instances[0].node, Some("n2".into()));
-    assert!(crate::explain(&w.spec, &w.state, &"nothing".into()).is_none());
+    assert!(crate::explain(&cluster.spec, &cluster.state, &"nothing".into()).is_none());
 }
 
 #[test]
 fn why_names_the_constraints_behind_dependants_preferences() {
-    let mut w = two_nodes();
-    w.add_resources(&["a", "b", "c"]).add_group("grp", &["a", "b"]);
-    w.add_location("b", "n1", Strength::Forbidden, 1);
-    w.colocate("c", "a", Strength::Required, 0);
-    w.add_location("c", "n2", Strength::Preferred, 3);
-    let explanation = crate::explain(&w.spec, &w.state, &"a".into()).unwrap();
-    let causes = |node: &str| -> Vec<String> {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "b", "c"]).add_group("grp", &["a", "b"]);
+    cluster.add_location("b", "n1", Strength::Forbidden, 1);
+    cluster.colocate("c", "a", Strength::Required, 0);
+    cluster.add_location("c", "n2", Strength::Preferred, 3);
+    let explanation = crate::explain(&cluster.spec, &cluster.state, &"a".into()).unwrap();
+    let causes_on = |node: &str| -> Vec<String> {
         let contributions = explanation.nodes[&NodeId::from(node)].contributions.iter();
         contributions
-            .flat_map(|contribution| &contribution.because)
-            .map(|cause| format!("{} {}", cause.score, cause.what))
+            .flat_map(|contribution| &contribution.causes)
+            .map(|cause| format!("{} {}", cause.score, cause.description))
             .collect()
     };
-    assert_eq!(causes("n1"), ["-INFINITY b: Location b-n1-0"]);
-    assert_eq!(causes("n2"), ["3 c: Location c-n2-1"]);
+    assert_eq!(causes_on("n1"), ["-INFINITY b: Location b-n1-0"]);
+    assert_eq!(causes_on("n2"), ["3 c: Location c-n2-1"]);
 }
 
 #[test]
 fn why_lists_the_parts_of_each_promotion_score() {
-    let mut w = two_nodes();
-    w.add_resources(&["db"]).add_running(&["db:0@n1", "db:1@n2"]);
-    w.add_clone("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
-    w.set_attribute("n1", "master-db", "10").set_attribute("n2", "master-db", "5");
-    w.add_location("dbs", "n1", Strength::Forbidden, 1);
-    w.spec.locations.values_mut().next().unwrap().role = Some(Role::Promoted);
-    let explanation = crate::explain(&w.spec, &w.state, &"dbs".into()).unwrap();
-    let contributions = |promotion: &crate::PromotionExplanation| -> Vec<String> {
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["db"]).add_running(&["db:0@n1", "db:1@n2"]);
+    cluster.add_clone("dbs", "db").promotable = Some(Promotable { max: 1, per_node: 1 });
+    cluster.set_attribute("n1", "master-db", "10").set_attribute("n2", "master-db", "5");
+    cluster.add_location("dbs", "n1", Strength::Forbidden, 1);
+    cluster.spec.locations.values_mut().next().unwrap().role = Some(Role::Promoted);
+    let explanation = crate::explain(&cluster.spec, &cluster.state, &"dbs".into()).unwrap();
+    let contribution_texts = |promotion: &crate::PromotionExplanation| -> Vec<String> {
         promotion
             .contributions
             .iter()
-            .map(|contribution| format!("{} {}", contribution.score, contribution.what))
+            .map(|contribution| format!("{} {}", contribution.score, contribution.description))
             .collect()
     };
     let [first, second] = explanation.promotion.as_slice() else { panic!("{:?}", explanation.promotion) };
-    assert_eq!(contributions(first), ["10 promotion score (attribute master-db)", "-INFINITY Location dbs-n1-0"]);
-    assert_eq!(contributions(second), ["5 promotion score (attribute master-db)"]);
+    assert_eq!(contribution_texts(first), ["10 promotion score (attribute master-db)", "-INFINITY Location dbs-n1-0"]);
+    assert_eq!(contribution_texts(second), ["5 promotion score (attribute master-db)"]);
     assert_eq!((first.promoted, second.promoted), (false, true));
 }
 
 #[test]
 fn predictions_combine_steps_into_moves_and_restarts() {
     use crate::{PredictedKind, predict};
-    let mut w = two_nodes();
-    w.add_resources(&["a", "b"]).add_running(&["a@n1", "b@n2"]).add_order("a", "b");
-    let mut spec = w.spec.clone();
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "b"]).add_running(&["a@n1", "b@n2"]).add_order("a", "b");
+    let mut spec = cluster.spec.clone();
     spec.resources.get_mut("a").unwrap().params.insert("x".into(), "1".into());
-    let kinds = |world: &TestCluster, spec: &Spec| {
-        predict(spec, &world.state).iter().map(|a| (a.kind, a.node.to_string())).collect::<Vec<_>>()
+    let predicted_kinds = |cluster: &TestCluster, spec: &Spec| {
+        predict(spec, &cluster.state).iter().map(|a| (a.kind, a.node.to_string())).collect::<Vec<_>>()
     };
-    assert_eq!(kinds(&w, &spec), [(PredictedKind::Restart, "n2".into()), (PredictedKind::Restart, "n1".to_owned())]);
-    assert_eq!(predict(&spec, &w.state)[1].after, [0], "a stops after b");
-    w.suspect("n1");
     assert_eq!(
-        kinds(&w, &w.spec),
+        predicted_kinds(&cluster, &spec),
+        [(PredictedKind::Restart, "n2".into()), (PredictedKind::Restart, "n1".to_owned())]
+    );
+    assert_eq!(predict(&spec, &cluster.state)[1].after, [0], "a stops after b");
+    cluster.suspect("n1");
+    assert_eq!(
+        predicted_kinds(&cluster, &cluster.spec),
         [
             (PredictedKind::Fence, "n1".to_owned()),
             (PredictedKind::Restart, "n2".into()),
@@ -116,10 +122,10 @@ fn predictions_combine_steps_into_moves_and_restarts() {
 
 #[test]
 fn the_graph_lists_the_predecessors_of_a_step() {
-    let mut w = two_nodes();
-    w.add_resources(&["a", "b"]).add_order("a", "b");
-    w.commit();
-    let graph = w.graph();
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "b"]).add_order("a", "b");
+    cluster.commit();
+    let graph = cluster.graph();
     let start = graph.steps().find(|step| step.key == claim_key("b@n2")).unwrap();
     assert_eq!(graph.predecessors_of(start).into_iter().map(format_step).collect::<Vec<_>>(), ["Start a@n1"]);
     assert_eq!(graph.edges().len(), 1);
@@ -127,58 +133,62 @@ fn the_graph_lists_the_predecessors_of_a_step() {
 
 #[test]
 fn a_cycle_of_orders_starts_nothing_and_the_plan_ends() {
-    let mut w = two_nodes();
-    w.add_resources(&["a", "b"]).add_order("a", "b");
-    w.add_order("b", "a");
-    assert_eq!(w.run_plan(), "");
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "b"]).add_order("a", "b");
+    cluster.add_order("b", "a");
+    assert_eq!(cluster.run_plan(), "");
 }
 
 /// The outages that a spec would cause, each as `a@n1 40000 TimeOut`.
-fn outages(world: &TestCluster, spec: &hafen_model::Spec) -> Vec<String> {
-    let describe = |outage: &crate::PredictedOutage| {
-        let lasts = outage.lasts.map_or("for good".to_owned(), |lasts| format!("{} {:?}", lasts.ms, lasts.basis));
-        let role = if outage.role == Role::Promoted { " promoted" } else { "" };
-        format!("{}@{}{role} {lasts}", outage.instance, outage.node)
+fn outages(cluster: &TestCluster, spec: &hafen_model::Spec) -> Vec<String> {
+    let describe_outage = |outage: &crate::PredictedOutage| {
+        let duration =
+            outage.duration.map_or("for good".to_owned(), |duration| format!("{} {:?}", duration.ms, duration.basis));
+        let role_suffix = if outage.role == Role::Promoted { " promoted" } else { "" };
+        format!("{}@{}{role_suffix} {duration}", outage.instance, outage.node)
     };
-    crate::predict_with_outages(spec, &world.state).outages.iter().map(describe).collect()
+    crate::predict_with_outages(spec, &cluster.state).outages.iter().map(describe_outage).collect()
 }
 
 #[test]
 fn an_outage_lasts_as_long_as_its_chain_of_steps() {
-    let mut w = two_nodes();
-    w.add_resources(&["a", "b", "c"]).add_running(&["a@n1", "b@n2", "c@n1"]).add_order("a", "b");
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a", "b", "c"]).add_running(&["a@n1", "b@n2", "c@n1"]).add_order("a", "b");
     for name in ["a", "b", "c"] {
-        for operation in w.resource_mut(name).operations.values_mut() {
+        for operation in cluster.resource_mut(name).operations.values_mut() {
             operation.timeout = std::time::Duration::from_secs(10);
         }
     }
-    let mut spec = w.spec.clone();
+    let mut spec = cluster.spec.clone();
     spec.resources.get_mut("a").unwrap().params.insert("x".into(), "1".into());
     // b stops, a stops, a starts, b starts; c goes on running. The stops still have the timeout of 20 s with which the
     // resources were started.
-    assert_eq!(outages(&w, &spec), ["a@n1 30000 TimeOut", "b@n2 60000 TimeOut"]);
-    let measured = |times: &[(ActionKind, &[u32])]| times.iter().map(|(action, ms)| (*action, ms.to_vec())).collect();
-    let a = measured(&[(ActionKind::Start, &[300, 900, 100]), (ActionKind::Stop, &[50])]);
-    w.state.durations.insert("a".into(), a);
-    assert_eq!(outages(&w, &spec), ["a@n1 950 Measured", "b@n2 30950 TimeOut"], "a's slowest, b's time-outs");
-    w.state.durations.insert("b".into(), measured(&[(ActionKind::Start, &[7]), (ActionKind::Stop, &[3])]));
-    assert_eq!(outages(&w, &spec), ["a@n1 950 Measured", "b@n2 960 Measured"]);
+    assert_eq!(outages(&cluster, &spec), ["a@n1 30000 TimeOut", "b@n2 60000 TimeOut"]);
+    let duration_table = |durations_ms: &[(ActionKind, &[u32])]| {
+        durations_ms.iter().map(|(action, ms)| (*action, ms.to_vec())).collect()
+    };
+    let durations_of_a = duration_table(&[(ActionKind::Start, &[300, 900, 100]), (ActionKind::Stop, &[50])]);
+    cluster.state.durations.insert("a".into(), durations_of_a);
+    assert_eq!(outages(&cluster, &spec), ["a@n1 950 Measured", "b@n2 30950 TimeOut"], "a's slowest, b's time-outs");
+    cluster.state.durations.insert("b".into(), duration_table(&[(ActionKind::Start, &[7]), (ActionKind::Stop, &[3])]));
+    assert_eq!(outages(&cluster, &spec), ["a@n1 950 Measured", "b@n2 960 Measured"]);
     spec.resources.remove("b");
     spec.orders.clear();
-    assert_eq!(outages(&w, &spec), ["a@n1 950 Measured", "b@n2 for good"]);
+    assert_eq!(outages(&cluster, &spec), ["a@n1 950 Measured", "b@n2 for good"]);
 }
 
 #[test]
 fn an_outage_after_a_node_loss_includes_fencing_and_the_start() {
-    let mut w = two_nodes();
-    w.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n1");
-    w.spec.cluster.fencing.timeout = std::time::Duration::from_secs(60);
-    let times = [(ActionKind::Start, vec![500])].into_iter().collect();
-    w.state.durations.insert("a".into(), times);
-    assert_eq!(outages(&w, &w.spec), ["a@n1 60500 TimeOut"]);
-    let now_ms = w.state.now_ms;
-    let before = w.add_fence_attempt("n1", 0, "n2");
-    (before.outcome, before.started_ms, before.ended_ms) = (Some(FenceOutcome::Off), now_ms - 1_500, now_ms);
-    before.boot = hafen_model::BootId::new("an earlier one");
-    assert_eq!(outages(&w, &w.spec), ["a@n1 2000 Measured"]);
+    let mut cluster = two_nodes();
+    cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n1");
+    cluster.spec.cluster.fencing.timeout = std::time::Duration::from_secs(60);
+    let durations_ms = [(ActionKind::Start, vec![500])].into_iter().collect();
+    cluster.state.durations.insert("a".into(), durations_ms);
+    assert_eq!(outages(&cluster, &cluster.spec), ["a@n1 60500 TimeOut"]);
+    let now_ms = cluster.state.now_ms;
+    let earlier_attempt = cluster.add_fence_attempt("n1", 0, "n2");
+    (earlier_attempt.outcome, earlier_attempt.started_ms, earlier_attempt.ended_ms) =
+        (Some(FenceOutcome::Off), now_ms - 1_500, now_ms);
+    earlier_attempt.boot = hafen_model::BootId::new("an earlier one");
+    assert_eq!(outages(&cluster, &cluster.spec), ["a@n1 2000 Measured"]);
 }

@@ -27,6 +27,6 @@ fn three_nodes() -> TestCluster {
     TestCluster::new(&["n1", "n2", "n3"])
 }
 
-fn verdict(world: &TestCluster, instance: &str) -> InstanceVerdict {
-    world.graph().verdicts().get(&instance_id(instance)).cloned().unwrap_or(InstanceVerdict::Keep)
+fn verdict(cluster: &TestCluster, instance: &str) -> InstanceVerdict {
+    cluster.graph().verdicts().get(&instance_id(instance)).cloned().unwrap_or(InstanceVerdict::Keep)
 }

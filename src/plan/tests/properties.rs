@@ -50,7 +50,7 @@ impl ObjectNames {
 }
 
 /// One random cluster: resources, groups, clones, constraints, claims, failures, lost nodes.
-fn cluster() -> impl Strategy<Value = TestCluster> {
+fn random_cluster() -> impl Strategy<Value = TestCluster> {
     cluster_seeds().prop_map(|(nodes, resources, seeds)| build_cluster(&PLAIN_NAMES, nodes, resources, &seeds))
 }
 
@@ -60,107 +60,116 @@ fn cluster_seeds() -> impl Strategy<Value = (usize, usize, Vec<u16>)> {
 
 fn build_cluster(object_names: &ObjectNames, nodes: usize, resources: usize, seeds: &[u16]) -> TestCluster {
     let mut seeds = seeds.iter().copied().cycle();
-    let mut roll = move |sides: usize| seeds.next().unwrap_or(0) as usize % sides;
-    let mut w = TestCluster::new(&object_names.nodes[..nodes]);
+    let mut random_below = move |bound: usize| seeds.next().unwrap_or(0) as usize % bound;
+    let mut cluster = TestCluster::new(&object_names.nodes[..nodes]);
     let names = &object_names.resources[..resources];
-    w.add_resources(names);
+    cluster.add_resources(names);
     for name in names {
-        w.resource_mut(name).stickiness = roll(3) as i32;
-        w.resource_mut(name).priority = roll(3) as i32;
-        w.resource_mut(name).target_role = if roll(10) == 0 { TargetRole::Stopped } else { TargetRole::Started };
-        w.resource_mut(name).managed = roll(15) != 0;
+        cluster.resource_mut(name).stickiness = random_below(3) as i32;
+        cluster.resource_mut(name).priority = random_below(3) as i32;
+        cluster.resource_mut(name).target_role =
+            if random_below(10) == 0 { TargetRole::Stopped } else { TargetRole::Started };
+        cluster.resource_mut(name).managed = random_below(15) != 0;
     }
-    if roll(2) == 0 && resources >= 4 {
-        w.add_group(object_names.group, &object_names.resources[1..3]);
+    if random_below(2) == 0 && resources >= 4 {
+        cluster.add_group(object_names.group, &object_names.resources[1..3]);
     }
-    for (clone, cloned) in
+    for (clone, cloned_name) in
         object_names.clones.into_iter().zip([object_names.resources[0], object_names.group, object_names.resources[3]])
     {
-        let exists = w.spec.resources.contains_key(cloned) || w.spec.groups.contains_key(cloned);
-        if exists && roll(3) == 0 {
-            let clone = w.add_clone(clone, cloned);
-            clone.max = [None, Some(2), Some(1)][roll(3)];
-            clone.interleave = roll(2) == 0;
-            clone.ordered = roll(3) == 0;
-            clone.promotable = (roll(2) == 0).then_some(Promotable { max: 1, per_node: 1 });
+        let has_cloned_resource =
+            cluster.spec.resources.contains_key(cloned_name) || cluster.spec.groups.contains_key(cloned_name);
+        if has_cloned_resource && random_below(3) == 0 {
+            let clone = cluster.add_clone(clone, cloned_name);
+            clone.max = [None, Some(2), Some(1)][random_below(3)];
+            clone.interleave = random_below(2) == 0;
+            clone.ordered = random_below(3) == 0;
+            clone.promotable = (random_below(2) == 0).then_some(Promotable { max: 1, per_node: 1 });
         }
     }
     // Constraints lead from later to earlier names, so they form no cycle.
-    for _ in 0..roll(5) {
-        let (first, then) = (roll(resources), roll(resources));
+    for _ in 0..random_below(5) {
+        let (first, then) = (random_below(resources), random_below(resources));
         if first < then {
-            let order = w.add_order(object_names.resources[first], object_names.resources[then]);
-            order.strength = [OrderStrength::Required, OrderStrength::Advisory, OrderStrength::Serialize][roll(3)];
-            order.symmetric = roll(4) != 0 && order.strength != OrderStrength::Serialize;
+            let order = cluster.add_order(object_names.resources[first], object_names.resources[then]);
+            order.strength =
+                [OrderStrength::Required, OrderStrength::Advisory, OrderStrength::Serialize][random_below(3)];
+            order.symmetric = random_below(4) != 0 && order.strength != OrderStrength::Serialize;
         }
     }
-    for _ in 0..roll(4) {
-        let (primary, dependant) = (roll(resources), roll(resources));
+    for _ in 0..random_below(4) {
+        let (primary, dependant) = (random_below(resources), random_below(resources));
         if primary < dependant {
-            let strength = [Strength::Required, Strength::Preferred, Strength::Avoid, Strength::Forbidden][roll(4)];
-            w.colocate(
+            let strength =
+                [Strength::Required, Strength::Preferred, Strength::Avoid, Strength::Forbidden][random_below(4)];
+            cluster.colocate(
                 object_names.resources[dependant],
                 object_names.resources[primary],
                 strength,
-                1 + roll(2000) as u32,
+                1 + random_below(2000) as u32,
             );
         }
     }
-    for _ in 0..roll(4) {
-        let strength = [Strength::Required, Strength::Preferred, Strength::Avoid, Strength::Forbidden][roll(4)];
-        w.add_location(
-            object_names.resources[roll(resources)],
-            object_names.nodes[roll(nodes)],
+    for _ in 0..random_below(4) {
+        let strength = [Strength::Required, Strength::Preferred, Strength::Avoid, Strength::Forbidden][random_below(4)];
+        cluster.add_location(
+            object_names.resources[random_below(resources)],
+            object_names.nodes[random_below(nodes)],
             strength,
-            1 + roll(200) as u32,
+            1 + random_below(200) as u32,
         );
     }
     for name in names {
-        add_random_claims(&mut w, name, &object_names.nodes[..nodes], &mut roll);
+        add_random_claims(&mut cluster, name, &object_names.nodes[..nodes], &mut random_below);
     }
     for node in &object_names.nodes[..nodes] {
         for resource in [object_names.resources[0], object_names.resources[3]] {
-            w.set_attribute(node, &format!("master-{resource}"), &roll(20).to_string());
+            cluster.set_attribute(node, &format!("master-{resource}"), &random_below(20).to_string());
         }
-        match roll(8) {
-            0 => _ = w.suspect(node),
-            1 => _ = w.drain(node),
-            2 => w.state.nodes.get_mut(*node).unwrap().membership = Membership::Left,
+        match random_below(8) {
+            0 => _ = cluster.suspect(node),
+            1 => _ = cluster.drain(node),
+            2 => cluster.state.nodes.get_mut(*node).unwrap().membership = Membership::Left,
             _ => {}
         }
     }
-    w.state.claims.retain(|key, _| w.state.nodes[&key.node].membership != Membership::Left);
-    w.spec.cluster.fencing.enabled = roll(6) != 0;
-    w
+    cluster.state.claims.retain(|key, _| cluster.state.nodes[&key.node].membership != Membership::Left);
+    cluster.spec.cluster.fencing.enabled = random_below(6) != 0;
+    cluster
 }
 
-fn add_random_claims(w: &mut TestCluster, name: &str, nodes: &[&str], roll: &mut impl FnMut(usize) -> usize) {
-    let cloned = w.spec.clone_of(&name.into()).map(|(_, clone)| (clone.max, clone.promotable.is_some()));
-    let instance_count = match cloned {
-        None => roll(2),
-        Some((max, _)) => roll(max.unwrap_or(nodes.len() as u32) as usize + 1).min(nodes.len()),
+fn add_random_claims(
+    cluster: &mut TestCluster,
+    name: &str,
+    nodes: &[&str],
+    random_below: &mut impl FnMut(usize) -> usize,
+) {
+    let clone_limits = cluster.spec.clone_of(&name.into()).map(|(_, clone)| (clone.max, clone.promotable.is_some()));
+    let instance_count = match clone_limits {
+        None => random_below(2),
+        Some((max, _)) => random_below(max.unwrap_or(nodes.len() as u32) as usize + 1).min(nodes.len()),
     };
     for number in 0..instance_count {
-        let node = if cloned.is_some() { number } else { roll(nodes.len()) };
-        let text = match cloned {
+        let node = if clone_limits.is_some() { number } else { random_below(nodes.len()) };
+        let key = match clone_limits {
             None => format!("{name}@{}", nodes[node]),
             Some(_) => format!("{name}:{number}@{}", nodes[node]),
         };
-        w.add_running(&[&text]);
-        match roll(8) {
-            0 => _ = w.add_failure(&text, FailureKind::Died),
-            1 => w.add_history(&text, 3).moved = true,
-            2 => w.state.claims.get_mut(&claim_key(&text)).unwrap().phase = Phase::Stopping,
+        cluster.add_running(&[&key]);
+        match random_below(8) {
+            0 => _ = cluster.add_failure(&key, FailureKind::Died),
+            1 => cluster.add_history(&key, 3).moved = true,
+            2 => cluster.state.claims.get_mut(&claim_key(&key)).unwrap().phase = Phase::Stopping,
             _ => {}
         }
     }
 }
 
 /// How many claims on a resource are allowed at once. There may be more only if there were more at the start.
-fn claim_limit(w: &TestCluster, resource: &ResourceId) -> usize {
-    match w.spec.clone_of(resource) {
+fn claim_limit(cluster: &TestCluster, resource: &ResourceId) -> usize {
+    match cluster.spec.clone_of(resource) {
         None => 1,
-        Some((_, clone)) => clone.max.map_or(w.spec.nodes.len(), |max| max as usize),
+        Some((_, clone)) => clone.max.map_or(cluster.spec.nodes.len(), |max| max as usize),
     }
 }
 
@@ -184,37 +193,37 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_same_input_gives_the_same_plan(w in cluster()) {
-        prop_assert_eq!(assign(&w.spec, &w.state), assign(&w.spec, &w.state));
-        let steps = |graph: crate::Graph| graph.steps().cloned().collect::<Vec<_>>();
-        prop_assert_eq!(steps(order(&w.spec, &w.state)), steps(order(&w.spec, &w.state)));
+    fn the_same_input_gives_the_same_plan(cluster in random_cluster()) {
+        prop_assert_eq!(assign(&cluster.spec, &cluster.state), assign(&cluster.spec, &cluster.state));
+        let steps_of = |graph: crate::Graph| graph.steps().cloned().collect::<Vec<_>>();
+        prop_assert_eq!(steps_of(order(&cluster.spec, &cluster.state)), steps_of(order(&cluster.spec, &cluster.state)));
     }
 
     #[test]
-    fn an_executed_plan_leaves_nothing_to_plan(mut w in cluster()) {
+    fn an_executed_plan_leaves_nothing_to_plan(mut cluster in random_cluster()) {
         // Without stickiness, a resource goes to the emptiest node in every plan. Resources that are colocated with
         // small weights may then follow each other around forever, which is documented behaviour.
-        w.spec.resources.values_mut().for_each(|resource| resource.stickiness = resource.stickiness.max(1));
-        let mut dry_run = DryRun::new(&w.spec, &w.state);
-        let mut rounds = 0;
+        cluster.spec.resources.values_mut().for_each(|resource| resource.stickiness = resource.stickiness.max(1));
+        let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
+        let mut round_count = 0;
         while dry_run.round() {
-            rounds += 1;
-            prop_assert!(rounds < 100, "no end: {:?}", completed_steps(&dry_run));
+            round_count += 1;
+            prop_assert!(round_count < 100, "no end: {:?}", completed_steps(&dry_run));
         }
-        let remaining_plan = order(&w.spec, &dry_run.state);
+        let remaining_plan = order(&cluster.spec, &dry_run.state);
         for node in dry_run.state.nodes.keys() {
             prop_assert!(remaining_plan.ready(node).next().is_none());
         }
-        prop_assert!(assign(&w.spec, &dry_run.state).changes(&dry_run.state).is_empty());
+        prop_assert!(assign(&cluster.spec, &dry_run.state).changes(&dry_run.state).is_empty());
     }
 
     #[test]
-    fn one_whole_plan_ends_like_replanning_after_each_wave(mut w in cluster()) {
-        w.spec.resources.values_mut().for_each(|resource| resource.stickiness = resource.stickiness.max(1));
-        let mut stepwise = DryRun::new(&w.spec, &w.state);
-        prop_assert!((0..100).any(|_| !stepwise.round()), "no end: {:?}", completed_steps(&stepwise));
-        let mut all_at_once = DryRun::new(&w.spec, &w.state);
-        prop_assert!(all_at_once.finish(), "no end: {:?}", completed_steps(&all_at_once));
+    fn one_whole_plan_ends_like_replanning_after_each_wave(mut cluster in random_cluster()) {
+        cluster.spec.resources.values_mut().for_each(|resource| resource.stickiness = resource.stickiness.max(1));
+        let mut stepwise_run = DryRun::new(&cluster.spec, &cluster.state);
+        prop_assert!((0..100).any(|_| !stepwise_run.round()), "no end: {:?}", completed_steps(&stepwise_run));
+        let mut whole_plan_run = DryRun::new(&cluster.spec, &cluster.state);
+        prop_assert!(whole_plan_run.finish(), "no end: {:?}", completed_steps(&whole_plan_run));
         // Which of several equal copies or nodes is taken may differ.
         let instance_counts = |dry_run: &DryRun<'_>| -> BTreeMap<(ResourceId, Role), usize> {
             let mut instance_counts = BTreeMap::new();
@@ -223,35 +232,35 @@ proptest! {
             }
             instance_counts
         };
-        prop_assert_eq!(instance_counts(&stepwise), instance_counts(&all_at_once), "{:?} {:?}", completed_steps(&stepwise), completed_steps(&all_at_once));
+        prop_assert_eq!(instance_counts(&stepwise_run), instance_counts(&whole_plan_run), "{:?} {:?}", completed_steps(&stepwise_run), completed_steps(&whole_plan_run));
     }
 
     #[test]
-    fn an_unclean_node_is_only_fenced_and_limits_hold(w in cluster()) {
-        let mut dry_run = DryRun::new(&w.spec, &w.state);
-        let before = claims_by_resource(&w.state);
+    fn an_unclean_node_is_only_fenced_and_limits_hold(cluster in random_cluster()) {
+        let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
+        let initial_claim_counts = claims_by_resource(&cluster.state);
         for _ in 0..100 {
             let done_count = dry_run.done.len();
-            let suspect: Vec<NodeId> = dry_run.state.nodes.iter()
+            let offline_nodes: Vec<NodeId> = dry_run.state.nodes.iter()
                 .filter(|(_, node)| node.membership != Membership::Online).map(|(name, _)| name.clone()).collect();
             let claim_counts = claims_by_resource(&dry_run.state);
             let has_progressed = dry_run.round();
             // Count the starts as if nothing had stopped in this round: a start must not run beside the stop that makes
             // room for it.
-            let mut starting = claim_counts.clone();
+            let mut claims_with_starts = claim_counts.clone();
             for step in dry_run.done[done_count..].iter().filter(|step| step.kind == StepKind::Start) {
-                *starting.entry(step.key.instance.resource.clone()).or_insert(0) += 1;
+                *claims_with_starts.entry(step.key.instance.resource.clone()).or_insert(0) += 1;
             }
-            for (resource, claim_count) in starting {
-                let max_claims = claim_limit(&w, &resource).max(claim_counts.get(&resource).copied().unwrap_or(0));
+            for (resource, claim_count) in claims_with_starts {
+                let max_claims = claim_limit(&cluster, &resource).max(claim_counts.get(&resource).copied().unwrap_or(0));
                 prop_assert!(claim_count <= max_claims, "{claim_count} of {resource} at once: {:?}", completed_steps(&dry_run));
             }
             for step in &dry_run.done[done_count..] {
                 let is_fence = matches!(step.kind, StepKind::Fence { .. });
-                prop_assert!(is_fence || !suspect.contains(&step.key.node), "{}", format_step(step));
+                prop_assert!(is_fence || !offline_nodes.contains(&step.key.node), "{}", format_step(step));
             }
             for (resource, claim_count) in claims_by_resource(&dry_run.state) {
-                let max_claims = claim_limit(&w, &resource).max(before.get(&resource).copied().unwrap_or(0));
+                let max_claims = claim_limit(&cluster, &resource).max(initial_claim_counts.get(&resource).copied().unwrap_or(0));
                 prop_assert!(claim_count <= max_claims, "{claim_count} of {resource}: {:?}", completed_steps(&dry_run));
             }
             if !has_progressed {
@@ -261,18 +270,18 @@ proptest! {
     }
 
     #[test]
-    fn nothing_starts_before_what_it_requires(w in cluster()) {
-        let needs: Vec<(&str, &str)> = w.spec.orders.values()
+    fn nothing_starts_before_what_it_requires(cluster in random_cluster()) {
+        let required_orders: Vec<(&str, &str)> = cluster.spec.orders.values()
             .filter(|order| order.strength == OrderStrength::Required)
             .map(|order| (order.first.resource.as_str(), order.then.resource.as_str()))
             .collect();
-        let mut dry_run = DryRun::new(&w.spec, &w.state);
+        let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
         for _ in 0..100 {
-            let (before, done_count) = (dry_run.state.clone(), dry_run.done.len());
+            let (previous_state, done_count) = (dry_run.state.clone(), dry_run.done.len());
             let has_progressed = dry_run.round();
             for step in dry_run.done[done_count..].iter().filter(|step| step.kind == StepKind::Start) {
-                for (first, _) in needs.iter().filter(|(_, then)| *then == step.key.instance.resource.as_str()) {
-                    prop_assert!(is_running(&before, first), "{} before {first}: {:?}", format_step(step), completed_steps(&dry_run));
+                for (first, _) in required_orders.iter().filter(|(_, then)| *then == step.key.instance.resource.as_str()) {
+                    prop_assert!(is_running(&previous_state, first), "{} before {first}: {:?}", format_step(step), completed_steps(&dry_run));
                 }
             }
             if !has_progressed {
@@ -282,16 +291,16 @@ proptest! {
     }
 
     #[test]
-    fn a_ban_is_never_disobeyed(w in cluster(), resource in 0..7_usize, node in 0..4_usize) {
-        let (mut w, resource, node) = (w, NAMES[resource], NODES[node]);
-        w.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() });
+    fn a_ban_is_never_disobeyed(cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize) {
+        let (mut cluster, resource, node) = (cluster, NAMES[resource], NODES[node]);
+        cluster.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() });
         // A copy of a group stays where it is if any of its members is unmanaged.
-        let unit = w.spec.clone_of(&resource.into()).map_or(resource.into(), |(clone, _)| clone.clone());
-        let members = w.spec.primitives_of(&unit);
-        let managed = members.iter().all(|member| w.spec.resources.get(*member).is_some_and(|resource_spec| resource_spec.managed));
-        let lost = w.state.nodes.get(node).is_some_and(|node_state| node_state.membership == Membership::Suspect);
-        for (instance, assigned) in assign(&w.spec, &w.state).placements {
-            if managed && !lost && instance.resource.as_str() == resource {
+        let unit = cluster.spec.clone_of(&resource.into()).map_or(resource.into(), |(clone, _)| clone.clone());
+        let members = cluster.spec.primitives_of(&unit);
+        let is_managed = members.iter().all(|member| cluster.spec.resources.get(*member).is_some_and(|resource_spec| resource_spec.managed));
+        let is_node_lost = cluster.state.nodes.get(node).is_some_and(|node_state| node_state.membership == Membership::Suspect);
+        for (instance, assigned) in assign(&cluster.spec, &cluster.state).placements {
+            if is_managed && !is_node_lost && instance.resource.as_str() == resource {
                 prop_assert!(assigned.is_none_or(|assigned| assigned.node.as_str() != node));
             }
         }
@@ -299,116 +308,116 @@ proptest! {
 
     #[test]
     fn adding_a_ban_sends_nothing_to_the_banned_node(
-        w in cluster(), resource in 0..7_usize, node in 0..4_usize, by_hand in any::<bool>(),
+        cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize, is_override in any::<bool>(),
     ) {
-        let (mut w, resource, node) = (w, NAMES[resource], NODES[node]);
-        if !w.spec.resources.contains_key(resource) {
+        let (mut cluster, resource, node) = (cluster, NAMES[resource], NODES[node]);
+        if !cluster.spec.resources.contains_key(resource) {
             return Ok(());
         }
-        let instances_on_node = |w: &TestCluster| -> Vec<InstanceId> {
-            let placements = assign(&w.spec, &w.state).placements.into_iter();
+        let instances_on_node = |cluster: &TestCluster| -> Vec<InstanceId> {
+            let placements = assign(&cluster.spec, &cluster.state).placements.into_iter();
             let on_node = placements.filter(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.node.as_str() == node));
             on_node.map(|(instance, _)| instance).filter(|instance| instance.resource.as_str() == resource).collect()
         };
-        let before = instances_on_node(&w);
-        match by_hand {
-            true => _ = w.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() }),
-            false => _ = w.add_location(resource, node, Strength::Forbidden, 1),
+        let instances_before_ban = instances_on_node(&cluster);
+        match is_override {
+            true => _ = cluster.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() }),
+            false => _ = cluster.add_location(resource, node, Strength::Forbidden, 1),
         }
-        for instance in instances_on_node(&w) {
+        for instance in instances_on_node(&cluster) {
             // An instance that cannot be stopped stays.
-            let stays = w.state.claims.keys().any(|key| key.instance == instance && key.node.as_str() == node);
-            prop_assert!(before.contains(&instance) || stays, "{instance} goes to {node}, from which it is banned now");
+            let has_claim_there = cluster.state.claims.keys().any(|key| key.instance == instance && key.node.as_str() == node);
+            prop_assert!(instances_before_ban.contains(&instance) || has_claim_there, "{instance} goes to {node}, from which it is banned now");
         }
     }
 
     #[test]
     fn other_names_in_the_same_order_change_no_plan((nodes, resources, seeds) in cluster_seeds()) {
-        let shape = |object_names: &ObjectNames| {
-            let mut w = build_cluster(object_names, nodes, resources, &seeds);
-            let instance = |id: &InstanceId| (object_names.plain_name_of(id.resource.as_str()), id.number);
-            let assignment = w.assign();
-            let placed: Vec<_> = assignment.placements.iter().map(|(id, assigned)| {
-                (instance(id), assigned.as_ref().map(|assigned| (object_names.plain_name_of(assigned.node.as_str()), assigned.role)))
+        let plan_with_plain_names = |object_names: &ObjectNames| {
+            let mut cluster = build_cluster(object_names, nodes, resources, &seeds);
+            let plain_instance = |id: &InstanceId| (object_names.plain_name_of(id.resource.as_str()), id.number);
+            let assignment = cluster.assign();
+            let plain_placements: Vec<_> = assignment.placements.iter().map(|(id, assigned)| {
+                (plain_instance(id), assigned.as_ref().map(|assigned| (object_names.plain_name_of(assigned.node.as_str()), assigned.role)))
             }).collect();
-            let fenced: Vec<_> = assignment.fence.iter().map(|fence| object_names.plain_name_of(fence.node.as_str())).collect();
-            w.commit();
-            let graph = w.graph();
-            let step = |step: &crate::Step| {
+            let fenced_nodes: Vec<_> = assignment.fence.iter().map(|fence| object_names.plain_name_of(fence.node.as_str())).collect();
+            cluster.commit();
+            let graph = cluster.graph();
+            let plain_step = |step: &crate::Step| {
                 let kind = format!("{:?}", std::mem::discriminant(&step.kind));
-                (kind, instance(&step.key.instance), object_names.plain_name_of(step.key.node.as_str()))
+                (kind, plain_instance(&step.key.instance), object_names.plain_name_of(step.key.node.as_str()))
             };
-            let steps: Vec<_> = graph.steps().map(step).collect();
-            let edges: Vec<_> = graph.edges().into_iter().map(|(a, b)| (step(a), step(b))).collect();
-            (placed, fenced, steps, edges)
+            let steps: Vec<_> = graph.steps().map(plain_step).collect();
+            let edges: Vec<_> = graph.edges().into_iter().map(|(a, b)| (plain_step(a), plain_step(b))).collect();
+            (plain_placements, fenced_nodes, steps, edges)
         };
-        prop_assert_eq!(shape(&PLAIN_NAMES), shape(&ALTERNATE_NAMES));
+        prop_assert_eq!(plan_with_plain_names(&PLAIN_NAMES), plan_with_plain_names(&ALTERNATE_NAMES));
     }
 
     #[test]
-    fn explained_contributions_add_up_to_the_deciding_score(w in cluster()) {
-        for name in w.spec.resources.keys().filter(|name| w.spec.clone_of(name).is_none()) {
-            let world = crate::place::context::PlanContext::new(&w.spec, &w.state);
-            let unit = world.placement_unit_of[world.resource_indexes[name]];
-            let placer = crate::place::evictions::solve_placement(&world, &crate::place::order_edges::order_edges(&world), Some(unit));
-            let trace = placer.trace.unwrap();
-            let explanation = crate::explain(&w.spec, &w.state, name).unwrap();
-            for (node, final_score) in trace.final_scores.iter_enumerated() {
-                let explanation = &explanation.nodes[world.nodes[node].id];
-                prop_assert_eq!(explanation.score, *final_score, "{} on {}: {:?}", name, world.nodes[node].id, &explanation.contributions);
+    fn explained_contributions_add_up_to_the_deciding_score(cluster in random_cluster()) {
+        for name in cluster.spec.resources.keys().filter(|name| cluster.spec.clone_of(name).is_none()) {
+            let ctx = crate::place::context::PlanContext::new(&cluster.spec, &cluster.state);
+            let unit = ctx.placement_unit_of[ctx.resource_indexes[name]];
+            let placer = crate::place::evictions::solve_placement(&ctx, &crate::place::order_edges::order_edges(&ctx), Some(unit));
+            let score_breakdown = placer.score_breakdown.unwrap();
+            let explanation = crate::explain(&cluster.spec, &cluster.state, name).unwrap();
+            for (node, final_score) in score_breakdown.final_scores.iter_enumerated() {
+                let explanation = &explanation.nodes[ctx.nodes[node].id];
+                prop_assert_eq!(explanation.score, *final_score, "{} on {}: {:?}", name, ctx.nodes[node].id, &explanation.contributions);
             }
         }
     }
 
     #[test]
-    fn one_plan_starts_nothing_on_an_unclean_node(w in cluster()) {
-        let outcome = crate::transition(&w.spec, &w.state);
+    fn one_plan_starts_nothing_on_an_unclean_node(cluster in random_cluster()) {
+        let outcome = crate::transition(&cluster.spec, &cluster.state);
         for action in &outcome.actions {
             let target = action.to.as_ref().filter(|_| !action.blocked);
-            let unclean = target.is_some_and(|target| w.state.nodes[target].membership == Membership::Suspect);
-            prop_assert!(!unclean, "{action:?}");
+            let is_unclean = target.is_some_and(|target| cluster.state.nodes[target].membership == Membership::Suspect);
+            prop_assert!(!is_unclean, "{action:?}");
         }
     }
 
     #[test]
-    fn a_dependant_is_assigned_only_with_what_it_requires(w in cluster()) {
-        let placements = assign(&w.spec, &w.state).placements;
-        let nodes = |name: &ResourceId| -> Vec<NodeId> {
+    fn a_dependant_is_assigned_only_with_what_it_requires(cluster in random_cluster()) {
+        let placements = assign(&cluster.spec, &cluster.state).placements;
+        let assigned_nodes = |name: &ResourceId| -> Vec<NodeId> {
             let own_placements = placements.iter().filter(|(instance, _)| &instance.resource == name);
             own_placements.filter_map(|(_, assigned)| Some(assigned.as_ref()?.node.clone())).collect()
         };
         // A resource that already runs, or was assigned before it became unmanaged, may have to stay.
         let is_new = |name: &ResourceId| {
-            let is_assigned = w.state.assignment.keys().any(|instance| &instance.resource == name);
-            !is_assigned && !w.state.claims.keys().any(|key| &key.instance.resource == name)
+            let is_assigned = cluster.state.assignment.keys().any(|instance| &instance.resource == name);
+            !is_assigned && !cluster.state.claims.keys().any(|key| &key.instance.resource == name)
         };
-        let pairs = w.spec.groups.values().flat_map(|group| group.members.windows(2));
+        let pairs = cluster.spec.groups.values().flat_map(|group| group.members.windows(2));
         for pair in pairs.filter(|pair| is_new(&pair[1])) {
-            for node in nodes(&pair[1]) {
-                prop_assert!(nodes(&pair[0]).contains(&node), "{} on {node} without {}", pair[1], pair[0]);
+            for node in assigned_nodes(&pair[1]) {
+                prop_assert!(assigned_nodes(&pair[0]).contains(&node), "{} on {node} without {}", pair[1], pair[0]);
             }
         }
-        for order in w.spec.orders.values().filter(|order| order.strength == OrderStrength::Required) {
+        for order in cluster.spec.orders.values().filter(|order| order.strength == OrderStrength::Required) {
             let orders_starts = order.first.action == OrderAction::Start && order.then.action == OrderAction::Start;
-            let is_primitive = |end: &OrderEnd| w.spec.resources.contains_key(&end.resource);
+            let is_primitive = |end: &OrderEnd| cluster.spec.resources.contains_key(&end.resource);
             if orders_starts && order.alternatives.is_empty() && is_primitive(&order.first) && is_primitive(&order.then) && is_new(&order.then.resource) {
-                let (first, then) = (nodes(&order.first.resource), nodes(&order.then.resource));
+                let (first, then) = (assigned_nodes(&order.first.resource), assigned_nodes(&order.then.resource));
                 prop_assert!(then.is_empty() || !first.is_empty(), "{} without {}", order.then.resource, order.first.resource);
             }
         }
     }
 
     #[test]
-    fn a_required_colocation_is_never_violated(w in cluster()) {
-        let placements = assign(&w.spec, &w.state).placements;
-        let is_managed_primitive = |name: &ResourceId| w.spec.clone_of(name).is_none() && w.spec.resources[name].managed;
-        for colocation in w.spec.colocations.values().filter(|colocation| colocation.strength == Strength::Required) {
+    fn a_required_colocation_is_never_violated(cluster in random_cluster()) {
+        let placements = assign(&cluster.spec, &cluster.state).placements;
+        let is_managed_primitive = |name: &ResourceId| cluster.spec.clone_of(name).is_none() && cluster.spec.resources[name].managed;
+        for colocation in cluster.spec.colocations.values().filter(|colocation| colocation.strength == Strength::Required) {
             let (dependant, primary) = (&colocation.resource.resource, &colocation.with.resource);
-            let pinned = [dependant, primary].iter().any(|name| w.state.claims.iter().any(|(key, claim)| {
+            let is_immovable = [dependant, primary].iter().any(|name| cluster.state.claims.iter().any(|(key, claim)| {
                 &&key.instance.resource == name
-                    && (claim.failure.is_some() || w.state.nodes[&key.node].membership != Membership::Online)
+                    && (claim.failure.is_some() || cluster.state.nodes[&key.node].membership != Membership::Online)
             }));
-            if is_managed_primitive(dependant) && is_managed_primitive(primary) && !pinned && let Some(Some(assigned)) = placements.get(&instance_id(dependant.as_str())) {
+            if is_managed_primitive(dependant) && is_managed_primitive(primary) && !is_immovable && let Some(Some(assigned)) = placements.get(&instance_id(dependant.as_str())) {
                 let primary_node = placements.get(&instance_id(primary.as_str())).and_then(|assigned| assigned.as_ref()).map(|assigned| assigned.node.clone());
                 prop_assert_eq!(Some(assigned.node.clone()), primary_node);
             }
@@ -421,22 +430,22 @@ proptest! {
 fn a_large_cluster_is_planned_quickly() {
     let nodes: Vec<String> = (0..16).map(|n| format!("n{n:02}")).collect();
     let names: Vec<String> = (0..1000).map(|n| format!("r{n:04}")).collect();
-    let mut w = TestCluster::new(&nodes.iter().map(String::as_str).collect::<Vec<_>>());
-    w.add_resources(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut cluster = TestCluster::new(&nodes.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.add_resources(&names.iter().map(String::as_str).collect::<Vec<_>>());
     for (number, members) in names.chunks(4).enumerate() {
         let members: Vec<&str> = members.iter().map(String::as_str).collect();
-        w.add_group(&format!("g{number:03}"), &members);
+        cluster.add_group(&format!("g{number:03}"), &members);
         for member in members {
-            w.add_running(&[&format!("{member}@{}", nodes[number % 16])]);
+            cluster.add_running(&[&format!("{member}@{}", nodes[number % 16])]);
         }
     }
-    w.suspect("n00");
+    cluster.suspect("n00");
     let started_at = std::time::Instant::now();
-    w.commit();
-    let assigned = started_at.elapsed();
-    let graph = w.graph();
-    let ordered = started_at.elapsed() - assigned;
-    println!("assign {assigned:?}, order {ordered:?}, {} steps", graph.steps().count());
+    cluster.commit();
+    let assign_duration = started_at.elapsed();
+    let graph = cluster.graph();
+    let order_duration = started_at.elapsed() - assign_duration;
+    println!("assign {assign_duration:?}, order {order_duration:?}, {} steps", graph.steps().count());
     assert!(started_at.elapsed() < std::time::Duration::from_secs(10));
     assert!(graph.steps().any(|step| step.kind == StepKind::Start));
 }

@@ -252,37 +252,38 @@ impl<'a> LossSurvey<'a> {
     }
 
     fn failed_components_of(&self, loss: &[usize]) -> FailedComponents {
-        let mut failed = self.already_failed.clone();
+        let mut failed_components = self.already_failed.clone();
         for component in loss {
             match &self.components[*component] {
                 ClusterComponent::Node(node) => {
-                    failed.nodes.insert(node.clone());
+                    failed_components.nodes.insert(node.clone());
                 }
                 ClusterComponent::Rack(rack) => {
-                    failed.nodes.extend(self.racks.get(rack).into_iter().flatten().cloned())
+                    failed_components.nodes.extend(self.racks.get(rack).into_iter().flatten().cloned())
                 }
                 ClusterComponent::Link(link) => {
-                    failed.links.insert(*link);
+                    failed_components.links.insert(*link);
                 }
                 ClusterComponent::Device(device) => {
-                    failed.devices.insert(device.clone());
+                    failed_components.devices.insert(device.clone());
                 }
             }
         }
-        failed
+        failed_components
     }
 
     /// The resources that are unplaced after a loss.
     fn shortfalls_after(&self, representative: &RepresentativeLoss) -> BTreeMap<ResourceId, AvailabilityShortfall> {
-        let lost_count =
+        let lost_node_count =
             representative.connectivity.lost_nodes().filter(|node| !self.already_failed.nodes.contains(*node)).count();
-        if lost_count == 0 {
+        if lost_node_count == 0 {
             return BTreeMap::new();
         }
         if representative.connectivity.unfenceable.is_empty() {
             let state = self.state_after_fencing(&self.state_without_ordinary_probes, &representative.connectivity);
-            let running = RunningResources::from_assignment(&plan::assign(self.spec, &state), &state, &BTreeSet::new());
-            let shortfalls = running.shortfalls_since(self.spec, &self.initially_running);
+            let running_resources =
+                RunningResources::from_assignment(&plan::assign(self.spec, &state), &state, &BTreeSet::new());
+            let shortfalls = running_resources.shortfalls_since(self.spec, &self.initially_running);
             if shortfalls.is_empty() {
                 return shortfalls;
             }
@@ -295,8 +296,8 @@ impl<'a> LossSurvey<'a> {
         assignment.commit(&mut state);
         let instances_with_blocked_start =
             plan::order_without_notifications(&spec, &state).instances_with_blocked_start();
-        let running = RunningResources::from_assignment(&assignment, &state, &instances_with_blocked_start);
-        running.shortfalls_since(self.spec, &self.initially_running)
+        let running_resources = RunningResources::from_assignment(&assignment, &state, &instances_with_blocked_start);
+        running_resources.shortfalls_since(self.spec, &self.initially_running)
     }
 
     /// A copy of `state` after the lost nodes were fenced. A lost node is fenced only if it can be proven off and a
@@ -348,7 +349,7 @@ impl<'a> LossSurvey<'a> {
         runner: JobRunner<'_>,
     ) -> Vec<HarmfulLoss> {
         // Losses with the same effect become one entry of the report.
-        let mut groups: BTreeMap<UnplacedAfterLoss<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
+        let mut losses_by_result: BTreeMap<UnplacedAfterLoss<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
         for loss in losses_of_size {
             let Some(&Some(representative)) = representative_index_by_loss.get(loss) else { continue };
             let subset_representatives: Vec<&RepresentativeLoss> = subsets_with_one_component_less(loss)
@@ -361,19 +362,20 @@ impl<'a> LossSurvey<'a> {
                 }
             }
             if !new_shortfalls.is_empty() {
-                groups.entry((representative, new_shortfalls)).or_default().push(loss);
+                losses_by_result.entry((representative, new_shortfalls)).or_default().push(loss);
             }
         }
-        let mut groups: Vec<_> = groups.into_iter().collect();
-        groups.sort_by(|(_, a), (_, b)| a.cmp(b));
+        let mut losses_by_result: Vec<_> = losses_by_result.into_iter().collect();
+        losses_by_result.sort_by(|(_, a), (_, b)| a.cmp(b));
         // Explain all unplaced resources of one report entry in one job, because they share most of the work.
-        let explanations: Vec<OnceLock<Vec<UnplacedResource>>> = groups.iter().map(|_| OnceLock::new()).collect();
-        runner(groups.len(), &|index| {
-            let (representative, new_shortfalls) = &groups[index].0;
+        let explanations: Vec<OnceLock<Vec<UnplacedResource>>> =
+            losses_by_result.iter().map(|_| OnceLock::new()).collect();
+        runner(losses_by_result.len(), &|index| {
+            let (representative, new_shortfalls) = &losses_by_result[index].0;
             let _ = explanations[index].set(self.explain_unplaced(&representatives[*representative], new_shortfalls));
         });
         let mut explanations = explanations.into_iter().filter_map(OnceLock::into_inner);
-        groups
+        losses_by_result
             .into_iter()
             .map(|(_, losses)| {
                 let mut losses = losses.into_iter().map(|loss| self.components_of(loss));
@@ -461,28 +463,28 @@ fn losable_components(
 
 /// All subsets of `loss` with one component less. The empty set is left out.
 fn subsets_with_one_component_less(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
-    let count = if loss.len() > 1 { loss.len() } else { 0 };
-    (0..count).map(|left_out| {
-        let remaining = loss.iter().enumerate().filter(|(index, _)| *index != left_out);
-        remaining.map(|(_, component)| *component).collect()
+    let subset_count = if loss.len() > 1 { loss.len() } else { 0 };
+    (0..subset_count).map(|left_out| {
+        let remaining_components = loss.iter().enumerate().filter(|(index, _)| *index != left_out);
+        remaining_components.map(|(_, component)| *component).collect()
     })
 }
 
 /// All sets of `size` numbers below `bound`, each in ascending order.
 fn combinations(bound: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
-    let mut next: Option<Vec<usize>> = if size <= bound { Some((0..size).collect()) } else { None };
+    let mut next_combination: Option<Vec<usize>> = if size <= bound { Some((0..size).collect()) } else { None };
     std::iter::from_fn(move || {
-        let current = next.take()?;
-        let position = (0..size).rev().find(|position| current[*position] < bound - size + position);
-        next = position.map(|position| {
-            let mut successor = current.clone();
+        let combination = next_combination.take()?;
+        let position = (0..size).rev().find(|position| combination[*position] < bound - size + position);
+        next_combination = position.map(|position| {
+            let mut successor = combination.clone();
             successor[position] += 1;
             for later in position + 1..size {
                 successor[later] = successor[later - 1] + 1;
             }
             successor
         });
-        Some(current)
+        Some(combination)
     })
 }
 

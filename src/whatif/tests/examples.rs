@@ -52,13 +52,14 @@ sops:
 ";
 
 fn findings(example: Example) -> Vec<Diagnostic> {
-    let times: usize = example.option("times").map_or(1, |times| times.parse().unwrap());
+    let repetition_count: usize =
+        example.option("times").map_or(1, |repetition_count| repetition_count.parse().unwrap());
     let text = example.text.replace("\\t", "\t");
-    let repetition = |number: usize| match number {
+    let numbered_text = |number: usize| match number {
         0 => format!("{text}\n"),
         _ => format!("---\n{}\n", text.replace("name: web", &format!("name: web{number}"))),
     };
-    let mut bytes: Vec<u8> = (0..times).map(repetition).collect::<String>().into_bytes();
+    let mut bytes: Vec<u8> = (0..repetition_count).map(numbered_text).collect::<String>().into_bytes();
     if let Some(offset) = bytes.windows(4).position(|window| window == b"\\xe9") {
         bytes.splice(offset..offset + 4, [0xe9]);
     }
@@ -77,12 +78,12 @@ fn findings(example: Example) -> Vec<Diagnostic> {
         files.push(SourceFile { path: "around.yaml".into(), bytes: BASE_CLUSTER.into() });
         files.push(SourceFile { path: "secrets.enc.yaml".into(), bytes: SOPS_FILE.into() });
     }
-    let installed = example.option("here").map(str::to_owned).into_iter().collect();
-    let installed_agents = AgentCatalogue { installed, ..AgentCatalogue::default() };
+    let installed_names = example.option("here").map(str::to_owned).into_iter().collect();
+    let installed_agents = AgentCatalogue { installed: installed_names, ..AgentCatalogue::default() };
     let catalogue = agent_snapshot::complete(installed_agents, &referenced_agents(&files));
-    let mut loaded = load_source_tree(&source_tree(files), &catalogue);
-    crate::check_availability_requirements(&mut loaded, &crate::run_sequentially);
-    loaded.diagnostics
+    let mut loaded_manifests = load_source_tree(&source_tree(files), &catalogue);
+    crate::check_availability_requirements(&mut loaded_manifests, &crate::run_sequentially);
+    loaded_manifests.diagnostics
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::index::{NodeIdx, ResourceIdx};
 use crate::order::instance_plans::migration::{
     awaits_migration_source_probe, cancel_migrations_forbidden_by_orders, may_migrate_live, waits_for_migration_cleanup,
 };
-use crate::order::instance_plans::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
@@ -22,22 +22,22 @@ type LazyInstancePlacements = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
 pub(super) fn decide_claim_dispositions<'a>(
     ctx: &PlanContext<'a>,
     orderings: &[OrderEdge],
-    intents: &mut InstanceIntents<'a>,
+    instance_plans: &mut InstancePlans<'a>,
 ) {
-    let lazy_placement = LazyInstancePlacements::new();
-    for intent in &mut intents.instances {
-        let dispositions: Vec<ClaimDisposition> = intent
+    let future_placements = LazyInstancePlacements::new();
+    for instance_plan in &mut instance_plans.instances {
+        let dispositions: Vec<ClaimDisposition> = instance_plan
             .claims
             .iter()
-            .map(|(live_claim, _)| disposition_of(ctx, orderings, intent, live_claim, &lazy_placement))
+            .map(|(live_claim, _)| disposition_of(ctx, orderings, instance_plan, live_claim, &future_placements))
             .collect();
-        for ((_, stored_disposition), disposition) in intent.claims.iter_mut().zip(dispositions) {
+        for ((_, stored_disposition), disposition) in instance_plan.claims.iter_mut().zip(dispositions) {
             *stored_disposition = disposition;
         }
-        intent.migrates_live = may_migrate_live(ctx, intent);
+        instance_plan.migrates_live = may_migrate_live(ctx, instance_plan);
     }
     if !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
-        cancel_migrations_forbidden_by_orders(ctx, orderings, intents);
+        cancel_migrations_forbidden_by_orders(ctx, orderings, instance_plans);
     }
 }
 
@@ -45,20 +45,20 @@ pub(super) fn decide_claim_dispositions<'a>(
 fn disposition_of<'a>(
     ctx: &PlanContext<'a>,
     orderings: &[OrderEdge],
-    intent: &InstanceIntent<'a>,
+    instance_plan: &InstancePlan<'a>,
     live_claim: &LiveClaim<'a>,
-    lazy_placement: &LazyInstancePlacements,
+    future_placements: &LazyInstancePlacements,
 ) -> ClaimDisposition {
     let claim = live_claim.claim;
     let node_info = &ctx.nodes[live_claim.node];
     if node_info.is_unclean() {
         return ClaimDisposition::AwaitNodeProvenOff;
     }
-    if let Some(reason) = reason_to_leave_alone(ctx, intent, live_claim) {
+    if let Some(reason) = reason_to_leave_alone(ctx, instance_plan, live_claim) {
         return ClaimDisposition::LeaveAlone(reason);
     }
     let ends_with_its_node = node_info.remote_node_access.is_some_and(|access| access.is_container_stopping);
-    let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
+    let Some(resource) = instance_plan.resource else { return ClaimDisposition::Stop(Reason::Removed) };
     let resource_info = &ctx.resources[resource];
     let is_multiply_active = ctx.is_multiply_active(resource);
     if ctx.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
@@ -68,10 +68,10 @@ fn disposition_of<'a>(
         return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
     }
     // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
-    if awaits_migration_source_probe(ctx, intent) && claim.phase.is_migrating() {
+    if awaits_migration_source_probe(ctx, instance_plan) && claim.phase.is_migrating() {
         return ClaimDisposition::Stay;
     }
-    if claim.failure.is_some() || ctx.must_restart_container(resource, intent.id) || ends_with_its_node {
+    if claim.failure.is_some() || ctx.must_restart_container(resource, instance_plan.id) || ends_with_its_node {
         return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
     }
     if let Some(node) = ctx.node_found_running_unassigned(resource) {
@@ -81,7 +81,7 @@ fn disposition_of<'a>(
         return ClaimDisposition::Stop(reason.clone());
     }
     if let Some(target) = ctx.migration_destination(resource) {
-        if intent.assigned.is_some_and(|(node, _)| node == target) {
+        if instance_plan.assigned.is_some_and(|(node, _)| node == target) {
             return ClaimDisposition::Stay;
         }
         return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });
@@ -109,18 +109,18 @@ fn disposition_of<'a>(
         | MultipleActive::Block
         | MultipleActive::StopUnexpected => {}
     }
-    let is_assigned_here = intent.assigned.is_some_and(|(node, _)| node == live_claim.node);
+    let is_assigned_here = instance_plan.assigned.is_some_and(|(node, _)| node == live_claim.node);
     if !is_assigned_here {
         if claim.found_by_probe
             && claim.phase == Phase::Running
-            && would_be_placed_on(ctx, orderings, intent.id, live_claim.node, lazy_placement)
+            && would_be_placed_on(ctx, orderings, instance_plan.id, live_claim.node, future_placements)
         {
             return ClaimDisposition::AdoptWhereFound;
         }
-        if waits_for_migration_cleanup(ctx, intent, resource, live_claim) {
+        if waits_for_migration_cleanup(ctx, instance_plan, resource, live_claim) {
             return ClaimDisposition::Stay;
         }
-        return ClaimDisposition::Stop(stop_reason(ctx, intent, resource, live_claim));
+        return ClaimDisposition::Stop(stop_reason(ctx, instance_plan, resource, live_claim));
     }
     // Wait for a reload that has begun, even if the definition in git changes meanwhile.
     if claim.phase != Phase::Reloading
@@ -131,7 +131,7 @@ fn disposition_of<'a>(
     }
     if claim.phase == Phase::Stopping {
         return ClaimDisposition::Stop(
-            intent.assigned.map_or(Reason::Removed, |(_, assigned)| assigned.reason.clone()),
+            instance_plan.assigned.map_or(Reason::Removed, |(_, assigned)| assigned.reason.clone()),
         );
     }
     ctx.file_set_restart_reason(resource, live_claim).map_or(ClaimDisposition::Stay, ClaimDisposition::Stop)
@@ -140,23 +140,23 @@ fn disposition_of<'a>(
 /// Why nothing may be done about a claim: only an operator can resolve its failure, or it is unmanaged.
 fn reason_to_leave_alone(
     ctx: &PlanContext<'_>,
-    intent: &InstanceIntent<'_>,
+    instance_plan: &InstancePlan<'_>,
     live_claim: &LiveClaim<'_>,
 ) -> Option<Reason> {
     let node_info = &ctx.nodes[live_claim.node];
     if let Some(failure) = &live_claim.claim.failure {
         let is_fixed_by_container = node_info.remote_node_access.is_some_and(|access| access.is_container_stopping)
-            || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim));
+            || instance_plan.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim));
         // If fencing could resolve the failure, the node would be unclean already.
         if failure.blocked || (failure.fence && !is_fixed_by_container) {
             return Some(ctx.blocked_reason(failure, live_claim.node));
         }
     }
-    let is_managed = match intent.resource {
+    let is_managed = match instance_plan.resource {
         Some(resource) => ctx.resources[resource].is_managed && !ctx.is_frozen_by_maintenance(resource),
-        None => !ctx.state.is_unmanaged_in_spec(ctx.spec, &intent.id.resource, node_info.id),
+        None => !ctx.state.is_unmanaged_in_spec(ctx.spec, &instance_plan.id.resource, node_info.id),
     };
-    if is_managed && !node_info.in_maintenance { None } else { Some(Reason::Unmanaged) }
+    if is_managed && !node_info.is_in_maintenance { None } else { Some(Reason::Unmanaged) }
 }
 
 /// Whether the leader is going to assign an instance to this node.
@@ -165,9 +165,9 @@ fn would_be_placed_on(
     orderings: &[OrderEdge],
     id: &InstanceId,
     node: NodeIdx,
-    lazy_placement: &LazyInstancePlacements,
+    future_placements: &LazyInstancePlacements,
 ) -> bool {
-    lazy_placement.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
+    future_placements.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
 }
 
 fn placed_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> BTreeSet<(InstanceId, NodeIdx)> {
@@ -188,11 +188,11 @@ fn placed_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> BTreeSet<
 /// Why an instance stops on a node that it is not assigned to.
 fn stop_reason(
     ctx: &PlanContext<'_>,
-    intent: &InstanceIntent<'_>,
+    instance_plan: &InstancePlan<'_>,
     resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
 ) -> Reason {
-    match (intent.assigned, reason_for_leaving(ctx, resource, live_claim.node)) {
+    match (instance_plan.assigned, reason_for_leaving(ctx, resource, live_claim.node)) {
         (Some((_, assigned)), _) if assigned.reason != Reason::Placed => assigned.reason.clone(),
         (None, Reason::BetterNode { .. }) if ctx.resources[resource].clone.is_some() => Reason::MultipleActive,
         (None, Reason::BetterNode { .. }) => Reason::NoNode { why: "what it needs runs nowhere".into() },

@@ -2,7 +2,7 @@
 //! cleaned up.
 
 use crate::index::ResourceIdx;
-use crate::order::instance_plans::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::order_edges::OrderEdge;
@@ -10,10 +10,10 @@ use hafen_model::OrderStrength;
 use hafen_state::claims::migration::LIVE_MIGRATION_FEATURE_LEVEL;
 
 /// Whether an instance can migrate live. Order constraints are not checked here.
-pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
-    let [(live_claim, ClaimDisposition::Stop(_))] = intent.claims.as_slice() else { return false };
-    let Some((target, _)) = intent.assigned else { return false };
-    let Some(resource) = intent.resource else { return false };
+pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, instance_plan: &InstancePlan<'_>) -> bool {
+    let [(live_claim, ClaimDisposition::Stop(_))] = instance_plan.claims.as_slice() else { return false };
+    let Some((target, _)) = instance_plan.assigned else { return false };
+    let Some(resource) = instance_plan.resource else { return false };
     let resource_info = &ctx.resources[resource];
     if resource_info.stop_reason.is_some() || !ctx.is_migratable(resource, live_claim.claim, live_claim.node, target) {
         return false;
@@ -37,45 +37,49 @@ pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_
 pub(super) fn cancel_migrations_forbidden_by_orders(
     ctx: &PlanContext<'_>,
     orderings: &[OrderEdge],
-    intents: &mut InstanceIntents<'_>,
+    instance_plans: &mut InstancePlans<'_>,
 ) {
-    if !intents.instances.iter().any(|intent| intent.migrates_live) {
+    if !instance_plans.instances.iter().any(|instance_plan| instance_plan.migrates_live) {
         return;
     }
     for ordering in orderings {
         if ordering.strength == OrderStrength::Serialize {
-            cancel_migration(intents, ordering.then);
-            cancel_migration(intents, ordering.first);
-        } else if intents.migrates_live(ordering.then)
-            && (intents.migrates_live(ordering.first) || !allows_migration(ctx, ordering, intents))
+            cancel_migration(instance_plans, ordering.then);
+            cancel_migration(instance_plans, ordering.first);
+        } else if instance_plans.migrates_live(ordering.then)
+            && (instance_plans.migrates_live(ordering.first) || !allows_migration(ctx, ordering, instance_plans))
         {
-            cancel_migration(intents, ordering.then);
+            cancel_migration(instance_plans, ordering.then);
         }
     }
 }
 
-fn cancel_migration(intents: &mut InstanceIntents<'_>, resource: ResourceIdx) {
-    for &instance in &intents.by_resource[resource] {
-        intents.instances[instance].migrates_live = false;
+fn cancel_migration(instance_plans: &mut InstancePlans<'_>, resource: ResourceIdx) {
+    for &instance in &instance_plans.by_resource[resource] {
+        instance_plans.instances[instance].migrates_live = false;
     }
 }
 
 /// Whether the order's `first` resource lets its `then` resource migrate live. An uncloned `first` must neither stop
 /// nor start. A cloned `first` must not stop some replicas while it starts others.
-pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &InstanceIntents<'_>) -> bool {
+pub(super) fn allows_migration(
+    ctx: &PlanContext<'_>,
+    ordering: &OrderEdge,
+    instance_plans: &InstancePlans<'_>,
+) -> bool {
     let uses_pacemaker_rules = ctx.quirks.has(Quirk::MigrationPlannedAsStopStart);
     // The migrating instance needs the promoted role on both its source and its target. That is impossible if the role
     // itself moves to another node.
     if !uses_pacemaker_rules
         && ordering.waits_for_promotion()
         && ordering.then_runs_on_top_of_first()
-        && promoted_role_moves(intents, ordering.first)
+        && promoted_role_moves(instance_plans, ordering.first)
     {
         return false;
     }
-    let mut predecessors = intents.of_resource(ordering.first);
+    let mut predecessors = instance_plans.of_resource(ordering.first);
     if ctx.resources[ordering.first].clone.is_some() {
-        let any_stops = predecessors.clone().any(InstanceIntent::is_stopping);
+        let any_stops = predecessors.clone().any(InstancePlan::is_stopping);
         let any_starts = predecessors.any(|first| first.start_node().is_some());
         return !(any_stops && any_starts);
     }
@@ -86,17 +90,19 @@ pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, inte
 }
 
 /// Whether one replica of a resource loses the promoted role and another one gets it.
-fn promoted_role_moves(intents: &InstanceIntents<'_>, resource: ResourceIdx) -> bool {
-    intents.of_resource(resource).any(|intent| intent.should_be_in_promoted_role() && !intent.is_promoted())
-        && intents
-            .of_resource(resource)
-            .any(|intent| intent.is_promoted() && (intent.is_stopping() || !intent.should_be_in_promoted_role()))
+fn promoted_role_moves(instance_plans: &InstancePlans<'_>, resource: ResourceIdx) -> bool {
+    instance_plans
+        .of_resource(resource)
+        .any(|instance_plan| instance_plan.should_be_in_promoted_role() && !instance_plan.is_promoted())
+        && instance_plans.of_resource(resource).any(|instance_plan| {
+            instance_plan.is_promoted() && (instance_plan.is_stopping() || !instance_plan.should_be_in_promoted_role())
+        })
 }
 
 /// Whether a migration has failed and its source node must still probe if the instance runs there.
-pub(super) fn awaits_migration_source_probe(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+pub(super) fn awaits_migration_source_probe(ctx: &PlanContext<'_>, instance_plan: &InstancePlan<'_>) -> bool {
     !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart)
-        && intent.claims.iter().any(|(live_claim, _)| {
+        && instance_plan.claims.iter().any(|(live_claim, _)| {
             !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_migration_source_probe(live_claim.key)
         })
 }
@@ -105,11 +111,12 @@ pub(super) fn awaits_migration_source_probe(ctx: &PlanContext<'_>, intent: &Inst
 /// other node. Without the wait it could not migrate live and would have to be stopped.
 pub(super) fn waits_for_migration_cleanup(
     ctx: &PlanContext<'_>,
-    intent: &InstanceIntent<'_>,
+    instance_plan: &InstancePlan<'_>,
     resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
 ) -> bool {
-    let mut other_claims = intent.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
+    let mut other_claims =
+        instance_plan.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
     ctx.resources[resource].can_migrate_live(ctx)
         && live_claim.claim.is_running()
         && other_claims.clone().next().is_some()

@@ -1,6 +1,6 @@
 //! Decides for each claim whether it stays, stops, or is left alone, and then what follows for its dependants.
 //!
-//! The decisions follow the *committed* assignment and the [`OrderEdge`]s. Each instance gets one [`InstanceIntent`],
+//! The decisions follow the *committed* assignment and the [`OrderEdge`]s. Each instance gets one [`InstancePlan`],
 //! which holds a [`ClaimDisposition`] for each of its claims.
 //!
 //! Rules: a claim stays if it is on its assigned node, has the current parameters and has not failed. When an instance
@@ -24,7 +24,7 @@ use hafen_model::{InstanceId, Reason, Role};
 use hafen_state::{AssignedPlacement, Phase};
 
 /// What is to happen to one instance.
-pub struct InstanceIntent<'a> {
+pub struct InstancePlan<'a> {
     pub id: &'a InstanceId,
     /// The instance's resource. None: the resource is not in the spec any more.
     pub resource: Option<ResourceIdx>,
@@ -50,26 +50,26 @@ pub enum ClaimDisposition {
 }
 
 /// The intents of all instances, sorted by instance, with an index by resource.
-pub struct InstanceIntents<'a> {
-    pub instances: IndexVec<InstanceIdx, InstanceIntent<'a>>,
+pub struct InstancePlans<'a> {
+    pub instances: IndexVec<InstanceIdx, InstancePlan<'a>>,
     pub by_resource: IndexVec<ResourceIdx, Vec<InstanceIdx>>,
     /// For each resource: whether some node has not reported yet if the resource runs there.
-    pub is_unprobed: IndexVec<ResourceIdx, bool>,
+    pub awaits_probes: IndexVec<ResourceIdx, bool>,
 }
 
-impl<'a> InstanceIntents<'a> {
+impl<'a> InstancePlans<'a> {
     /// The intents for the instances of one resource.
-    pub fn of_resource(&self, resource: ResourceIdx) -> impl Iterator<Item = &InstanceIntent<'a>> + Clone {
+    pub fn of_resource(&self, resource: ResourceIdx) -> impl Iterator<Item = &InstancePlan<'a>> + Clone {
         self.by_resource[resource].iter().map(|instance| &self.instances[*instance])
     }
 
     /// Whether an instance of the resource moves by live migration.
     pub fn migrates_live(&self, resource: ResourceIdx) -> bool {
-        self.of_resource(resource).any(|intent| intent.migrates_live)
+        self.of_resource(resource).any(|instance_plan| instance_plan.migrates_live)
     }
 }
 
-impl InstanceIntent<'_> {
+impl InstancePlan<'_> {
     /// Whether one of the instance's claims has the promoted role.
     pub fn is_promoted(&self) -> bool {
         self.claims.iter().any(|(live_claim, _)| live_claim.claim.role == Role::Promoted)
@@ -80,8 +80,9 @@ impl InstanceIntent<'_> {
         self.demote_reason.is_none() && self.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted)
     }
 
-    /// Whether the instance runs now and will keep running. With `needs_promoted`, it must also be and stay promoted.
-    pub fn stays_up(&self, ctx: &PlanContext<'_>, needs_promoted: bool) -> bool {
+    /// Whether the instance runs now and will keep running. With `needs_promoted_role`, it must also be and stay
+    /// promoted.
+    pub fn keeps_running(&self, ctx: &PlanContext<'_>, needs_promoted_role: bool) -> bool {
         self.claims.iter().any(|(live_claim, disposition)| {
             let keeps_claim = match disposition {
                 ClaimDisposition::Stay | ClaimDisposition::AdoptWhereFound | ClaimDisposition::LeaveAlone(_) => true,
@@ -90,7 +91,7 @@ impl InstanceIntent<'_> {
             let claim = live_claim.claim;
             let is_up = match claim.phase {
                 Phase::Running => true,
-                Phase::Promoting | Phase::Demoting => !needs_promoted,
+                Phase::Promoting | Phase::Demoting => !needs_promoted_role,
                 Phase::Reloading | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => true,
                 // For Pacemaker, a start that has begun counts as done.
                 Phase::Starting => ctx.quirks.has(Quirk::AssumesPendingActionsSucceed),
@@ -98,7 +99,7 @@ impl InstanceIntent<'_> {
             };
             let is_left_alone =
                 matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::AdoptWhereFound);
-            let has_role = !needs_promoted
+            let has_role = !needs_promoted_role
                 || (claim.role == Role::Promoted && (is_left_alone || self.should_be_in_promoted_role()));
             keeps_claim && is_up && has_role && claim.failure.is_none()
         })
@@ -142,31 +143,39 @@ impl InstanceIntent<'_> {
 }
 
 /// Decides what is to happen to every instance that has a claim or an assignment.
-pub fn decide_intents<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstanceIntents<'a> {
-    let mut intents = collect_intents(ctx);
-    decide_claim_dispositions(ctx, orderings, &mut intents);
-    mark_renamed_resources_as_probed(ctx, orderings, &mut intents);
-    propagate_stops(ctx, orderings, &mut intents);
-    intents
+pub fn plan_instances<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstancePlans<'a> {
+    let mut instance_plans = initial_instance_plans(ctx);
+    decide_claim_dispositions(ctx, orderings, &mut instance_plans);
+    mark_renamed_resources_as_probed(ctx, orderings, &mut instance_plans);
+    propagate_stops(ctx, orderings, &mut instance_plans);
+    instance_plans
 }
 
 /// Treats a renamed resource as probed. Its real probes wait until it has stopped under its old name. But that stop is
 /// certain, so the resources that depend on it must stop first instead of waiting for the probes.
-fn mark_renamed_resources_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+fn mark_renamed_resources_as_probed(
+    ctx: &PlanContext<'_>,
+    orderings: &[OrderEdge],
+    instance_plans: &mut InstancePlans<'_>,
+) {
     if orderings.is_empty() {
         return;
     }
-    for intent in intents.instances.iter().filter(|intent| intent.resource.is_none() && intent.is_stopping()) {
-        let new_name = ctx.state.renamed_to(ctx.spec, &intent.id.resource);
+    for instance_plan in instance_plans
+        .instances
+        .iter()
+        .filter(|instance_plan| instance_plan.resource.is_none() && instance_plan.is_stopping())
+    {
+        let new_name = ctx.state.renamed_to(ctx.spec, &instance_plan.id.resource);
         if let Some(&resource) = new_name.and_then(|name| ctx.resource_indexes.get(name)) {
-            intents.is_unprobed[resource] = false;
+            instance_plans.awaits_probes[resource] = false;
         }
     }
 }
 
 /// Creates an intent for each instance with a claim or an assignment. Every claim starts as `ClaimDisposition::Stay`.
-fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
-    let mut instances: IndexVec<InstanceIdx, InstanceIntent<'a>> = IndexVec::default();
+fn initial_instance_plans<'a>(ctx: &PlanContext<'a>) -> InstancePlans<'a> {
+    let mut instances: IndexVec<InstanceIdx, InstancePlan<'a>> = IndexVec::default();
 
     // Claims and assignments are both sorted by instance, so a single pass can merge them.
     let claims = ctx.resources.iter_enumerated().flat_map(|(resource, resource_info)| {
@@ -187,7 +196,7 @@ fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
             (_, Some((id, _))) => (*id, ctx.resource_indexes.get(&id.resource).copied()),
             (None, None) => break,
         };
-        let mut intent = InstanceIntent {
+        let mut instance_plan = InstancePlan {
             id,
             resource,
             claims: Vec::new(),
@@ -196,19 +205,19 @@ fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
             migrates_live: false,
         };
         while let Some((_, live_claim)) = claims.next_if(|(_, live_claim)| &live_claim.key.instance == id) {
-            intent.claims.push((*live_claim, ClaimDisposition::Stay));
+            instance_plan.claims.push((*live_claim, ClaimDisposition::Stay));
         }
         if let Some((_, assignment)) = assignments.next_if(|(other, _)| *other == id) {
-            intent.assigned = ctx.node_indexes.get(&assignment.to.node).map(|node| (*node, &assignment.to));
+            instance_plan.assigned = ctx.node_indexes.get(&assignment.to.node).map(|node| (*node, &assignment.to));
         }
-        instances.push(intent);
+        instances.push(instance_plan);
     }
     let mut by_resource = IndexVec::filled(Vec::new(), ctx.resources.len());
-    for (instance, intent) in instances.iter_enumerated() {
-        if let Some(resource) = intent.resource {
+    for (instance, instance_plan) in instances.iter_enumerated() {
+        if let Some(resource) = instance_plan.resource {
             by_resource[resource].push(instance);
         }
     }
-    let is_unprobed = ctx.resources.iter().map(|resource_info| !resource_info.unprobed_nodes.is_empty()).collect();
-    InstanceIntents { instances, by_resource, is_unprobed }
+    let awaits_probes = ctx.resources.iter().map(|resource_info| !resource_info.unprobed_nodes.is_empty()).collect();
+    InstancePlans { instances, by_resource, awaits_probes }
 }

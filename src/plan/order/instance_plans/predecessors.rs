@@ -1,7 +1,7 @@
 //! Finds the instances that an instance depends on by one order constraint.
 
 use crate::index::{InstanceIdx, NodeIdx};
-use crate::order::instance_plans::InstanceIntents;
+use crate::order::instance_plans::InstancePlans;
 use crate::place::order_edges::{InstancePairing, OrderEdge};
 use std::collections::BTreeMap;
 
@@ -13,15 +13,15 @@ pub struct PredecessorIndex<'l> {
 }
 
 impl<'l> PredecessorIndex<'l> {
-    pub fn new(ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
+    pub fn new(ordering: &'l OrderEdge, instance_plans: &InstancePlans<'_>) -> Self {
         let mut by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>> = BTreeMap::new();
         if ordering.pairing != InstancePairing::SameNode {
             return Self { ordering, by_node };
         }
-        for &first in &intents.by_resource[ordering.first] {
-            let intent = &intents.instances[first];
-            let claimed_nodes = intent.claims.iter().map(|(live_claim, _)| live_claim.node);
-            for node in claimed_nodes.chain(intent.assigned.map(|(node, _)| node)) {
+        for &first in &instance_plans.by_resource[ordering.first] {
+            let instance_plan = &instance_plans.instances[first];
+            let claimed_nodes = instance_plan.claims.iter().map(|(live_claim, _)| live_claim.node);
+            for node in claimed_nodes.chain(instance_plan.assigned.map(|(node, _)| node)) {
                 let on_node = by_node.entry(node).or_default();
                 if on_node.last() != Some(&first) {
                     on_node.push(first);
@@ -34,19 +34,21 @@ impl<'l> PredecessorIndex<'l> {
     /// The instances of `first` that instance `then` on this node depends on, in order.
     pub fn predecessors_of<'w>(
         &'w self,
-        intents: &'w InstanceIntents<'_>,
+        instance_plans: &'w InstancePlans<'_>,
         then: InstanceIdx,
         node: NodeIdx,
     ) -> &'w [InstanceIdx] {
-        let candidates = &intents.by_resource[self.ordering.first];
+        let candidates = &instance_plans.by_resource[self.ordering.first];
         match self.ordering.pairing {
             InstancePairing::All => candidates,
             InstancePairing::SameNode => self.by_node.get(&node).map_or(&[], Vec::as_slice),
             InstancePairing::SameInstance => {
-                let number = intents.instances[then].id.number;
-                let start = candidates.partition_point(|first| intents.instances[*first].id.number < number);
-                let count = candidates[start..].partition_point(|first| intents.instances[*first].id.number == number);
-                &candidates[start..start + count]
+                let number = instance_plans.instances[then].id.number;
+                let first_index =
+                    candidates.partition_point(|first| instance_plans.instances[*first].id.number < number);
+                let match_count = candidates[first_index..]
+                    .partition_point(|first| instance_plans.instances[*first].id.number == number);
+                &candidates[first_index..first_index + match_count]
             }
         }
     }

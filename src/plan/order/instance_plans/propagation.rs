@@ -3,7 +3,7 @@
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
 use crate::order::instance_plans::migration::allows_migration;
 use crate::order::instance_plans::predecessors::PredecessorIndex;
-use crate::order::instance_plans::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Stops or demotes the instances that require a resource that is stopping or being demoted. Repeats until nothing
 /// changes.
-pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], instance_plans: &mut InstancePlans<'_>) {
     let mut requirements_by_first: BTreeMap<ResourceIdx, Vec<Vec<&OrderEdge>>> = BTreeMap::new();
     for alternatives in group_requirement_alternatives(orderings)
         .into_iter()
@@ -23,7 +23,7 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
         }
     }
     if ctx.quirks.has(Quirk::RestartPropagation) {
-        apply_stop_after_stop_orders(ctx, orderings, intents);
+        apply_stop_after_stop_orders(ctx, orderings, instance_plans);
     }
     let mut nodes_by_connection: BTreeMap<ResourceIdx, Vec<NodeIdx>> = BTreeMap::new();
     for (node, node_info) in ctx.nodes.iter_enumerated() {
@@ -37,7 +37,7 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
     // An instance only ever changes from staying to stopping, so each resource is examined a limited number of times.
     while let Some(first) = queue.pop() {
         for alternatives in requirements_by_first.get(&first).into_iter().flatten() {
-            if stop_dependants_missing_requirement(ctx, alternatives, intents)
+            if stop_dependants_missing_requirement(ctx, alternatives, instance_plans)
                 && required_resources.contains(&alternatives[0].then)
             {
                 queue.push(alternatives[0].then);
@@ -45,7 +45,7 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
         }
         for node in nodes_by_connection.get(&first).into_iter().flatten() {
             queue.extend(
-                stop_resources_behind_connection(ctx, first, *node, intents)
+                stop_resources_behind_connection(ctx, first, *node, instance_plans)
                     .into_iter()
                     .filter(|resource| required_resources.contains(resource)),
             );
@@ -58,12 +58,12 @@ fn stop_resources_behind_connection(
     ctx: &PlanContext<'_>,
     connection: ResourceIdx,
     node: NodeIdx,
-    intents: &mut InstanceIntents<'_>,
+    instance_plans: &mut InstancePlans<'_>,
 ) -> BTreeSet<ResourceIdx> {
     let mut changed_resources = BTreeSet::new();
     // A Pacemaker guest node moves with its container. If the container migrates live, the resources inside keep
     // running, even if the connection restarts.
-    if ctx.resources[connection].container.is_some_and(|container| intents.migrates_live(container)) {
+    if ctx.resources[connection].container.is_some_and(|container| instance_plans.migrates_live(container)) {
         return changed_resources;
     }
     // If the connection failed and is being restored, the resources on the remote node go on running.
@@ -71,15 +71,15 @@ fn stop_resources_behind_connection(
     if can_reconnect && ctx.resources[connection].claims.iter().any(|live_claim| live_claim.claim.failure.is_some()) {
         return changed_resources;
     }
-    if !intents.of_resource(connection).any(InstanceIntent::is_stopping) {
+    if !instance_plans.of_resource(connection).any(InstancePlan::is_stopping) {
         return changed_resources;
     }
     let reason = Reason::Follows { other: ctx.resources[connection].id.clone() };
-    for intent in &mut intents.instances {
-        for (live_claim, disposition) in &mut intent.claims {
+    for instance_plan in &mut instance_plans.instances {
+        for (live_claim, disposition) in &mut instance_plan.claims {
             if live_claim.node == node && *disposition == ClaimDisposition::Stay {
                 *disposition = ClaimDisposition::Stop(reason.clone());
-                changed_resources.extend(intent.resource);
+                changed_resources.extend(instance_plan.resource);
             }
         }
     }
@@ -87,21 +87,25 @@ fn stop_resources_behind_connection(
 }
 
 /// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the second.
-fn apply_stop_after_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+fn apply_stop_after_stop_orders(
+    ctx: &PlanContext<'_>,
+    orderings: &[OrderEdge],
+    instance_plans: &mut InstancePlans<'_>,
+) {
     for ordering in orderings {
         let orders_two_stops = ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop;
         if ordering.strength != OrderStrength::Required || !orders_two_stops {
             continue;
         }
         let first_goes_down =
-            intents.of_resource(ordering.first).flat_map(|first| &first.claims).any(|(_, disposition)| {
+            instance_plans.of_resource(ordering.first).flat_map(|first| &first.claims).any(|(_, disposition)| {
                 matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitNodeProvenOff)
             });
         if !first_goes_down {
             continue;
         }
-        for &then in &intents.by_resource[ordering.then] {
-            for (_, disposition) in &mut intents.instances[then].claims {
+        for &then in &instance_plans.by_resource[ordering.then] {
+            for (_, disposition) in &mut instance_plans.instances[then].claims {
                 if *disposition == ClaimDisposition::Stay {
                     *disposition =
                         ClaimDisposition::Stop(Reason::Follows { other: ctx.resources[ordering.first].id.clone() });
@@ -116,29 +120,34 @@ fn apply_stop_after_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], 
 fn stop_dependants_missing_requirement(
     ctx: &PlanContext<'_>,
     alternatives: &[&OrderEdge],
-    intents: &mut InstanceIntents<'_>,
+    instance_plans: &mut InstancePlans<'_>,
 ) -> bool {
     let Some(ordering) = alternatives.first() else { return false };
     let is_promotion_requirement = ordering.then_action == OrderAction::Promote;
     let mut claims_without_requirement = Vec::new();
     let mut cancelled_migrations = Vec::new();
     let mut availabilities: Option<Vec<RequiredResourceAvailability<'_>>> = None;
-    for &then in &intents.by_resource[ordering.then] {
-        let intent = &intents.instances[then];
-        if intent.migrates_live && !alternatives.iter().any(|ordering| allows_migration(ctx, ordering, intents)) {
+    for &then in &instance_plans.by_resource[ordering.then] {
+        let instance_plan = &instance_plans.instances[then];
+        if instance_plan.migrates_live
+            && !alternatives.iter().any(|ordering| allows_migration(ctx, ordering, instance_plans))
+        {
             cancelled_migrations.push(then);
         }
-        if is_promotion_requirement && intent.demote_reason.is_some() {
+        if is_promotion_requirement && instance_plan.demote_reason.is_some() {
             continue;
         }
-        for (claim_index, (live_claim, disposition)) in intent.claims.iter().enumerate() {
+        for (claim_index, (live_claim, disposition)) in instance_plan.claims.iter().enumerate() {
             if *disposition != ClaimDisposition::Stay
                 || (is_promotion_requirement && live_claim.claim.role != Role::Promoted)
             {
                 continue;
             }
             let availabilities = availabilities.get_or_insert_with(|| {
-                alternatives.iter().map(|ordering| RequiredResourceAvailability::new(ctx, ordering, intents)).collect()
+                alternatives
+                    .iter()
+                    .map(|ordering| RequiredResourceAvailability::new(ctx, ordering, instance_plans))
+                    .collect()
             });
             // For an instance that is migrating away, check the requirement on its destination. The required resource
             // on the source node keeps running anyway until the instance has left.
@@ -146,21 +155,24 @@ fn stop_dependants_missing_requirement(
             if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
                 node = ctx.migration_destination(ordering.then).unwrap_or(node);
             }
-            if !availabilities.iter().any(|availability| availability.is_available_for(ctx, intents, then, node)) {
+            if !availabilities
+                .iter()
+                .any(|availability| availability.lets_dependant_keep_running(ctx, instance_plans, then, node))
+            {
                 claims_without_requirement.push((then, claim_index));
             }
         }
     }
     for then in &cancelled_migrations {
-        intents.instances[*then].migrates_live = false;
+        instance_plans.instances[*then].migrates_live = false;
     }
     for (then, claim_index) in &claims_without_requirement {
         let reason = Reason::Follows { other: ctx.resources[ordering.first].id.clone() };
-        let intent = &mut intents.instances[*then];
+        let instance_plan = &mut instance_plans.instances[*then];
         if is_promotion_requirement {
-            intent.demote_reason.get_or_insert(reason);
+            instance_plan.demote_reason.get_or_insert(reason);
         } else {
-            intent.claims[*claim_index].1 = ClaimDisposition::Stop(reason);
+            instance_plan.claims[*claim_index].1 = ClaimDisposition::Stop(reason);
         }
     }
     !claims_without_requirement.is_empty() || !cancelled_migrations.is_empty()
@@ -170,9 +182,9 @@ fn stop_dependants_missing_requirement(
 /// order and shared by those instances.
 struct RequiredResourceAvailability<'l> {
     predecessors: PredecessorIndex<'l>,
-    needs_promoted: bool,
+    needs_promoted_role: bool,
     /// Some node has not reported yet whether `first` runs there.
-    is_unprobed: bool,
+    awaits_probes: bool,
     /// The summary over all instances of `first`. None: each instance of `then` depends only on its paired instances,
     /// and needs its own summary.
     summary_of_all_predecessors: Option<PredecessorSummary>,
@@ -183,20 +195,24 @@ struct RequiredResourceAvailability<'l> {
 }
 
 impl<'l> RequiredResourceAvailability<'l> {
-    fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
-        let predecessors = PredecessorIndex::new(ordering, intents);
-        let needs_promoted = ordering.waits_for_promotion();
+    fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, instance_plans: &InstancePlans<'_>) -> Self {
+        let predecessors = PredecessorIndex::new(ordering, instance_plans);
+        let needs_promoted_role = ordering.waits_for_promotion();
         let mut summary_of_all_predecessors = None;
         if ordering.pairing == InstancePairing::All {
-            summary_of_all_predecessors =
-                Some(PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
+            summary_of_all_predecessors = Some(PredecessorSummary::new(
+                ctx,
+                instance_plans,
+                &instance_plans.by_resource[ordering.first],
+                needs_promoted_role,
+            ));
         }
         let requires_whole_clone =
             summary_of_all_predecessors.is_some() && ctx.resources[ordering.first].clone.is_some();
         let then_is_clone = ctx.resources[ordering.then].clone.is_some();
         let mut nodes_with_replica_changes = BTreeSet::new();
-        if requires_whole_clone && !then_is_clone && !needs_promoted {
-            for first in intents.of_resource(ordering.first) {
+        if requires_whole_clone && !then_is_clone && !needs_promoted_role {
+            for first in instance_plans.of_resource(ordering.first) {
                 if ctx.quirks.has(Quirk::RestartPropagation) {
                     nodes_with_replica_changes.extend(first.start_node());
                 } else if first.is_stopping() {
@@ -204,12 +220,13 @@ impl<'l> RequiredResourceAvailability<'l> {
                 }
             }
         }
-        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
+        let awaits_probes =
+            instance_plans.awaits_probes[ordering.first] && !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
         let are_both_clones = requires_whole_clone && then_is_clone;
         Self {
             predecessors,
-            needs_promoted,
-            is_unprobed,
+            needs_promoted_role,
+            awaits_probes,
             summary_of_all_predecessors,
             nodes_with_replica_changes,
             are_both_clones,
@@ -217,10 +234,10 @@ impl<'l> RequiredResourceAvailability<'l> {
     }
 
     /// Whether instance `then` may go on running on this node.
-    fn is_available_for(
+    fn lets_dependant_keep_running(
         &self,
         ctx: &PlanContext<'_>,
-        intents: &InstanceIntents<'_>,
+        instance_plans: &InstancePlans<'_>,
         then: InstanceIdx,
         node: NodeIdx,
     ) -> bool {
@@ -230,25 +247,25 @@ impl<'l> RequiredResourceAvailability<'l> {
             None => {
                 own_summary = PredecessorSummary::new(
                     ctx,
-                    intents,
-                    self.predecessors.predecessors_of(intents, then, node),
-                    self.needs_promoted,
+                    instance_plans,
+                    self.predecessors.predecessors_of(instance_plans, then, node),
+                    self.needs_promoted_role,
                 );
                 &own_summary
             }
         };
-        if (self.is_unprobed || summary.any_outcome_unknown) && !summary.any_stopping {
+        if (self.awaits_probes || summary.any_outcome_unknown) && !summary.any_stops {
             return true;
         }
         if let Some(min_instances) = self.predecessors.ordering.min_instances {
             // Replicas that are assigned but not running yet count too, so the dependants need not stop and wait for
             // them.
-            return summary.up_or_assigned_count >= min_instances as usize;
+            return summary.running_or_assigned_count >= min_instances as usize;
         }
         // Without `interleave`, one replica that restarts restarts all dependants. For Pacemaker, a replica that only
         // starts does so too.
-        let restarts_all_dependants = self.are_both_clones && summary.any_restarting;
-        summary.any_stays_up && !restarts_all_dependants && !self.nodes_with_replica_changes.contains(&node)
+        let restarts_all_dependants = self.are_both_clones && summary.any_restarts;
+        summary.any_keeps_running && !restarts_all_dependants && !self.nodes_with_replica_changes.contains(&node)
     }
 }
 
@@ -256,43 +273,44 @@ impl<'l> RequiredResourceAvailability<'l> {
 #[derive(Default)]
 struct PredecessorSummary {
     any_outcome_unknown: bool,
-    any_stopping: bool,
-    any_restarting: bool,
-    any_stays_up: bool,
-    up_or_assigned_count: usize,
+    any_stops: bool,
+    any_restarts: bool,
+    any_keeps_running: bool,
+    running_or_assigned_count: usize,
 }
 
 impl PredecessorSummary {
     fn new(
         ctx: &PlanContext<'_>,
-        intents: &InstanceIntents<'_>,
+        instance_plans: &InstancePlans<'_>,
         predecessors: &[InstanceIdx],
-        needs_promoted: bool,
+        needs_promoted_role: bool,
     ) -> Self {
         let mut summary = Self::default();
         for &first in predecessors {
-            let intent = &intents.instances[first];
-            let stays_up = intent.stays_up(ctx, needs_promoted) || (intent.migrates_live && !needs_promoted);
+            let instance_plan = &instance_plans.instances[first];
+            let keeps_running = instance_plan.keeps_running(ctx, needs_promoted_role)
+                || (instance_plan.migrates_live && !needs_promoted_role);
             // For Pacemaker no outcome is unknown: a blocked, failed instance counts as stopped, and so does everything
             // on a lost node.
             summary.any_outcome_unknown |=
-                intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
-            summary.any_stopping |= intent.is_stopping() || (needs_promoted && intent.is_demoted());
-            summary.any_restarting |= is_restarting(ctx, intent, needs_promoted);
-            summary.any_stays_up |= stays_up;
-            summary.up_or_assigned_count += usize::from(stays_up || intent.assigned.is_some());
+                instance_plan.has_unknown_outcome() && !ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
+            summary.any_stops |= instance_plan.is_stopping() || (needs_promoted_role && instance_plan.is_demoted());
+            summary.any_restarts |= is_restarting(ctx, instance_plan, needs_promoted_role);
+            summary.any_keeps_running |= keeps_running;
+            summary.running_or_assigned_count += usize::from(keeps_running || instance_plan.assigned.is_some());
         }
         summary
     }
 }
 
 /// Whether an instance restarts, as far as its dependants are concerned. For Pacemaker, a first start counts too.
-fn is_restarting(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>, needs_promoted: bool) -> bool {
+fn is_restarting(ctx: &PlanContext<'_>, instance_plan: &InstancePlan<'_>, needs_promoted_role: bool) -> bool {
     if !ctx.quirks.has(Quirk::RestartPropagation) {
-        intent.is_stopping() && intent.assigned.is_some()
-    } else if needs_promoted {
-        intent.is_stopping() && intent.should_be_in_promoted_role()
+        instance_plan.is_stopping() && instance_plan.assigned.is_some()
+    } else if needs_promoted_role {
+        instance_plan.is_stopping() && instance_plan.should_be_in_promoted_role()
     } else {
-        intent.start_node().is_some()
+        instance_plan.start_node().is_some()
     }
 }

@@ -11,19 +11,19 @@ pub(super) struct ExistingInstance {
     pub number: u32,
     pub node: NodeIdx,
     pub is_healthy: bool,
-    pub pinned_placement: Option<PlacedInstance>,
+    pub immovable_placement: Option<PlacedInstance>,
 }
 
 impl ExistingInstance {
     /// Merges `other`, which comes from another claim of the same replica, into this entry. If the nodes differ, a
     /// pinned claim wins. Otherwise a claim on an available node wins.
     fn merge(&mut self, ctx: &PlanContext<'_>, other: Self) {
-        let is_newly_pinned = other.pinned_placement.is_some() && self.pinned_placement.is_none();
-        if is_newly_pinned || (!ctx.nodes[self.node].is_available() && ctx.nodes[other.node].is_available()) {
+        let becomes_immovable = other.immovable_placement.is_some() && self.immovable_placement.is_none();
+        if becomes_immovable || (!ctx.nodes[self.node].is_available() && ctx.nodes[other.node].is_available()) {
             self.node = other.node;
         }
-        if is_newly_pinned {
-            self.pinned_placement = other.pinned_placement;
+        if becomes_immovable {
+            self.immovable_placement = other.immovable_placement;
         }
         self.is_healthy &= other.is_healthy;
     }
@@ -35,7 +35,7 @@ impl Placer<'_, '_> {
     pub(super) fn existing_instances(&self, clone: CloneIdx) -> Vec<ExistingInstance> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
-        let mut existing: BTreeMap<u32, ExistingInstance> = BTreeMap::new();
+        let mut instances_by_number: BTreeMap<u32, ExistingInstance> = BTreeMap::new();
         for &member in &clone_info.members {
             for live_claim in &ctx.resources[member].claims {
                 let number = live_claim.key.instance.number.unwrap_or(0);
@@ -50,42 +50,42 @@ impl Placer<'_, '_> {
                     number,
                     node: live_claim.node,
                     is_healthy: ctx.nodes[live_claim.node].is_available() && !live_claim.is_ending(),
-                    pinned_placement: self.pinned_instance(clone, member, number, live_claim),
+                    immovable_placement: self.immovable_instance(clone, member, number, live_claim),
                 };
-                match existing.get_mut(&number) {
+                match instances_by_number.get_mut(&number) {
                     Some(known_instance) => known_instance.merge(ctx, instance),
                     None => {
-                        existing.insert(number, instance);
+                        instances_by_number.insert(number, instance);
                     }
                 }
             }
         }
-        self.add_assigned_instances(clone, &mut existing);
-        existing.into_values().collect()
+        self.add_assigned_instances(clone, &mut instances_by_number);
+        instances_by_number.into_values().collect()
     }
 
     /// The placement of a replica that must stay on the node of `live_claim`, for example because `member` is
     /// unmanaged. None: the replica is free to move.
-    fn pinned_instance(
+    fn immovable_instance(
         &self,
         clone: CloneIdx,
         member: ResourceIdx,
         number: u32,
         live_claim: &LiveClaim<'_>,
     ) -> Option<PlacedInstance> {
-        let is_left_alone = !self.ctx.resources[member].is_managed || self.ctx.nodes[live_claim.node].in_maintenance;
-        let pinned = match self.pin_if_claim_cannot_end(member, live_claim) {
-            Some(pinned) => pinned,
-            None if is_left_alone => PlacedInstance::pinned_to_claim(live_claim, Reason::Unmanaged),
+        let is_left_alone = !self.ctx.resources[member].is_managed || self.ctx.nodes[live_claim.node].is_in_maintenance;
+        let placement = match self.keep_in_place_if_claim_cannot_end(member, live_claim) {
+            Some(placement) => placement,
+            None if is_left_alone => PlacedInstance::immovable_on_claimed_node(live_claim, Reason::Unmanaged),
             None => return None,
         };
-        let running_member_count = self.count_members_of_pinned_replica(clone, number, live_claim.node);
-        Some(PlacedInstance { number: Some(number), running_member_count, ..pinned })
+        let running_member_count = self.count_members_of_immovable_replica(clone, number, live_claim.node);
+        Some(PlacedInstance { number: Some(number), running_member_count, ..placement })
     }
 
     /// How many group members run in a replica that must stay on `node`. Counts from the first member, and ends at a
     /// member that has no claim and may not start.
-    fn count_members_of_pinned_replica(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
+    fn count_members_of_immovable_replica(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
         let ctx = self.ctx;
         let members = &ctx.clones[clone].members;
         for (position, &member) in members.iter().enumerate() {
@@ -102,7 +102,7 @@ impl Placer<'_, '_> {
 
     /// Adds the replicas that have no claim because they were stopped on their assigned node, for example during a
     /// restart.
-    fn add_assigned_instances(&self, clone: CloneIdx, existing: &mut BTreeMap<u32, ExistingInstance>) {
+    fn add_assigned_instances(&self, clone: CloneIdx, instances_by_number: &mut BTreeMap<u32, ExistingInstance>) {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
         let Some(&first_member) = clone_info.members.first() else { return };
@@ -115,11 +115,11 @@ impl Placer<'_, '_> {
             // A replica that never ran on its assigned node may as well start elsewhere.
             let has_run = ctx.log_index_of_stop(first_member, node).is_some();
             if has_run && ctx.nodes[node].is_available() && clone_info.allows_replica_number(number) {
-                existing.entry(number).or_insert(ExistingInstance {
+                instances_by_number.entry(number).or_insert(ExistingInstance {
                     number,
                     node,
                     is_healthy: false,
-                    pinned_placement: None,
+                    immovable_placement: None,
                 });
             }
         }

@@ -63,16 +63,16 @@ impl Placer<'_, '_> {
         let clone_info = &self.ctx.clones[clone];
         let Some(&first_member) = clone_info.members.first() else { return Vec::new() };
         let stop_reason = self.ctx.resources[first_member].stop_reason.clone();
-        let existing = self.existing_instances(clone);
+        let existing_instances = self.existing_instances(clone);
         let mut instances: Vec<PlacedInstance> =
-            existing.iter().filter_map(|existing| existing.pinned_placement.clone()).collect();
-        let unpinned_instances: Vec<&ExistingInstance> =
-            existing.iter().filter(|existing| existing.pinned_placement.is_none()).collect();
+            existing_instances.iter().filter_map(|instance| instance.immovable_placement.clone()).collect();
+        let movable_instances: Vec<&ExistingInstance> =
+            existing_instances.iter().filter(|instance| instance.immovable_placement.is_none()).collect();
         if let Some(reason) = stop_reason {
             instances.extend(
-                unpinned_instances
+                movable_instances
                     .iter()
-                    .map(|existing| PlacedInstance::unplaced(Some(existing.number), reason.clone())),
+                    .map(|instance| PlacedInstance::unplaced(Some(instance.number), reason.clone())),
             );
             return instances;
         }
@@ -87,9 +87,9 @@ impl Placer<'_, '_> {
             own_scores = scores_allowing_start_retry;
         }
         // Mandatory constraints decide which nodes may have a replica. Preferences only sort these nodes.
-        let trace = self.trace.take();
+        let score_breakdown = self.score_breakdown.take();
         let mandatory_scores = self.add_colocation_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
-        self.trace = trace;
+        self.score_breakdown = score_breakdown;
         if self.ctx.quirks.has(Quirk::ReplicasScoredSeparately) {
             self.add_promotion_scores(clone, &mut own_scores);
         }
@@ -102,9 +102,9 @@ impl Placer<'_, '_> {
         if self.ctx.uses_capacity {
             slots.retain_nodes(|node| self.has_capacity_for(first_member, node));
         }
-        let saved_scores = self.final_scores[unit].clone();
-        let instances = self.distribute_instances(clone, scores, slots, unpinned_instances, instances);
-        self.final_scores[unit] = saved_scores;
+        let clone_final_scores = self.final_scores[unit].clone();
+        let instances = self.distribute_instances(clone, scores, slots, movable_instances, instances);
+        self.final_scores[unit] = clone_final_scores;
         if self.ctx.uses_capacity {
             let mut free_node_scores = mandatory_scores;
             for node in instances.iter().filter_map(|instance| instance.node) {
@@ -140,7 +140,7 @@ impl Placer<'_, '_> {
         clone: CloneIdx,
         mut scores: CloneScores,
         mut slots: CloneSlots,
-        mut existing: Vec<&ExistingInstance>,
+        mut movable_instances: Vec<&ExistingInstance>,
         mut instances: Vec<PlacedInstance>,
     ) -> Vec<PlacedInstance> {
         let ctx = self.ctx;
@@ -149,24 +149,24 @@ impl Placer<'_, '_> {
         if clone_info.max_instances < slots.eligible_node_count() && !ctx.quirks.has(Quirk::ReplicasScoredSeparately) {
             self.add_promotion_scores(clone, &mut scores.with_colocations);
         }
-        for node in instances.iter().filter_map(|pinned| pinned.node) {
+        for node in instances.iter().filter_map(|instance| instance.node) {
             for &member in &clone_info.members {
                 self.add_to_node_load(member, node);
             }
         }
-        if self.is_traced(unit) {
+        if self.is_explained(unit) {
             let mut deltas = ctx.zero_scores();
-            for instance in &existing {
+            for instance in &movable_instances {
                 deltas[instance.node] = scores.stickiness;
             }
             self.record_score_deltas(unit, &deltas, &ScoreSource::Stickiness);
         }
 
-        existing.sort_by_key(|instance| {
+        movable_instances.sort_by_key(|instance| {
             (Reverse(instance.is_healthy), Reverse(scores.with_colocations[instance.node]), instance.number)
         });
         let mut displaced_instances = Vec::new();
-        for &instance in &existing {
+        for &instance in &movable_instances {
             if self.should_stay(clone, instance, &scores, &slots) {
                 instances.push(self.place_instance(clone, instance.number, instance.node, &mut slots));
             } else {
@@ -177,8 +177,8 @@ impl Placer<'_, '_> {
         self.count_load_of_unplaced_connections(clone, &instances);
 
         instances.sort_by_key(|instance| {
-            let rank = existing.iter().position(|ranked| Some(ranked.number) == instance.number);
-            (rank.unwrap_or(existing.len()), instance.number)
+            let placement_position = movable_instances.iter().position(|ranked| Some(ranked.number) == instance.number);
+            (placement_position.unwrap_or(movable_instances.len()), instance.number)
         });
         self.replica_nodes_in_placement_order[unit] = instances.iter().filter_map(|instance| instance.node).collect();
         instances.sort_by_key(|instance| instance.number);

@@ -11,7 +11,7 @@ pub(super) struct CloneSlots {
     taken_slots_by_node: IndexVec<NodeIdx, usize>,
     taken_slot_count: usize,
     /// How many nodes may have a replica.
-    eligible_count: usize,
+    eligible_node_count: usize,
     max_instances: usize,
 }
 
@@ -22,21 +22,21 @@ impl CloneSlots {
         placer: &Placer<'_, '_>,
         clone: CloneIdx,
         scores: &NodeScores,
-        pinned_instances: &[PlacedInstance],
+        immovable_instances: &[PlacedInstance],
     ) -> Self {
         let clone_info = &placer.ctx.clones[clone];
         let mut slots = Self {
             free_slots_by_node: IndexVec::filled(0, scores.len()),
             taken_slots_by_node: IndexVec::filled(0, scores.len()),
             taken_slot_count: 0,
-            eligible_count: 0,
+            eligible_node_count: 0,
             max_instances: clone_info.max_instances,
         };
         for node in placer.allowed_nodes(scores) {
             slots.free_slots_by_node[node] = clone_info.max_per_node;
-            slots.eligible_count += 1;
+            slots.eligible_node_count += 1;
         }
-        for node in pinned_instances.iter().filter_map(|instance| instance.node) {
+        for node in immovable_instances.iter().filter_map(|instance| instance.node) {
             slots.take(node);
         }
         slots
@@ -47,13 +47,13 @@ impl CloneSlots {
         for node in self.free_slots_by_node.indexes() {
             if self.free_slots_by_node[node] > 0 && !is_allowed(node) {
                 self.free_slots_by_node[node] = 0;
-                self.eligible_count -= 1;
+                self.eligible_node_count -= 1;
             }
         }
     }
 
     pub fn eligible_node_count(&self) -> usize {
-        self.eligible_count
+        self.eligible_node_count
     }
 
     /// How many more replicas can be placed.
@@ -67,7 +67,7 @@ impl CloneSlots {
 
     /// Whether a node has as many replicas as an even distribution would give it.
     pub fn has_even_share_of_replicas(&self, node: NodeIdx) -> bool {
-        self.taken_slots_by_node[node] >= (self.max_instances / self.eligible_count.max(1)).max(1)
+        self.taken_slots_by_node[node] >= (self.max_instances / self.eligible_node_count.max(1)).max(1)
     }
 
     pub fn free_nodes(&self) -> impl Iterator<Item = NodeIdx> {
@@ -97,7 +97,7 @@ impl CloneSlots {
         current_node: Option<NodeIdx>,
     ) -> Option<NodeIdx> {
         let respects_bans = placer.ctx.quirks.has(Quirk::ReplicasScoredSeparately);
-        let candidates = self.free_nodes().filter(|node| !respects_bans || !scores[*node].is_never());
-        candidates.min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
+        let candidate_nodes = self.free_nodes().filter(|node| !respects_bans || !scores[*node].is_never());
+        candidate_nodes.min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
     }
 }

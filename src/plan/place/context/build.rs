@@ -71,12 +71,12 @@ impl<'a> PlanContext<'a> {
             } else {
                 None
             };
-            let membership = group_of_member.get(id).copied();
+            let group_and_position = group_of_member.get(id).copied();
             self.resources.push(ResourceInfo {
                 id,
                 spec: resource,
-                group: membership.map(|(group, _)| group),
-                position_in_group: membership.map_or(0, |(_, position)| position),
+                group: group_and_position.map(|(group, _)| group),
+                position_in_group: group_and_position.map_or(0, |(_, position)| position),
                 clone: None,
                 stop_reason,
                 is_managed: resource.managed && !resource.maintenance && !self.state.awaited_monitors.contains_key(id),
@@ -177,7 +177,7 @@ impl<'a> PlanContext<'a> {
     /// resource and a node have a probe, so the probes are the largest part of the input.
     fn add_probes(&mut self) {
         let must_probe: IndexVec<NodeIdx, bool> = self.nodes.iter().map(NodeInfo::must_be_probed).collect();
-        let boots: IndexVec<NodeIdx, _> =
+        let current_boots: IndexVec<NodeIdx, _> =
             self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
         let node_ids: IndexVec<NodeIdx, &NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let mut probes = self.state.probes.iter().peekable();
@@ -190,7 +190,7 @@ impl<'a> PlanContext<'a> {
                 let Some(node) = node_cursor.find(&key.node) else { continue };
                 let current_identity_digest =
                     *cached_identity_digest.get_or_insert_with(|| resource_info.spec.identity_digest());
-                if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity_digest {
+                if current_boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity_digest {
                     has_reported[node] = probe.reading.proves_stopped();
                     if probe.reading == MonitorResult::NotInstalled
                         && !are_files_pending(self.spec, self.state, resource_info.id, &key.node)

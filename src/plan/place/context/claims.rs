@@ -10,9 +10,9 @@ impl<'a> PlanContext<'a> {
     /// The claims of one replica.
     pub fn claims_of(&self, resource: ResourceIdx, number: Option<u32>) -> &[LiveClaim<'a>] {
         let claims = &self.resources[resource].claims;
-        let start = claims.partition_point(|live_claim| live_claim.key.instance.number < number);
-        let count = claims[start..].partition_point(|live_claim| live_claim.key.instance.number == number);
-        &claims[start..start + count]
+        let first_index = claims.partition_point(|live_claim| live_claim.key.instance.number < number);
+        let claim_count = claims[first_index..].partition_point(|live_claim| live_claim.key.instance.number == number);
+        &claims[first_index..first_index + claim_count]
     }
 
     /// The assigned node of a resource that is not cloned.
@@ -22,8 +22,8 @@ impl<'a> PlanContext<'a> {
     }
 
     /// The node on which an uncloned resource runs now: that of its oldest claim. Claims on unclean nodes are
-    /// considered last. In a preview of Pacemaker's plan, the target of a migration is considered late too, because
-    /// imported claims have no age.
+    /// considered last. In a preview of Pacemaker's plan, the destination of a migration is considered late too,
+    /// because imported claims have no age.
     pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let oldest_claim = self.resources[resource].claims.iter().min_by_key(|live_claim| {
             let is_arriving =
@@ -74,13 +74,13 @@ impl<'a> PlanContext<'a> {
             live_claim.claim.failure.is_none() || self.quirks.has(Quirk::MigrationPlannedAsStopStart)
         });
         let has_source = claims.clone().any(|live_claim| live_claim.claim.phase.is_migration_source());
-        let target = claims.clone().find(|live_claim| live_claim.claim.phase == Phase::MigratingFrom)?;
-        has_source.then_some(target.node)
+        let destination = claims.clone().find(|live_claim| live_claim.claim.phase == Phase::MigratingFrom)?;
+        has_source.then_some(destination.node)
     }
 
-    /// Whether an instance can migrate live from `source` to `target`: it is migratable and healthy, and both nodes are
-    /// online. Constraints are not checked.
-    pub fn is_migratable(&self, resource: ResourceIdx, claim: &Claim, source: NodeIdx, target: NodeIdx) -> bool {
+    /// Whether an instance can migrate live from `source` to `destination`: it is migratable and healthy, and both
+    /// nodes are online. Constraints are not checked.
+    pub fn is_migratable(&self, resource: ResourceIdx, claim: &Claim, source: NodeIdx, destination: NodeIdx) -> bool {
         let resource_info = &self.resources[resource];
         resource_info.spec.migratable
             && resource_info.is_managed
@@ -88,9 +88,9 @@ impl<'a> PlanContext<'a> {
             && claim.phase == Phase::Running
             && claim.failure.is_none()
             && self.has_current_definition(resource, claim)
-            && source != target
+            && source != destination
             && self.nodes[source].is_online_and_clean()
-            && self.nodes[target].is_online_and_clean()
+            && self.nodes[destination].is_online_and_clean()
     }
 
     /// Whether a resource that must run once is active more than once. Failed claims do not count, because they are
@@ -134,6 +134,6 @@ impl<'a> PlanContext<'a> {
         let resource_info = &self.resources[resource];
         self.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
             && resource_info.clone.is_none()
-            && resource_info.claims.iter().any(|live_claim| self.nodes[live_claim.node].in_maintenance)
+            && resource_info.claims.iter().any(|live_claim| self.nodes[live_claim.node].is_in_maintenance)
     }
 }

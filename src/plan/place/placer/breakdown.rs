@@ -12,7 +12,7 @@ pub type NodeScorePart<'a> = (NodeIdx, Score, ScoreSource<'a>);
 pub type ScoreParts<'a> = Vec<(Score, ScoreSource<'a>)>;
 
 /// The additions that the placer made to one placement unit's base scores. Recorded for `explain`.
-pub struct ScoreTrace<'a> {
+pub struct ScoreBreakdown<'a> {
     pub unit: PlacementUnitIdx,
     /// What colocated placement units, capacity and stickiness added.
     pub node_score_parts: Vec<NodeScorePart<'a>>,
@@ -23,7 +23,7 @@ pub struct ScoreTrace<'a> {
     pub final_scores: NodeScores,
 }
 
-impl ScoreTrace<'_> {
+impl ScoreBreakdown<'_> {
     pub fn new(unit: PlacementUnitIdx) -> Self {
         Self {
             unit,
@@ -38,21 +38,21 @@ impl ScoreTrace<'_> {
 impl<'a> Placer<'_, 'a> {
     /// Records for `explain` what was added to the scores of a placement unit.
     pub fn record_score_deltas(&mut self, unit: PlacementUnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
-        let Some(trace) = self.trace_of(unit) else { return };
+        let Some(score_breakdown) = self.score_breakdown_of(unit) else { return };
         for (node, &delta) in deltas.iter_enumerated() {
             if delta != Score::ZERO {
-                trace.node_score_parts.push((node, delta, source.clone()));
+                score_breakdown.node_score_parts.push((node, delta, source.clone()));
             }
         }
     }
 
     /// Whether `explain` asks about this placement unit.
-    pub fn is_traced(&self, unit: PlacementUnitIdx) -> bool {
-        self.trace.as_ref().is_some_and(|trace| trace.unit == unit)
+    pub fn is_explained(&self, unit: PlacementUnitIdx) -> bool {
+        self.score_breakdown.as_ref().is_some_and(|score_breakdown| score_breakdown.unit == unit)
     }
 
     /// The trace, if `explain` asks about this placement unit.
-    pub fn trace_of(&mut self, unit: PlacementUnitIdx) -> Option<&mut ScoreTrace<'a>> {
-        self.trace.as_mut().filter(|trace| trace.unit == unit)
+    pub fn score_breakdown_of(&mut self, unit: PlacementUnitIdx) -> Option<&mut ScoreBreakdown<'a>> {
+        self.score_breakdown.as_mut().filter(|score_breakdown| score_breakdown.unit == unit)
     }
 }

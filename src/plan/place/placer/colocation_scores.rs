@@ -13,10 +13,10 @@ use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::{Role, Score};
 
 /// One pass over the colocations of a placement unit. It first applies the colocations in which the unit is the
-/// dependant (`primaries`), then those in which it is the `with` resource (`dependants`).
+/// dependant, then those in which it is the `with` resource.
 pub struct ColocationPass {
-    pub primaries: ColocationFilter,
-    pub dependants: ColocationFilter,
+    pub as_dependant: ColocationFilter,
+    pub as_with_resource: ColocationFilter,
 }
 
 /// Selects the colocations that one pass applies.
@@ -50,8 +50,8 @@ impl<'a> Placer<'_, 'a> {
             return colocation_passes_by_kind(self.ctx, unit);
         }
         &[
-            ColocationPass { primaries: ColocationFilter::Mandatory, dependants: ColocationFilter::Mandatory },
-            ColocationPass { primaries: ColocationFilter::Advisory, dependants: ColocationFilter::Advisory },
+            ColocationPass { as_dependant: ColocationFilter::Mandatory, as_with_resource: ColocationFilter::Mandatory },
+            ColocationPass { as_dependant: ColocationFilter::Advisory, as_with_resource: ColocationFilter::Advisory },
         ]
     }
 
@@ -62,15 +62,15 @@ impl<'a> Placer<'_, 'a> {
         scores: NodeScores,
         filter: ColocationFilter,
     ) -> NodeScores {
-        let mut traced_deltas = Vec::new();
-        let is_traced = self.is_traced(unit);
+        let mut recorded_deltas = Vec::new();
+        let is_explained = self.is_explained(unit);
         let scores =
             self.apply_colocations(&self.colocations_as_dependant[unit], scores, filter, &mut |colocation, deltas| {
-                if is_traced {
-                    traced_deltas.push((colocation.name, deltas));
+                if is_explained {
+                    recorded_deltas.push((colocation.name, deltas));
                 }
             });
-        for (name, deltas) in traced_deltas {
+        for (name, deltas) in recorded_deltas {
             self.record_score_deltas(unit, &deltas, &ScoreSource::ColocatedWith(name));
         }
         scores

@@ -23,7 +23,7 @@ use crate::pacemaker::scoring::sort_colocations_by_name;
 use crate::place::capacity::CapacityBans;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
-use crate::place::placer::breakdown::ScoreTrace;
+use crate::place::placer::breakdown::ScoreBreakdown;
 use crate::place::reservations::{CapacityAmounts, Reservations, add_capacity_amounts};
 use crate::place::score::{BaseScores, ScoreSource, add_scores, base_scores};
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};
@@ -44,7 +44,7 @@ pub struct PlacedInstance {
     pub reason: Reason,
     /// Whether the instance must stay as it is, because it is unmanaged, blocked, or on a node that cannot be proven
     /// off.
-    pub is_pinned: bool,
+    pub is_immovable: bool,
     /// The cluster node that holds the connection into the container, if the container itself runs on a remote node.
     pub connection_node: Option<NodeIdx>,
 }
@@ -57,7 +57,7 @@ impl PlacedInstance {
             running_member_count: 0,
             is_promoted: false,
             reason,
-            is_pinned: false,
+            is_immovable: false,
             connection_node: None,
         }
     }
@@ -68,16 +68,16 @@ impl PlacedInstance {
     }
 
     /// An instance of an uncloned resource that must stay as it is.
-    pub fn pinned(node: Option<NodeIdx>, reason: Reason) -> Self {
-        Self { node, running_member_count: 1, is_pinned: true, ..Self::unplaced(None, reason) }
+    pub fn immovable(node: Option<NodeIdx>, reason: Reason) -> Self {
+        Self { node, running_member_count: 1, is_immovable: true, ..Self::unplaced(None, reason) }
     }
 
     /// A replica that stays on the node of this claim, in the claim's role.
-    pub fn pinned_to_claim(live_claim: &LiveClaim<'_>, reason: Reason) -> Self {
+    pub fn immovable_on_claimed_node(live_claim: &LiveClaim<'_>, reason: Reason) -> Self {
         Self {
             number: live_claim.key.instance.number,
             is_promoted: live_claim.claim.role == Role::Promoted,
-            ..Self::pinned(Some(live_claim.node), reason)
+            ..Self::immovable(Some(live_claim.node), reason)
         }
     }
 }
@@ -113,12 +113,12 @@ pub struct Placer<'w, 'a> {
     /// has room for that unit together with everything that must run with it.
     pub emptiest_node: Option<NodeIdx>,
     /// The record of how one placement unit's scores came about. Set only when `explain` runs the placer.
-    pub trace: Option<ScoreTrace<'a>>,
+    pub score_breakdown: Option<ScoreBreakdown<'a>>,
 }
 
 impl<'w, 'a> Placer<'w, 'a> {
-    /// A placer that has placed nothing yet. `traced_unit` is the placement unit that `explain` asks about.
-    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<PlacementUnitIdx>) -> Self {
+    /// A placer that has placed nothing yet. `explained_unit` is the placement unit that `explain` asks about.
+    pub fn new(ctx: &'w PlanContext<'a>, explained_unit: Option<PlacementUnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
         let mut colocations_as_dependant: IndexVec<PlacementUnitIdx, Vec<ColocationIdx>> =
@@ -150,7 +150,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             reservations: Reservations::default(),
             capacity_shortages: BTreeMap::new(),
             emptiest_node: None,
-            trace: traced_unit.map(ScoreTrace::new),
+            score_breakdown: explained_unit.map(ScoreBreakdown::new),
         }
     }
 
@@ -185,13 +185,13 @@ impl<'w, 'a> Placer<'w, 'a> {
                 first_member,
             )
         });
-        let mut visited = IndexVec::filled(false, ctx.units.len());
+        let mut is_visited = IndexVec::filled(false, ctx.units.len());
         let mut stack = Vec::new();
         for unit in units {
             stack.push(unit);
             while let Some(&current_unit) = stack.last() {
-                visited[current_unit] = true;
-                let prerequisite = self.next_unit_to_place_first(current_unit, &visited);
+                is_visited[current_unit] = true;
+                let prerequisite = self.next_unit_to_place_first(current_unit, &is_visited);
                 if self.placements[current_unit].is_some() {
                     stack.pop();
                 } else if let Some(prerequisite) = prerequisite {
@@ -219,12 +219,12 @@ impl<'w, 'a> Placer<'w, 'a> {
     fn next_unit_to_place_first(
         &mut self,
         unit: PlacementUnitIdx,
-        visited: &IndexVec<PlacementUnitIdx, bool>,
+        is_visited: &IndexVec<PlacementUnitIdx, bool>,
     ) -> Option<PlacementUnitIdx> {
         let ctx = self.ctx;
         let own_group = ctx.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
         while let Some(&edge) = self.colocations_as_dependant[unit].get(self.resolved_colocation_count[unit]) {
-            let prerequisite = self.first_unvisited_unit(self.colocations[edge].colocated_with, own_group, visited);
+            let prerequisite = self.first_unvisited_unit(self.colocations[edge].colocated_with, own_group, is_visited);
             if prerequisite.is_some() {
                 return prerequisite;
             }
@@ -240,7 +240,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         &self,
         colocated_with: PlacementUnitIdx,
         dependant_group: Option<&ResourceId>,
-        visited: &IndexVec<PlacementUnitIdx, bool>,
+        is_visited: &IndexVec<PlacementUnitIdx, bool>,
     ) -> Option<PlacementUnitIdx> {
         let ctx = self.ctx;
         if let PlacementUnit::Primitive(resource) = ctx.units[colocated_with]
@@ -250,17 +250,17 @@ impl<'w, 'a> Placer<'w, 'a> {
             let members: Vec<PlacementUnitIdx> =
                 ctx.members(group).into_iter().map(|member| ctx.placement_unit_of[member]).collect();
             // Do not wait for a group whose placement is in progress. Otherwise its last member would be placed first.
-            if members.iter().any(|member| visited[*member] && self.placements[*member].is_none()) {
+            if members.iter().any(|member| is_visited[*member] && self.placements[*member].is_none()) {
                 return None;
             }
-            return members.into_iter().find(|member| !visited[*member]);
+            return members.into_iter().find(|member| !is_visited[*member]);
         }
-        if visited[colocated_with] { None } else { Some(colocated_with) }
+        if is_visited[colocated_with] { None } else { Some(colocated_with) }
     }
 
     fn place_primitive(&mut self, unit: PlacementUnitIdx, resource: ResourceIdx) -> PlacedInstance {
-        let instance = match self.pinned_placement(resource) {
-            Some(pinned) => pinned,
+        let instance = match self.immovable_placement(resource) {
+            Some(placement) => placement,
             None => self.place_by_scores(unit, resource),
         };
         if let Some(node) = instance.node {
@@ -292,7 +292,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         if let Some(node) = chosen_node {
             return PlacedInstance::on_node(None, node, self.placement_reason(resource, node));
         }
-        self.pin_until_migration_retry(resource)
+        self.keep_in_place_until_migration_retry(resource)
             .unwrap_or_else(|| PlacedInstance::unplaced(None, self.unplaced_reason(unit, resource)))
     }
 
@@ -300,8 +300,8 @@ impl<'w, 'a> Placer<'w, 'a> {
     pub fn combined_scores(&mut self, unit: PlacementUnitIdx, own_scores: NodeScores) -> NodeScores {
         let mut scores = own_scores;
         for pass in self.colocation_passes(unit) {
-            scores = self.add_colocation_scores(unit, scores, pass.primaries);
-            scores = self.add_dependant_scores(unit, scores, pass.dependants);
+            scores = self.add_colocation_scores(unit, scores, pass.as_dependant);
+            scores = self.add_dependant_scores(unit, scores, pass.as_with_resource);
         }
         self.emptiest_node = None;
         // A clone checks the capacity for each replica later, in `choose_node_for_instance`.
@@ -315,8 +315,8 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
         scores = self.ban_nodes_that_need_eviction(unit, scores);
         #[cfg(test)]
-        if let Some(trace) = self.trace_of(unit) {
-            trace.final_scores = scores.clone();
+        if let Some(score_breakdown) = self.score_breakdown_of(unit) {
+            score_breakdown.final_scores = scores.clone();
         }
         self.final_scores[unit].clone_from(&scores);
         scores

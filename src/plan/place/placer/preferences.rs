@@ -75,7 +75,7 @@ impl Placer<'_, '_> {
         filter: ColocationFilter,
     ) -> NodeScores {
         // Only mandatory constraints decide which nodes may have a replica of a clone.
-        let preference_use = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
+        let preference_effect = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
             && !self.ctx.quirks.has(Quirk::ReplicasScoredSeparately)
         {
             ColocatedPreferenceEffect::Ranking
@@ -91,9 +91,9 @@ impl Placer<'_, '_> {
             {
                 continue;
             }
-            let traced_scores = if self.is_traced(unit) { Some(scores.clone()) } else { None };
-            self.add_colocated_preferences(preference_use, &colocation, colocation.factor(), &mut scores, &mut walk);
-            if let Some(before) = traced_scores {
+            let scores_before_colocation = if self.is_explained(unit) { Some(scores.clone()) } else { None };
+            self.add_colocated_preferences(preference_effect, &colocation, colocation.factor(), &mut scores, &mut walk);
+            if let Some(before) = scores_before_colocation {
                 let deltas = before.iter().zip(&scores).map(|(before, after)| score_delta(*before, *after)).collect();
                 self.record_score_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
             }
@@ -105,7 +105,7 @@ impl Placer<'_, '_> {
     /// that are colocated with the dependant, and scales their scores by their colocations too.
     pub fn add_colocated_preferences(
         &self,
-        preference_use: ColocatedPreferenceEffect,
+        preference_effect: ColocatedPreferenceEffect,
         colocation: &ColocationEdge<'_>,
         factor: f64,
         scores: &mut NodeScores,
@@ -118,7 +118,7 @@ impl Placer<'_, '_> {
         let uses_pacemaker_rules = self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling);
         let next_scores = self.with_dependant_scores(colocation, factor, scores);
         // Skip a preference that would make the score of every node negative.
-        if preference_use == ColocatedPreferenceEffect::Ranking
+        if preference_effect == ColocatedPreferenceEffect::Ranking
             || self.has_non_negative_node(&next_scores)
             || (!uses_pacemaker_rules && !self.has_non_negative_node(scores))
         {
@@ -130,7 +130,7 @@ impl Placer<'_, '_> {
                     let inherited_factor =
                         if uses_pacemaker_rules && next_colocation.name.is_some() { factor.signum() } else { factor };
                     self.add_colocated_preferences(
-                        preference_use,
+                        preference_effect,
                         next_colocation,
                         inherited_factor * next_colocation.factor(),
                         scores,
@@ -201,8 +201,8 @@ impl Placer<'_, '_> {
             return round_scaled_score(score, factor);
         }
         let product = factor * f64::from(score.value());
-        let rounded = if product < 0.0 { product.floor() } else { product.ceil() };
-        Score::new(rounded as i64)
+        let rounded_score = if product < 0.0 { product.floor() } else { product.ceil() };
+        Score::new(rounded_score as i64)
     }
 
     /// The entry of `scores` for `node`. If the colocation compares nodes by a label, it is the best score among the
