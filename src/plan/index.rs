@@ -49,7 +49,8 @@ define_indexes! {
     ColocationIdx,
     /// An instance that has a claim or an assignment. Indexes are in order of name.
     InstanceIdx,
-    /// A step that belongs to an instance, which is any step but a probe, a clone notification or a fencing.
+    /// A step of the plan that acts on one instance, such as a start. Probes, clone notifications and fencings are not
+    /// such steps.
     InstanceStepIdx,
     /// A vertex in the graph of steps.
     StepIdx,

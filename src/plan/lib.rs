@@ -56,7 +56,7 @@ pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_targe
 use hafen_model::Reason;
 use serde::{Deserialize, Serialize};
 
-/// What the planner intends for an instance. `hafen plan`, `hafen status`, `hafen why`, the API and the console all
+/// What the planner has decided for an instance. `hafen plan`, `hafen status`, `hafen why`, the API and the console all
 /// show this verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InstanceVerdict {
@@ -73,6 +73,6 @@ pub enum InstanceVerdict {
 #[cfg(test)]
 mod tests;
 
-// Released versions used these names.
+// Aliases for programs that were written against released versions, which used these names.
 #[doc(hidden)]
 pub use {DryRun as Dream, situation as standing};

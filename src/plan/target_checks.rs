@@ -20,12 +20,17 @@ use std::collections::BTreeSet;
 /// The maximum number of names in the message of a refusal.
 const MAX_NAMES_SHOWN: usize = 5;
 
-/// The checks that the proposer of a target waives.
+/// The checks to skip for a new target. A field that is true skips its check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WaivedChecks {
+    /// Allow the target to stop many resources or a service that ran before hafen managed it, or to leave a replicated
+    /// resource without a primary.
     pub removals: bool,
+    /// Allow the target to remove an unmanaged resource that still runs.
     pub unmanaged_removals: bool,
+    /// Allow manifests that equal those of a commit from which the cluster has rolled back.
     pub held_revision: bool,
+    /// Allow the target to interrupt services while no change window is open.
     pub outside_window: bool,
 }
 

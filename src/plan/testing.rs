@@ -5,7 +5,7 @@ use super::{Graph, ProposedAssignment, Step, StepKind, assign, order};
 use hafen_model::Role;
 pub use hafen_state::testing::{TestCluster, claim_key, incarnation, instance_id};
 
-/// The planner's methods of a [`TestCluster`].
+/// Adds methods to [`TestCluster`] that run the planner on it.
 pub trait TestClusterPlanning {
     fn assign(&self) -> ProposedAssignment;
 

@@ -23,7 +23,8 @@ type PromotionScoreKey = (NodeId, String);
 /// Which replicas have the data during one step of a simulation.
 #[derive(Debug, Clone)]
 pub(super) struct SimulatedReplicas {
-    /// The replicas that ran when the step began. They keep their scores, which real agents may have set.
+    /// The replicas that ran when the simulation step began. Their promotion scores are not changed, because they may
+    /// come from a real cluster.
     previously_running: BTreeSet<PromotionScoreKey>,
     /// The replicas that started during the current simulation step, and so have no data yet.
     newly_started: BTreeSet<PromotionScoreKey>,
@@ -103,8 +104,8 @@ fn set_promotion_score(state: &mut State, (node, attribute): &PromotionScoreKey,
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimulatedAttributes {
     agent_reported_attributes: BTreeSet<(NodeId, String)>,
-    /// Attribute values that a simulated fault has set, by node and attribute name. They outlast a restart of the
-    /// agent.
+    /// Attribute values that a simulated fault has set, by node and attribute name. They replace the agent's own value
+    /// even after the agent restarts.
     fault_injected_attributes: BTreeMap<(NodeId, String), String>,
 }
 
@@ -124,8 +125,8 @@ impl SimulatedAttributes {
         }
     }
 
-    /// Sets the attributes of the agents that were started, and removes those of the agents that were stopped. The
-    /// others keep their values, which real agents may have set. Returns whether anything changed.
+    /// Sets the attributes of the agents that were started, and removes those of the agents that were stopped. Other
+    /// attributes keep their values, which may come from a real cluster. Returns whether anything changed.
     pub fn update(&mut self, spec: &Spec, state: &mut State) -> bool {
         let current_attributes = reported_attributes(spec, state);
         let removed_keys: Vec<&(NodeId, String)> =

@@ -11,7 +11,7 @@ use hafen_state::State;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Explains unplaced resources in one state.
+/// Finds the reasons why resources do not run in one cluster state.
 pub(super) struct PlacementBlockerFinder<'a> {
     spec: &'a Spec,
     state: &'a State,
@@ -96,7 +96,8 @@ fn add_unfenceable_node_blockers(
 
 fn blocker_from_obstacle(spec: &Spec, node: &NodeId, obstacle: plan::PlacementObstacle) -> PlacementBlocker {
     let plan::PlacementObstacle { reason, origin, hint, cause } = obstacle;
-    // Commands for a running cluster make no sense in a simulation.
+    // Keep only hints to change the manifests. The other hints name commands for a running cluster, which a simulation
+    // does not have.
     let hint = match (cause, &hint) {
         (ObstacleCause::ResourceItself, ObstacleHint::ChangeManifests(_)) => Some(hint.to_string()),
         (ObstacleCause::ResourceItself, ObstacleHint::Other(_)) | (ObstacleCause::Colocated, _) => None,

@@ -18,6 +18,7 @@ use std::fmt;
 pub struct FailedComponents {
     pub nodes: BTreeSet<NodeId>,
     pub devices: BTreeSet<DeviceId>,
+    /// The failed networks, each identified by its position in the nodes' lists of addresses.
     pub links: BTreeSet<usize>,
 }
 
@@ -64,7 +65,7 @@ impl fmt::Display for UnfenceableReason {
 /// Which nodes are reachable, and whether they have a quorum, after some nodes, devices or links have failed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Connectivity {
-    /// More than half of the voters hear each other.
+    /// Whether more than half of the voters can reach each other.
     pub has_quorum: bool,
     /// The number of voters in the largest partition, and the number of all voters.
     pub votes: (usize, usize),

@@ -10,7 +10,8 @@
 //! matters. They must be neighbours in order of name, because the planner breaks ties by name: only then does it take
 //! the remaining nodes in the same order.
 //!
-//! A resource with a single replica runs on one node only. So a node that runs such a resource equals no other node.
+//! A resource with a single replica runs on one node only. A node that runs such a resource is therefore in a class of
+//! its own.
 
 use crate::connectivity::Connectivity;
 use hafen_model::{MonitorResult, NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};

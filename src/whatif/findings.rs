@@ -35,8 +35,8 @@ pub fn check_availability_requirements(loaded_manifests: &mut LoadedManifests, r
     loaded_manifests.diagnostics.extend(diagnostics);
 }
 
-/// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. A spec that sets
-/// neither field is checked at no cost.
+/// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. Nothing is
+/// simulated for a spec that sets neither field.
 pub fn find_availability_violations(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
@@ -184,7 +184,8 @@ mod tests {
         format!("apiVersion: hafen/v1alpha1\nkind: {kind}\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n---\n")
     }
 
-    /// Checks these services in a cluster of three nodes that promises to survive one loss.
+    /// Loads these services into a cluster of three nodes with `survive: 1`, and checks that setting. Keeps only the
+    /// errors.
     fn load_and_check(fence_agent: &str, services: &[String]) -> LoadedManifests {
         let mut text = document("Cluster", "c", "survive: 1");
         text += &document("FencingDevice", "pdu", &format!("agent: \"{fence_agent}\""));

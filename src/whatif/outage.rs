@@ -10,9 +10,9 @@
 //!   monitors the slowest counts, because a failure may be one that only the deep monitor sees.
 //!
 //! This is an upper limit, not a forecast. `hafen plan` gives forecasts from measured times. The limit holds only if
-//! another node can run the resource; `survey` checks that. A resource that no node can run is down without end. Clones
-//! that are not promotable have no sum, because the service is not down while another replica runs. A promotable clone
-//! has the sum for its promotion.
+//! another node can run the resource; `survey` checks that. A resource that no node can run has no bound. Clones that
+//! are not promotable have no sum, because the service is not down while another replica runs. A promotable clone has
+//! the sum for its promotion.
 
 use crate::connectivity::{
     FailedComponents, FenceEvidenceSource, connectivity_after, fence_evidence_source, working_fence_levels,
@@ -468,7 +468,7 @@ impl<'a> DependencyChains<'a> {
     fn own_start_durations(&self, name: &ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
         let clone = self.clones.get(name);
         let mut durations = Vec::new();
-        // After the loss of a node, the replicas on other nodes continue to run.
+        // A clone needs no start after the loss of a node, because its replicas on other nodes keep running.
         if clone.is_none() || cause == OutageCause::ResourceFails {
             durations.push((operation_timeout(self.spec, name, OpName::Start), format!("start of {name}")));
         }

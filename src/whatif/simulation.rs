@@ -545,6 +545,6 @@ fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
         text: "what if".into(),
     };
     let entry = Entry { at_ms: state.now_ms, commands: vec![Command::Report(report)] };
-    // The report matches the current claim, so it cannot be refused.
+    // Ignore the result: the report was built from the current claim, so the state accepts it.
     let _ = state.apply(log_index, &entry);
 }

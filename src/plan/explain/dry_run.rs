@@ -33,12 +33,13 @@ pub struct DryRun<'a> {
 
 /// The result of one planning round of a dry run: the steps and fencings that can be done next.
 pub struct DryRunRound {
-    /// The assignment changed.
+    /// Whether this round changed the node or role of some instance.
     pub assignment_changed: bool,
-    /// The ready steps, and then what can follow them without a new plan ([`Graph::waves`]).
+    /// The steps in groups that can run at the same time: first the steps that are ready, then those that can follow
+    /// without a new plan ([`Graph::waves`]).
     pub waves: Vec<Vec<Step>>,
     pub fence_decisions: Vec<FenceDecision>,
-    /// Silent nodes that must be proven off, by whatever evidence.
+    /// Suspect nodes that must be proven off. Any kind of evidence counts.
     pub nodes_to_prove_off: BTreeSet<NodeId>,
     /// The graph that the steps come from.
     pub graph: Graph,
@@ -49,7 +50,7 @@ impl<'a> DryRun<'a> {
     pub fn new(spec: &'a Spec, state: &State) -> Self {
         let clones = spec.clones_by_resource();
         let mut dry_run = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
-        // The node documents of the new spec will be in force.
+        // Replace the stored Node documents with those of `spec`, as a new target does.
         for (name, node) in &mut dry_run.state.nodes {
             if let Some(document) = spec.nodes.get(name) {
                 let devices = spec.devices.clone();
@@ -104,7 +105,8 @@ impl<'a> DryRun<'a> {
         // A prediction does not show the `notify` operations of clones, so do not plan them.
         let graph = order_without_notifications(self.spec, &self.state);
         let mut waves = graph.waves();
-        // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
+        // Drop the waves after the first probe. The dependants of an unprobed resource are left alone for now, but the
+        // next plan may restart them.
         if let Some(probe_wave) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
             waves.truncate(probe_wave + 1);
         }
@@ -160,7 +162,8 @@ impl<'a> DryRun<'a> {
         let Some(definition) = self.definition_of(&key.instance.resource) else { return };
         let Some(node) = self.state.nodes.get(&key.node) else { return };
         let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
-        // Only this prediction uses the definition, so its digest only has to be unique here.
+        // The key need not be the digest that a real cluster would use, because this copy of the state is never
+        // committed.
         let definition_digest = definition.resource.identity_digest();
         self.state.definitions.insert(definition_digest, Arc::new(definition));
         let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
@@ -251,7 +254,7 @@ mod tests {
     use super::*;
     use crate::testing::TestCluster;
 
-    /// The plans that are made until nothing is left to do.
+    /// Counts how often a dry run must plan until nothing is left to do.
     fn count_plans(cluster: &TestCluster) -> usize {
         let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
         (1..100).find(|_| !dry_run.plan_and_simulate_waves(usize::MAX)).expect("it ends")

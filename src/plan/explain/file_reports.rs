@@ -1,9 +1,10 @@
-//! What nodes will report about their files, for predictions.
+//! Simulates the reports in which nodes say whether their configuration files are up to date. Dry runs need these
+//! reports.
 
 use hafen_model::{FileSetId, FileStatus, OnChange, Spec};
 use hafen_state::{ClaimKey, FileReport, State};
 
-/// Records the reports that follow when a spec becomes the target.
+/// Records the file reports that the nodes would send if `spec` became the target.
 pub fn predict_file_reports(spec: &Spec, state: &mut State) {
     if spec.files.is_empty() {
         return;

@@ -43,7 +43,7 @@ pub struct Explanation {
     pub promotion: Vec<PromotionExplanation>,
 }
 
-/// Why a replica is promoted, or not.
+/// The promotion score of one replica with its parts, and whether the replica is promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PromotionExplanation {
@@ -242,7 +242,7 @@ fn explain_instances(
         .collect()
 }
 
-/// A part of a score in words. The text follows a node's name or stands alone.
+/// Describes the cause of a score part for the operator. The text can follow a node's name, as in "n1 is a witness".
 pub fn describe_score_source(source: &ScoreSource<'_>) -> String {
     match source {
         ScoreSource::Unavailable(UnavailableReason::NoNodeDocument) => "has no Node document".into(),

@@ -162,7 +162,8 @@ pub fn can_fail_over(spec: &Spec, state: &State, resource: &ResourceId) -> bool 
     ctx.resource_indexes.get(resource).is_some_and(|resource| has_several_eligible_nodes(&ctx, *resource))
 }
 
-/// Resources that the manifests alone let run on more than one node. Faster than asking for each one.
+/// Resources that the manifests alone let run on more than one node. This is faster than calling [`can_fail_over`] for
+/// each resource.
 pub fn resources_that_can_fail_over(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
     let ctx = PlanContext::new(spec, state);
     let movable_resources = ctx.resources.indexes().filter(|resource| has_several_eligible_nodes(&ctx, *resource));

@@ -1,7 +1,7 @@
 //! Finds out what would have to change for a resource to run on a given node.
 //!
 //! The search looks for one change, or else a pair of changes, to the spec or the state after which [`assign()`] places
-//! the resource on that node. It tests each change by planning with it, and concludes nothing from scores.
+//! the resource on that node. It tests each change by running the planner on a changed copy of the input.
 //!
 //! A search makes at most [`MAX_HYPOTHETICAL_PLANS`] plans with hypothetical changes, plus two plans of the unchanged
 //! input, so that it costs a running cluster little. Changes that concern the resource itself are tried first. An empty
@@ -120,7 +120,7 @@ impl SuggestionSearch<'_> {
     }
 }
 
-/// The question why a resource does not run on a node.
+/// A resource, and the node on which the operator wants it to run.
 struct WantedPlacement<'a> {
     spec: &'a Spec,
     state: &'a State,

@@ -28,7 +28,7 @@ pub enum EstimateSource {
     TimeOut,
 }
 
-/// A duration, or a time from now.
+/// An estimated duration, and whether the estimate comes from measurements or from timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TimeEstimate {
@@ -130,7 +130,8 @@ impl Timeline {
             // Several nodes can be fenced at once, so a fencing does not wait for another one.
             let is_fence = matches!(step.kind, StepKind::Fence { .. });
             let instance_end = if is_fence { None } else { self.last_end_by_instance.get(&step.key.instance) };
-            // A step that is new in this round results from the steps of earlier rounds, so it begins after them.
+            // If a step was not in the graph of an earlier round, the steps of those rounds have caused it. It begins
+            // after they have ended.
             let round_start = (!is_first_round && !self.seen_steps.contains(&id)).then_some(&previous_end);
             let begins_at = predecessor_ends.chain(instance_end).chain(round_start).max().copied().unwrap_or_default();
             let ends_at = begins_at.plus(*duration);

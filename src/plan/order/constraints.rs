@@ -83,7 +83,7 @@ impl StepGraphBuilder<'_, '_> {
                 if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_by_order_on(&then_kind) {
                     self.add_edge(first.vertex, then.vertex, start_strength);
                 }
-                // A promoted replica may stop without a demote step of its own.
+                // A stop counts as a demotion too, because a promoted replica may stop without a demote step.
                 let first_goes_down = first.kind.counts_as_stop_or_demote(&first_reverse_kind)
                     || (first_reverse_kind == StepKind::Demote && first.kind == StepKind::Stop);
                 if ordering.symmetric
@@ -259,7 +259,7 @@ impl StepGraphBuilder<'_, '_> {
         steps.find(|step| step.kind.satisfies_order_on(&kind) && step.node == node).map(|step| step.vertex)
     }
 
-    /// `ordered: true`: replicas start one after the other and stop in reverse.
+    /// Makes the replicas of each clone with `ordered: true` start one after the other, and stop in reverse order.
     pub(super) fn add_ordered_clone_edges(&mut self) {
         for (resource, resource_info) in self.ctx.resources.iter_enumerated() {
             if !resource_info.clone.is_some_and(|clone| self.ctx.clones[clone].spec.ordered) {
@@ -284,9 +284,9 @@ impl StepGraphBuilder<'_, '_> {
         steps.iter().map(|step| step.vertex).collect()
     }
 
-    /// Adds soft edges for a `Serialize` order, so that the steps of its two resources do not overlap. A step that has
-    /// begun goes first. Otherwise the resource that the constraint names first goes first, unless other edges say the
-    /// opposite.
+    /// Collects reversible edges for a `Serialize` order, so that the steps of its two resources do not overlap. A step
+    /// that has begun goes first. Otherwise the resource that the constraint names first goes first, unless other edges
+    /// say the opposite.
     pub(super) fn collect_serialize_edges(&self, ordering: &OrderEdge, soft_edges: &mut Vec<SoftEdge>) {
         let graph = &self.graph.step_graph;
         for &first in &self.steps_by_resource[ordering.first] {

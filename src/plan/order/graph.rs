@@ -109,7 +109,7 @@ impl StepKind {
     }
 }
 
-/// A step, and its state in the graph.
+/// A step in the graph, with what blocks it and whether it has begun.
 #[derive(Debug, Clone)]
 pub struct StepVertex {
     pub step: Step,
@@ -365,8 +365,8 @@ impl Graph {
     }
 
     /// Groups the steps that need no new plan into waves. The first wave holds the steps that are ready now. Each later
-    /// wave becomes ready when the earlier waves are done. No step follows a migration, a reload or a fencing, because
-    /// only the next plan knows their result.
+    /// wave becomes ready when the earlier waves are done. Steps that come after a migration, a reload or a fencing are
+    /// left out, because only the next plan knows the result of those.
     pub fn waves(&self) -> Vec<Vec<Step>> {
         let mut predecessors_left: BTreeMap<StepIdx, usize> = BTreeMap::new();
         let mut successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();

@@ -1,12 +1,12 @@
 //! Plans the notifications for clones with `notify`: the replicas are notified before and after an operation.
 //!
-//! A notice is a record in the state that announces one operation to the replicas. This module adds a notify step for
-//! every replica that has not answered a notice yet, and makes the affected steps wait for it. It also marks the steps
-//! for which no notice exists yet.
+//! A notification is a record in `State::notices` that announces one operation to the replicas. This module adds a
+//! notify step for every replica that has not answered a notification yet, and makes the affected steps wait for it. It
+//! also marks the steps for which no notification exists yet.
 //!
 //! A step that its node has begun is never delayed. As in Pacemaker, the notifications after an operation come before
 //! the next announcement for the same resource. Starts and promotions do not overlap, because a starting replica could
-//! not learn which replica is promoted. An operation that is already announced does not wait for other notices.
+//! not learn which replica is promoted. An operation that is already announced does not wait for other notifications.
 
 use crate::index::StepIdx;
 use crate::order::StepGraphBuilder;
@@ -40,7 +40,7 @@ impl StepGraphBuilder<'_, '_> {
             }
             let notification = notification_by_operation.get(&(operation, &vertex.step.key)).copied();
             vertex.needs_clone_notification = notification.is_none();
-            // A step that a notice has announced waits until the replicas have answered that notice. Other steps wait
+            // If the replicas are being notified of a step, that step waits until they have answered. Other steps wait
             // until the replicas have been notified of the earlier operations.
             steps_by_notification.entry((resource.clone(), notification)).or_default().push(step.vertex);
         }

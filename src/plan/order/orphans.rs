@@ -43,8 +43,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Edges that stop removed resources in the reverse of their start order. They may have started under different
-    /// commits with contradictory orders. So the edges are soft: one that would close a cycle is dropped.
+    /// Edges that stop removed resources in the reverse of their start order. The resources may have started under
+    /// different commits with contradictory orders, so the caller drops an edge that would close a cycle.
     pub(super) fn orphan_stop_edges(&self) -> Vec<SoftEdge> {
         let mut soft_edges = Vec::new();
         if self.ctx.orphan_claims.is_empty() {

@@ -10,7 +10,7 @@ use crate::order::StepGraphBuilder;
 use crate::order::graph::{EdgeStrength, StepGraph};
 use std::collections::BTreeSet;
 
-/// An edge that is wanted, but not required.
+/// An edge between two steps that is added only if it closes no cycle in the graph.
 pub(super) struct SoftEdge {
     pub earlier_step: StepIdx,
     pub later_step: StepIdx,

@@ -1,4 +1,4 @@
-//! Turns the intent of each instance into steps, and orders the steps of one instance among themselves.
+//! Turns the decisions about each instance's claims into steps, and orders the steps of one instance among themselves.
 
 use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
@@ -231,9 +231,9 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Makes a step on the target of a migration wait for the source. If the source is silent, the instance may still
-    /// arrive until the source is proven off. If the source cannot stop the instance, an operator must resolve that
-    /// first.
+    /// Makes a step on the target of a migration wait for the source. If the source's heartbeats are missing, the
+    /// instance may still arrive until the source is proven off. If the source cannot stop the instance, an operator
+    /// must resolve that first.
     fn wait_for_migration_source(
         &mut self,
         instance: InstanceIdx,
@@ -255,7 +255,8 @@ impl StepGraphBuilder<'_, '_> {
     /// Adds the start on the assigned node, and the promotion there, unless the instance already runs.
     fn add_start_steps(&mut self, instance: InstanceIdx) {
         let instance_plan = &self.instance_plans.instances[instance];
-        // A preview of Pacemaker's plan uses a stop and a start instead, which `transition` combines into a migration.
+        // A live migration needs no start step. Only a preview of Pacemaker's plan uses a stop and a start for it,
+        // which `transition` combines into a migration.
         if instance_plan.migrates_live && !self.ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
             return;
         }

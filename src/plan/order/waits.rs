@@ -123,7 +123,7 @@ impl StepGraphBuilder<'_, '_> {
                     self.add_required_edge(probes[position].1, start);
                 }
             }
-            // For Pacemaker the node is fenced first, so there is nothing to probe.
+            // Pacemaker assumes that a suspect node will be fenced, and does not wait for its probe.
             NodeAvailability::Suspect if self.ctx.quirks.has(Quirk::AssumesPendingActionsSucceed) => {}
             NodeAvailability::Suspect => self.wait_for_fencing(node, start),
             NodeAvailability::Joining => {

@@ -4,9 +4,9 @@
 //! the nodes that Pacemaker chose. A preview ([`transition`](crate::transition())) also plans the actions that
 //! Pacemaker would report; a running cluster never plans like that.
 //!
-//! The rest of the planner does not read these two settings. It asks [`Quirks::has`], and calls
-//! [`scoring`](super::scoring) for computations that only Pacemaker has. `make conformance-random` compares the results
-//! with Pacemaker's.
+//! The rest of the planner does not read these two settings. It asks [`Quirks::has`], and calls the other modules of
+//! [`pacemaker`](super) for computations that only Pacemaker has. `make conformance-random` compares the results with
+//! Pacemaker's.
 
 use hafen_model::{Scoring, Spec};
 
@@ -18,8 +18,8 @@ pub enum Quirk {
     /// Running instances reserve no capacity: whichever resource is placed first takes it. Large resources are not
     /// placed first.
     NoCapacityReservations,
-    /// The first members of a group start even if later members cannot. So constraints on later members do not affect
-    /// the first ones.
+    /// The first members of a group start even if later members cannot. A ban or colocation of a later member does not
+    /// keep the earlier members from starting.
     GroupsMayStartPartially,
     /// Colocations apply by kind and name of their resources, not by strength.
     ColocationsSortedByName,

@@ -247,8 +247,8 @@ fn connection_will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool
     let ctx = placer.ctx;
     let has_failed =
         ctx.resources[connection].claims.first().is_some_and(|live_claim| live_claim.claim.failure.is_some());
-    // Having a node does not prove that the connection runs: a pinned instance keeps its node even if it has failed or
-    // the node is lost.
+    // Having a node does not prove that the connection runs: an instance that cannot be moved, such as an unmanaged
+    // one, keeps its node even if it has failed or the node is lost.
     placer.placements[ctx.placement_unit_of[connection]].iter().flatten().any(|instance| {
         instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_immovable && has_failed)
     })

@@ -1,7 +1,7 @@
 //! The computations that only `scoring: Pacemaker` needs. The placer calls them if it has the matching
 //! [`Quirk`].
 //!
-//! They were derived from Pacemaker's results, by `make conformance-random`.
+//! The rules were found by comparing plans with Pacemaker's on random clusters (`make conformance-random`).
 
 use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, PlacementUnitIdx};
 use crate::pacemaker::quirks::Quirk;

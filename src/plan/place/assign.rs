@@ -172,7 +172,7 @@ fn collect_verdicts(
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
                     _ if instance.is_immovable => immovable_verdict(instance),
                     // No node has capacity for the instance. If the instance may still run on a lost node, report that
-                    // it waits for that node, because the planner evicts other instances only after the lost node is
+                    // it waits for that node, because the planner frees capacity for it only after the lost node is
                     // proven off.
                     None if placer.capacity_shortages.contains_key(&unit) => {
                         let lost_node_verdict =

@@ -41,8 +41,8 @@ impl<'a> Placer<'_, 'a> {
     /// `placement: Spread`.
     ///
     /// The largest unit comes first. Units of equal size are sorted by the score of their current node, highest first.
-    /// With `scoring: Pacemaker` the size is ignored. Remaining ties are broken by the scores of all nodes, compared in
-    /// order of node name (with `Balanced`: from the emptiest node on).
+    /// With `scoring: Pacemaker` the size is ignored. Remaining ties are broken by comparing the scores node by node.
+    /// The nodes are taken in order of name or, with `placement: Balanced`, the emptiest first.
     pub fn capacity_sort_key(&self, unit: PlacementUnitIdx) -> Vec<Reverse<Score>> {
         let ctx = self.ctx;
         if ctx.spec.cluster.placement == Placement::Spread {
@@ -71,7 +71,8 @@ impl<'a> Placer<'_, 'a> {
     /// The score of the node on which `members` run now. If they have several claims, the oldest claim decides.
     fn current_node_score(&self, members: &[ResourceIdx], scores: &NodeScores) -> Score {
         let members = members.iter().map(|member| &self.ctx.resources[*member]);
-        // An unmanaged resource must stay where it runs, so it comes first.
+        // An unmanaged resource cannot leave its node. The highest score makes the planner place it first, before other
+        // resources take its capacity.
         if members.clone().any(|member| !member.is_managed && !member.claims.is_empty()) {
             return Score::INFINITY;
         }
@@ -96,8 +97,8 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// The node scores of a resource for [`Self::capacity_sort_key`]. They are its own scores plus the scaled scores of
-    /// the resources that it is colocated with. The bans of unavailable nodes are left out of its own scores, but not
-    /// out of the scores of those other resources.
+    /// the resources that it is colocated with. An unavailable node is not banned in the resource's own scores, but it
+    /// is banned in the scores of the other resources.
     fn scores_for_capacity_sort(&self, resource: ResourceIdx) -> NodeScores {
         let mut scores = self.ctx.zero_scores();
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {

@@ -38,7 +38,8 @@ impl ColocationEdge<'_> {
         self.score.is_infinite() || self.score.is_never()
     }
 
-    /// The share of a dependant's scores that counts for its `with` resource, from -1 to 1.
+    /// The colocation's score divided by infinity, from -1 to 1. The dependant's node scores are multiplied by this
+    /// factor before they are added to those of the `with` resource.
     pub fn factor(&self) -> f64 {
         f64::from(self.score.value()) / f64::from(Score::INFINITY.value())
     }
@@ -118,8 +119,9 @@ impl<'a> PlanContext<'a> {
                 ..edge
             });
         }
-        // A mandatory colocation of a group applies to every member. The later members follow the first one, which may
-        // be unmanaged and so stay on a node that violates the colocation.
+        // A mandatory colocation of a group applies to every member. An edge for the first member is not enough: an
+        // unmanaged first member stays on a node that violates the colocation, and the later members would follow it
+        // there.
         if self.spec.groups.contains_key(&colocation.resource.resource) {
             for member in self.members(&colocation.resource.resource).into_iter().skip(1) {
                 edges.push(ColocationEdge { dependant: self.placement_unit_of[member], has_influence: false, ..edge });

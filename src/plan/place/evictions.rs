@@ -20,14 +20,14 @@ use hafen_model::planted::{Planted, planted};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many alternative placements one plan may try. Each try costs as much as a whole plan.
+/// How many alternative placements one plan may try. Each try places all resources again, which is expensive.
 const MAX_ALTERNATIVE_PLACEMENTS: usize = 32;
 /// How often a placement may be repeated until it is stable. An instance that moves frees capacity, which may attract
 /// other instances in the next pass.
 const MAX_PLACEMENT_PASSES: usize = 8;
 
-/// Places every placement unit, and revokes placements with unmet requirements. `explained_unit` is the one `explain`
-/// asks about.
+/// Places every placement unit, and revokes placements with unmet requirements. For `explained_unit`, the placer also
+/// records the parts of the scores, which `explain` shows.
 pub fn solve_placement<'w, 'a>(
     ctx: &'w PlanContext<'a>,
     orderings: &[OrderEdge],
@@ -57,7 +57,8 @@ pub fn solve_placement<'w, 'a>(
     if best_placement.units_lacking_capacity().is_empty() {
         return best_placement;
     }
-    // A placement from scratch may pack better than any change to one node.
+    // Finally, try a placement without any reservations. It may fit more instances than evictions from a single node
+    // can.
     let unreserved_placement = search.place_with_reservations(&[]);
     if unreserved_placement.should_replace_placement(&best_placement) { unreserved_placement } else { best_placement }
 }
@@ -133,6 +134,7 @@ struct Eviction {
 }
 
 impl Eviction {
+    /// The reservations after this eviction: those of the instances that stay, and of those that arrive.
     fn reservations(&self, reservations_of_placed: &[Reservation]) -> Vec<Reservation> {
         let staying_instances =
             reservations_of_placed.iter().filter(|reservation| !self.leaving_instances.contains(reservation));
@@ -194,8 +196,8 @@ impl<'a> Placer<'_, 'a> {
 
     /// Subsets of `evictable_reservations` whose eviction makes room for `demand` on `node`.
     ///
-    /// Each instance that is large enough is a subset by itself, but only one for each size and priority. The shortest
-    /// sufficient prefix of the list is one more subset.
+    /// Each instance that frees enough capacity alone forms a subset; of instances with equal size and priority, only
+    /// the first does. One more subset is the shortest prefix of the list that frees enough.
     fn sufficient_eviction_sets(
         &self,
         evictable_reservations: &[Reservation],

@@ -8,8 +8,8 @@
 //! - After a failed attempt try the next level. Pause once all levels were tried.
 //! - The executor is another Online node, if possible not the one that last failed with the same level.
 //! - A node that was fenced too often within an hour stays off.
-//! - Levels with a device whose report "off" is no evidence come last. They prove nothing, but may end an instance that
-//!   runs twice.
+//! - Levels with an unreliable device come last. Its report "off" is no evidence, but switching the node off may still
+//!   end an instance that runs twice.
 //! - Never use a device that may switch off another node's machine.
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
@@ -63,8 +63,9 @@ pub fn decide_fencing(
     decisions
 }
 
-/// The fencing devices whose report "off" is no evidence, each with the reason.
+/// The fencing devices that cannot be trusted: when they report a node as off, that does not count as evidence.
 struct UnreliableFenceDevices {
+    /// Why each of the devices is not trusted.
     reason_by_device: BTreeMap<DeviceId, String>,
     /// The fencing devices that may switch off another node's machine. They are never used.
     shared_devices: BTreeMap<DeviceId, String>,
@@ -97,7 +98,7 @@ pub fn nodes_to_fence(
     nodes
 }
 
-/// Silent nodes that must be proven off because something depends on them. Any kind of evidence counts.
+/// Suspect nodes that must be proven off because something depends on them. Any kind of evidence counts.
 pub fn nodes_to_prove_off(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
@@ -260,8 +261,7 @@ fn fence_attempts_against<'a>(
     ctx.state.attempts.values().filter(move |attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot)
 }
 
-/// The sort key for the order in which fencing levels are tried. Levels come first if the report "off" of all their
-/// devices counts as evidence.
+/// The sort key for the order in which fencing levels are tried. Levels without an unreliable device come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct FenceLevelRank {
     has_unreliable_device: bool,
@@ -426,7 +426,8 @@ mod tests {
     use hafen_state::STORAGE_FORMAT_3_FEATURE_LEVEL;
     use std::sync::Arc;
 
-    /// The devices of the first attempt against n2, which runs db and has two levels.
+    /// Builds a cluster in which the suspect node n2 runs db and has two fencing levels, and applies `change`. Returns
+    /// the devices of the first fencing attempt against n2.
     fn first_attempt_devices(change: impl FnOnce(&mut TestCluster)) -> Option<Vec<DeviceId>> {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.add_resources(&["db"]).add_running(&["db@n2"]);

@@ -8,8 +8,8 @@ use hafen_model::{FileStatus, NodeId, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{DiskBusyReason, Phase, State};
 
 /// The built-in promotion score of the last primary. A replica that has caught up gets [`IN_SYNC_PROMOTION_SCORE`],
-/// which is 50 less. So a Location with the usual weight of 100 moves the promoted role back to its node, while a small
-/// weight only chooses the first primary.
+/// which is 50 less. A Location with the usual weight of 100 outweighs that difference, and moves the promoted role
+/// back to its node. A weight below 50 only chooses the first primary.
 const LAST_PRIMARY_PROMOTION_SCORE: i64 = 100;
 const IN_SYNC_PROMOTION_SCORE: i64 = 50;
 /// The penalty for a node on which a resource's files are invalid. It outweighs all usual preferences, but does not ban
@@ -17,7 +17,8 @@ const IN_SYNC_PROMOTION_SCORE: i64 = 50;
 const INVALID_FILES_PENALTY: i64 = -100_000;
 
 impl<'a> PlanContext<'a> {
-    /// Whether it is the turn of this claim's node to apply changed files.
+    /// Whether this claim's node is the next to apply changed configuration files. Nodes apply them one after the
+    /// other.
     fn is_next_to_update_files(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         let resource_info = &self.resources[resource];
         let next_node = resource_info
@@ -70,7 +71,8 @@ impl<'a> PlanContext<'a> {
         resource_info.file_set.is_some_and(|file_set| self.state.needs_rejoin(file_set, resource_info.id, node))
     }
 
-    /// How much of each kind of capacity a resource needs. A guest keeps the memory with which it was started.
+    /// How much of each kind of capacity a resource needs. For a running guest, the memory that it was started with
+    /// counts, even if its manifest has changed since.
     pub fn utilization(&self, resource: ResourceIdx) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
         let resource_info = &self.resources[resource];
         let mut memory_difference = 0;

@@ -1,11 +1,11 @@
-//! Decides which instances are pinned: they stay on their node, whatever the scores say.
+//! Decides which instances are immovable: they stay on their node, whatever the scores say.
 //!
-//! An instance is pinned if it is unmanaged or blocked, if nothing can end its claim, or if it waits for the retry of a
-//! failed live migration. This module also finds the node to which a resource's stickiness applies after a move or a
-//! failed move.
+//! An instance is immovable if it is unmanaged or blocked, if nothing can end its claim, or if it waits for the retry
+//! of a failed live migration. This module also finds the node to which a resource's stickiness applies after a move or
+//! a failed move.
 //!
-//! The functions here examine the claims of an uncloned resource, or one claim of a clone. They return the pinned
-//! placement with its reason, or None if the scores decide.
+//! The functions here examine the claims of an uncloned resource, or one claim of a clone. They return the placement
+//! that must be kept, with its reason, or None if the scores decide.
 
 use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -151,7 +151,9 @@ impl Placer<'_, '_> {
         })
     }
 
-    /// Moves a resource's stickiness to the node that counts as its current one. Returns the scores and that node.
+    /// Corrects the stickiness in `own_scores` after a failed move or a migration, when the resource should stick to
+    /// another node than its claims suggest. Returns the scores, and the node that counts as the resource's current
+    /// one.
     pub fn move_stickiness_to_current_node(
         &mut self,
         unit: PlacementUnitIdx,
@@ -193,7 +195,7 @@ impl Placer<'_, '_> {
         has_waived_ban.then_some(scores)
     }
 
-    /// Pins a resource to its current node until its failed live migration is retried. The placer calls this if no
+    /// Keeps a resource on its current node until its failed live migration is retried. The placer calls this if no
     /// other node can take the resource now. None: no retry is pending, or the current node is shutting down.
     pub fn keep_in_place_until_migration_retry(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
@@ -212,7 +214,7 @@ impl Placer<'_, '_> {
         Some(PlacedInstance::immovable(Some(live_claim.node), reason))
     }
 
-    /// Pins an instance to the node of its claim if nothing can end the claim now. This happens after a blocking
+    /// Keeps an instance on the node of its claim if nothing can end the claim now. This happens after a blocking
     /// failure, and on a lost node that is not going to be fenced.
     pub fn keep_in_place_if_claim_cannot_end(
         &self,
@@ -231,7 +233,7 @@ impl Placer<'_, '_> {
                 self.ctx.blocked_reason(failure, live_claim.node)
             }
             (_, FenceMethod::Impossible(obstacle)) if node_info.is_unclean() => obstacle.to_reason(node_info.id),
-            // No other node can take over, so the instance comes back with its node.
+            // No other node may run the instance. It stays assigned to the lost node until that node returns.
             (_, _) if node_info.is_unclean() && !has_other_eligible_node(self.ctx, resource, live_claim.node) => {
                 Reason::NodeLost { node: node_info.id.clone() }
             }

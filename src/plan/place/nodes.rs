@@ -81,13 +81,13 @@ impl NodeInfo<'_> {
         self.document.and_then(|document| document.capacity.get(kind)).copied().unwrap_or(0)
     }
 
-    /// Whether the node gets no action but fencing, because it is silent or about to be fenced.
+    /// Whether the node gets no action but fencing, because its heartbeats are missing or it is about to be fenced.
     pub fn is_unclean(&self) -> bool {
         self.availability == NodeAvailability::Suspect || self.fence_reason.is_some()
     }
 }
 
-/// The membership of a node, as far as the planner cares.
+/// The membership of a node, reduced to the cases that the planner tells apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeAvailability {
     Online,
@@ -134,8 +134,8 @@ pub enum FenceObstacle {
     NoDevices,
     /// No resource is managed, so fencing would protect nothing.
     NoManagedResources,
-    /// The end of the node's watchdog lease would be no evidence. The text is from
-    /// [`State::watchdog_lease_expiry_wait`].
+    /// The node is fenced by its watchdog, but waiting for its lease to expire would not prove it off. Holds the reason
+    /// from [`State::watchdog_lease_expiry_wait`].
     WatchdogLeaseUnusable(String),
 }
 

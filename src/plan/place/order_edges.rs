@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use crate::index::Idx;
 
-    /// Resource 0 or 1 must run before the members 2 and 3 of a group.
+    /// The order in this test lets the group members 2 and 3 start once resource 0 or resource 1 runs.
     #[test]
     fn each_group_member_gets_its_own_set_of_alternatives() {
         let edge = |first, then| OrderEdge {

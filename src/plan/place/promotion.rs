@@ -79,7 +79,7 @@ impl<'a> Placer<'_, 'a> {
             // do not affect which replica is promoted.
             return add_scores(&own_scores, &self.promotion_scores_from_dependants(unit));
         }
-        // Switch tracing off: these score parts were already recorded when the replicas were placed.
+        // Do not record these score parts for `explain` again. They were recorded when the replicas were placed.
         let score_breakdown = self.score_breakdown.take();
         let scores = self.combined_scores(unit, own_scores);
         self.score_breakdown = score_breakdown;
@@ -143,7 +143,7 @@ impl<'a> Placer<'_, 'a> {
         Score::parse(attribute_value?)
     }
 
-    /// Passes every part of a replica's promotion score to the sink.
+    /// Calls `sink` with every part of a replica's promotion score.
     fn visit_promotion_score_parts(
         &self,
         unit: PlacementUnitIdx,

@@ -329,7 +329,7 @@ fn first_missing_member(
 }
 
 /// Whether an instance was running before this plan: it has a claim or a committed assignment. The assignment counts
-/// because a failover ends the claim.
+/// too, because an instance that is failing over has no claim for a while.
 fn was_running_before(ctx: &PlanContext<'_>, resource: ResourceIdx, number: Option<u32>) -> bool {
     !ctx.claims_of(resource, number).is_empty() || ctx.assignment.contains_key(&ctx.instance_id(resource, number))
 }

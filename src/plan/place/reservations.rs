@@ -129,7 +129,7 @@ impl Placer<'_, '_> {
             return scores;
         }
         let mut evicted_dependants = self.anti_colocated_resources_evicted_by(unit, resource);
-        // An infinite score means that an operator has moved the placement unit to that node.
+        // Do not ban a node with an infinite score, because an operator has moved the placement unit there.
         evicted_dependants.retain(|dependant| !scores[dependant.node].is_infinite());
         if evicted_dependants.is_empty() || !self.has_allowed_node(&scores) {
             return scores;

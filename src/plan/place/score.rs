@@ -39,7 +39,7 @@ pub enum ScoreSource<'a> {
     /// The replica may have writes that the primary lacks, and waits for an operator.
     Diverged,
     DiskBusy(DiskBusyReason<'a>),
-    /// The node's disk replica of this guest disk cannot be used, for the given reason.
+    /// The node's copy of this replicated disk of a guest cannot be used, for the given reason.
     DiskReplicaUnusable(&'a DiskId, DiskUnusableReason),
     /// The promotion score that hafen computes itself for a replica with current data, where no agent sets one.
     BuiltinPromotionScore,
@@ -121,7 +121,7 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     }
 }
 
-/// Passes every part of a resource's scores to the sink.
+/// Calls `sink` with every part of a resource's score on every node.
 pub fn visit_score_parts<'a>(
     ctx: &PlanContext<'a>,
     resource: ResourceIdx,

@@ -107,7 +107,8 @@ fn a_resource_colocated_with_the_primary_moves_with_it() {
     assert_eq!(cluster.run_plan(), "Stop fs@n1, Demote db:0@n1, Stop db:0@n1, Promote db:1@n2, Start fs@n2");
 }
 
-/// `fs` runs on the promoted copy, and the other copy has a slightly better promotion score.
+/// A cluster in which `fs` runs with the promoted replica of `db`, while the other replica has a slightly better
+/// promotion score.
 fn fs_on_second_best_replica() -> TestCluster {
     let mut cluster = three_nodes();
     add_promotable_clone(&mut cluster);
@@ -134,7 +135,8 @@ fn a_demotion_stops_what_needs_the_role_also_while_a_node_is_not_probed() {
     assert!(cluster.graph().has(ActionKind::Stop, &claim_key("fs@n1")));
 }
 
-/// An earlier member may already run, found or kept. That does not prove that the resource the group needs is there.
+/// The first member of a group may already run while the resource that the group requires does not. The later members
+/// must still wait for that resource.
 #[test]
 fn every_member_of_a_group_waits_for_what_the_group_needs() {
     let mut cluster = three_nodes();
@@ -152,7 +154,8 @@ fn every_member_of_a_group_waits_for_what_the_group_needs() {
     );
 }
 
-/// The first member may have stopped before the others: by hand, or on a node that was cut off.
+/// The first member of a group may already be stopped, for example by hand. The later members must still stop before
+/// the resource that the group requires.
 #[test]
 fn every_member_of_a_group_stops_before_what_the_group_needs() {
     let mut cluster = two_nodes();
@@ -220,7 +223,7 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     };
     cluster.add_running(&["db:0@n1", "db:1@n2"]).set_attribute("n1", "master-db", "10");
     commit_definition(&mut cluster);
-    // At this feature level some nodes do not know notices, so the step does not wait for one.
+    // Below feature level 2, some nodes do not support clone notifications, so the promotion does not wait for one.
     assert_eq!(cluster.steps_text(), "!Promote db:0@n1");
     cluster.state.feature_level = 2;
     commit_definition(&mut cluster);
@@ -246,7 +249,7 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     (notification.stage, notification.awaited_answers) = (CloneNotificationStage::Doing, Default::default());
     cluster.state.notices.insert(Epoch(9), notification);
     assert_eq!(cluster.steps_text(), "!Promote db:0@n1");
-    // Predictions contain no notices.
+    // A dry run plans no notify steps.
     assert_eq!(cluster.run_plan(), "Promote db:0@n1");
 }
 

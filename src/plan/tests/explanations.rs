@@ -161,8 +161,8 @@ fn an_outage_lasts_as_long_as_its_chain_of_steps() {
     }
     let mut spec = cluster.spec.clone();
     spec.resources.get_mut("a").unwrap().params.insert("x".into(), "1".into());
-    // b stops, a stops, a starts, b starts; c goes on running. The stops still have the timeout of 20 s with which the
-    // resources were started.
+    // The plan stops b and then a, and starts a and then b. c keeps running. The stops still have the timeout of 20 s
+    // with which the resources were started.
     assert_eq!(outages(&cluster, &spec), ["a@n1 30000 TimeOut", "b@n2 60000 TimeOut"]);
     let duration_table = |durations_ms: &[(ActionKind, &[u32])]| {
         durations_ms.iter().map(|(action, ms)| (*action, ms.to_vec())).collect()

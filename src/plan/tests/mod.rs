@@ -1,7 +1,7 @@
 //! One test per rule: a small cluster, its plan, and the result.
 //!
-//! `steps()` lists every missing step by kind; a `!` marks a step that can be done now. `play()` executes the plan to
-//! its end.
+//! `steps_text()` lists every missing step by kind; a `!` marks a step that can be done now. `run_plan()` executes the
+//! plan to its end.
 
 mod capacity;
 mod cases;

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The same cluster with hafen's own rules, and with Pacemaker's.
+/// Places the cluster twice: first with hafen's own scoring, then with Pacemaker's. Returns both placements as text.
 fn placed_by_both_scorings(mut cluster: TestCluster) -> [String; 2] {
     let plain_placement = cluster.placement_text();
     cluster.spec.cluster.scoring = Scoring::Pacemaker;

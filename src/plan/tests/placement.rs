@@ -66,7 +66,7 @@ fn a_dependants_ban_moves_its_primary() {
     cluster.add_resources(&["a", "b"]).add_running(&["a@n1"]).colocate("b", "a", Strength::Required, 0);
     cluster.add_location("b", "n1", Strength::Forbidden, 0);
     assert_eq!(cluster.placement_text(), "a@n2 b@n2");
-    // If the ban of the dependant would leave no node for the primary, the primary stays.
+    // Now b is banned everywhere. That must not leave a without a node, so a stays where it runs.
     cluster.add_location("b", "n2", Strength::Forbidden, 0);
     assert_eq!(cluster.placement_text(), "a@n1");
 }
@@ -208,7 +208,7 @@ fn a_live_cluster_neither_probes_nor_starts_unsupported_resources() {
     assert!(matches!(verdict, InstanceVerdict::Blocked(Reason::NotInThisVersion { .. })), "{verdict:?}");
 }
 
-/// Every pair of constraints with the same meaning gives the same plan.
+/// Requiring n2 or n3 means the same as forbidding n1, so both must give the same placement.
 #[test]
 fn a_required_location_equals_banning_the_other_nodes() {
     let placement_after_loss = |uses_required_location: bool, lost_node: &str| {
@@ -332,7 +332,7 @@ fn a_group_starts_whole_or_not_at_all() {
         cluster
     };
     assert_eq!(cluster_with_banned_member().placement_text(), "");
-    // What ran before goes on, also after a failover.
+    // Members that were already running keep running, and also fail over to another node.
     let mut cluster = cluster_with_banned_member();
     cluster.add_running(&["ip@n1", "fs@n1"]);
     assert_eq!(cluster.placement_text(), "fs@n1 ip@n1");
@@ -340,11 +340,11 @@ fn a_group_starts_whole_or_not_at_all() {
     cluster.state.claims.clear();
     cluster.state.nodes.get_mut("n1").unwrap().membership = Membership::Fenced;
     assert_eq!(cluster.placement_text(), "fs@n2 ip@n2");
-    // Somebody wants this member stopped, so it bars nobody.
+    // A member with `targetRole: Stopped` does not keep the other members from starting.
     let mut cluster = cluster_with_banned_member();
     cluster.resource_mut("web").target_role = TargetRole::Stopped;
     assert_eq!(cluster.placement_text(), "fs@n1 ip@n1");
-    // Imported clusters go on as Pacemaker does.
+    // With Pacemaker's scoring, the first members start even though the last one cannot.
     let mut cluster = cluster_with_banned_member();
     cluster.spec.cluster.scoring = Scoring::Pacemaker;
     assert_eq!(cluster.placement_text(), "fs@n1 ip@n1");

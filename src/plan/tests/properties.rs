@@ -2,12 +2,13 @@
 //!
 //! - Plans are deterministic.
 //! - After a plan was executed there is nothing left to plan.
-//! - Carrying out a whole plan gives every resource the same homes as planning anew after each wave of steps.
+//! - Carrying out a whole plan gives every resource as many instances in each role as planning again after each group
+//!   of concurrent steps.
 //! - An unclean node gets no action but fencing.
 //! - Nothing starts before what it requires.
 //! - Limits hold at every moment.
 //! - A ban is always obeyed, and adding a ban never sends a resource to the banned node.
-//! - Other names in the same order do not change the plan.
+//! - Renaming nodes and resources does not change the plan, as long as the names sort in the same order.
 //! - The contributions that `why` lists add up to the score that decides.
 
 use crate::explain::dry_run::DryRun;
@@ -33,7 +34,8 @@ struct ObjectNames {
 const PLAIN_NAMES: ObjectNames =
     ObjectNames { nodes: NODES, resources: NAMES, group: "grp", clones: ["clone-a", "clone-grp", "clone-d"] };
 
-/// Other names that sort in the same order as the plain ones. Note that `clone-d` comes before `clone-grp`.
+/// A second set of names that sorts in the same order as [`PLAIN_NAMES`]. In both sets, the third clone sorts before
+/// the second.
 const ALTERNATE_NAMES: ObjectNames = ObjectNames {
     nodes: ["east", "mid", "north", "west"],
     resources: ["apple", "birch", "cedar", "date", "elm", "fir", "gorse"],
@@ -87,7 +89,7 @@ fn build_cluster(object_names: &ObjectNames, nodes: usize, resources: usize, see
             clone.promotable = (random_below(2) == 0).then_some(Promotable { max: 1, per_node: 1 });
         }
     }
-    // Constraints lead from later to earlier names, so they form no cycle.
+    // A resource depends only on resources earlier in the list, so the constraints form no cycle.
     for _ in 0..random_below(5) {
         let (first, then) = (random_below(resources), random_below(resources));
         if first < then {
@@ -224,7 +226,7 @@ proptest! {
         prop_assert!((0..100).any(|_| !stepwise_run.round()), "no end: {:?}", completed_steps(&stepwise_run));
         let mut whole_plan_run = DryRun::new(&cluster.spec, &cluster.state);
         prop_assert!(whole_plan_run.finish(), "no end: {:?}", completed_steps(&whole_plan_run));
-        // Which of several equal copies or nodes is taken may differ.
+        // Which of several equal replicas or nodes is taken may differ, so compare only the numbers of instances.
         let instance_counts = |dry_run: &DryRun<'_>| -> BTreeMap<(ResourceId, Role), usize> {
             let mut instance_counts = BTreeMap::new();
             for (key, claim) in &dry_run.state.claims {
@@ -245,8 +247,8 @@ proptest! {
                 .filter(|(_, node)| node.membership != Membership::Online).map(|(name, _)| name.clone()).collect();
             let claim_counts = claims_by_resource(&dry_run.state);
             let has_progressed = dry_run.round();
-            // Count the starts as if nothing had stopped in this round: a start must not run beside the stop that makes
-            // room for it.
+            // Count the starts as if nothing had stopped in this round. A start that needs another instance to stop
+            // must come in a later round than that stop.
             let mut claims_with_starts = claim_counts.clone();
             for step in dry_run.done[done_count..].iter().filter(|step| step.kind == StepKind::Start) {
                 *claims_with_starts.entry(step.key.instance.resource.clone()).or_insert(0) += 1;
@@ -294,7 +296,7 @@ proptest! {
     fn a_ban_is_never_disobeyed(cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize) {
         let (mut cluster, resource, node) = (cluster, NAMES[resource], NODES[node]);
         cluster.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() });
-        // A copy of a group stays where it is if any of its members is unmanaged.
+        // A replica of a cloned group stays where it is if any of its members is unmanaged.
         let unit = cluster.spec.clone_of(&resource.into()).map_or(resource.into(), |(clone, _)| clone.clone());
         let members = cluster.spec.primitives_of(&unit);
         let is_managed = members.iter().all(|member| cluster.spec.resources.get(*member).is_some_and(|resource_spec| resource_spec.managed));

@@ -1,11 +1,12 @@
-//! The checks of a new target ask the plan, so it does not matter which field causes a stop.
+//! Tests the checks of a new target. They run the planner to find what would stop, so they catch a stop whichever field
+//! causes it.
 
 use super::*;
 use crate::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
-/// Three services that run on n1, in a cluster whose commits may stop two.
+/// A cluster with three services on n1. One commit may stop at most two of them.
 fn running_cluster() -> TestCluster {
     let mut cluster = three_nodes();
     cluster.spec.cluster.max_removals = 2;

@@ -93,8 +93,8 @@ fn idle_nodes_are_tried_once() {
     cluster.spec.nodes.values_mut().for_each(|node| node.labels.clear());
     cluster.add_resources(&["a"]);
     let report = run_survey(&cluster, 2);
-    // Only a few effects are different: n10 is lost or not, alone or with another node, and can be proven off or not;
-    // or one or two of the other nodes are lost.
+    // There are 16 nodes and 16 fencing devices to lose. Only n10 runs a resource, so the other nodes are equivalent,
+    // and few of the combinations need a plan of their own.
     assert_eq!(report.loss_count, 32 + 32 * 31 / 2);
     assert!(report.simulated_loss_count < 60, "{}", report.simulated_loss_count);
     let mut with_clone = cluster.clone();
@@ -103,7 +103,7 @@ fn idle_nodes_are_tried_once() {
     assert_eq!((report.simulated_loss_count, report.survives()), (2, true), "a copy on every node: no node is special");
 }
 
-/// Small clusters in which many losses have an effect.
+/// Generates small random clusters with tight constraints, so that many losses leave a resource unplaced.
 fn random_cluster() -> impl Strategy<Value = TestCluster> {
     (2..=5_usize, 1..=6_usize, prop::collection::vec(any::<u16>(), 80)).prop_map(|(nodes, resources, seeds)| {
         let mut seeds = seeds.into_iter().cycle();
@@ -221,7 +221,7 @@ fn with_counts(lines: &BTreeSet<String>) -> Vec<String> {
 }
 
 proptest! {
-    // Use the same clusters in each run, and compare only how many resources have no home. If several resources compete
+    // Use the same clusters in each run, and compare only how many resources are unplaced. If several resources compete
     // for the last free capacity, the survey and the full simulation can choose different ones.
     #![proptest_config(ProptestConfig {
         cases: 150,

@@ -6,7 +6,7 @@ use hafen_manifest::testing::source_tree;
 use hafen_manifest::{SourceFile, agent_snapshot, load_source_tree, referenced_agents};
 use hafen_model::{AgentCatalogue, Diagnostic};
 
-/// Three voters with fencing. They have no findings of their own.
+/// The manifests that surround each example: three voters and a fencing device. They cause no findings themselves.
 const BASE_CLUSTER: &str = "\
 apiVersion: hafen/v1alpha1
 kind: Cluster

@@ -1,4 +1,5 @@
-//! Decides for each claim by itself whether it stays, stops, or is left alone.
+//! Decides for each claim whether its instance keeps running, stops, or is left alone. Dependencies between resources
+//! are not considered yet.
 
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::order::instance_plans::migration::{

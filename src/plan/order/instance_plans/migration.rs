@@ -20,8 +20,8 @@ pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, instance_plan: &InstancePl
     }
     let source_id = ctx.nodes[live_claim.node].id;
     let target_id = ctx.nodes[target].id;
-    // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live`
-    // allows it.
+    // A probe finds an instance on an unexpected node if somebody has moved it by hand. Migrating such an instance back
+    // needs the feature level that `can_migrate_live` checks.
     let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
     // `State::apply` checks the same conditions before it grants a migration, so it would refuse any other.
     let is_allowed_by_state = ctx.state.feature_level >= LIVE_MIGRATION_FEATURE_LEVEL

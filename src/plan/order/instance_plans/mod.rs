@@ -29,6 +29,7 @@ pub struct InstancePlan<'a> {
     /// The instance's resource. None: the resource is not in the spec any more.
     pub resource: Option<ResourceIdx>,
     pub claims: Vec<(LiveClaim<'a>, ClaimDisposition)>,
+    /// The committed placement of the instance, with the index of its node. None: it should run nowhere.
     pub assigned: Option<(NodeIdx, &'a AssignedPlacement)>,
     /// Why the instance must be demoted, if a resource that its promotion requires is stopping or being demoted.
     pub demote_reason: Option<Reason>,
@@ -49,7 +50,7 @@ pub enum ClaimDisposition {
     AwaitNodeProvenOff,
 }
 
-/// The intents of all instances, sorted by instance, with an index by resource.
+/// What is to happen to each instance, sorted by instance, with an index by resource.
 pub struct InstancePlans<'a> {
     pub instances: IndexVec<InstanceIdx, InstancePlan<'a>>,
     pub by_resource: IndexVec<ResourceIdx, Vec<InstanceIdx>>,
@@ -58,7 +59,7 @@ pub struct InstancePlans<'a> {
 }
 
 impl<'a> InstancePlans<'a> {
-    /// The intents for the instances of one resource.
+    /// The plans for the instances of one resource.
     pub fn of_resource(&self, resource: ResourceIdx) -> impl Iterator<Item = &InstancePlan<'a>> + Clone {
         self.by_resource[resource].iter().map(|instance| &self.instances[*instance])
     }
@@ -151,8 +152,8 @@ pub fn plan_instances<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> Ins
     instance_plans
 }
 
-/// Treats a renamed resource as probed. Its real probes wait until it has stopped under its old name. But that stop is
-/// certain, so the resources that depend on it must stop first instead of waiting for the probes.
+/// Treats a renamed resource as probed. Usually, dependants keep running until the probes of a required resource are
+/// done. But these probes wait for the stop under the old name, and that stop waits for the dependants to stop.
 fn mark_renamed_resources_as_probed(
     ctx: &PlanContext<'_>,
     orderings: &[OrderEdge],
@@ -173,7 +174,8 @@ fn mark_renamed_resources_as_probed(
     }
 }
 
-/// Creates an intent for each instance with a claim or an assignment. Every claim starts as `ClaimDisposition::Stay`.
+/// Creates an [`InstancePlan`] for each instance with a claim or an assignment. Every claim starts as
+/// `ClaimDisposition::Stay`.
 fn initial_instance_plans<'a>(ctx: &PlanContext<'a>) -> InstancePlans<'a> {
     let mut instances: IndexVec<InstanceIdx, InstancePlan<'a>> = IndexVec::default();
 

@@ -262,8 +262,8 @@ impl<'l> RequiredResourceAvailability<'l> {
             // them.
             return summary.running_or_assigned_count >= min_instances as usize;
         }
-        // Without `interleave`, one replica that restarts restarts all dependants. For Pacemaker, a replica that only
-        // starts does so too.
+        // Without `interleave`, one replica that restarts restarts all dependants. For Pacemaker, even the first start
+        // of a replica restarts them.
         let restarts_all_dependants = self.are_both_clones && summary.any_restarts;
         summary.any_keeps_running && !restarts_all_dependants && !self.nodes_with_replica_changes.contains(&node)
     }

@@ -11,12 +11,13 @@ pub(super) struct ExistingInstance {
     pub number: u32,
     pub node: NodeIdx,
     pub is_healthy: bool,
+    /// The placement to keep if the replica cannot leave its node, for example because it is unmanaged.
     pub immovable_placement: Option<PlacedInstance>,
 }
 
 impl ExistingInstance {
-    /// Merges `other`, which comes from another claim of the same replica, into this entry. If the nodes differ, a
-    /// pinned claim wins. Otherwise a claim on an available node wins.
+    /// Merges `other`, which comes from another claim of the same replica, into this entry. If the nodes differ, the
+    /// node that the replica cannot leave wins. Otherwise an available node wins.
     fn merge(&mut self, ctx: &PlanContext<'_>, other: Self) {
         let becomes_immovable = other.immovable_placement.is_some() && self.immovable_placement.is_none();
         if becomes_immovable || (!ctx.nodes[self.node].is_available() && ctx.nodes[other.node].is_available()) {

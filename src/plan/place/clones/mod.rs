@@ -40,8 +40,8 @@ impl Placer<'_, '_> {
     /// The node scores of a clone: the sum of its members' scores. A node that is banned for one member is banned for
     /// the whole clone.
     ///
-    /// A running cluster ignores a member that is banned from every node, so that the earlier members of the group keep
-    /// running. Pacemaker stops them.
+    /// In a running cluster, a group member that is banned from every node is left out of the sum, so that the members
+    /// before it keep running. Offline plans follow Pacemaker, which stops those members too.
     pub fn clone_base_scores(&self, clone: CloneIdx) -> NodeScores {
         let members = &self.ctx.clones[clone].members;
         let Some((first_member, later_members)) = members.split_first() else {
@@ -86,7 +86,8 @@ impl Placer<'_, '_> {
         {
             own_scores = scores_allowing_start_retry;
         }
-        // Mandatory constraints decide which nodes may have a replica. Preferences only sort these nodes.
+        // Mandatory constraints decide which nodes may have a replica. Preferences only decide which of those nodes are
+        // chosen first.
         let score_breakdown = self.score_breakdown.take();
         let mandatory_scores = self.add_colocation_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
         self.score_breakdown = score_breakdown;
@@ -133,8 +134,8 @@ impl Placer<'_, '_> {
         scores.with_colocations.clone()
     }
 
-    /// Places all replicas that are not pinned: those that stay, those that move, and new ones. `instances` holds the
-    /// pinned replicas, and the result includes them.
+    /// Places all replicas for which the scores decide: those that stay, those that move, and new ones. `instances`
+    /// holds the replicas that cannot leave their nodes, and the result includes them.
     fn distribute_instances(
         &mut self,
         clone: CloneIdx,
@@ -271,7 +272,7 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// The node for one more replica. If capacity counts, the node must have room for it.
+    /// The node for one more replica. If resources use capacity, the node must have room for it.
     fn choose_node_for_instance(
         &self,
         clone: CloneIdx,
@@ -296,7 +297,8 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// Places one replica on `node`. Of a cloned group, it includes the leading members that may run there.
+    /// Places one replica on `node`. For a cloned group, the replica ends before the first member that may not run
+    /// there.
     fn place_instance(
         &mut self,
         clone: CloneIdx,
@@ -308,7 +310,7 @@ impl Placer<'_, '_> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
         let members = &clone_info.members;
-        // The node was chosen because the first member may run there.
+        // The first member needs no check, because only nodes where it may run are chosen.
         let mut running_member_count =
             1 + members[1..].iter().take_while(|member| self.may_run_on(**member, node)).count();
         let connection_node = match clone_info.connection {

@@ -16,7 +16,7 @@ pub(super) struct CloneSlots {
 }
 
 impl CloneSlots {
-    /// Gives `max_per_node` slots to each node that `scores` allow, and marks the slots of the pinned replicas as
+    /// Gives `max_per_node` slots to each node that `scores` allow, and marks the slots of `immovable_instances` as
     /// taken.
     pub fn new(
         placer: &Placer<'_, '_>,

@@ -173,8 +173,8 @@ impl<'a> PlanContext<'a> {
 
     /// Fills in `unprobed_nodes` and `missing_agent_probes` of each resource.
     ///
-    /// Walks through resources and probes side by side, because both are sorted by resource name. Most pairs of a
-    /// resource and a node have a probe, so the probes are the largest part of the input.
+    /// Walks through resources and probes side by side, because both are sorted by resource name. Speed matters here,
+    /// because there is a probe result for nearly every pair of a resource and a node.
     fn add_probes(&mut self) {
         let must_probe: IndexVec<NodeIdx, bool> = self.nodes.iter().map(NodeInfo::must_be_probed).collect();
         let current_boots: IndexVec<NodeIdx, _> =

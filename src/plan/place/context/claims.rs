@@ -22,8 +22,8 @@ impl<'a> PlanContext<'a> {
     }
 
     /// The node on which an uncloned resource runs now: that of its oldest claim. Claims on unclean nodes are
-    /// considered last. In a preview of Pacemaker's plan, the destination of a migration is considered late too,
-    /// because imported claims have no age.
+    /// considered last. In a preview of Pacemaker's plan, the destination of a migration comes after its source,
+    /// because claims that were imported from Pacemaker do not show which is older.
     pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let oldest_claim = self.resources[resource].claims.iter().min_by_key(|live_claim| {
             let is_arriving =

@@ -26,7 +26,8 @@ use std::collections::BTreeMap;
 pub struct PlanContext<'a> {
     pub spec: &'a Spec,
     pub state: &'a State,
-    /// The committed assignment, or one that the planner treats as committed.
+    /// The node and role of each instance as committed to the log. A preview replaces them with its own result (see
+    /// [`Self::with_assignment`]).
     pub assignment: &'a BTreeMap<InstanceId, Assignment>,
     pub nodes: IndexVec<NodeIdx, NodeInfo<'a>>,
     pub node_indexes: BTreeMap<&'a NodeId, NodeIdx>,
@@ -57,7 +58,8 @@ pub struct ResourceInfo<'a> {
     pub stop_reason: Option<Reason>,
     /// Whether the planner may start, stop or move the resource. False if it is unmanaged or in maintenance.
     pub is_managed: bool,
-    /// hafen can probe and start this resource, not only plan it.
+    /// Whether hafen can probe and start this resource. False for imported resources that it can only plan, such as
+    /// bundles.
     pub is_runnable: bool,
     /// The container that this resource runs inside.
     pub container: Option<ResourceIdx>,
@@ -101,7 +103,7 @@ pub struct LiveClaim<'a> {
 }
 
 impl<'a> ResourceInfo<'a> {
-    /// The first claim on this node.
+    /// The resource's claim on `node`. If several replicas run there, it is the claim of the lowest replica number.
     pub fn claim_on(&self, node: NodeIdx) -> Option<&LiveClaim<'a>> {
         self.claims.iter().find(|live_claim| live_claim.node == node)
     }
@@ -153,7 +155,7 @@ pub enum PlacementUnit {
 }
 
 impl<'a> PlanContext<'a> {
-    /// The same context, as if this assignment were committed.
+    /// Returns this context with `assignment` in place of the committed assignment.
     pub fn with_assignment<'b>(self, assignment: &'b BTreeMap<InstanceId, Assignment>) -> PlanContext<'b>
     where
         'a: 'b,
@@ -166,7 +168,7 @@ impl<'a> PlanContext<'a> {
         let spec = self.resources[resource].spec;
         let policy_freezes = match spec.quorum_loss {
             QuorumLoss::Freeze => true,
-            // A resource that cannot be promoted stops instead.
+            // With `quorumLoss: Demote`, a resource that is not promotable is stopped, not frozen.
             QuorumLoss::Demote => self.is_promotable(resource),
             QuorumLoss::Stop | QuorumLoss::Fence => false,
         };

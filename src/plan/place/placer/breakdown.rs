@@ -1,4 +1,5 @@
-//! Records how the scores of one placement unit came about, so that `explain` can show the very numbers that decided.
+//! Records each addition to the scores of one placement unit, so that `explain` shows the numbers that the placer
+//! really used.
 
 use crate::index::{NodeIdx, NodeScores, PlacementUnitIdx};
 use crate::place::placer::Placer;
@@ -51,7 +52,7 @@ impl<'a> Placer<'_, 'a> {
         self.score_breakdown.as_ref().is_some_and(|score_breakdown| score_breakdown.unit == unit)
     }
 
-    /// The trace, if `explain` asks about this placement unit.
+    /// The record of score parts. None: `explain` does not ask about `unit`, so nothing is recorded for it.
     pub fn score_breakdown_of(&mut self, unit: PlacementUnitIdx) -> Option<&mut ScoreBreakdown<'a>> {
         self.score_breakdown.as_mut().filter(|score_breakdown| score_breakdown.unit == unit)
     }

@@ -62,7 +62,7 @@ impl PlacedInstance {
         }
     }
 
-    /// An unpromoted instance on `node`. Of a cloned group, only the first member runs.
+    /// An unpromoted instance on `node`. For a cloned group, only the first member counts as running.
     pub fn on_node(number: Option<u32>, node: NodeIdx, reason: Reason) -> Self {
         Self { node: Some(node), running_member_count: 1, ..Self::unplaced(number, reason) }
     }
@@ -112,12 +112,13 @@ pub struct Placer<'w, 'a> {
     /// The node with the most free capacity, which breaks ties for the placement unit being placed. Set only if no node
     /// has room for that unit together with everything that must run with it.
     pub emptiest_node: Option<NodeIdx>,
-    /// The record of how one placement unit's scores came about. Set only when `explain` runs the placer.
+    /// The parts that were added to the scores of one placement unit. Set only when `explain` runs the placer.
     pub score_breakdown: Option<ScoreBreakdown<'a>>,
 }
 
 impl<'w, 'a> Placer<'w, 'a> {
-    /// A placer that has placed nothing yet. `explained_unit` is the placement unit that `explain` asks about.
+    /// A placer that has placed nothing yet. It records the parts of the scores of `explained_unit`, which `explain`
+    /// shows.
     pub fn new(ctx: &'w PlanContext<'a>, explained_unit: Option<PlacementUnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
@@ -249,7 +250,8 @@ impl<'w, 'a> Placer<'w, 'a> {
         {
             let members: Vec<PlacementUnitIdx> =
                 ctx.members(group).into_iter().map(|member| ctx.placement_unit_of[member]).collect();
-            // Do not wait for a group whose placement is in progress. Otherwise its last member would be placed first.
+            // If a member of the group is already on the stack, the group is waiting for this unit. Returning another
+            // member now would place the group's members out of order.
             if members.iter().any(|member| is_visited[*member] && self.placements[*member].is_none()) {
                 return None;
             }

@@ -17,12 +17,12 @@ use hafen_model::{Role, Score};
 use std::borrow::Cow;
 
 /// How far preferences travel along a chain of colocations. In a longer chain every placement unit is still placed, but
-/// the preferences of more distant units do not count. Bounds the recursion.
+/// the preferences of more distant units do not count. The limit keeps the recursion from overflowing the stack.
 const MAX_COLOCATION_CHAIN_DEPTH: usize = 128;
 
 /// How many indirectly colocated resources may add their preferences to one placement unit's scores. Directly colocated
-/// ones always may. Without this limit, planning would take quadratic time for a long chain of colocations, and far
-/// more for a mesh.
+/// resources do not count against this limit. Without this limit, planning would take quadratic time for a long chain
+/// of colocations, and far more for a mesh.
 const MAX_INDIRECTLY_COLOCATED_UNITS: usize = 1_000;
 
 /// What the location preferences of colocated resources are used for.
