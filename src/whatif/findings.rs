@@ -20,15 +20,8 @@ const MAX_LOSSES_LISTED: usize = 10;
 /// error, `loaded_manifests.spec` becomes None.
 pub fn check_availability_requirements(loaded_manifests: &mut LoadedManifests, runner: JobRunner<'_>) {
     let Some(spec) = &loaded_manifests.spec else { return };
-    let mut diagnostics = check_max_outages(spec);
-    if spec.cluster.survive > 0 {
-        diagnostics.extend(check_survive_setting(
-            spec,
-            &loaded_manifests.survive_check_waivers,
-            &mut loaded_manifests.waived,
-            runner,
-        ));
-    }
+    let diagnostics =
+        check_requirements(spec, &loaded_manifests.survive_check_waivers, &mut loaded_manifests.waived, runner);
     if diagnostics.iter().any(|finding| finding.severity == Severity::Error) {
         loaded_manifests.spec = None;
     }
@@ -38,9 +31,19 @@ pub fn check_availability_requirements(loaded_manifests: &mut LoadedManifests, r
 /// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. Nothing is
 /// simulated for a spec that sets neither field.
 pub fn find_availability_violations(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
+    check_requirements(spec, &BTreeMap::new(), &mut Vec::new(), runner)
+}
+
+/// Checks `maxOutage`, and then `survive` if the spec sets it.
+fn check_requirements(
+    spec: &Spec,
+    waivers: &BTreeMap<ResourceId, String>,
+    waived: &mut Vec<Waived>,
+    runner: JobRunner<'_>,
+) -> Vec<Diagnostic> {
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
-        diagnostics.extend(check_survive_setting(spec, &BTreeMap::new(), &mut Vec::new(), runner));
+        diagnostics.extend(check_survive_setting(spec, waivers, waived, runner));
     }
     diagnostics
 }

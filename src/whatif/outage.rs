@@ -512,8 +512,8 @@ mod tests {
         let operations = &mut cluster.resource_mut(name).operations;
         let start_operation = operations[&OpName::Start].clone();
         let operation_spec = operations.entry(operation).or_insert(start_operation);
-        (operation_spec.timeout, operation_spec.interval) =
-            (Duration::from_secs(timeout_secs), Duration::from_secs(interval_secs));
+        operation_spec.timeout = Duration::from_secs(timeout_secs);
+        operation_spec.interval = Duration::from_secs(interval_secs);
     }
 
     #[test]

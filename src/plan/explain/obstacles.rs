@@ -130,23 +130,11 @@ fn add_capacity_and_colocation_obstacles(
             placer.score_breakdown.iter().flat_map(|score_breakdown| &score_breakdown.node_score_parts)
         {
             if only_node.is_none_or(|only_node| only_node == *node) && delta.is_never() {
-                if matches!(source, ScoreSource::Capacity) {
-                    obstacles_by_node.entry(*node).or_default().push(to_obstacle(
-                        ctx,
-                        member,
-                        *node,
-                        source,
-                        ObstacleCause::ResourceItself,
-                    ));
-                } else {
-                    colocated_obstacles.entry(*node).or_default().push(to_obstacle(
-                        ctx,
-                        member,
-                        *node,
-                        source,
-                        ObstacleCause::Colocated,
-                    ));
-                }
+                let (obstacles, cause) = match source {
+                    ScoreSource::Capacity => (&mut obstacles_by_node, ObstacleCause::ResourceItself),
+                    _ => (&mut colocated_obstacles, ObstacleCause::Colocated),
+                };
+                obstacles.entry(*node).or_default().push(to_obstacle(ctx, member, *node, source, cause));
             }
         }
     }

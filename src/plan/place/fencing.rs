@@ -439,11 +439,20 @@ mod tests {
         cluster.sync_node_manifest("n2");
         cluster.suspect("n2");
         cluster.state.specs.insert(Default::default(), Arc::new(cluster.spec.clone()));
-        let (revision, accepted_at) = (hafen_model::Revision::new("a".repeat(40)), cluster.state.index);
+        let revision = hafen_model::Revision::new("a".repeat(40));
+        let accepted_at = cluster.state.index;
         let target =
             hafen_state::Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by: "ann".into() };
         cluster.state.target = Some(target);
         assign(&cluster.spec, &cluster.state).fence.into_iter().next().map(|decision| decision.devices)
+    }
+
+    fn give_same_address(cluster: &mut TestCluster, device_names: &[&str]) {
+        for name in device_names {
+            let device = cluster.spec.devices.get_mut(*name).unwrap();
+            device.agent = "fence_ipmilan".into();
+            device.params.insert("ip".into(), "192.0.2.21".into());
+        }
     }
 
     fn distrust_devices(cluster: &mut TestCluster, devices: &[&str]) {
@@ -468,13 +477,6 @@ mod tests {
     /// that an older version accepted.
     #[test]
     fn a_device_that_switches_another_nodes_machine_is_never_used() {
-        let give_same_address = |cluster: &mut TestCluster, names: &[&str]| {
-            for name in names {
-                let device = cluster.spec.devices.get_mut(*name).unwrap();
-                device.agent = "fence_ipmilan".into();
-                device.params.insert("ip".into(), "192.0.2.21".into());
-            }
-        };
         assert_eq!(
             first_attempt_devices(|cluster| give_same_address(cluster, &["pdu-n1", "pdu-n2"])),
             Some(vec!["bmc-n2".into()])

@@ -158,7 +158,7 @@ pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> IndexVec<NodeIdx,
     let node_ids: BTreeSet<&NodeId> = spec.nodes.keys().chain(state.nodes.keys()).collect();
     let is_whole_cluster_in_maintenance = is_cluster_in_maintenance(state);
     let mut overrides_by_node: BTreeMap<&NodeId, Vec<&'a Override>> = BTreeMap::new();
-    for override_entry in state.overrides.values().filter(|override_entry| is_override_active(state, override_entry)) {
+    for override_entry in active_overrides(state) {
         if let OverrideScope::Node(node) = &override_entry.scope {
             overrides_by_node.entry(node).or_default().push(override_entry);
         }
@@ -172,16 +172,19 @@ pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> IndexVec<NodeIdx,
     nodes.into()
 }
 
+/// The overrides that have not expired.
+pub fn active_overrides(state: &State) -> impl Iterator<Item = &Override> {
+    state.overrides.values().filter(|override_entry| is_override_active(state, override_entry))
+}
+
 /// Whether an override has not expired.
 pub fn is_override_active(state: &State, override_entry: &Override) -> bool {
     override_entry.expires_ms.is_none_or(|expires_ms| state.now_ms < expires_ms)
 }
 
 pub fn is_cluster_in_maintenance(state: &State) -> bool {
-    state.overrides.values().any(|override_entry| {
-        override_entry.scope == OverrideScope::Cluster
-            && matches!(override_entry.kind, OverrideKind::Maintenance)
-            && is_override_active(state, override_entry)
+    active_overrides(state).any(|override_entry| {
+        override_entry.scope == OverrideScope::Cluster && matches!(override_entry.kind, OverrideKind::Maintenance)
     })
 }
 
@@ -376,11 +379,7 @@ fn skip_fencing_if_unmanaged(ctx: &mut PlanContext<'_>) {
 /// The nodes for which an operator or another node has requested fencing, with the reason.
 fn requested_fencings(state: &State) -> BTreeMap<&NodeId, String> {
     let mut fence_requests = BTreeMap::new();
-    for override_entry in state
-        .overrides
-        .values()
-        .filter(|override_entry| override_entry.kind.is_fence() && is_override_active(state, override_entry))
-    {
+    for override_entry in active_overrides(state).filter(|override_entry| override_entry.kind.is_fence()) {
         if let OverrideScope::Node(node) = &override_entry.scope {
             fence_requests.entry(node).or_insert_with(|| override_reason(override_entry).to_string());
         }

@@ -198,7 +198,9 @@ fn a_globally_unique_clone_may_have_several_instances_on_a_node() {
     let mut cluster = two_nodes();
     cluster.add_resources(&["a"]);
     let clone = cluster.add_clone("c", "a");
-    (clone.globally_unique, clone.per_node, clone.max) = (true, 2, Some(3));
+    clone.globally_unique = true;
+    clone.per_node = 2;
+    clone.max = Some(3);
     assert_eq!(cluster.placement_text(), "a:0@n1 a:1@n2 a:2@n1");
 }
 
@@ -246,7 +248,8 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     cluster.state.notices.insert(Epoch(9), notification.clone());
     assert_eq!(cluster.steps_text(), "Promote db:0@n1, !Notify db:1@n2");
     assert_eq!(cluster.graph().pending_clone_notifications(&"n1".into()), []);
-    (notification.stage, notification.awaited_answers) = (CloneNotificationStage::Doing, Default::default());
+    notification.stage = CloneNotificationStage::Doing;
+    notification.awaited_answers = Default::default();
     cluster.state.notices.insert(Epoch(9), notification);
     assert_eq!(cluster.steps_text(), "!Promote db:0@n1");
     // A dry run plans no notify steps.

@@ -187,8 +187,9 @@ fn an_outage_after_a_node_loss_includes_fencing_and_the_start() {
     assert_eq!(outages(&cluster, &cluster.spec), ["a@n1 60500 TimeOut"]);
     let now_ms = cluster.state.now_ms;
     let earlier_attempt = cluster.add_fence_attempt("n1", 0, "n2");
-    (earlier_attempt.outcome, earlier_attempt.started_ms, earlier_attempt.ended_ms) =
-        (Some(FenceOutcome::Off), now_ms - 1_500, now_ms);
+    earlier_attempt.outcome = Some(FenceOutcome::Off);
+    earlier_attempt.started_ms = now_ms - 1_500;
+    earlier_attempt.ended_ms = now_ms;
     earlier_attempt.boot = hafen_model::BootId::new("an earlier one");
     assert_eq!(outages(&cluster, &cluster.spec), ["a@n1 2000 Measured"]);
 }

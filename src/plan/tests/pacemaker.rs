@@ -153,7 +153,8 @@ fn with_spare_nodes_the_first_instance_takes_the_better_node() {
     let mut cluster = three_nodes();
     cluster.add_resources(&["db"]).add_running(&["db:1@n3"]).add_promoted("db:0@n2");
     let clone = cluster.add_clone("dbs", "db");
-    (clone.promotable, clone.max) = (Some(Promotable { max: 1, per_node: 1 }), Some(2));
+    clone.promotable = Some(Promotable { max: 1, per_node: 1 });
+    clone.max = Some(2);
     cluster.set_attribute("n1", "master-db", "1000").set_attribute("n2", "master-db", "5");
     assert_eq!(placed_by_both_scorings(cluster), ["db:0@n2 db:1@n1*", "db:0@n1* db:1@n3"]);
 }

@@ -139,13 +139,8 @@ fn a_live_cluster_places_nothing_on_a_remote_node() {
     cluster.spec.nodes.get_mut("far").unwrap().connection = Some("link".into());
     cluster.sync_node_manifest("far");
     assert_eq!(cluster.placement_text(), "a@far link@n1");
-    // With a leader this is a running cluster, which cannot start anything on a remote node.
-    cluster.state.leader = Some(hafen_state::Leader {
-        node: "n1".into(),
-        incarnation: crate::testing::incarnation("n1"),
-        term: 1,
-        may_set_clock: false,
-    });
+    // A running cluster cannot start anything on a remote node.
+    mark_as_live_cluster(&mut cluster);
     assert_eq!(cluster.placement_text(), "link@n1");
     // A remote node without an entry in the state was never admitted, so nothing is placed there either.
     cluster.state.leader = None;
@@ -161,12 +156,7 @@ fn a_live_cluster_keeps_group_members_before_an_unplaced_one() {
     cluster.add_running(&["a:0@n1", "a:1@n2"]).add_location("b", "n1", Strength::Forbidden, 0);
     cluster.add_location("b", "n2", Strength::Forbidden, 0);
     assert_eq!(cluster.placement_text(), "");
-    cluster.state.leader = Some(hafen_state::Leader {
-        node: "n1".into(),
-        incarnation: crate::testing::incarnation("n1"),
-        term: 1,
-        may_set_clock: false,
-    });
+    mark_as_live_cluster(&mut cluster);
     assert_eq!(cluster.placement_text(), "a:0@n1 a:1@n2");
 }
 
@@ -178,12 +168,7 @@ fn a_remote_node_is_not_eligible_in_a_live_cluster() {
     cluster.sync_node_manifest("far");
     cluster.add_location("a", "n2", Strength::Forbidden, 0);
     assert!(crate::can_fail_over(&cluster.spec, &cluster.state, &"a".into()));
-    cluster.state.leader = Some(hafen_state::Leader {
-        node: "n1".into(),
-        incarnation: crate::testing::incarnation("n1"),
-        term: 1,
-        may_set_clock: false,
-    });
+    mark_as_live_cluster(&mut cluster);
     assert!(!crate::can_fail_over(&cluster.spec, &cluster.state, &"a".into()));
 }
 
@@ -192,12 +177,7 @@ fn a_live_cluster_neither_probes_nor_starts_unsupported_resources() {
     let mut cluster = two_nodes();
     cluster.add_resources(&["vm", "app"]).remove_probe("app", "n1").remove_probe("vm", "n1");
     cluster.resource_mut("app").inside = Some("vm".into());
-    cluster.state.leader = Some(hafen_state::Leader {
-        node: "n1".into(),
-        incarnation: crate::testing::incarnation("n1"),
-        term: 1,
-        may_set_clock: false,
-    });
+    mark_as_live_cluster(&mut cluster);
     cluster.commit();
     let graph = cluster.graph();
     let is_probed = |name: &str| {
@@ -214,12 +194,11 @@ fn a_required_location_equals_banning_the_other_nodes() {
     let placement_after_loss = |uses_required_location: bool, lost_node: &str| {
         let mut cluster = three_nodes();
         cluster.add_resources(&["a", "b"]).colocate("a", "b", Strength::Forbidden, 0);
-        match uses_required_location {
-            true => {
-                cluster.add_location("a", "n2", Strength::Required, 0).nodes =
-                    NodeSelector::Names(vec!["n2".into(), "n3".into()])
-            }
-            false => _ = cluster.add_location("a", "n1", Strength::Forbidden, 0),
+        if uses_required_location {
+            cluster.add_location("a", "n2", Strength::Required, 0).nodes =
+                NodeSelector::Names(vec!["n2".into(), "n3".into()]);
+        } else {
+            cluster.add_location("a", "n1", Strength::Forbidden, 0);
         }
         cluster.resource_mut("b").stickiness = 100;
         cluster.add_running(&["a@n3", "b@n2"]);
@@ -351,4 +330,10 @@ fn a_group_starts_whole_or_not_at_all() {
     let mut cluster = cluster_with_banned_member();
     cluster.add_clone("gs", "g");
     assert_eq!(cluster.placement_text(), "");
+}
+
+/// Makes n1 the leader. The planner treats a state with a leader as that of a running cluster.
+fn mark_as_live_cluster(cluster: &mut TestCluster) {
+    let incarnation = crate::testing::incarnation("n1");
+    cluster.state.leader = Some(hafen_state::Leader { node: "n1".into(), incarnation, term: 1, may_set_clock: false });
 }

@@ -279,7 +279,8 @@ proptest! {
             .collect();
         let mut dry_run = DryRun::new(&cluster.spec, &cluster.state);
         for _ in 0..100 {
-            let (previous_state, done_count) = (dry_run.state.clone(), dry_run.done.len());
+            let previous_state = dry_run.state.clone();
+            let done_count = dry_run.done.len();
             let has_progressed = dry_run.round();
             for step in dry_run.done[done_count..].iter().filter(|step| step.kind == StepKind::Start) {
                 for (first, _) in required_orders.iter().filter(|(_, then)| *then == step.key.instance.resource.as_str()) {
@@ -293,8 +294,9 @@ proptest! {
     }
 
     #[test]
-    fn a_ban_is_never_disobeyed(cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize) {
-        let (mut cluster, resource, node) = (cluster, NAMES[resource], NODES[node]);
+    fn a_ban_is_never_disobeyed(mut cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize) {
+        let resource = NAMES[resource];
+        let node = NODES[node];
         cluster.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() });
         // A replica of a cloned group stays where it is if any of its members is unmanaged.
         let unit = cluster.spec.clone_of(&resource.into()).map_or(resource.into(), |(clone, _)| clone.clone());
@@ -310,9 +312,10 @@ proptest! {
 
     #[test]
     fn adding_a_ban_sends_nothing_to_the_banned_node(
-        cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize, is_override in any::<bool>(),
+        mut cluster in random_cluster(), resource in 0..7_usize, node in 0..4_usize, is_override in any::<bool>(),
     ) {
-        let (mut cluster, resource, node) = (cluster, NAMES[resource], NODES[node]);
+        let resource = NAMES[resource];
+        let node = NODES[node];
         if !cluster.spec.resources.contains_key(resource) {
             return Ok(());
         }
@@ -322,9 +325,10 @@ proptest! {
             on_node.map(|(instance, _)| instance).filter(|instance| instance.resource.as_str() == resource).collect()
         };
         let instances_before_ban = instances_on_node(&cluster);
-        match is_override {
-            true => _ = cluster.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() }),
-            false => _ = cluster.add_location(resource, node, Strength::Forbidden, 1),
+        if is_override {
+            cluster.add_override(OverrideScope::Resource(resource.into()), OverrideKind::Ban { node: node.into() });
+        } else {
+            cluster.add_location(resource, node, Strength::Forbidden, 1);
         }
         for instance in instances_on_node(&cluster) {
             // An instance that cannot be stopped stays.
@@ -374,9 +378,9 @@ proptest! {
     #[test]
     fn one_plan_starts_nothing_on_an_unclean_node(cluster in random_cluster()) {
         let outcome = crate::transition(&cluster.spec, &cluster.state);
-        for action in &outcome.actions {
-            let target = action.to.as_ref().filter(|_| !action.blocked);
-            let is_unclean = target.is_some_and(|target| cluster.state.nodes[target].membership == Membership::Suspect);
+        for action in outcome.actions.iter().filter(|action| !action.blocked) {
+            let Some(node) = &action.to else { continue };
+            let is_unclean = cluster.state.nodes[node].membership == Membership::Suspect;
             prop_assert!(!is_unclean, "{action:?}");
         }
     }

@@ -155,7 +155,8 @@ fn a_failed_fencing_shows_in_the_verdict() {
     cluster.add_resources(&["a"]).add_running(&["a@n1"]).suspect("n1");
     let now_ms = cluster.state.now_ms;
     let first_attempt = cluster.add_fence_attempt("n1", 0, "n2");
-    (first_attempt.outcome, first_attempt.ended_ms) = (Some(FenceOutcome::Failed("no answer".into())), now_ms);
+    first_attempt.outcome = Some(FenceOutcome::Failed("no answer".into()));
+    first_attempt.ended_ms = now_ms;
     assert!(matches!(verdict(&cluster, "a"), InstanceVerdict::Blocked(Reason::FencingFailed { .. })));
     assert_eq!(cluster.state.next_expiry_ms(), Some(now_ms + 10_000), "the next round needs the time to advance");
     cluster.state.now_ms += 10_000;
@@ -169,10 +170,12 @@ fn the_next_level_follows_at_once_and_the_round_after_a_pause() {
     cluster.add_resources(&["a"]).set_fencing_levels("n1", 2).add_running(&["a@n1"]).suspect("n1");
     let now_ms = cluster.state.now_ms;
     let first_attempt = cluster.add_fence_attempt("n1", 0, "n2");
-    (first_attempt.outcome, first_attempt.ended_ms) = (Some(FenceOutcome::Failed("no".into())), now_ms);
+    first_attempt.outcome = Some(FenceOutcome::Failed("no".into()));
+    first_attempt.ended_ms = now_ms;
     assert_eq!(cluster.assign().fence[0].level, 1);
     let second_attempt = cluster.add_fence_attempt("n1", 1, "n2");
-    (second_attempt.outcome, second_attempt.ended_ms) = (Some(FenceOutcome::Unknown("lost".into())), now_ms);
+    second_attempt.outcome = Some(FenceOutcome::Unknown("lost".into()));
+    second_attempt.ended_ms = now_ms;
     assert!(cluster.assign().fence.is_empty());
     cluster.state.now_ms += 10_000;
     assert_eq!((cluster.assign().fence[0].level, &cluster.assign().fence[0].executor), (0, &"n3".into()));
@@ -240,7 +243,8 @@ fn a_failed_start_goes_elsewhere_and_comes_back_after_a_pause() {
     let retry_ms = cluster.state.now_ms + 5_000;
     for node in ["a@n1", "a@n2"] {
         let history = cluster.add_history(node, 1);
-        (history.start_failed, history.retry_ms) = (true, retry_ms);
+        history.start_failed = true;
+        history.retry_ms = retry_ms;
     }
     assert_eq!(cluster.placement_text(), "");
     assert!(matches!(cluster.assign().verdicts[&instance_id("a")], InstanceVerdict::Wait(Reason::Backoff { .. })));
@@ -490,7 +494,8 @@ fn a_test_of_one_level_uses_that_level_alone() {
     // An earlier attempt with this level does not matter for the test.
     let now_ms = cluster.state.now_ms;
     let earlier_attempt = cluster.add_fence_attempt("n1", 1, "n2");
-    (earlier_attempt.outcome, earlier_attempt.ended_ms) = (Some(FenceOutcome::Failed("no".into())), now_ms);
+    earlier_attempt.outcome = Some(FenceOutcome::Failed("no".into()));
+    earlier_attempt.ended_ms = now_ms;
     assert_eq!(cluster.assign().fence[0].level, 1);
     cluster.state.overrides.clear();
     assert!(cluster.assign().fence.is_empty(), "and when it is over nobody wants it off");

@@ -16,7 +16,8 @@ fn running_cluster() -> TestCluster {
     }
     let digest = Digest::of(b"the present target");
     cluster.state.specs.insert(digest, cluster.spec.clone().into());
-    let (revision, accepted_at) = (Revision::from("1"), LogIndex(1));
+    let revision = Revision::from("1");
+    let accepted_at = LogIndex(1);
     cluster.state.target =
         Some(hafen_state::Target { revision, spec: digest, by: "ann".into(), accepted_at, accepted_ms: 0 });
     cluster

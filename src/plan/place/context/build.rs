@@ -6,7 +6,7 @@ use crate::pacemaker::remote::classify_remote_nodes;
 use crate::pacemaker::tickets::apply_tickets;
 use crate::place::context::{CloneInfo, LiveClaim, PlacementUnit, PlanContext, ResourceInfo};
 use crate::place::file_sets::are_files_pending;
-use crate::place::nodes::{NodeInfo, classify_nodes, is_override_active, mark_nodes_to_fence};
+use crate::place::nodes::{NodeInfo, active_overrides, classify_nodes, mark_nodes_to_fence};
 use crate::place::reasons::override_reason;
 use hafen_model::{
     AgentRef, Bundle, BundlePart, MAX_CLONE_INSTANCES, MonitorResult, NodeId, QuorumLoss, Reason, Requires, ResourceId,
@@ -220,9 +220,7 @@ impl<'a> PlanContext<'a> {
     }
 
     fn add_overrides(&mut self) {
-        for override_entry in
-            self.state.overrides.values().filter(|override_entry| is_override_active(self.state, override_entry))
-        {
+        for override_entry in active_overrides(self.state) {
             match (&override_entry.scope, &override_entry.kind) {
                 (OverrideScope::Resource(name), kind) => self.apply_resource_override(name, kind, override_entry),
                 (OverrideScope::Cluster, OverrideKind::Maintenance) => {
