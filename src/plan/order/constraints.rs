@@ -15,7 +15,7 @@ use crate::order::instance_plans::{ClaimDisposition, InstancePlans};
 use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
-use crate::place::context::LiveClaim;
+use crate::pacemaker::restarts::dependant_blocks_stop;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use hafen_model::{OrderAction, OrderStrength, Reason, Role};
 use std::collections::BTreeMap;
@@ -124,30 +124,15 @@ impl StepGraphBuilder<'_, '_> {
                 || claims.iter().any(|(live_claim, _)| live_claim.node == first.node))
     }
 
-    /// Whether an instance that cannot be stopped also blocks the stop of a resource that it requires.
-    ///
-    /// In hafen it always does. Outside of groups, Pacemaker lets the required resource stop in two cases: the instance
-    /// is unmanaged and has not failed, or the order names a group or a clone.
-    fn blocks_stop_of_required_resource(
-        &self,
-        ordering: &OrderEdge,
-        live_claim: &LiveClaim<'_>,
-        reason: &Reason,
-    ) -> bool {
-        let is_only_unmanaged = *reason == Reason::Unmanaged && live_claim.claim.failure.is_none();
-        !self.ctx.quirks.has(Quirk::RestartPropagation)
-            || ordering.pairing == InstancePairing::SameInstance
-            || (ordering.names_primitives_directly && !is_only_unmanaged)
-    }
-
     /// Blocks the stop of a resource if an instance that needs it cannot be stopped.
     fn block_stops_of_required_resource(&mut self, ordering: &OrderEdge) {
         let instance_plans = self.instance_plans;
+        let uses_pacemaker_rules = self.ctx.quirks.has(Quirk::RestartPropagation);
         let mut unstoppable_reasons: BTreeMap<StepPairingKey, &Reason> = BTreeMap::new();
         for &then in &instance_plans.by_resource[ordering.then] {
             for (live_claim, disposition) in &instance_plans.instances[then].claims {
                 if let ClaimDisposition::LeaveAlone(reason) = disposition
-                    && self.blocks_stop_of_required_resource(ordering, live_claim, reason)
+                    && (!uses_pacemaker_rules || dependant_blocks_stop(ordering, live_claim, reason))
                 {
                     unstoppable_reasons
                         .entry(StepPairingKey::new(ordering, instance_plans, then, live_claim.node))
@@ -158,8 +143,7 @@ impl StepGraphBuilder<'_, '_> {
         let reverse_kind = step_kind_for_order_action(ordering.first_action.opposite());
         // For Pacemaker, starting a group member would restart the later members. If one of those cannot be stopped,
         // the start is blocked too.
-        let blocks_starts =
-            self.ctx.quirks.has(Quirk::RestartPropagation) && ordering.pairing == InstancePairing::SameInstance;
+        let blocks_starts = uses_pacemaker_rules && ordering.pairing == InstancePairing::SameInstance;
         for first in self.steps_of(ordering.first) {
             let is_affected =
                 first.kind.counts_as_stop_or_demote(&reverse_kind) || (blocks_starts && first.kind == StepKind::Start);

@@ -3,7 +3,8 @@
 use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::placer::{PlacedInstance, Placer};
-use hafen_model::Score;
+use hafen_model::{Bundle, BundlePart, Location, NodeId, ResourceId, Score};
+use std::collections::BTreeMap;
 
 /// The score penalty for placing a bundle's container on a remote node. A remote node cannot host the connection into
 /// the container.
@@ -46,4 +47,22 @@ pub fn penalize_remote_hosts(ctx: &PlanContext<'_>, scores: &mut NodeScores) {
             scores[node] += Score::new(-REMOTE_HOST_PENALTY);
         }
     }
+}
+
+/// Whether a location constraint selects the guest node inside the container of a bundle's replica. That node has a
+/// name, but no labels.
+pub fn location_selects_bundle_replica(
+    ctx: &PlanContext<'_>,
+    location: &Location,
+    bundle_name: &ResourceId,
+    bundle: &Bundle,
+    number: u32,
+) -> bool {
+    let guest_node = NodeId::new(bundle.pacemaker_name(bundle_name, BundlePart::Connection, number));
+    location.nodes.matches(
+        &guest_node,
+        &BTreeMap::new(),
+        &|label| (label == "#uname").then_some(guest_node.as_str()),
+        ctx.now_secs(),
+    )
 }

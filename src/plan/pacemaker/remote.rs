@@ -305,6 +305,28 @@ fn set_remote_node_availability(ctx: &mut PlanContext<'_>, status: &RemoteNodeSt
 }
 
 impl PlanContext<'_> {
+    /// Finds the connections and containers of remote nodes, and marks the resources that may not run on such nodes.
+    pub fn add_remote_access(&mut self) {
+        for resource in self.resources.indexes() {
+            if let Some(container) = self.resources[resource].container {
+                self.resources[container].contained_resources.push(resource);
+            }
+        }
+
+        for node_info in &mut self.nodes {
+            let Some(access) = &mut node_info.remote_node_access else { continue };
+            let name = node_info.document.and_then(|document| document.connection.as_ref());
+            access.connection = name.and_then(|name| self.resource_indexes.get(name)).copied();
+            access.container = access.connection.and_then(|connection| self.resources[connection].container);
+            if let Some(connection) = access.connection {
+                self.resources[connection].is_remote_connection_resource = true;
+            }
+            for resource in [access.connection, access.container].into_iter().flatten() {
+                self.resources[resource].needs_cluster_node = true;
+            }
+        }
+    }
+
     /// The Pacemaker guest nodes that this plan proves off by stopping their container or fencing its host.
     pub fn guest_nodes_being_reset(&self) -> impl Iterator<Item = NodeIdx> {
         self.nodes.indexes().filter(|node| {

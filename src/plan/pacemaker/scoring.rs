@@ -11,6 +11,7 @@ use crate::place::placer::Placer;
 use crate::place::placer::colocation_scores::{ColocationFilter, ColocationPass};
 use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use hafen_model::{ResourceId, Score, Spec};
+use std::borrow::Cow;
 
 /// Sorts the colocations of each placement unit into the order in which Pacemaker applies them.
 pub fn sort_colocations_by_name(
@@ -104,6 +105,17 @@ pub fn round_scaled_score(score: Score, factor: f64) -> Score {
 }
 
 impl Placer<'_, '_> {
+    /// The node scores that a colocation's dependant passes on to its `with` resource in Pacemaker. They include the
+    /// dependant's colocations with resources that are already placed.
+    pub fn scores_with_resolved_colocations(&self, unit: PlacementUnitIdx) -> Cow<'_, NodeScores> {
+        let own_scores = self.unit_base_scores(unit);
+        let edges = &self.colocations_as_dependant[unit][..self.resolved_colocation_count[unit]];
+        if edges.is_empty() {
+            return own_scores;
+        }
+        Cow::Owned(self.apply_colocations(edges, own_scores.into_owned(), ColocationFilter::All, &mut |_, _| {}))
+    }
+
     /// What each replica of a colocation's cloned `with` resource adds to the dependant's node scores. None: the
     /// replicas do not count separately.
     ///

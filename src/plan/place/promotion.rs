@@ -9,17 +9,15 @@
 //! of their node; then replicas that are promoted already come first, then lower numbers.
 
 use crate::index::{CloneIdx, NodeIdx, NodeScores, PlacementUnitIdx, ResourceIdx};
+use crate::pacemaker::bundles::location_selects_bundle_replica;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::preferences::{ColocatedPreferenceEffect, ColocationWalk};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::score::{PromotionBan, ScoreSource, add_scores, score_delta};
-use hafen_model::{
-    BundlePart, Location, NodeDefinition, NodeId, QuorumLoss, ResourceId, Role, Score, ScoresOf, Strength, TargetRole,
-};
+use hafen_model::{Location, NodeDefinition, QuorumLoss, ResourceId, Role, Score, ScoresOf, Strength, TargetRole};
 use hafen_state::{OverrideKind, Phase};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// A replica that may be promoted. The better candidate sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -188,8 +186,8 @@ impl<'a> Placer<'_, 'a> {
         self.visit_promotion_colocations(unit, node, attribute_score.is_some(), sink);
     }
 
-    /// Whether a location constraint selects the node of a replica. In a bundle that is the node inside the container,
-    /// of which only the name is known.
+    /// Whether a location constraint selects the node of a replica. In a bundle, that is the guest node inside the
+    /// container.
     fn location_selects_instance(
         &self,
         location: &Location,
@@ -201,10 +199,7 @@ impl<'a> Placer<'_, 'a> {
         let Some((name, bundle)) = self.ctx.clones[clone].bundle else {
             return self.ctx.location_selects(location, node, &document.labels);
         };
-        let bundle_guest_node =
-            NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, instance.number.unwrap_or(0)));
-        let label_of = |name: &str| (name == "#uname").then_some(bundle_guest_node.as_str());
-        location.nodes.matches(&bundle_guest_node, &BTreeMap::new(), &label_of, self.ctx.now_secs())
+        location_selects_bundle_replica(self.ctx, location, name, bundle, instance.number.unwrap_or(0))
     }
 
     /// Why a replica must not be promoted, whatever the scores say.

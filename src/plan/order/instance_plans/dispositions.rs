@@ -61,11 +61,7 @@ fn disposition_of<'a>(
     let ends_with_its_node = node_info.remote_node_access.is_some_and(|access| access.is_container_stopping);
     let Some(resource) = instance_plan.resource else { return ClaimDisposition::Stop(Reason::Removed) };
     let resource_info = &ctx.resources[resource];
-    let is_multiply_active = ctx.is_multiply_active(resource);
-    if ctx.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
-        && is_multiply_active
-        && resource_info.spec.multiple_active == MultipleActive::Block
-    {
+    if ctx.blocks_all_active_instances(resource) {
         return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
     }
     // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
@@ -91,17 +87,12 @@ fn disposition_of<'a>(
     if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationPlannedAsStopStart) {
         return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
     }
+    let is_multiply_active = ctx.is_multiply_active(resource);
     match resource_info.spec.multiple_active {
         MultipleActive::StopStart | MultipleActive::StopOnly if is_multiply_active && !live_claim.is_ending() => {
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
-        // With `StopUnexpected`, Pacemaker reports a restart even for the instance that it leaves running, so a preview
-        // plans a stop for that instance too.
-        MultipleActive::StopUnexpected
-            if is_multiply_active
-                && ctx.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
-                && !live_claim.is_ending() =>
-        {
+        MultipleActive::StopUnexpected if ctx.restarts_expected_instance(resource) && !live_claim.is_ending() => {
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
         MultipleActive::Block if is_multiply_active => return ClaimDisposition::LeaveAlone(Reason::MultipleActive),

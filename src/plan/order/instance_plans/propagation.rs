@@ -5,9 +5,10 @@ use crate::order::instance_plans::migration::allows_migration;
 use crate::order::instance_plans::predecessors::PredecessorIndex;
 use crate::order::instance_plans::{ClaimDisposition, InstancePlan, InstancePlans};
 use crate::pacemaker::quirks::Quirk;
+use crate::pacemaker::restarts::{apply_stop_after_stop_orders, restarts_dependants, stop_resources_behind_connection};
 use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
-use hafen_model::{OrderAction, OrderStrength, Reason, Role};
+use hafen_model::{OrderAction, Reason, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stops or demotes the instances that require a resource that is stopping or being demoted. Repeats until nothing
@@ -49,68 +50,6 @@ pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], in
                     .into_iter()
                     .filter(|resource| required_resources.contains(resource)),
             );
-        }
-    }
-}
-
-/// Stops everything on a remote node before its connection stops. Returns the resources that changed.
-fn stop_resources_behind_connection(
-    ctx: &PlanContext<'_>,
-    connection: ResourceIdx,
-    node: NodeIdx,
-    instance_plans: &mut InstancePlans<'_>,
-) -> BTreeSet<ResourceIdx> {
-    let mut changed_resources = BTreeSet::new();
-    // A Pacemaker guest node moves with its container. If the container migrates live, the resources inside keep
-    // running, even if the connection restarts.
-    if ctx.resources[connection].container.is_some_and(|container| instance_plans.migrates_live(container)) {
-        return changed_resources;
-    }
-    // If the connection failed and is being restored, the resources on the remote node go on running.
-    let can_reconnect = ctx.resources[connection].container.is_none();
-    if can_reconnect && ctx.resources[connection].claims.iter().any(|live_claim| live_claim.claim.failure.is_some()) {
-        return changed_resources;
-    }
-    if !instance_plans.of_resource(connection).any(InstancePlan::is_stopping) {
-        return changed_resources;
-    }
-    let reason = Reason::Follows { other: ctx.resources[connection].id.clone() };
-    for instance_plan in &mut instance_plans.instances {
-        for (live_claim, disposition) in &mut instance_plan.claims {
-            if live_claim.node == node && *disposition == ClaimDisposition::Stay {
-                *disposition = ClaimDisposition::Stop(reason.clone());
-                changed_resources.extend(instance_plan.resource);
-            }
-        }
-    }
-    changed_resources
-}
-
-/// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the second.
-fn apply_stop_after_stop_orders(
-    ctx: &PlanContext<'_>,
-    orderings: &[OrderEdge],
-    instance_plans: &mut InstancePlans<'_>,
-) {
-    for ordering in orderings {
-        let orders_two_stops = ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop;
-        if ordering.strength != OrderStrength::Required || !orders_two_stops {
-            continue;
-        }
-        let first_goes_down =
-            instance_plans.of_resource(ordering.first).flat_map(|first| &first.claims).any(|(_, disposition)| {
-                matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitNodeProvenOff)
-            });
-        if !first_goes_down {
-            continue;
-        }
-        for &then in &instance_plans.by_resource[ordering.then] {
-            for (_, disposition) in &mut instance_plans.instances[then].claims {
-                if *disposition == ClaimDisposition::Stay {
-                    *disposition =
-                        ClaimDisposition::Stop(Reason::Follows { other: ctx.resources[ordering.first].id.clone() });
-                }
-            }
         }
     }
 }
@@ -304,13 +243,10 @@ impl PredecessorSummary {
     }
 }
 
-/// Whether an instance restarts, as far as its dependants are concerned. For Pacemaker, a first start counts too.
+/// Whether an instance restarts, as far as its dependants are concerned.
 fn is_restarting(ctx: &PlanContext<'_>, instance_plan: &InstancePlan<'_>, needs_promoted_role: bool) -> bool {
-    if !ctx.quirks.has(Quirk::RestartPropagation) {
-        instance_plan.is_stopping() && instance_plan.assigned.is_some()
-    } else if needs_promoted_role {
-        instance_plan.is_stopping() && instance_plan.should_be_in_promoted_role()
-    } else {
-        instance_plan.start_node().is_some()
+    if ctx.quirks.has(Quirk::RestartPropagation) {
+        return restarts_dependants(instance_plan, needs_promoted_role);
     }
+    instance_plan.is_stopping() && instance_plan.assigned.is_some()
 }

@@ -252,28 +252,6 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Finds the connections and containers of remote nodes, and marks the resources that may not run on such nodes.
-    fn add_remote_access(&mut self) {
-        for resource in self.resources.indexes() {
-            if let Some(container) = self.resources[resource].container {
-                self.resources[container].contained_resources.push(resource);
-            }
-        }
-
-        for node_info in &mut self.nodes {
-            let Some(access) = &mut node_info.remote_node_access else { continue };
-            let name = node_info.document.and_then(|document| document.connection.as_ref());
-            access.connection = name.and_then(|name| self.resource_indexes.get(name)).copied();
-            access.container = access.connection.and_then(|connection| self.resources[connection].container);
-            if let Some(connection) = access.connection {
-                self.resources[connection].is_remote_connection_resource = true;
-            }
-            for resource in [access.connection, access.container].into_iter().flatten() {
-                self.resources[resource].needs_cluster_node = true;
-            }
-        }
-    }
-
     /// If the quorum is lost, marks the resources that must stop.
     fn apply_quorum_loss(&mut self) {
         if !self.state.without_quorum {

@@ -127,13 +127,4 @@ impl<'a> PlanContext<'a> {
         })?;
         Some(misplaced_claim.node)
     }
-
-    /// Whether a resource is left alone on all nodes because one of the nodes where it runs is in maintenance. Only
-    /// Pacemaker does this, and it matters for a resource that is active more than once.
-    pub fn is_frozen_by_maintenance(&self, resource: ResourceIdx) -> bool {
-        let resource_info = &self.resources[resource];
-        self.quirks.has(Quirk::MultipleActiveAffectsAllInstances)
-            && resource_info.clone.is_none()
-            && resource_info.claims.iter().any(|live_claim| self.nodes[live_claim.node].is_in_maintenance)
-    }
 }

@@ -77,7 +77,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Adds the effect of these colocations to the scores of their dependant, and passes each addition to `sink`.
-    pub(super) fn apply_colocations(
+    pub fn apply_colocations(
         &self,
         edges: &[ColocationIdx],
         mut scores: NodeScores,

@@ -95,7 +95,7 @@ pub struct Placer<'w, 'a> {
     pub colocations_of_dependants: IndexVec<PlacementUnitIdx, Vec<ColocationIdx>>,
     /// For each placement unit: how many of its leading `colocations_as_dependant` are resolved. A colocation is
     /// resolved when it no longer waits for its `with` resource to be placed.
-    resolved_colocation_count: IndexVec<PlacementUnitIdx, usize>,
+    pub resolved_colocation_count: IndexVec<PlacementUnitIdx, usize>,
     /// The instances of each placement unit, with their nodes. None: the unit is not placed yet.
     pub placements: IndexVec<PlacementUnitIdx, Option<Vec<PlacedInstance>>>,
     /// The nodes of a clone's replicas, in the order in which they were chosen.

@@ -151,7 +151,11 @@ impl Placer<'_, '_> {
 
     /// `scores` plus the scaled scores of the colocation's dependant.
     fn with_dependant_scores(&self, colocation: &ColocationEdge<'_>, factor: f64, scores: &NodeScores) -> NodeScores {
-        let dependant_scores = self.dependant_base_scores(colocation.dependant);
+        let dependant_scores = if self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) {
+            self.scores_with_resolved_colocations(colocation.dependant)
+        } else {
+            self.unit_base_scores(colocation.dependant)
+        };
         // In a negative colocation, the dependant may have only one allowed node. The negative factor then turns its
         // bans into positive scores, which draw the `with` resource to the other nodes and keep that one node free.
         let counts_bans = factor < 0.0
@@ -217,18 +221,6 @@ impl Placer<'_, '_> {
         let label_value = self.ctx.label(node, label);
         let same_label_nodes = scores.indexes().filter(|other| self.ctx.label(*other, label) == label_value);
         same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
-    }
-
-    /// The node scores that a colocation's dependant passes on to its `with` resource. With Pacemaker's scoring, they
-    /// include the dependant's colocations with resources that are already placed.
-    fn dependant_base_scores(&self, unit: PlacementUnitIdx) -> Cow<'_, NodeScores> {
-        let own_scores = self.unit_base_scores(unit);
-        let resolved_count = self.resolved_colocation_count[unit];
-        if resolved_count == 0 || !self.ctx.quirks.has(Quirk::ColocatedPreferenceScaling) {
-            return own_scores;
-        }
-        let edges = &self.colocations_as_dependant[unit][..resolved_count];
-        Cow::Owned(self.apply_colocations(edges, own_scores.into_owned(), ColocationFilter::All, &mut |_, _| {}))
     }
 
     /// A placement unit's node scores without colocations. A resource that must be stopped has all scores zero, except
