@@ -231,6 +231,7 @@ fn node_attribute_set_by(resource: &Resource) -> Option<(String, String)> {
 mod tests {
     use super::node_attribute_set_by;
     use crate::{FaultSimulation, healthy_state};
+    use expect_test::expect;
     use hafen_model::scenario::{FailedOperation, ScenarioFault};
     use hafen_model::{
         LabelComparison, Location, NodeSelector, OpName, Operator, Promotable, Resource, Role, Rule, Strength,
@@ -297,10 +298,8 @@ mod tests {
         let never_placed = simulation.result().never_placed;
         assert_eq!(never_placed.len(), 1, "{never_placed:?}");
         assert_eq!(never_placed[0].shortfall, crate::AvailabilityShortfall::NotPromoted);
-        assert!(
-            never_placed[0].blockers.iter().all(|blocker| blocker.reason.contains("is not promoted on")),
-            "{never_placed:?}"
-        );
+        expect![": db:0 is not promoted on n1: Location dbs-n1-0; db:1 is not promoted on n2: Location dbs-n2-1"]
+            .assert_eq(&never_placed[0].blockers_text());
     }
 
     fn resource_with_agent(name: &str, params: &[(&str, &str)]) -> Resource {

@@ -180,6 +180,7 @@ fn new_diagnostic(code: Code, origin: Option<&Origin>, name: &str, message: Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_manifest::{SourceFile, load};
     use hafen_model::AgentCatalogue;
 
@@ -204,6 +205,13 @@ mod tests {
         loaded_manifests
     }
 
+    /// The errors for a cluster with this fence agent and one resource with this agent, one on each line.
+    fn error_messages(fence_agent: &str, agent: &str) -> String {
+        let loaded_manifests =
+            load_and_check(fence_agent, &[document("Resource", "web", &format!("agent: \"{agent}\""))]);
+        loaded_manifests.diagnostics.into_iter().map(|finding| finding.message + "\n").collect()
+    }
+
     fn service_required_on_n3(name: &str) -> String {
         document("Resource", name, &format!("agent: \"systemd:{name}\""))
             + &document("Location", name, &format!("resource: {name}, nodes: [n3], strength: Required"))
@@ -221,22 +229,17 @@ mod tests {
         );
         let loaded_manifests = load_and_check("fence_apc", &[waived_service, service_required_on_n3("db")]);
         let [finding] = loaded_manifests.diagnostics.as_slice() else { panic!("{:?}", loaded_manifests.diagnostics) };
-        assert!(loaded_manifests.spec.is_none() && finding.message.contains("db has no home"), "{finding:?}");
+        assert!(loaded_manifests.spec.is_none());
+        expect!["`survive: 1` does not hold: db has no home without node n3: Location db keeps db off n1 (all.yaml:44:19); Location db keeps db off n2 (all.yaml:44:19)"].assert_eq(&finding.message);
     }
 
     #[test]
     fn the_survive_check_does_not_rely_on_unsupported_agents() {
-        for (fence_agent, agent, reason) in [
-            ("stonith:external/sbd", "systemd:web", "hafen does not run the agent of pdu"),
-            ("fence_apc", "lsb:web", "hafen does not run `lsb:web`"),
-        ] {
-            let loaded_manifests =
-                load_and_check(fence_agent, &[document("Resource", "web", &format!("agent: \"{agent}\""))]);
-            assert!(
-                loaded_manifests.diagnostics.iter().any(|entry| entry.message.contains(reason)),
-                "{:?}",
-                loaded_manifests.diagnostics
-            );
-        }
+        expect![[r#"
+            `survive: 1` does not hold: web has no home without node n1: it may still run on n1, which nothing proves off: hafen does not run the agent of pdu (all.yaml:13:19)
+        "#]].assert_eq(&error_messages("stonith:external/sbd", "systemd:web"));
+        expect![[r#"
+            `survive: 1` does not hold: web has no home, although nothing is lost: n1 cannot run web: hafen does not run `lsb:web` (all.yaml:13:19); n2 cannot run web: hafen does not run `lsb:web` (all.yaml:18:19); n3 cannot run web: hafen does not run `lsb:web` (all.yaml:23:19)
+        "#]].assert_eq(&error_messages("fence_apc", "lsb:web"));
     }
 }

@@ -499,6 +499,7 @@ fn is_start_or_promote(action: OrderAction) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_model::{DeepMonitor, MonitorDepths};
     use hafen_state::testing::TestCluster;
 
@@ -528,15 +529,16 @@ mod tests {
         }
         set_timing(&mut cluster, "db", OpName::Stop, 60, 0);
         let [node_loss, failure] = bounds_text(&cluster, "db");
-        let chain = "40s start of disk + 100s start of db";
-        let chain = chain.replace("100s", "1m40s");
-        assert_eq!(node_loss, format!("1s500ms suspectAfter + 1m fencing of n1 + {chain} = 3m21s500ms"));
-        let failure_text = "10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk";
-        assert_eq!(failure, format!("{failure_text} + {chain} = 4m10s"));
+        expect!["1s500ms suspectAfter + 1m fencing of n1 + 40s start of disk + 1m40s start of db = 3m21s500ms"]
+            .assert_eq(&node_loss);
+        expect!["10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk + 40s start of disk + 1m40s start of db = 4m10s"].assert_eq(&failure);
         cluster.resource_mut("disk").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-        assert!(bounds_text(&cluster, "db")[1].contains("20s stop of disk + 1m fencing of n1 + 40s start of disk"));
+        expect!["10s until the monitor of disk + 20s its time-out + 1m stop of db + 20s stop of disk + 1m fencing of n1 + 40s start of disk + 1m40s start of db = 5m10s"].assert_eq(&bounds_text(&cluster, "db")[1]);
         cluster.set_fencing_levels("n2", 2);
-        assert!(bounds_text(&cluster, "ip")[0].contains("1m fencing of n2, level 1 + 1m fencing of n2, level 2"));
+        expect![
+            "1s500ms suspectAfter + 1m fencing of n2, level 1 + 1m fencing of n2, level 2 + 5s start of ip = 2m6s500ms"
+        ]
+        .assert_eq(&bounds_text(&cluster, "ip")[0]);
     }
 
     #[test]
@@ -544,13 +546,16 @@ mod tests {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.add_resources(&["db"]);
         set_timing(&mut cluster, "db", OpName::Monitor, 20, 10);
-        assert!(bounds_text(&cluster, "db")[1].starts_with("10s until the monitor of db + 20s its time-out + "));
+        expect!["10s until the monitor of db + 20s its time-out + 20s stop of db + 20s start of db = 1m10s"]
+            .assert_eq(&bounds_text(&cluster, "db")[1]);
         let deep_monitor =
             DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
         cluster.spec.depths.insert("db".into(), MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
         let bounds = bounds_text(&cluster, "db");
-        assert!(bounds[1].starts_with("5m until the deep monitor of db + 1m its time-out + "), "{}", bounds[1]);
-        assert!(!bounds[0].contains("monitor"), "a lost node is noticed by other means: {}", bounds[0]);
+        expect!["5m until the deep monitor of db + 1m its time-out + 20s stop of db + 20s start of db = 6m40s"]
+            .assert_eq(&bounds[1]);
+        // Missing heartbeats reveal a lost node, so no monitor is part of that sum.
+        expect!["1s500ms suspectAfter + 1m fencing of n1 + 20s start of db = 1m21s500ms"].assert_eq(&bounds[0]);
         cluster.resource_mut("db").operations.remove(&OpName::Monitor);
         assert_eq!(bounds_text(&cluster, "db"), bounds, "the deep monitor alone watches it too");
     }
@@ -559,12 +564,10 @@ mod tests {
     fn an_outage_is_unbounded_without_fencing_or_a_monitor() {
         let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
         cluster.add_resources(&["a"]);
-        assert_eq!(bounds_text(&cluster, "a")[1], "until an operator acts: no monitor watches a");
+        expect!["until an operator acts: no monitor watches a"].assert_eq(&bounds_text(&cluster, "a")[1]);
         cluster.set_fencing_levels("n3", 0);
-        assert_eq!(
-            bounds_text(&cluster, "a")[0],
-            "until an operator acts: nothing proves n3 off: it has no fencing devices"
-        );
+        expect!["until an operator acts: nothing proves n3 off: it has no fencing devices"]
+            .assert_eq(&bounds_text(&cluster, "a")[0]);
     }
 
     #[test]
@@ -576,6 +579,7 @@ mod tests {
         let names: Vec<String> =
             worst_case_outages(&cluster.spec).into_iter().map(|outage| outage.resource.to_string()).collect();
         assert_eq!(names, ["drbd"]);
-        assert!(bounds_text(&cluster, "drbd")[0].ends_with("+ 20s promote of drbd = 1m21s500ms"));
+        expect!["1s500ms suspectAfter + 1m fencing of n1 + 20s promote of drbd = 1m21s500ms"]
+            .assert_eq(&bounds_text(&cluster, "drbd")[0]);
     }
 }

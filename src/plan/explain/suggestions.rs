@@ -315,6 +315,7 @@ impl<'a> WantedPlacement<'a> {
 mod tests {
     use super::*;
     use crate::testing::{TestCluster, TestClusterPlanning};
+    use expect_test::expect;
     use hafen_model::Strength;
 
     fn suggestions_for(cluster: &TestCluster, resource: &str, node: &str) -> Vec<String> {
@@ -341,12 +342,13 @@ mod tests {
         cluster.add_location("db", "n2", Strength::Forbidden, 1);
         cluster.add_location("db", "n1", Strength::Preferred, 100);
         assert_eq!(suggestions_for(&cluster, "web", "n2"), [] as [&str; 0]);
-        let suggestions = suggestions_for(&cluster, "db", "n3");
-        assert!(suggestions.contains(&"if it could not run on n1".to_owned()), "{suggestions:?}");
-        assert!(
-            !suggestions.iter().any(|suggestion| suggestion.contains("db-n2")),
-            "that one does not matter: {suggestions:?}"
-        );
+        // The Location that keeps db off n2 does not matter for n3, so no suggestion names it.
+        expect![[r#"
+            [
+                "if it could not run on n1",
+            ]
+        "#]]
+        .assert_debug_eq(&suggestions_for(&cluster, "db", "n3"));
     }
 
     #[test]
@@ -355,17 +357,12 @@ mod tests {
         cluster.add_location("db", "n2", Strength::Forbidden, 1);
         cluster.add_location("db", "n1", Strength::Preferred, 100);
         cluster.suspect("n3");
-        let suggestions = suggestions_for(&cluster, "db", "n2");
-        assert!(
-            !suggestions.is_empty() && suggestions.iter().all(|suggestion| suggestion.contains(" and ")),
-            "{suggestions:?}"
-        );
-        assert!(
-            suggestions
-                .iter()
-                .any(|suggestion| suggestion.contains("Location") && suggestion.contains("could not run on n1")),
-            "{suggestions:?}"
-        );
+        expect![[r#"
+            [
+                "without the Location `db-n2-0` and if it could not run on n1",
+            ]
+        "#]]
+        .assert_debug_eq(&suggestions_for(&cluster, "db", "n2"));
         assert_eq!(suggestions_for(&cluster, "nothing", "n2"), [] as [&str; 0]);
         assert_eq!(suggestions_for(&cluster, "db", "n9"), [] as [&str; 0]);
     }
@@ -376,8 +373,11 @@ mod tests {
         cluster.add_resources(&["db", "web"]).colocate("web", "db", Strength::Required, 1);
         cluster.add_running(&["db@n1", "web@n1"]).commit();
         cluster.drain("n2");
-        let suggestions = suggestions_for(&cluster, "web", "n2");
-        assert!(suggestions.iter().any(|suggestion| suggestion.contains("could not run on n1")), "{suggestions:?}");
-        assert!(suggestions.iter().all(|suggestion| suggestion.contains("the drain of node n2")), "{suggestions:?}");
+        expect![[r#"
+            [
+                "without the drain of node n2 (root: a test) and if it could not run on n1",
+            ]
+        "#]]
+        .assert_debug_eq(&suggestions_for(&cluster, "web", "n2"));
     }
 }

@@ -98,6 +98,7 @@ pub fn unplaced_instances(assignment: &ProposedAssignment) -> BTreeMap<&Instance
 mod tests {
     use super::*;
     use crate::testing::{TestCluster, TestClusterPlanning};
+    use expect_test::expect;
     use hafen_model::{Promotable, Strength};
 
     #[test]
@@ -110,7 +111,7 @@ mod tests {
         cluster.add_running(&["db:0@n1", "db:1@n2"]);
         let unpromoted = unpromoted_in(&cluster);
         assert_eq!(unpromoted.len(), 1);
-        assert!(unpromoted[0].reason.contains("n1: no promotion score"), "{unpromoted:?}");
+        expect!["n1: no promotion score; n2: no promotion score"].assert_eq(&unpromoted[0].reason);
         cluster.set_attribute("n2", "master-db", "10");
         assert_eq!(unpromoted_in(&cluster), []);
     }

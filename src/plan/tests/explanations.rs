@@ -1,6 +1,7 @@
 //! What the planner reports: verdicts, reasons, predictions.
 
 use super::*;
+use expect_test::expect;
 
 #[test]
 fn a_primitive_that_runs_twice_stops_by_policy() {
@@ -43,12 +44,9 @@ fn why_names_every_score_part_and_its_manifest_line() {
     assert!(explanation.nodes[&NodeId::from("n2")].chosen);
     assert_eq!(explanation.nodes[&NodeId::from("n2")].contributions[0].origin, Some(origin));
     assert!(explanation.nodes[&NodeId::from("n1")].score.is_never());
-    assert!(
-        explanation.nodes[&NodeId::from("n1")]
-            .contributions
-            .iter()
-            .any(|contribution| contribution.description.contains("drained"))
-    );
+    let contributions = explanation.nodes[&NodeId::from("n1")].contributions.iter();
+    let descriptions: Vec<&str> = contributions.map(|contribution| contribution.description.as_str()).collect();
+    expect!["is drained by root: a test; stickiness"].assert_eq(&descriptions.join("; "));
     assert_eq!(explanation.instances[0].node, Some("n2".into()));
     assert!(crate::explain(&cluster.spec, &cluster.state, &"nothing".into()).is_none());
 }
@@ -68,8 +66,8 @@ fn why_names_the_constraints_behind_dependants_preferences() {
             .map(|cause| format!("{} {}", cause.score, cause.description))
             .collect()
     };
-    assert_eq!(causes_on("n1"), ["-INFINITY b: Location b-n1-0"]);
-    assert_eq!(causes_on("n2"), ["3 c: Location c-n2-1"]);
+    expect!["-INFINITY b: Location b-n1-0"].assert_eq(&causes_on("n1").join("; "));
+    expect!["3 c: Location c-n2-1"].assert_eq(&causes_on("n2").join("; "));
 }
 
 #[test]
@@ -89,8 +87,9 @@ fn why_lists_the_parts_of_each_promotion_score() {
             .collect()
     };
     let [first, second] = explanation.promotion.as_slice() else { panic!("{:?}", explanation.promotion) };
-    assert_eq!(contribution_texts(first), ["10 promotion score (attribute master-db)", "-INFINITY Location dbs-n1-0"]);
-    assert_eq!(contribution_texts(second), ["5 promotion score (attribute master-db)"]);
+    expect!["10 promotion score (attribute master-db); -INFINITY Location dbs-n1-0"]
+        .assert_eq(&contribution_texts(first).join("; "));
+    expect!["5 promotion score (attribute master-db)"].assert_eq(&contribution_texts(second).join("; "));
     assert_eq!((first.promoted, second.promoted), (false, true));
 }
 

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::{FaultSimulation, healthy_state};
+use expect_test::expect;
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::*;
 use hafen_state::testing::TestCluster;
@@ -52,7 +53,7 @@ fn a_location_is_named_and_larger_losses_do_not_repeat_it() {
     let reasons: Vec<&str> =
         report.harmful_losses[0].unplaced[0].blockers.iter().map(|blocker| blocker.reason.as_str()).collect();
     assert_eq!(reasons.len(), 4, "{reasons:?}");
-    assert!(reasons[0].contains("Location a-n1-0 keeps a off n2"), "{reasons:?}");
+    expect!["Location a-n1-0 keeps a off n2"].assert_eq(reasons[0]);
     assert!(!report_text(&run_survey(&cluster, 2)).contains("node n1 + node n2: a"));
 }
 
