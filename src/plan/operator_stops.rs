@@ -94,9 +94,9 @@ pub fn operator_stops<'a, 'v>(
     }
     let mut queue: Vec<ResourceId> = stops.keys().cloned().collect();
     while let Some(required_resource) = queue.pop() {
-        let stop = OperatorStop { is_stopped_directly: false, ..stops[&required_resource] };
+        let indirect_stop = OperatorStop { is_stopped_directly: false, ..stops[&required_resource] };
         for dependant in dependants_by_resource.remove(&required_resource).unwrap_or_default() {
-            stops.entry(dependant.clone()).or_insert(stop);
+            stops.entry(dependant.clone()).or_insert(indirect_stop);
             queue.push(dependant);
         }
     }

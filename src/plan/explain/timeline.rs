@@ -58,9 +58,9 @@ impl TimelinePoint {
     }
 
     fn since(self, earlier: Self) -> TimeEstimate {
-        let basis =
+        let estimate_source =
             if self.timeout_ms > earlier.timeout_ms { EstimateSource::TimeOut } else { EstimateSource::Measured };
-        TimeEstimate { ms: self.ms.saturating_sub(earlier.ms), basis }
+        TimeEstimate { ms: self.ms.saturating_sub(earlier.ms), basis: estimate_source }
     }
 }
 
@@ -241,6 +241,9 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
 }
 
 fn measured_duration_or_timeout(measured_duration: Option<Duration>, timeout: Duration) -> TimeEstimate {
-    let basis = if measured_duration.is_some() { EstimateSource::Measured } else { EstimateSource::TimeOut };
-    TimeEstimate { ms: u64::try_from(measured_duration.unwrap_or(timeout).as_millis()).unwrap_or(u64::MAX), basis }
+    let estimate_source = if measured_duration.is_some() { EstimateSource::Measured } else { EstimateSource::TimeOut };
+    TimeEstimate {
+        ms: u64::try_from(measured_duration.unwrap_or(timeout).as_millis()).unwrap_or(u64::MAX),
+        basis: estimate_source,
+    }
 }

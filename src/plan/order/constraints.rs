@@ -64,7 +64,7 @@ impl StepGraphBuilder<'_, '_> {
         // required.
         let has_alternatives = ordering.alternatives_group_id.is_some()
             || (ordering.pairing == InstancePairing::All && self.ctx.resources[ordering.first].clone.is_some());
-        let start_strength =
+        let forward_edge_strength =
             if ordering.is_requirement() && has_alternatives { EdgeStrength::OrderOnly } else { edge_strength };
         let instance_plans = self.instance_plans;
         if propagates_restart {
@@ -81,7 +81,7 @@ impl StepGraphBuilder<'_, '_> {
                 StepPairingKey::new(ordering, instance_plans, then.instance, then.node) == pairing_key
             }) {
                 if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_by_order_on(&then_kind) {
-                    self.add_edge(first.vertex, then.vertex, start_strength);
+                    self.add_edge(first.vertex, then.vertex, forward_edge_strength);
                 }
                 // A stop counts as a demotion too, because a promoted replica may stop without a demote step.
                 let first_goes_down = first.kind.counts_as_stop_or_demote(&first_reverse_kind)

@@ -100,9 +100,9 @@ struct InstanceStep {
 }
 
 /// A graph under construction, with indexes of its steps.
-struct StepGraphBuilder<'w, 'a> {
-    ctx: &'w PlanContext<'a>,
-    instance_plans: &'w InstancePlans<'a>,
+struct StepGraphBuilder<'ctx, 'a> {
+    ctx: &'ctx PlanContext<'a>,
+    instance_plans: &'ctx InstancePlans<'a>,
     graph: Graph,
     instance_steps: IndexVec<InstanceStepIdx, InstanceStep>,
     steps_by_resource: IndexVec<ResourceIdx, Vec<InstanceStepIdx>>,

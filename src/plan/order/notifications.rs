@@ -53,12 +53,12 @@ impl StepGraphBuilder<'_, '_> {
                     steps_by_notification.get(&(notification.resource.clone(), None))
                 }
             };
-            let conflicting_kinds = match notification.operation {
+            let announced_and_waiting_kinds = match notification.operation {
                 ActionKind::Start => Some((StepKind::Start, StepKind::Promote)),
                 ActionKind::Promote => Some((StepKind::Promote, StepKind::Start)),
                 _ => None,
             };
-            if let Some((first, then)) = conflicting_kinds {
+            if let Some((first, then)) = announced_and_waiting_kinds {
                 let pending_members = notification
                     .members
                     .iter()

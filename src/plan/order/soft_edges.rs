@@ -41,23 +41,23 @@ impl StepGraphBuilder<'_, '_> {
     fn topological_ranks(&self, soft_edges: &[SoftEdge]) -> IndexVec<StepIdx, usize> {
         let graph = &self.graph.step_graph;
         let vertex_count = graph.vertices().count();
-        let mut hard_in_degree = IndexVec::filled(0_usize, vertex_count);
-        let mut soft_in_degree = IndexVec::filled(0_usize, vertex_count);
-        let mut hard_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
+        let mut required_predecessor_counts = IndexVec::filled(0_usize, vertex_count);
+        let mut soft_predecessor_counts = IndexVec::filled(0_usize, vertex_count);
+        let mut required_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
         let mut soft_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
         for (earlier_step, later_step) in graph.edges() {
-            hard_in_degree[later_step] += 1;
-            hard_successors[earlier_step].push(later_step);
+            required_predecessor_counts[later_step] += 1;
+            required_successors[earlier_step].push(later_step);
         }
         for edge in soft_edges {
-            soft_in_degree[edge.later_step] += 1;
+            soft_predecessor_counts[edge.later_step] += 1;
             soft_successors[edge.earlier_step].push(edge.later_step);
         }
 
         let mut ready_vertices: BTreeSet<_> = graph
             .vertices()
-            .filter(|vertex| hard_in_degree[*vertex] == 0)
-            .map(|vertex| TopologicalSortCandidate::new(graph, vertex, soft_in_degree[vertex]))
+            .filter(|vertex| required_predecessor_counts[*vertex] == 0)
+            .map(|vertex| TopologicalSortCandidate::new(graph, vertex, soft_predecessor_counts[vertex]))
             .collect();
         let mut ranks = IndexVec::filled(usize::MAX, vertex_count);
         let mut next_rank = 0;
@@ -65,7 +65,7 @@ impl StepGraphBuilder<'_, '_> {
             ranks[vertex] = next_rank;
             next_rank += 1;
             for &later_step in &soft_successors[vertex] {
-                let remaining_soft_edges = &mut soft_in_degree[later_step];
+                let remaining_soft_edges = &mut soft_predecessor_counts[later_step];
                 let was_ready =
                     ready_vertices.remove(&TopologicalSortCandidate::new(graph, later_step, *remaining_soft_edges));
                 *remaining_soft_edges -= 1;
@@ -73,10 +73,14 @@ impl StepGraphBuilder<'_, '_> {
                     ready_vertices.insert(TopologicalSortCandidate::new(graph, later_step, *remaining_soft_edges));
                 }
             }
-            for &later_step in &hard_successors[vertex] {
-                hard_in_degree[later_step] -= 1;
-                if hard_in_degree[later_step] == 0 {
-                    ready_vertices.insert(TopologicalSortCandidate::new(graph, later_step, soft_in_degree[later_step]));
+            for &later_step in &required_successors[vertex] {
+                required_predecessor_counts[later_step] -= 1;
+                if required_predecessor_counts[later_step] == 0 {
+                    ready_vertices.insert(TopologicalSortCandidate::new(
+                        graph,
+                        later_step,
+                        soft_predecessor_counts[later_step],
+                    ));
                 }
             }
         }
@@ -94,7 +98,7 @@ struct TopologicalSortCandidate {
 }
 
 impl TopologicalSortCandidate {
-    fn new(graph: &StepGraph, vertex: StepIdx, soft_in_degree: usize) -> Self {
-        Self { has_soft_predecessors: soft_in_degree > 0, has_not_begun: !graph[vertex].is_running, vertex }
+    fn new(graph: &StepGraph, vertex: StepIdx, soft_predecessor_count: usize) -> Self {
+        Self { has_soft_predecessors: soft_predecessor_count > 0, has_not_begun: !graph[vertex].is_running, vertex }
     }
 }

@@ -89,8 +89,9 @@ pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: PlacementUnitIdx) 
 /// Whether Pacemaker lets a colocation of the promoted role also decide where the replicas run. If it has the choice,
 /// Pacemaker avoids nodes where a replica could not be promoted.
 pub fn promotion_colocation_affects_placement(ctx: &PlanContext<'_>, colocation: &ColocationEdge<'_>) -> bool {
-    let with_resource_is_clone = matches!(ctx.units[colocation.colocated_with], PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
-    colocation.score < Score::ZERO || (colocation.score.is_infinite() && with_resource_is_clone)
+    let followed_unit = ctx.units[colocation.colocated_with];
+    let follows_clone = matches!(followed_unit, PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
+    colocation.score < Score::ZERO || (colocation.score.is_infinite() && follows_clone)
 }
 
 /// Multiplies a score by `factor` and rounds as Pacemaker does. If a non-zero score would round to zero, the result is
@@ -234,13 +235,13 @@ impl Placer<'_, '_> {
         is_satisfied: bool,
         has_agent_score: bool,
     ) -> Score {
-        let with_resource_is_clone = matches!(self.ctx.units[colocation.colocated_with], PlacementUnit::Clone(_));
+        let follows_clone = matches!(self.ctx.units[colocation.colocated_with], PlacementUnit::Clone(_));
         let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::AssumesPendingActionsSucceed);
         if colocation.score.is_infinite() {
             if !is_satisfied {
                 return Score::NEVER;
             }
-            return if may_promote && !with_resource_is_clone { Score::INFINITY } else { Score::ZERO };
+            return if may_promote && !follows_clone { Score::INFINITY } else { Score::ZERO };
         }
         let has_more_nodes_than_replicas = match self.ctx.units[colocation.dependant] {
             PlacementUnit::Clone(clone) => self.has_more_nodes_than_replicas(clone),

@@ -171,25 +171,25 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
 }
 
 /// The claims and steps of one plan, by instance.
-struct TransitionPlan<'w, 'a> {
-    ctx: &'w PlanContext<'a>,
+struct TransitionPlan<'ctx, 'a> {
+    ctx: &'ctx PlanContext<'a>,
     /// The resources that each resource needs to start.
     requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>>,
-    fenced_nodes: &'w BTreeSet<NodeId>,
-    instances: BTreeMap<&'w InstanceId, InstanceTransition<'w>>,
+    fenced_nodes: &'ctx BTreeSet<NodeId>,
+    instances: BTreeMap<&'ctx InstanceId, InstanceTransition<'ctx>>,
 }
 
 #[derive(Default)]
-struct InstanceTransition<'w> {
-    claims: Vec<(&'w ClaimKey, &'w Claim)>,
-    steps: Vec<PlannedStep<'w>>,
+struct InstanceTransition<'ctx> {
+    claims: Vec<(&'ctx ClaimKey, &'ctx Claim)>,
+    steps: Vec<PlannedStep<'ctx>>,
 }
 
-struct PlannedStep<'w> {
+struct PlannedStep<'ctx> {
     vertex: StepIdx,
-    kind: &'w StepKind,
-    node: &'w NodeId,
-    reason: &'w Reason,
+    kind: &'ctx StepKind,
+    node: &'ctx NodeId,
+    reason: &'ctx Reason,
     is_blocked: bool,
 }
 

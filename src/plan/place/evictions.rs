@@ -28,11 +28,11 @@ const MAX_PLACEMENT_PASSES: usize = 8;
 
 /// Places every placement unit, and revokes placements with unmet requirements. For `explained_unit`, the placer also
 /// records the parts of the scores, which `explain` shows.
-pub fn solve_placement<'w, 'a>(
-    ctx: &'w PlanContext<'a>,
+pub fn solve_placement<'ctx, 'a>(
+    ctx: &'ctx PlanContext<'a>,
     orderings: &[OrderEdge],
     explained_unit: Option<PlacementUnitIdx>,
-) -> Placer<'w, 'a> {
+) -> Placer<'ctx, 'a> {
     let mut search = EvictionSearch { ctx, orderings, explained_unit, tries_left: MAX_ALTERNATIVE_PLACEMENTS };
     let placer = Placer::new(ctx, explained_unit);
     let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoCapacityReservations);
@@ -65,19 +65,19 @@ pub fn solve_placement<'w, 'a>(
 
 /// Searches for a placement that runs more instances by evicting some. It tries at most [`MAX_ALTERNATIVE_PLACEMENTS`]
 /// placements.
-struct EvictionSearch<'w, 'a, 'l> {
-    ctx: &'w PlanContext<'a>,
+struct EvictionSearch<'ctx, 'a, 'l> {
+    ctx: &'ctx PlanContext<'a>,
     orderings: &'l [OrderEdge],
     explained_unit: Option<PlacementUnitIdx>,
     tries_left: usize,
 }
 
-impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
-    fn place_with_reservations(&self, reservations: &[Reservation]) -> Placer<'w, 'a> {
+impl<'ctx, 'a> EvictionSearch<'ctx, 'a, '_> {
+    fn place_with_reservations(&self, reservations: &[Reservation]) -> Placer<'ctx, 'a> {
         self.run_placer(Placer::new(self.ctx, self.explained_unit), reservations)
     }
 
-    fn run_placer(&self, mut placer: Placer<'w, 'a>, reservations: &[Reservation]) -> Placer<'w, 'a> {
+    fn run_placer(&self, mut placer: Placer<'ctx, 'a>, reservations: &[Reservation]) -> Placer<'ctx, 'a> {
         placer.reserve(reservations);
         placer.place_all();
         enforce_requirements(&mut placer, self.orderings);
@@ -86,7 +86,11 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
 
     /// Repeats a placement until every instance stays on the node where its capacity is reserved. This ensures that the
     /// next plan has the same result.
-    fn repeat_until_stable(&self, mut placer: Placer<'w, 'a>, mut reservations: Vec<Reservation>) -> Placer<'w, 'a> {
+    fn repeat_until_stable(
+        &self,
+        mut placer: Placer<'ctx, 'a>,
+        mut reservations: Vec<Reservation>,
+    ) -> Placer<'ctx, 'a> {
         for _ in 0..MAX_PLACEMENT_PASSES {
             let reservations_of_placed = placer.reservations_of_placed();
             if reservations.iter().all(|reservation| reservations_of_placed.binary_search(reservation).is_ok()) {
@@ -100,10 +104,10 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
 
     /// Tries to evict instances so that a placement unit without capacity gets a node, the most important unit first.
     /// Returns a placement that runs more instances than `current_placement`, if it finds one.
-    fn evict_for_unplaced_instances(&mut self, current_placement: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
+    fn evict_for_unplaced_instances(&mut self, current_placement: &Placer<'ctx, 'a>) -> Option<Placer<'ctx, 'a>> {
         let reservations_of_placed = current_placement.reservations_of_placed();
         for unit in current_placement.units_lacking_capacity() {
-            let mut best_placement: Option<Placer<'w, 'a>> = None;
+            let mut best_placement: Option<Placer<'ctx, 'a>> = None;
             for eviction in
                 current_placement.evictions_for(unit, &reservations_of_placed).into_iter().take(self.tries_left)
             {

@@ -255,9 +255,9 @@ fn current_fence_method(
     if state.without_quorum && availability != NodeAvailability::Online {
         return FenceMethod::Impossible(FenceObstacle::NoQuorum);
     }
-    let method = configured_fence_method(spec, state.nodes.get(id), document);
+    let fence_method = configured_fence_method(spec, state.nodes.get(id), document);
     // With fencing disabled, `Timeout` means waiting for the time in `assumeOff`, which needs no watchdog lease.
-    let awaits_lease = method == FenceMethod::Timeout
+    let awaits_lease = fence_method == FenceMethod::Timeout
         && spec.cluster.fencing.enabled
         && availability == NodeAvailability::Suspect
         && state.is_from_live_cluster();
@@ -265,7 +265,7 @@ fn current_fence_method(
     if awaits_lease && let Err(error) = state.watchdog_lease_expiry_wait(id) {
         return FenceMethod::Impossible(FenceObstacle::WatchdogLeaseUnusable(error.to_string()));
     }
-    method
+    fence_method
 }
 
 /// Whether an override removes all instances from a node.

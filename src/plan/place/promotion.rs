@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 struct PromotionCandidate {
     score: Reverse<Score>,
     is_promoted_now: Reverse<bool>,
-    number: u32,
+    replica_number: u32,
     /// The index of the replica in the clone's list of placed instances.
     position: usize,
 }
@@ -51,7 +51,7 @@ impl<'a> Placer<'_, 'a> {
             candidates.push(PromotionCandidate {
                 score: Reverse(score),
                 is_promoted_now: Reverse(is_currently_promoted(self.ctx, clone, instance)),
-                number: instance.number.unwrap_or(0),
+                replica_number: instance.number.unwrap_or(0),
                 position,
             });
         }

@@ -151,9 +151,9 @@ fn format_outcome(outcome: &crate::TransitionOutcome) -> String {
                 NodeRoles::One(role) => vec![*role],
                 NodeRoles::Several(roles) => roles.clone(),
             };
-            let node_labels: Vec<String> =
+            let node_texts: Vec<String> =
                 roles.iter().map(|role| format!("{node}{}", if *role == Role::Promoted { "*" } else { "" })).collect();
-            node_labels.join(" ")
+            node_texts.join(" ")
         };
         let nodes: Vec<String> = nodes.iter().map(format_node).collect();
         writeln!(text, "  {name}: {}", nodes.join(" ")).unwrap();

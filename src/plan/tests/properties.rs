@@ -234,7 +234,13 @@ proptest! {
             }
             instance_counts
         };
-        prop_assert_eq!(instance_counts(&stepwise_run), instance_counts(&whole_plan_run), "{:?} {:?}", completed_steps(&stepwise_run), completed_steps(&whole_plan_run));
+        prop_assert_eq!(
+            instance_counts(&stepwise_run),
+            instance_counts(&whole_plan_run),
+            "{:?} {:?}",
+            completed_steps(&stepwise_run),
+            completed_steps(&whole_plan_run)
+        );
     }
 
     #[test]
@@ -243,8 +249,13 @@ proptest! {
         let initial_claim_counts = claims_by_resource(&cluster.state);
         for _ in 0..100 {
             let done_count = dry_run.done.len();
-            let offline_nodes: Vec<NodeId> = dry_run.state.nodes.iter()
-                .filter(|(_, node)| node.membership != Membership::Online).map(|(name, _)| name.clone()).collect();
+            let offline_nodes: Vec<NodeId> = dry_run
+                .state
+                .nodes
+                .iter()
+                .filter(|(_, node)| node.membership != Membership::Online)
+                .map(|(name, _)| name.clone())
+                .collect();
             let claim_counts = claims_by_resource(&dry_run.state);
             let has_progressed = dry_run.round();
             // Count the starts as if nothing had stopped in this round. A start that needs another instance to stop
@@ -254,15 +265,21 @@ proptest! {
                 *claims_with_starts.entry(step.key.instance.resource.clone()).or_insert(0) += 1;
             }
             for (resource, claim_count) in claims_with_starts {
-                let max_claims = claim_limit(&cluster, &resource).max(claim_counts.get(&resource).copied().unwrap_or(0));
-                prop_assert!(claim_count <= max_claims, "{claim_count} of {resource} at once: {:?}", completed_steps(&dry_run));
+                let max_claims =
+                    claim_limit(&cluster, &resource).max(claim_counts.get(&resource).copied().unwrap_or(0));
+                prop_assert!(
+                    claim_count <= max_claims,
+                    "{claim_count} of {resource} at once: {:?}",
+                    completed_steps(&dry_run)
+                );
             }
             for step in &dry_run.done[done_count..] {
                 let is_fence = matches!(step.kind, StepKind::Fence { .. });
                 prop_assert!(is_fence || !offline_nodes.contains(&step.key.node), "{}", format_step(step));
             }
             for (resource, claim_count) in claims_by_resource(&dry_run.state) {
-                let max_claims = claim_limit(&cluster, &resource).max(initial_claim_counts.get(&resource).copied().unwrap_or(0));
+                let max_claims =
+                    claim_limit(&cluster, &resource).max(initial_claim_counts.get(&resource).copied().unwrap_or(0));
                 prop_assert!(claim_count <= max_claims, "{claim_count} of {resource}: {:?}", completed_steps(&dry_run));
             }
             if !has_progressed {
@@ -273,7 +290,10 @@ proptest! {
 
     #[test]
     fn nothing_starts_before_what_it_requires(cluster in random_cluster()) {
-        let required_orders: Vec<(&str, &str)> = cluster.spec.orders.values()
+        let required_orders: Vec<(&str, &str)> = cluster
+            .spec
+            .orders
+            .values()
             .filter(|order| order.strength == OrderStrength::Required)
             .map(|order| (order.first.resource.as_str(), order.then.resource.as_str()))
             .collect();
@@ -283,8 +303,15 @@ proptest! {
             let done_count = dry_run.done.len();
             let has_progressed = dry_run.round();
             for step in dry_run.done[done_count..].iter().filter(|step| step.kind == StepKind::Start) {
-                for (first, _) in required_orders.iter().filter(|(_, then)| *then == step.key.instance.resource.as_str()) {
-                    prop_assert!(is_running(&previous_state, first), "{} before {first}: {:?}", format_step(step), completed_steps(&dry_run));
+                for (first, _) in
+                    required_orders.iter().filter(|(_, then)| *then == step.key.instance.resource.as_str())
+                {
+                    prop_assert!(
+                        is_running(&previous_state, first),
+                        "{} before {first}: {:?}",
+                        format_step(step),
+                        completed_steps(&dry_run)
+                    );
                 }
             }
             if !has_progressed {
@@ -301,8 +328,11 @@ proptest! {
         // A replica of a cloned group stays where it is if any of its members is unmanaged.
         let unit = cluster.spec.clone_of(&resource.into()).map_or(resource.into(), |(clone, _)| clone.clone());
         let members = cluster.spec.primitives_of(&unit);
-        let is_managed = members.iter().all(|member| cluster.spec.resources.get(*member).is_some_and(|resource_spec| resource_spec.managed));
-        let is_node_lost = cluster.state.nodes.get(node).is_some_and(|node_state| node_state.membership == Membership::Suspect);
+        let is_managed = members
+            .iter()
+            .all(|member| cluster.spec.resources.get(*member).is_some_and(|resource_spec| resource_spec.managed));
+        let is_node_lost =
+            cluster.state.nodes.get(node).is_some_and(|node_state| node_state.membership == Membership::Suspect);
         for (instance, assigned) in assign(&cluster.spec, &cluster.state).placements {
             if is_managed && !is_node_lost && instance.resource.as_str() == resource {
                 prop_assert!(assigned.is_none_or(|assigned| assigned.node.as_str() != node));
@@ -321,7 +351,8 @@ proptest! {
         }
         let instances_on_node = |cluster: &TestCluster| -> Vec<InstanceId> {
             let placements = assign(&cluster.spec, &cluster.state).placements.into_iter();
-            let on_node = placements.filter(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.node.as_str() == node));
+            let on_node = placements
+                .filter(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.node.as_str() == node));
             on_node.map(|(instance, _)| instance).filter(|instance| instance.resource.as_str() == resource).collect()
         };
         let instances_before_ban = instances_on_node(&cluster);
@@ -332,8 +363,12 @@ proptest! {
         }
         for instance in instances_on_node(&cluster) {
             // An instance that cannot be stopped stays.
-            let has_claim_there = cluster.state.claims.keys().any(|key| key.instance == instance && key.node.as_str() == node);
-            prop_assert!(instances_before_ban.contains(&instance) || has_claim_there, "{instance} goes to {node}, from which it is banned now");
+            let has_claim_there =
+                cluster.state.claims.keys().any(|key| key.instance == instance && key.node.as_str() == node);
+            prop_assert!(
+                instances_before_ban.contains(&instance) || has_claim_there,
+                "{instance} goes to {node}, from which it is banned now"
+            );
         }
     }
 
@@ -343,10 +378,20 @@ proptest! {
             let mut cluster = build_cluster(object_names, nodes, resources, &seeds);
             let plain_instance = |id: &InstanceId| (object_names.plain_name_of(id.resource.as_str()), id.number);
             let assignment = cluster.assign();
-            let plain_placements: Vec<_> = assignment.placements.iter().map(|(id, assigned)| {
-                (plain_instance(id), assigned.as_ref().map(|assigned| (object_names.plain_name_of(assigned.node.as_str()), assigned.role)))
-            }).collect();
-            let fenced_nodes: Vec<_> = assignment.fence.iter().map(|fence| object_names.plain_name_of(fence.node.as_str())).collect();
+            let plain_placements: Vec<_> = assignment
+                .placements
+                .iter()
+                .map(|(id, assigned)| {
+                    (
+                        plain_instance(id),
+                        assigned
+                            .as_ref()
+                            .map(|assigned| (object_names.plain_name_of(assigned.node.as_str()), assigned.role)),
+                    )
+                })
+                .collect();
+            let fenced_nodes: Vec<_> =
+                assignment.fence.iter().map(|fence| object_names.plain_name_of(fence.node.as_str())).collect();
             cluster.commit();
             let graph = cluster.graph();
             let plain_step = |step: &crate::Step| {
@@ -365,12 +410,23 @@ proptest! {
         for name in cluster.spec.resources.keys().filter(|name| cluster.spec.clone_of(name).is_none()) {
             let ctx = crate::place::context::PlanContext::new(&cluster.spec, &cluster.state);
             let unit = ctx.placement_unit_of[ctx.resource_indexes[name]];
-            let placer = crate::place::evictions::solve_placement(&ctx, &crate::place::order_edges::order_edges(&ctx), Some(unit));
+            let placer = crate::place::evictions::solve_placement(
+                &ctx,
+                &crate::place::order_edges::order_edges(&ctx),
+                Some(unit),
+            );
             let score_breakdown = placer.score_breakdown.unwrap();
             let explanation = crate::explain(&cluster.spec, &cluster.state, name).unwrap();
             for (node, final_score) in score_breakdown.final_scores.iter_enumerated() {
                 let explanation = &explanation.nodes[ctx.nodes[node].id];
-                prop_assert_eq!(explanation.score, *final_score, "{} on {}: {:?}", name, ctx.nodes[node].id, &explanation.contributions);
+                prop_assert_eq!(
+                    explanation.score,
+                    *final_score,
+                    "{} on {}: {:?}",
+                    name,
+                    ctx.nodes[node].id,
+                    &explanation.contributions
+                );
             }
         }
     }
@@ -406,9 +462,19 @@ proptest! {
         for order in cluster.spec.orders.values().filter(|order| order.strength == OrderStrength::Required) {
             let orders_starts = order.first.action == OrderAction::Start && order.then.action == OrderAction::Start;
             let is_primitive = |end: &OrderEnd| cluster.spec.resources.contains_key(&end.resource);
-            if orders_starts && order.alternatives.is_empty() && is_primitive(&order.first) && is_primitive(&order.then) && is_new(&order.then.resource) {
+            if orders_starts
+                && order.alternatives.is_empty()
+                && is_primitive(&order.first)
+                && is_primitive(&order.then)
+                && is_new(&order.then.resource)
+            {
                 let (first, then) = (assigned_nodes(&order.first.resource), assigned_nodes(&order.then.resource));
-                prop_assert!(then.is_empty() || !first.is_empty(), "{} without {}", order.then.resource, order.first.resource);
+                prop_assert!(
+                    then.is_empty() || !first.is_empty(),
+                    "{} without {}",
+                    order.then.resource,
+                    order.first.resource
+                );
             }
         }
     }
@@ -416,15 +482,27 @@ proptest! {
     #[test]
     fn a_required_colocation_is_never_violated(cluster in random_cluster()) {
         let placements = assign(&cluster.spec, &cluster.state).placements;
-        let is_managed_primitive = |name: &ResourceId| cluster.spec.clone_of(name).is_none() && cluster.spec.resources[name].managed;
-        for colocation in cluster.spec.colocations.values().filter(|colocation| colocation.strength == Strength::Required) {
+        let is_managed_primitive =
+            |name: &ResourceId| cluster.spec.clone_of(name).is_none() && cluster.spec.resources[name].managed;
+        for colocation in
+            cluster.spec.colocations.values().filter(|colocation| colocation.strength == Strength::Required)
+        {
             let (dependant, primary) = (&colocation.resource.resource, &colocation.with.resource);
-            let is_immovable = [dependant, primary].iter().any(|name| cluster.state.claims.iter().any(|(key, claim)| {
-                &&key.instance.resource == name
-                    && (claim.failure.is_some() || cluster.state.nodes[&key.node].membership != Membership::Online)
-            }));
-            if is_managed_primitive(dependant) && is_managed_primitive(primary) && !is_immovable && let Some(Some(assigned)) = placements.get(&instance_id(dependant.as_str())) {
-                let primary_node = placements.get(&instance_id(primary.as_str())).and_then(|assigned| assigned.as_ref()).map(|assigned| assigned.node.clone());
+            let is_immovable = [dependant, primary].iter().any(|name| {
+                cluster.state.claims.iter().any(|(key, claim)| {
+                    &&key.instance.resource == name
+                        && (claim.failure.is_some() || cluster.state.nodes[&key.node].membership != Membership::Online)
+                })
+            });
+            if is_managed_primitive(dependant)
+                && is_managed_primitive(primary)
+                && !is_immovable
+                && let Some(Some(assigned)) = placements.get(&instance_id(dependant.as_str()))
+            {
+                let primary_node = placements
+                    .get(&instance_id(primary.as_str()))
+                    .and_then(|assigned| assigned.as_ref())
+                    .map(|assigned| assigned.node.clone());
                 prop_assert_eq!(Some(assigned.node.clone()), primary_node);
             }
         }

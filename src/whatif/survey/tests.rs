@@ -234,7 +234,8 @@ proptest! {
     #[test]
     fn the_survey_agrees_with_full_simulations(cluster in random_cluster()) {
         let report = run_survey(&cluster, 2);
-        let lines: BTreeSet<String> = report_text(&report).split("; ").filter(|entry| !entry.is_empty()).map(str::to_owned).collect();
+        let lines: BTreeSet<String> =
+            report_text(&report).split("; ").filter(|entry| !entry.is_empty()).map(str::to_owned).collect();
         prop_assert_eq!(with_counts(&lines), with_counts(&simulate_every_loss(&cluster, 2)));
     }
 
@@ -242,7 +243,12 @@ proptest! {
     fn every_unplaced_resource_has_a_blocker(cluster in random_cluster()) {
         for loss in run_survey(&cluster, 2).harmful_losses {
             for entry in loss.unplaced {
-                prop_assert!(!entry.blockers.is_empty(), "{} without {}", entry.resource, describe_loss(&loss.lost_components));
+                prop_assert!(
+                    !entry.blockers.is_empty(),
+                    "{} without {}",
+                    entry.resource,
+                    describe_loss(&loss.lost_components)
+                );
             }
         }
     }

@@ -9,39 +9,39 @@ use std::collections::BTreeMap;
 pub struct PredecessorIndex<'l> {
     pub ordering: &'l OrderEdge,
     /// The replicas of the order's `first` resource on each node. Filled only for `InstancePairing::SameNode`.
-    by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>>,
+    predecessors_by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>>,
 }
 
 impl<'l> PredecessorIndex<'l> {
     pub fn new(ordering: &'l OrderEdge, instance_plans: &InstancePlans<'_>) -> Self {
-        let mut by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>> = BTreeMap::new();
+        let mut predecessors_by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>> = BTreeMap::new();
         if ordering.pairing != InstancePairing::SameNode {
-            return Self { ordering, by_node };
+            return Self { ordering, predecessors_by_node };
         }
         for &first in &instance_plans.by_resource[ordering.first] {
             let instance_plan = &instance_plans.instances[first];
             let claimed_nodes = instance_plan.claims.iter().map(|(live_claim, _)| live_claim.node);
             for node in claimed_nodes.chain(instance_plan.assigned.map(|(node, _)| node)) {
-                let on_node = by_node.entry(node).or_default();
-                if on_node.last() != Some(&first) {
-                    on_node.push(first);
+                let predecessors_on_node = predecessors_by_node.entry(node).or_default();
+                if predecessors_on_node.last() != Some(&first) {
+                    predecessors_on_node.push(first);
                 }
             }
         }
-        Self { ordering, by_node }
+        Self { ordering, predecessors_by_node }
     }
 
     /// The instances of `first` that instance `then` on this node depends on, in order.
-    pub fn predecessors_of<'w>(
-        &'w self,
-        instance_plans: &'w InstancePlans<'_>,
+    pub fn predecessors_of<'ctx>(
+        &'ctx self,
+        instance_plans: &'ctx InstancePlans<'_>,
         then: InstanceIdx,
         node: NodeIdx,
-    ) -> &'w [InstanceIdx] {
+    ) -> &'ctx [InstanceIdx] {
         let candidates = &instance_plans.by_resource[self.ordering.first];
         match self.ordering.pairing {
             InstancePairing::All => candidates,
-            InstancePairing::SameNode => self.by_node.get(&node).map_or(&[], Vec::as_slice),
+            InstancePairing::SameNode => self.predecessors_by_node.get(&node).map_or(&[], Vec::as_slice),
             InstancePairing::SameInstance => {
                 let number = instance_plans.instances[then].id.number;
                 let first_index =

@@ -125,11 +125,11 @@ impl<'a> Placer<'_, 'a> {
         {
             return deltas;
         }
-        vec![self.whole_colocation_score_deltas(colocation)]
+        vec![self.score_deltas_for_all_replicas(colocation)]
     }
 
     /// What a colocation adds to each node score of its dependant, once the `with` resource is placed.
-    fn whole_colocation_score_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
+    fn score_deltas_for_all_replicas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
         let satisfying_nodes = self.nodes_satisfying_colocation(colocation);
         let delta_if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
         let delta_if_unsatisfied = if colocation.score.is_infinite() {

@@ -83,8 +83,8 @@ impl PlacedInstance {
 }
 
 /// The working state of the placement algorithm: the scores, the colocations, and the nodes chosen so far.
-pub struct Placer<'w, 'a> {
-    pub ctx: &'w PlanContext<'a>,
+pub struct Placer<'ctx, 'a> {
+    pub ctx: &'ctx PlanContext<'a>,
     pub base_scores: IndexVec<ResourceIdx, BaseScores>,
     pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
     /// For each placement unit: the colocations that place it relative to another unit, in the order in which they
@@ -116,10 +116,10 @@ pub struct Placer<'w, 'a> {
     pub score_breakdown: Option<ScoreBreakdown<'a>>,
 }
 
-impl<'w, 'a> Placer<'w, 'a> {
+impl<'ctx, 'a> Placer<'ctx, 'a> {
     /// A placer that has placed nothing yet. It records the parts of the scores of `explained_unit`, which `explain`
     /// shows.
-    pub fn new(ctx: &'w PlanContext<'a>, explained_unit: Option<PlacementUnitIdx>) -> Self {
+    pub fn new(ctx: &'ctx PlanContext<'a>, explained_unit: Option<PlacementUnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
         let mut colocations_as_dependant: IndexVec<PlacementUnitIdx, Vec<ColocationIdx>> =
