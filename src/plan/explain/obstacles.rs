@@ -115,7 +115,8 @@ fn obstacles_from_own_bans(
     obstacles_by_node
 }
 
-/// Adds missing capacity and, for nodes that have no other obstacle, the obstacles of colocated resources.
+/// Adds an obstacle for each node that is too full. For nodes that still have no obstacle, adds those that come from
+/// colocated resources.
 fn add_capacity_and_colocation_obstacles(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],

@@ -69,7 +69,7 @@ impl TimelinePoint {
 #[serde(rename_all = "camelCase")]
 pub struct PredictedOutage {
     pub instance: InstanceId,
-    /// The node where it ran.
+    /// The node on which the instance ran before the outage.
     pub node: NodeId,
     /// The role that is missing. With `Promoted`, the instance may still run unpromoted.
     pub role: Role,

@@ -36,8 +36,8 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The position of every vertex in one order of all steps.
     ///
-    /// A vertex comes after everything that must precede it and, if possible, after its predecessors by soft edges.
-    /// Running steps come early. Vertices in a cycle of existing edges come last.
+    /// A vertex comes after everything that must precede it and, if possible, after the steps that a [`SoftEdge`] puts
+    /// before it. Running steps come early. Vertices in a cycle of existing edges come last.
     fn topological_ranks(&self, soft_edges: &[SoftEdge]) -> IndexVec<StepIdx, usize> {
         let graph = &self.graph.step_graph;
         let vertex_count = graph.vertices().count();

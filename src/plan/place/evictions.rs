@@ -263,7 +263,8 @@ impl<'a> Placer<'_, 'a> {
         counts
     }
 
-    /// Whether more instances have a node than in `other`, counted from the highest priority down.
+    /// Whether this placement gives more instances a node than `other` does. The highest priority at which the counts
+    /// differ decides.
     fn places_more_instances_than(&self, other: &Self) -> bool {
         self.placed_count_by_priority().values().rev().gt(other.placed_count_by_priority().values().rev())
     }

@@ -8,8 +8,8 @@
 //! - After a failed attempt try the next level. Pause once all levels were tried.
 //! - The executor is another Online node, if possible not the one that last failed with the same level.
 //! - A node that was fenced too often within an hour stays off.
-//! - Levels with an unreliable device come last. Its report "off" is no evidence, but switching the node off may still
-//!   end an instance that runs twice.
+//! - Levels with an unreliable device come last. When such a device reports "off", that is no evidence, but switching
+//!   the node off may still end an instance that runs twice.
 //! - Never use a device that may switch off another node's machine.
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.

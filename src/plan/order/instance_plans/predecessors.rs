@@ -31,7 +31,8 @@ impl<'l> PredecessorIndex<'l> {
         Self { ordering, predecessors_by_node }
     }
 
-    /// The instances of `first` that instance `then` on this node depends on, in order.
+    /// The instances of the order's `first` resource that the instance `then` depends on if it runs on `node`. They are
+    /// sorted by replica number.
     pub fn predecessors_of<'ctx>(
         &'ctx self,
         instance_plans: &'ctx InstancePlans<'_>,
