@@ -33,7 +33,7 @@ pub async fn execute<B: ConsoleBackend>(
 ) -> PageResult {
     let request = ActionRequest::new(&console, &session, &form)?;
     let preview = request.preview_plan().await;
-    if !preview.as_ref().is_ok_and(|preview| preview.id == request.options.seen) {
+    if !preview.as_ref().is_ok_and(|preview| preview.id == request.options.seen_preview_id) {
         return request.show_form(preview, ReasonToShowForm::PlanChanged).await;
     }
     let cached_status = console.current_status().await?;
@@ -60,7 +60,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         let action = parse_form(form)?;
         let state = console.backend.state();
         let boot = match &action {
-            ConsoleAction::Fence { fence: node } | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
+            ConsoleAction::Fence { node } | ConsoleAction::Operate(Operation::ConfirmOff { node, .. }) => {
                 state.nodes.get(node.as_str()).map(|node| node.incarnation.boot.to_string())
             }
             ConsoleAction::Operate(_) | ConsoleAction::Retry { .. } => None,
@@ -70,13 +70,13 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
 
     async fn show_form(&self, preview: Result<ActionPreview, ApiError>, reason: ReasonToShowForm) -> PageResult {
         let page = action_page(&*self.console.current_status().await?, &self.action, &self.options, &preview, reason);
-        self.console.show(self.session, &page).await
+        self.console.respond_with_page(self.session, &page).await
     }
 
     /// Predicts the action without committing anything.
     async fn preview_plan(&self) -> Result<ActionPreview, ApiError> {
         let backend = &*self.console.backend;
-        let operator = caller_of(self.session);
+        let caller = caller_of(self.session);
         if backend.leadership().leader.is_none() {
             return Err(ProposeError::NoLeader.into());
         }
@@ -86,18 +86,18 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
                 // The operator may not have typed a reason yet. It does not affect the plan, so use a placeholder.
                 let request =
                     OperateRequest { reason: "tried".to_owned(), dry_run: true, ..self.operate_request(operation)? };
-                let view = api::execute_operation(backend, request, &operator).await?;
+                let view = api::execute_operation(backend, request, &caller).await?;
                 warnings = view.stops;
                 warnings.extend(self.warnings_not_shown_in_plan(operation, view.summary).await?);
                 view.plan.unwrap_or_default()
             }
-            ConsoleAction::Fence { fence } => {
-                let prepared = fencing::prepare(&backend.state(), &self.fence_request(fence), &operator.name)?;
-                backend.predict(prepared.commands).await?
+            ConsoleAction::Fence { node } => {
+                let prepared_request = fencing::prepare(&backend.state(), &self.fence_request(node), &caller.name)?;
+                backend.predict(prepared_request.commands).await?
             }
-            ConsoleAction::Retry { retry } => {
-                let check = backend.check_push(request_to_repush_commit(retry)).await?;
-                match (check.plan, check.refusal) {
+            ConsoleAction::Retry { revision } => {
+                let check_result = backend.check_push(request_to_repush_commit(revision)).await?;
+                match (check_result.plan, check_result.refusal) {
                     (Some(plan), None) => plan,
                     (_, refusal) => return Err(refusal_error(refusal)),
                 }
@@ -140,10 +140,11 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             let duration_magnitude = outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2()));
             outages.push((&outage.object, outage.role, duration_magnitude));
         }
-        let fenced: Vec<_> =
+        let fenced_nodes: Vec<_> =
             plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object).collect();
-        let inputs = format!("{:?}", (self.action.link(), &plan.from, outages, fenced, warnings, &self.boot));
-        Digest::of(inputs.as_bytes()).short()
+        let digest_input =
+            format!("{:?}", (self.action.link(), &plan.from, outages, fenced_nodes, warnings, &self.boot));
+        Digest::of(digest_input.as_bytes()).short()
     }
 
     fn is_running(&self, instance: &str) -> bool {
@@ -155,16 +156,16 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
     /// Carries out the action, and returns a summary for the operator.
     async fn commit(&self) -> Result<String, ApiError> {
         let backend = &*self.console.backend;
-        let operator = caller_of(self.session);
+        let caller = caller_of(self.session);
         match &self.action {
             ConsoleAction::Operate(operation) => {
-                Ok(api::execute_operation(backend, self.operate_request(operation)?, &operator).await?.summary)
+                Ok(api::execute_operation(backend, self.operate_request(operation)?, &caller).await?.summary)
             }
-            ConsoleAction::Fence { fence } => Ok(backend.fence(self.fence_request(fence), operator).await?.summary),
-            ConsoleAction::Retry { retry } => {
-                let view = backend.push(request_to_repush_commit(retry), operator).await?;
+            ConsoleAction::Fence { node } => Ok(backend.fence(self.fence_request(node), caller).await?.summary),
+            ConsoleAction::Retry { revision } => {
+                let view = backend.push(request_to_repush_commit(revision), caller).await?;
                 match view.answer {
-                    PushAnswer::Accepted => Ok(format!("the cluster follows {retry:.8} again")),
+                    PushAnswer::Accepted => Ok(format!("the cluster follows {revision:.8} again")),
                     PushAnswer::Unknown => Err(ProposeError::Unknown(view.reason.unwrap_or_default()).into()),
                     PushAnswer::Refused => Err(refusal_error(view.reason)),
                 }
@@ -173,11 +174,11 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
     }
 
     fn operate_request(&self, operation: &Operation) -> Result<OperateRequest, ApiError> {
-        let ActionOptions { reason, until, force, .. } = self.options.clone();
+        let ActionOptions { reason, override_duration: duration_text, force, .. } = self.options.clone();
         let mut lasts_ms = None;
-        if !until.is_empty() {
+        if !duration_text.is_empty() {
             let override_duration =
-                duration::parse(&until).map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
+                duration::parse(&duration_text).map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
             lasts_ms = Some(override_duration.as_millis() as u64);
         }
         let mut operation = operation.clone();
@@ -199,10 +200,10 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
 }
 
 /// Builds a request to push the tip of `main` again, although it was rolled back.
-fn request_to_repush_commit(tip: &str) -> PushRequest {
+fn request_to_repush_commit(git_tip: &str) -> PushRequest {
     PushRequest {
-        revision: tip.to_owned(),
-        parent: Some(tip.to_owned()),
+        revision: git_tip.to_owned(),
+        parent: Some(git_tip.to_owned()),
         options: vec![PushCheckWaiver::AllowRolledBackCommit.option_name().into()],
         quarantine: None,
     }

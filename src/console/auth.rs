@@ -29,12 +29,12 @@ pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
         .headers_mut()
         .entry(header::CONTENT_SECURITY_POLICY)
         .or_insert(HeaderValue::from_static(CONTENT_SECURITY_POLICY));
-    let headers = [
+    let security_headers = [
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response.headers_mut().extend(security_headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
 }
 
@@ -85,28 +85,35 @@ pub async fn require_operator(Extension(session): CurrentSession, request: Reque
 }
 
 pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) -> Html<String> {
-    Html(layout::document_without_navigation(&auth::sign_in_help("Sign in with a link", &console.backend.node())).0)
+    Html(
+        layout::document_without_navigation(&auth::sign_in_help_page("Sign in with a link", &console.backend.node())).0,
+    )
 }
 
 /// Shows the page of a login link, with a button that signs in. A plain GET must not sign in, because a link preview in
 /// a chat program would use up the one-time link.
 pub async fn confirm_sign_in<B: ClusterBackend>(
     State(console): ConsoleState<B>,
-    Path(link): Path<String>,
+    Path(link_secret): Path<String>,
 ) -> impl IntoResponse {
-    let (status, page) = match sessions::find(&*console.backend, &link).filter(|link| link.link_ends_ms.is_some()) {
-        Some(link) => (StatusCode::OK, auth::confirm_sign_in(&link)),
-        None => {
-            (StatusCode::FORBIDDEN, auth::sign_in_help("This link was used, or is too old", &console.backend.node()))
-        }
-    };
+    let (status, page) =
+        match sessions::find(&*console.backend, &link_secret).filter(|session| session.link_ends_ms.is_some()) {
+            Some(session) => (StatusCode::OK, auth::confirm_sign_in_page(&session)),
+            None => (
+                StatusCode::FORBIDDEN,
+                auth::sign_in_help_page("This link was used, or is too old", &console.backend.node()),
+            ),
+        };
     (status, Html(layout::document_without_navigation(&page).0))
 }
 
-/// Exchanges a login link for a cookie.
-pub async fn sign_in<B: ClusterBackend>(State(console): ConsoleState<B>, Path(link): Path<String>) -> PageResult {
+/// Exchanges the secret of a login link for a session cookie.
+pub async fn sign_in<B: ClusterBackend>(
+    State(console): ConsoleState<B>,
+    Path(link_secret): Path<String>,
+) -> PageResult {
     let backend = &*console.backend;
-    let secret = sessions::redeem_login_link(backend, &link)
+    let secret = sessions::redeem_login_link(backend, &link_secret)
         .await
         .map_err(|error| error.hint("`hafen login` makes a new link"))?;
     let ends_ms = sessions::find(backend, &secret).map_or(0, |session| session.ends_ms);
@@ -131,7 +138,10 @@ pub async fn list_sessions<B: ConsoleBackend>(
     Extension(session): CurrentSession,
 ) -> PageResult {
     console
-        .show(&session, &auth::sessions_page(&sessions::list(&*console.backend), &session, console.backend.wall_ms()))
+        .respond_with_page(
+            &session,
+            &auth::sessions_page(&sessions::list(&*console.backend), &session, console.backend.wall_ms()),
+        )
         .await
 }
 

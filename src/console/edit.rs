@@ -17,7 +17,7 @@ pub async fn list_manifests<B: ConsoleBackend>(
 ) -> PageResult {
     let cached_status = console.current_status().await?;
     let history = console.backend.history(edit::MAX_COMMITS_SHOWN).await?;
-    console.show(&session, &edit::manifest_list_page(&cached_status, &history)).await
+    console.respond_with_page(&session, &edit::manifest_list_page(&cached_status, &history)).await
 }
 
 /// Shows the editor for a file of the newest commit. If the query has `from`, the editor is prefilled with the file's
@@ -30,7 +30,7 @@ pub async fn open_file<B: ConsoleBackend>(
 ) -> PageResult {
     let latest_commit = console.backend.state().git_tip().cloned().ok_or_else(ApiError::no_manifests)?;
     let mut form_fields = BTreeMap::new();
-    if let Some(earlier_revision) = &query.from {
+    if let Some(earlier_revision) = &query.earlier_revision {
         let earlier_file = console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?;
         form_fields.insert("text".into(), earlier_file.text);
         form_fields.insert("message".into(), format!("Take {path} back to {earlier_revision:.8}"));
@@ -48,7 +48,7 @@ pub async fn submit_edit<B: ConsoleBackend>(
 ) -> PageResult {
     let form_fields: BTreeMap<String, String> = parse_form(&form)?;
     let revision = form_fields.get("base").cloned().unwrap_or_default();
-    let file = match query.new {
+    let file = match query.is_new_file {
         Some(true) => TextView { path, revision, ..TextView::default() },
         Some(false) | None => console.backend.read_file(revision.into(), path).await?,
     };
@@ -69,7 +69,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
             let message = format!("{} has control characters that a browser would change", file.path);
             return Err(ApiError::refused(message).hint("edit it in a clone of the repository").into());
         }
-        let excerpt = DocumentExcerpt::at_line(&file.text, query.at);
+        let excerpt = DocumentExcerpt::at_line(&file.text, query.document_line);
         let text = match form_fields.get("text") {
             Some(text) => excerpt.file_with_edited_text(text),
             None => excerpt.file_with_edited_values(|index| form_fields.get(&format!("v{index}")).map(String::as_str)),
@@ -82,10 +82,11 @@ impl<B: ConsoleBackend> WebConsole<B> {
             message: form_fields.get("message").cloned().unwrap_or_default(),
             options: selected_push_options(&form_fields),
             plan: form_fields.get("apply").cloned(),
-            new: query.new == Some(true),
+            new: query.is_new_file == Some(true),
         };
-        let outcome = if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
-        let page = match &outcome {
+        let edit_result =
+            if text == file.text { None } else { Some(self.backend.edit(request, caller_of(session)).await) };
+        let page = match &edit_result {
             Some(Ok(EditOutcome { view, .. })) if view.applied => {
                 return self.redirect_with_flash_message(session, edit_applied_message(view, &file, &query));
             }
@@ -95,11 +96,11 @@ impl<B: ConsoleBackend> WebConsole<B> {
                 query: &query,
                 form_fields: &form_fields,
                 text: &text,
-                outcome: outcome.as_ref(),
+                check_result: edit_result.as_ref(),
                 session,
             }),
         };
-        self.show(session, &page).await
+        self.respond_with_page(session, &page).await
     }
 }
 
@@ -110,15 +111,15 @@ fn selected_push_options(form_fields: &BTreeMap<String, String>) -> Vec<String> 
 
 /// The message after an edit was applied. `file` is the version before the edit.
 fn edit_applied_message(view: &EditView, file: &TextView, query: &EditQuery) -> FlashMessage {
-    let result = if view.forge.is_some() { "on the forge" } else { "applied" };
-    let mut text = format!("{:.8} is {result}", view.revision);
+    let commit_state = if view.forge.is_some() { "on the forge" } else { "applied" };
+    let mut text = format!("{:.8} is {commit_state}", view.revision);
     for warning in &view.warnings {
         text += &format!("; {warning}");
     }
     // A new file has no earlier text to go back to.
-    if query.new.is_some() {
+    if query.is_new_file.is_some() {
         return FlashMessage { text, undo_link: None };
     }
-    let undo_query = EditQuery { from: Some(file.revision.clone()), ..EditQuery::default() };
+    let undo_query = EditQuery { earlier_revision: Some(file.revision.clone()), ..EditQuery::default() };
     FlashMessage { text, undo_link: Some(undo_query.link(&file.path)) }
 }

@@ -26,6 +26,7 @@ const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Deserialize)]
 pub struct GuestConsoleQuery {
+    /// Whether to show the graphical screen of the guest instead of its serial line.
     screen: bool,
 }
 
@@ -39,7 +40,7 @@ pub async fn new_guest<B: ConsoleBackend>(
     let spec = cached_status.state.spec().ok_or_else(ApiError::no_manifests)?;
     let latest_commit = cached_status.state.git_tip().ok_or_else(ApiError::no_manifests)?;
     if form.name.is_empty() {
-        return console.show(&session, &guests::new_guest_page(spec)).await;
+        return console.respond_with_page(&session, &guests::new_guest_page(spec)).await;
     }
     let path = format!("{}/{}.yaml", guest_manifest_dir(spec), form.name);
     let file = TextView {
@@ -50,20 +51,21 @@ pub async fn new_guest<B: ConsoleBackend>(
     let form_fields =
         [("text".to_owned(), form.to_manifest()), ("message".to_owned(), format!("Add the guest {}", form.name))];
     console
-        .process_edit(&session, file, EditQuery { new: Some(true), ..EditQuery::default() }, form_fields.into())
+        .process_edit(&session, file, EditQuery { is_new_file: Some(true), ..EditQuery::default() }, form_fields.into())
         .await
 }
 
 /// The directory for a new guest's manifest. It is the directory of an existing guest's manifest, or else the root of
 /// the manifests.
 fn guest_manifest_dir(spec: &Spec) -> &str {
-    let root = spec.cluster.source.as_ref().map_or("", |source| source.path.trim_matches('/'));
+    let manifest_root = spec.cluster.source.as_ref().map_or("", |source| source.path.trim_matches('/'));
     let Some((_, origin)) = spec.origins.iter().find(|(object, _)| object.kind == Kind::VirtualMachine) else {
-        return root;
+        return manifest_root;
     };
     let dir = origin.file.rsplit_once('/').map_or("", |(dir, _)| dir);
-    // The existing guest may be defined outside this cluster's directory, in base manifests that an overlay includes.
-    if dir.starts_with(root) { dir } else { root }
+    // The existing guest may be defined outside this cluster's directory, in manifests that several clusters share. A
+    // new guest must not be put there.
+    if dir.starts_with(manifest_root) { dir } else { manifest_root }
 }
 
 /// Serves the HTML page of the iframe that shows a guest's screen or serial console.
@@ -87,12 +89,12 @@ pub async fn open_console<B: ConsoleBackend>(
 ) -> PageResult {
     let kind = GuestConsoleKind::from_screen_flag(screen);
     let guest_console = console.backend.open_console(name.into(), kind, caller_of(&session)).await?;
-    let signed_out = async move {
+    let session_end = async move {
         while auth::find_session(&*console.backend, &headers).is_some() {
             tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
         }
     };
-    Ok(guest_console.into_response().map(|body| Body::from_stream(body.into_data_stream().take_until(signed_out))))
+    Ok(guest_console.into_response().map(|body| Body::from_stream(body.into_data_stream().take_until(session_end))))
 }
 
 pub async fn send_keys<B: ConsoleBackend>(

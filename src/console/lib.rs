@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 /// The maximum size of a submitted form. It fits a file of 4 MiB even if percent-encoding triples each byte.
-const BODY_LIMIT: usize = 12 << 20;
+const MAX_FORM_BYTES: usize = 12 << 20;
 const CSS_CONTENT_TYPE: &str = "text/css; charset=utf-8";
 const JAVASCRIPT_CONTENT_TYPE: &str = "text/javascript; charset=utf-8";
 
@@ -64,7 +64,7 @@ impl From<ApiError> for ErrorPage {
 
 impl IntoResponse for ErrorPage {
     fn into_response(self) -> Response {
-        (self.0.code.status(), Html(layout::document_without_navigation(&pages::auth::error(&self.0)).0))
+        (self.0.code.status(), Html(layout::document_without_navigation(&pages::auth::error_page(&self.0)).0))
             .into_response()
     }
 }
@@ -78,7 +78,7 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route("/edit", get(edit::list_manifests::<B>))
         .route(
             "/edit/{*path}",
-            get(edit::open_file::<B>).post(edit::submit_edit::<B>).layer(DefaultBodyLimit::max(BODY_LIMIT)),
+            get(edit::open_file::<B>).post(edit::submit_edit::<B>).layer(DefaultBodyLimit::max(MAX_FORM_BYTES)),
         )
         .route("/sessions", get(auth::list_sessions::<B>))
         .route("/sessions/{id}/end", post(auth::end_session::<B>))
@@ -98,19 +98,19 @@ pub fn router<B: ConsoleBackend>(backend: Arc<B>) -> Router {
         .route_layer(from_fn_with_state(Arc::clone(&console), auth::require_session::<B>))
         .route("/login", get(auth::sign_in_help::<B>))
         .route("/login/{link}", get(auth::confirm_sign_in::<B>).post(auth::sign_in::<B>))
-        .route("/console.css", asset(CSS_CONTENT_TYPE, include_str!("assets/console.css")))
-        .route("/console.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/console.js")))
-        .route("/screen.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/screen.js")))
-        .route("/vendor/novnc.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/vendor/novnc.js")))
-        .route("/vendor/xterm.js", asset(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/vendor/xterm.js")))
-        .route("/vendor/xterm.css", asset(CSS_CONTENT_TYPE, include_str!("assets/vendor/xterm.css")))
-        .route("/icon.svg", asset("image/svg+xml", include_str!("assets/icon.svg")))
+        .route("/console.css", asset_route(CSS_CONTENT_TYPE, include_str!("assets/console.css")))
+        .route("/console.js", asset_route(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/console.js")))
+        .route("/screen.js", asset_route(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/screen.js")))
+        .route("/vendor/novnc.js", asset_route(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/vendor/novnc.js")))
+        .route("/vendor/xterm.js", asset_route(JAVASCRIPT_CONTENT_TYPE, include_str!("assets/vendor/xterm.js")))
+        .route("/vendor/xterm.css", asset_route(CSS_CONTENT_TYPE, include_str!("assets/vendor/xterm.css")))
+        .route("/icon.svg", asset_route("image/svg+xml", include_str!("assets/icon.svg")))
         .route_layer(from_fn(auth::enforce_same_origin))
         .with_state(console)
 }
 
 /// A route for a file that is compiled into the program.
-fn asset<S: Clone + Send + Sync + 'static>(content_type: &'static str, text: &'static str) -> MethodRouter<S> {
+fn asset_route<S: Clone + Send + Sync + 'static>(content_type: &'static str, text: &'static str) -> MethodRouter<S> {
     get(move || async move { ([(header::CONTENT_TYPE, content_type)], text) })
 }
 
@@ -120,10 +120,10 @@ impl<B: ConsoleBackend> WebConsole<B> {
     }
 
     /// Responds with a page, including the navigation and the pending flash message.
-    async fn show(&self, session: &SessionView, page: &Page) -> PageResult {
+    async fn respond_with_page(&self, session: &SessionView, page: &Page) -> PageResult {
         let cached_status = self.current_status().await?;
-        let flash = lock(&self.flash_messages).remove(&session.id);
-        Ok(Html(layout::document_with_navigation(&cached_status, session, page, flash).0).into_response())
+        let flash_message = lock(&self.flash_messages).remove(&session.id);
+        Ok(Html(layout::document_with_navigation(&cached_status, session, page, flash_message).0).into_response())
     }
 
     /// Redirects to the start page, which then shows the message.

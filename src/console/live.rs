@@ -31,6 +31,7 @@ use tokio::sync::{OnceCell, watch};
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// How long rendering a page may spend on simulating failures. The event stream delivers the remaining results later.
 const FAILURE_SIMULATION_TIME_BUDGET: Duration = Duration::from_secs(1);
+/// How long rendering the start page may spend on simulating failures. It is short, so that the page loads quickly.
 const START_PAGE_SIMULATION_BUDGET: Duration = Duration::from_millis(30);
 /// The maximum number of cached pages. Clients can request any number of different URLs, so the cache needs a limit.
 const MAX_CACHED_PAGES: usize = 100;
@@ -45,6 +46,7 @@ pub struct PageCache {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct PageCacheKey {
     uri: String,
+    /// Whether the page is for a session that may run operations, and not only read.
     may_act: bool,
 }
 
@@ -67,7 +69,7 @@ pub async fn live_page<B: ConsoleBackend>(
     uri: Uri,
 ) -> PageResult {
     let page = console.render_live_page(&*console.current_status().await?, &uri, session.may_act).await?;
-    console.show(&session, &page).await
+    console.respond_with_page(&session, &page).await
 }
 
 #[derive(Deserialize)]
@@ -98,18 +100,18 @@ impl<B: ConsoleBackend> WebConsole<B> {
         if let Some(name) = uri.path().strip_prefix("/s/") {
             return self.render_service(ctx, name).await;
         }
-        if let Some(rest) = uri.path().strip_prefix(guests::GUESTS_PATH) {
-            let Some(name) = rest.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
+        if let Some(path_suffix) = uri.path().strip_prefix(guests::GUESTS_PATH) {
+            let Some(name) = path_suffix.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
             let Some(guest) = cached_status.status.guests.iter().find(|guest| guest.name == name) else {
                 return Err(ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`")));
             };
             return Ok(guests::guest_page(ctx, guest));
         }
         if uri.path() == "/what-if" {
-            let losses = losses(&self.backend, query.lost.clone(), FAILURE_SIMULATION_TIME_BUDGET).await?;
+            let losses = losses(&self.backend, query.lost_component.clone(), FAILURE_SIMULATION_TIME_BUDGET).await?;
             return Ok(what_if::what_if_page(ctx, &losses));
         }
-        if query.at.is_some() || query.time.is_some() {
+        if query.log_index.is_some() || query.time_ms.is_some() {
             return cluster::historical_page(ctx, &self.backend.events().history());
         }
         Ok(self.render_cluster(ctx).await)
@@ -120,9 +122,9 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let state = &ctx.cached_status.state;
         let resource = operate::resolve_resource(state, name)?;
         let member = state.spec().and_then(|spec| spec.primitives_of(&resource).pop()).unwrap_or(&resource);
-        let why = self.backend.why(member.clone(), None).await?;
+        let explanation = self.backend.why(member.clone(), None).await?;
         let failure_details = self.load_failure_details(ctx, member.as_str()).await;
-        Ok(service::service_page(ctx, &why, failure_details.as_ref(), &self.backend.events().history()))
+        Ok(service::service_page(ctx, &explanation, failure_details.as_ref(), &self.backend.events().history()))
     }
 
     async fn render_cluster(&self, ctx: PageContext<'_>) -> Page {
@@ -148,9 +150,9 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let state = &ctx.cached_status.state;
         let origin = state.spec()?.origin(Kind::Resource, name)?;
         let target = state.target.as_ref()?;
-        let records = state.history.iter().filter(|(key, _)| key.instance.resource.as_str() == name);
-        let last_record = records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
-        let last_node = last_record.map(|(key, _)| key.node.clone());
+        let operation_histories = state.history.iter().filter(|(key, _)| key.instance.resource.as_str() == name);
+        let latest_history = operation_histories.max_by_key(|(_, history)| (history.fail_count > 0, history.at_ms));
+        let last_node = latest_history.map(|(key, _)| key.node.clone());
         let (output, excerpt) = tokio::join!(
             self.backend.output(InstanceId::plain(name), last_node),
             self.load_manifest_excerpt(&target.revision, origin)
@@ -174,7 +176,7 @@ impl<B: ConsoleBackend> WebConsole<B> {
         let page_cache_slot = lock(&self.page_cache).page_cache_slot(cached_status, key.clone());
         let page = page_cache_slot.get_or_init(|| async {
             let result = self.render_live_page(cached_status, uri, may_act).await;
-            Arc::new(result.unwrap_or_else(|error| pages::auth::error(&error)))
+            Arc::new(result.unwrap_or_else(|error| pages::auth::error_page(&error)))
         });
         let page = Arc::clone(page.await);
         if page.has_pending_results {
@@ -186,7 +188,9 @@ impl<B: ConsoleBackend> WebConsole<B> {
 
 #[derive(Deserialize)]
 pub struct LiveStreamQuery {
-    page: String,
+    /// The path and the query of the page that the browser shows.
+    #[serde(rename = "page")]
+    page_url: String,
 }
 
 /// A page that is open in a browser and receives updates through the event stream.
@@ -196,7 +200,7 @@ struct PageSubscriber<B> {
     /// The URL of the page to render again after each change. None for a static page, on which only the "last updated"
     /// line is replaced.
     uri: Option<Uri>,
-    changes: watch::Receiver<u64>,
+    status_changes: watch::Receiver<u64>,
     last_sent_page: Option<Arc<Page>>,
     /// The pause before the page is rendered again. It equals the duration of the last rendering, up to
     /// `KEEP_ALIVE_INTERVAL`. So an open page cannot keep a CPU busy that the node needs for a failover.
@@ -207,12 +211,18 @@ struct PageSubscriber<B> {
 pub async fn event_stream<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     headers: HeaderMap,
-    Query(LiveStreamQuery { page }): Query<LiveStreamQuery>,
+    Query(LiveStreamQuery { page_url }): Query<LiveStreamQuery>,
 ) -> Response {
-    let uri = page.parse().ok().filter(is_live_page);
-    let changes = console.backend.cache().subscribe();
-    let subscriber =
-        PageSubscriber { console, headers, uri, changes, last_sent_page: None, pause_between_renders: Duration::ZERO };
+    let uri = page_url.parse().ok().filter(is_live_page);
+    let status_changes = console.backend.cache().subscribe();
+    let subscriber = PageSubscriber {
+        console,
+        headers,
+        uri,
+        status_changes,
+        last_sent_page: None,
+        pause_between_renders: Duration::ZERO,
+    };
     let event_batches = futures_util::stream::unfold(Some(subscriber), |subscriber| async {
         let mut subscriber = subscriber?;
         Some(match subscriber.next_events().await {
@@ -240,8 +250,8 @@ fn html_update_event(name: &str, html: maud::Markup) -> Event {
 impl<B: ConsoleBackend> PageSubscriber<B> {
     /// Waits for a change or for the next keep-alive, and returns the events to send. None: the session has ended.
     async fn next_events(&mut self) -> Option<Vec<Event>> {
-        let _changed_or_not = tokio::join!(
-            tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.changes.changed()),
+        let _change_or_timeout = tokio::join!(
+            tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.status_changes.changed()),
             tokio::time::sleep(self.pause_between_renders)
         );
         let session = auth::find_session(&*self.console.backend, &self.headers)?;
@@ -254,12 +264,12 @@ impl<B: ConsoleBackend> PageSubscriber<B> {
             if self
                 .last_sent_page
                 .as_ref()
-                .is_none_or(|previous| !Arc::ptr_eq(previous, &page) && previous.main.0 != page.main.0)
+                .is_none_or(|previous| !Arc::ptr_eq(previous, &page) && previous.content.0 != page.content.0)
             {
                 events.push(html_update_event("main", layout::main_element(&page)));
             }
             if page.has_pending_results {
-                self.changes.mark_changed();
+                self.status_changes.mark_changed();
             }
             self.last_sent_page = Some(page);
         }

@@ -8,23 +8,23 @@ use hafen_model::LogIndex;
 use hafen_state::{Alarm, Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
-/// Acknowledges all open alarms, or those that name the node or resource `about`.
+/// Acknowledges all open alarms, or those that name the node or resource `subject_name`.
 pub(super) fn acknowledge(
     state: &State,
-    about: Option<&str>,
+    subject_name: Option<&str>,
     reason: &str,
-    by: &str,
+    operator: &str,
 ) -> Result<PreparedOperation, ApiError> {
     if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
         return Err(ApiError::refused("not every node can acknowledge alarms yet")
             .hint("update hafen on the other nodes; `hafen status` is degraded by an alarm for no more than a day"));
     }
     let mut alarms: Vec<&Alarm> = state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none()).collect();
-    if let Some(subject) = about {
+    if let Some(subject) = subject_name {
         let names = names_to_match_in_alarms(state, subject)?;
         alarms.retain(|alarm| names_in_alarm(alarm).any(|name| names.contains(name)));
     }
-    let summary = match (alarms.len(), about) {
+    let summary = match (alarms.len(), subject_name) {
         (0, None) => "nothing to do: there is no open alarm".to_owned(),
         (0, Some(subject)) => format!("nothing to do: there is no open alarm about {subject}"),
         (1, _) => "acknowledged 1 alarm".to_owned(),
@@ -32,8 +32,12 @@ pub(super) fn acknowledge(
     };
     let mut commands = Vec::new();
     if !alarms.is_empty() {
-        let alarms: Vec<LogIndex> = alarms.iter().map(|alarm| alarm.at).collect();
-        commands.push(Command::Acknowledge { alarms, by: by.to_owned(), reason: reason.to_owned() });
+        let alarm_indexes: Vec<LogIndex> = alarms.iter().map(|alarm| alarm.at).collect();
+        commands.push(Command::Acknowledge {
+            alarms: alarm_indexes,
+            by: operator.to_owned(),
+            reason: reason.to_owned(),
+        });
     }
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }

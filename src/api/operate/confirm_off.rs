@@ -24,7 +24,7 @@ pub(super) fn prepare(
     node: &str,
     requested_boot: Option<&str>,
     reason: &str,
-    by: &str,
+    operator: &str,
 ) -> Result<PreparedOperation, ApiError> {
     let name = resolve_node(state, node)?;
     let Some(member) = state.nodes.get(&name) else {
@@ -33,8 +33,8 @@ pub(super) fn prepare(
     let boot = member.incarnation.boot.clone();
     ensure_boot_is_current(&name, &boot, requested_boot)
         .map_err(|error| error.hint("look again, then say it of this boot"))?;
-    let command = Command::ConfirmOff { node: name, boot, by: by.to_owned(), reason: reason.to_owned() };
-    let summary = format!("{node} is taken to be off, as {by} states");
+    let command = Command::ConfirmOff { node: name, boot, by: operator.to_owned(), reason: reason.to_owned() };
+    let summary = format!("{node} is taken to be off, as {operator} states");
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
@@ -66,16 +66,17 @@ pub fn ensure_node_is_silent(
     }
     // After `hafen recover` this node no longer expects heartbeats from the nodes that the recovery excluded. There is
     // nothing to check for them, so trust the operator.
-    let Some(silence) = contacts.silent_for(node, boot) else { return Ok(()) };
-    if let Some((heard_by, ago)) = last_heard(contacts, node, boot)
-        && ago < required_silence
+    let Some(silence_duration) = contacts.silent_for(node, boot) else { return Ok(()) };
+    if let Some((heard_by, heartbeat_age)) = last_heard(contacts, node, boot)
+        && heartbeat_age < required_silence
     {
-        let message = format!("{node} is heard: {heard_by} heard it {} ago, so it is not off", duration::format(ago));
+        let message =
+            format!("{node} is heard: {heard_by} heard it {} ago, so it is not off", duration::format(heartbeat_age));
         return Err(ApiError::new(ErrorCode::Unsafe, message)
             .hint(format!("switch it off first; `hafen fence {node}` does that where it has devices")));
     }
 
-    if silence < required_silence {
+    if silence_duration < required_silence {
         return Err(retry_later_error(format!(
             "{} has just begun to listen, and cannot say yet whether {node} is silent",
             contacts.local_node
@@ -84,8 +85,10 @@ pub fn ensure_node_is_silent(
     if let Some(leader) = leader
         && *leader != contacts.local_node
     {
-        let report = contacts.peers.get(leader).and_then(|contact| contact.reports.get(node));
-        if report.is_none_or(|report| contacts.as_of.saturating_sub(report.reported_at) >= required_silence) {
+        let leader_report = contacts.peers.get(leader).and_then(|contact| contact.reports.get(node));
+        if leader_report
+            .is_none_or(|leader_report| contacts.as_of.saturating_sub(leader_report.reported_at) >= required_silence)
+        {
             return Err(retry_later_error(format!(
                 "{} does not know whether {leader}, which leads, hears {node}",
                 contacts.local_node
@@ -102,20 +105,20 @@ fn retry_later_error(message: String) -> ApiError {
 /// The node that most recently received a heartbeat from `boot` of `node`, and how long ago. This may be the local node
 /// or a peer that reported the heartbeat.
 fn last_heard<'a>(contacts: &'a HeartbeatContacts, node: &NodeId, boot: &BootId) -> Option<(&'a NodeId, Duration)> {
-    let mut observations = Vec::new();
+    let mut heartbeat_receipts = Vec::new();
     for (peer, contact) in &contacts.peers {
         if let Some(report) = contact.reports.get(node)
             && report.incarnation.as_ref().is_some_and(|incarnation| incarnation.boot == *boot)
         {
-            observations.push((peer, report.heard_at));
+            heartbeat_receipts.push((peer, report.heard_at));
         }
     }
     if let Some(contact) = contacts.peers.get(node)
         && let Some(boot_contact) = contact.boot(boot)
     {
-        observations.push((&contacts.local_node, boot_contact.last_heard));
+        heartbeat_receipts.push((&contacts.local_node, boot_contact.last_heard));
     }
-    let (heard_by, heard_at) = observations.into_iter().max_by_key(|(_, heard_at)| *heard_at)?;
+    let (heard_by, heard_at) = heartbeat_receipts.into_iter().max_by_key(|(_, heard_at)| *heard_at)?;
     Some((heard_by, contacts.as_of.saturating_sub(heard_at)))
 }
 
@@ -128,7 +131,7 @@ pub(crate) mod tests {
 
     const REQUIRED_SILENCE: Duration = Duration::from_millis(1500);
     /// The present time in these tests, in ms. The daemon began to listen at 0.
-    const NOW: u64 = 10_000;
+    const NOW_MS: u64 = 10_000;
 
     fn incarnation(boot: &str) -> Incarnation {
         Incarnation { boot: boot.into(), counter: 1 }
@@ -138,14 +141,14 @@ pub(crate) mod tests {
     /// and how long ago.
     type Arrival<'a> = (&'a str, &'a str, u64, Option<(&'a str, u32)>);
 
-    /// The contacts of n1 with n2 and n3 at [`NOW`].
-    pub(crate) fn contacts(beats: &[Arrival]) -> HeartbeatContacts {
+    /// The contacts of n1 with n2 and n3 at [`NOW_MS`].
+    pub(crate) fn contacts(arrivals: &[Arrival]) -> HeartbeatContacts {
         let interval = Duration::from_millis(100);
         let thread_stall_threshold = Duration::from_secs(60);
         let mut table =
             HeartbeatTable::new("n1".into(), incarnation("b1"), interval, thread_stall_threshold, Duration::ZERO);
         table.set_peers(&[("n2".into(), 1), ("n3".into(), 1)].into(), Duration::ZERO);
-        for (seq, (from, boot, arrival_ms, heard)) in (1..).zip(beats) {
+        for (seq, (from, boot, arrival_ms, heard)) in (1..).zip(arrivals) {
             let report_about_n2 = |(boot, age_ms): &(&str, u32)| LastHeardEntry {
                 node: "n2".into(),
                 incarnation: Some(incarnation(boot)),
@@ -153,7 +156,7 @@ pub(crate) mod tests {
                 age_ms: *age_ms,
                 acknowledged: None,
             };
-            let beat = Heartbeat {
+            let heartbeat = Heartbeat {
                 from: (*from).into(),
                 incarnation: incarnation(boot),
                 seq,
@@ -161,16 +164,21 @@ pub(crate) mod tests {
                 log_progress: None,
                 heard: heard.iter().map(report_about_n2).collect(),
             };
-            table.accept(&beat, Duration::from_millis(*arrival_ms)).unwrap();
+            table.accept(&heartbeat, Duration::from_millis(*arrival_ms)).unwrap();
         }
-        table.finish_receive_batch(Duration::from_millis(NOW));
+        table.finish_receive_batch(Duration::from_millis(NOW_MS));
         table.contacts().clone()
     }
 
     /// Whether an operator may state that n2's boot `b2` is off.
-    fn confirm_off(beats: &[Arrival], leader: &str) -> Result<(), String> {
-        let result =
-            ensure_node_is_silent(&contacts(beats), Some(&leader.into()), &"n2".into(), &"b2".into(), REQUIRED_SILENCE);
+    fn confirm_off(arrivals: &[Arrival], leader: &str) -> Result<(), String> {
+        let result = ensure_node_is_silent(
+            &contacts(arrivals),
+            Some(&leader.into()),
+            &"n2".into(),
+            &"b2".into(),
+            REQUIRED_SILENCE,
+        );
         result.map_err(|error| {
             assert_eq!(error.code, ErrorCode::Unsafe);
             error.message
@@ -179,29 +187,29 @@ pub(crate) mod tests {
 
     #[test]
     fn a_boot_that_this_node_hears_is_not_off() {
-        let heard = confirm_off(&[("n2", "b2", NOW - 40, None)], "n1");
+        let heard = confirm_off(&[("n2", "b2", NOW_MS - 40, None)], "n1");
         assert_eq!(heard, Err("n2 is heard: n1 heard it 40ms ago, so it is not off".into()));
-        assert!(confirm_off(&[("n2", "b2", NOW - 1499, None)], "n1").is_err());
-        assert_eq!(confirm_off(&[("n2", "b2", NOW - 1500, None)], "n1"), Ok(()));
+        assert!(confirm_off(&[("n2", "b2", NOW_MS - 1499, None)], "n1").is_err());
+        assert_eq!(confirm_off(&[("n2", "b2", NOW_MS - 1500, None)], "n1"), Ok(()));
         assert_eq!(confirm_off(&[], "n1"), Ok(()), "never heard, though listened for long enough");
-        assert_eq!(confirm_off(&[("n2", "a newer one", NOW, None)], "n1"), Ok(()), "the boot in question is over");
+        assert_eq!(confirm_off(&[("n2", "a newer one", NOW_MS, None)], "n1"), Ok(()), "the boot in question is over");
     }
 
     #[test]
     fn a_boot_that_another_node_hears_is_not_off() {
-        let heard_by_n3 = |age| [("n3", "b3", NOW - 100, Some(("b2", age)))];
+        let heard_by_n3 = |age| [("n3", "b3", NOW_MS - 100, Some(("b2", age)))];
         let heard = confirm_off(&heard_by_n3(200), "n1");
         assert_eq!(heard, Err("n2 is heard: n3 heard it 300ms ago, so it is not off".into()));
         assert_eq!(confirm_off(&heard_by_n3(1400), "n1"), Ok(()));
-        assert_eq!(confirm_off(&[("n3", "b3", NOW, Some(("a newer one", 0)))], "n1"), Ok(()));
+        assert_eq!(confirm_off(&[("n3", "b3", NOW_MS, Some(("a newer one", 0)))], "n1"), Ok(()));
     }
 
     #[test]
     fn confirming_off_needs_a_recent_report_of_the_leader() {
         let leader_report = |arrival_ms| [("n3", "b3", arrival_ms, Some(("b2", 5000)))];
-        assert_eq!(confirm_off(&leader_report(NOW - 100), "n3"), Ok(()));
-        for beats in [&leader_report(NOW - 1500)[..], &[], &[("n3", "b3", NOW, None)]] {
-            assert_eq!(confirm_off(beats, "n3"), Err("n1 does not know whether n3, which leads, hears n2".into()));
+        assert_eq!(confirm_off(&leader_report(NOW_MS - 100), "n3"), Ok(()));
+        for arrivals in [&leader_report(NOW_MS - 1500)[..], &[], &[("n3", "b3", NOW_MS, None)]] {
+            assert_eq!(confirm_off(arrivals, "n3"), Err("n1 does not know whether n3, which leads, hears n2".into()));
         }
         assert!(confirm_off(&[], "n2").is_err(), "it leads, as far as anybody knows");
     }
@@ -209,7 +217,7 @@ pub(crate) mod tests {
     #[test]
     fn a_node_that_has_just_begun_to_listen_refuses() {
         let mut just_started = contacts(&[]);
-        just_started.listening_since = Duration::from_millis(NOW - 1000);
+        just_started.listening_since = Duration::from_millis(NOW_MS - 1000);
         let refuse = |contacts: &HeartbeatContacts, node: &str| {
             ensure_node_is_silent(contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE)
                 .map_err(|error| error.message)

@@ -14,14 +14,14 @@ pub(super) fn prepare_disk_decision(
     request: &OperateRequest,
     disk: &str,
     decision: OperatorDiskDecision,
-    by: &str,
+    operator: &str,
 ) -> Result<PreparedOperation, ApiError> {
-    let Some(record) = state.disks.get(disk) else {
+    let Some(disk_record) = state.disks.get(disk) else {
         let error = ApiError::new(ErrorCode::NoSuchObject, format!("there is no disk `{disk}`"));
         return Err(error.suggest_name(disk, state.disks.keys().map(DiskId::as_str), "hafen vm disk list"));
     };
-    let size = record.size.unwrap_or_default();
-    let DiskRecord { place, guest, .. } = record;
+    let size = disk_record.size.unwrap_or_default();
+    let DiskRecord { place, guest, .. } = disk_record;
     let summary = match &decision {
         OperatorDiskDecision::Destroy if request.dry_run => {
             format!("would destroy {size} {place}, last used by {guest}")
@@ -33,18 +33,21 @@ pub(super) fn prepare_disk_decision(
         }
         OperatorDiskDecision::Accept(node) => {
             let verb = if request.dry_run { "would count" } else { "counts" };
-            format!("the copy on {node} {verb}; {}", describe_data_loss(record, node, state.now_ms))
+            format!("the copy on {node} {verb}; {}", describe_data_loss(disk_record, node, state.now_ms))
         }
     };
-    let commands = vec![Command::Disk(DiskCommand::Order { disk: disk.into(), by: by.to_owned(), order: decision })];
+    let commands =
+        vec![Command::Disk(DiskCommand::Order { disk: disk.into(), by: operator.to_owned(), order: decision })];
     // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
     state_after_commands(state, &commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
 /// Describes for the operator which writes the disk replica on `node` has missed.
-fn describe_data_loss(record: &DiskRecord, node: &NodeId, now_ms: u64) -> String {
-    let Some(behind) = record.behind.get(node) else { return "it lacks what only the other copy has".to_owned() };
-    let age = Duration::from_secs(now_ms.saturating_sub(behind.since_ms) / 1_000);
-    format!("it fell behind {} ago, and lacks all writes since", duration::format(age))
+fn describe_data_loss(disk_record: &DiskRecord, node: &NodeId, now_ms: u64) -> String {
+    let Some(replica_lag) = disk_record.behind.get(node) else {
+        return "it lacks what only the other copy has".to_owned();
+    };
+    let time_behind = Duration::from_secs(now_ms.saturating_sub(replica_lag.since_ms) / 1_000);
+    format!("it fell behind {} ago, and lacks all writes since", duration::format(time_behind))
 }

@@ -26,11 +26,11 @@ pub fn collect_device_check_results(
     state: &State,
     this_node: &NodeId,
     request: &FenceCheckRequest,
-    answers: &PowerQueryResults,
+    query_results: &PowerQueryResults,
     since_ms: u64,
 ) -> Result<FenceCheckProgress, ApiError> {
-    let only_node = request.node.as_deref().map(|name| resolve_node(state, name)).transpose()?;
-    if only_node.as_ref() == Some(this_node) {
+    let selected_node = request.node.as_deref().map(|name| resolve_node(state, name)).transpose()?;
+    if selected_node.as_ref() == Some(this_node) {
         let error =
             ApiError::new(ErrorCode::Refused, format!("the fencing devices of {this_node} are for the other nodes"));
         return Err(error.hint(format!("on another node: `hafen fence check {this_node}`")));
@@ -46,14 +46,15 @@ pub fn collect_device_check_results(
 
     let mut progress = FenceCheckProgress { devices: Vec::new(), is_pending: false };
     for (node, document) in &spec.nodes {
-        if node == this_node || only_node.as_ref().is_some_and(|only_node| only_node != node) {
+        if node == this_node || selected_node.as_ref().is_some_and(|selected_node| selected_node != node) {
             continue;
         }
         for name in document.fencing.iter().flatten().collect::<BTreeSet<_>>() {
             let Some(device) = spec.devices.get(name).filter(|device| !device.is_watchdog()) else { continue };
-            let fresh_answer = answers.get(&(name.clone(), node.clone())).filter(|answer| answer.began_ms >= since_ms);
+            let fresh_result =
+                query_results.get(&(name.clone(), node.clone())).filter(|answer| answer.began_ms >= since_ms);
             let (answer, reason) =
-                match (devices_with_unreliable_off.get(name), fresh_answer.map(|answer| &answer.verdict)) {
+                match (devices_with_unreliable_off.get(name), fresh_result.map(|answer| &answer.verdict)) {
                     (Some(reason), _) => (DeviceAnswerState::Unusable, Some(reason.clone())),
                     (None, Some(FenceDeviceCheckVerdict::Usable)) => (DeviceAnswerState::Usable, None),
                     (
@@ -83,7 +84,7 @@ pub fn collect_device_check_results(
         }
     }
     if progress.devices.is_empty() {
-        let message = match only_node {
+        let message = match selected_node {
             Some(node) => format!("{node} has no fencing device that another node could ask"),
             None => format!("no other node has a fencing device that {this_node} could ask"),
         };

@@ -47,16 +47,16 @@ impl PreparedOperation {
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
-pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
+pub fn prepare(state: &State, request: &OperateRequest, operator: &str) -> Result<PreparedOperation, ApiError> {
     if let Operation::Promote { resource, node, .. } = &request.operation
         && ReplicasOnNode::resolve(state, resource, node)?.is_in_sync()
     {
         let operation = Operation::Move { resource: resource.clone(), to: node.clone() };
-        return prepare(state, &OperateRequest { operation, ..request.clone() }, by);
+        return prepare(state, &OperateRequest { operation, ..request.clone() }, operator);
     }
-    let mut prepared = build_commands(state, request, by)?;
-    let prediction = preflight(state, &request.operation, &prepared.commands, request.force)?;
-    match &mut prepared.wait_for {
+    let mut prepared_operation = build_commands(state, request, operator)?;
+    let prediction = preflight(state, &request.operation, &prepared_operation.commands, request.force)?;
+    match &mut prepared_operation.wait_for {
         // For a clone, only one replica moves to the node, so wait only for that replica.
         WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. }
             if !prediction.instances.is_empty() =>
@@ -66,55 +66,64 @@ pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Prep
         WaitFor::Started { instances } => *instances = prediction.instances,
         _ => {}
     }
-    prepared.stopped_service_warnings = prediction.stopped_service_warnings;
-    Ok(prepared)
+    prepared_operation.stopped_service_warnings = prediction.stopped_service_warnings;
+    Ok(prepared_operation)
 }
 
-fn build_commands(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
-    let overrides = OverrideRequest { state, request, by };
+fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Result<PreparedOperation, ApiError> {
+    let override_request = OverrideRequest { state, request, operator };
     match &request.operation {
-        Operation::Drain { node } => overrides.drain(node),
-        Operation::Undrain { node } => overrides.undrain(node),
-        Operation::Move { resource, to } => overrides.move_to(resource, to),
-        Operation::Ban { resource, node } => overrides.ban(resource, node),
-        Operation::Unmove { resource } => overrides.unmove(resource),
-        Operation::Stop { resource } => overrides.stop(resource),
-        Operation::Start { resource } => overrides.start(resource),
+        Operation::Drain { node } => override_request.drain(node),
+        Operation::Undrain { node } => override_request.undrain(node),
+        Operation::Move { resource, to } => override_request.move_to(resource, to),
+        Operation::Ban { resource, node } => override_request.ban(resource, node),
+        Operation::Unmove { resource } => override_request.unmove(resource),
+        Operation::Stop { resource } => override_request.stop(resource),
+        Operation::Start { resource } => override_request.start(resource),
         Operation::Maintenance { node, resource } => {
-            Ok(overrides.begin_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?))
+            Ok(override_request.begin_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?))
         }
         Operation::EndMaintenance { node, resource } => {
-            overrides.end_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?)
+            override_request.end_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?)
         }
-        Operation::Suspend => Ok(overrides.suspend()),
-        Operation::Resume => overrides.resume(),
-        Operation::Cleanup { resource, node } => cleanup(state, resource.as_deref(), node.as_deref(), by),
-        Operation::Acknowledge { about } => alarms::acknowledge(state, about.as_deref(), &request.reason, by),
-        Operation::Confirm { revision } => target::confirm(state, revision.as_deref(), by),
-        Operation::Rollback => target::rollback(state, request, by),
-        Operation::ConfirmOff { node, boot } => confirm_off::prepare(state, node, boot.as_deref(), &request.reason, by),
+        Operation::Suspend => Ok(override_request.suspend()),
+        Operation::Resume => override_request.resume(),
+        Operation::Cleanup { resource, node } => cleanup(state, resource.as_deref(), node.as_deref(), operator),
+        Operation::Acknowledge { about } => alarms::acknowledge(state, about.as_deref(), &request.reason, operator),
+        Operation::Confirm { revision } => target::confirm(state, revision.as_deref(), operator),
+        Operation::Rollback => target::rollback(state, request, operator),
+        Operation::ConfirmOff { node, boot } => {
+            confirm_off::prepare(state, node, boot.as_deref(), &request.reason, operator)
+        }
         Operation::Promote { resource, node, accept_loss } => {
-            ReplicasOnNode::resolve(state, resource, node)?.promote(request, *accept_loss, by)
+            ReplicasOnNode::resolve(state, resource, node)?.promote(request, *accept_loss, operator)
         }
-        Operation::Rejoin { resource, node } => Ok(ReplicasOnNode::resolve(state, resource, node)?.rejoin(request, by)),
+        Operation::Rejoin { resource, node } => {
+            Ok(ReplicasOnNode::resolve(state, resource, node)?.rejoin(request, operator))
+        }
         Operation::DestroyDisk { disk } => {
-            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Destroy, by)
+            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Destroy, operator)
         }
         Operation::AdoptDisk { disk } => {
-            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Adopt, by)
+            disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Adopt, operator)
         }
         Operation::AcceptDisk { disk, node } => disks::prepare_disk_decision(
             state,
             request,
             disk,
             OperatorDiskDecision::Accept(resolve_node(state, node)?),
-            by,
+            operator,
         ),
     }
 }
 
 /// Clears the failures of a resource or a file set, on one node or on all.
-fn cleanup(state: &State, name: Option<&str>, node: Option<&str>, by: &str) -> Result<PreparedOperation, ApiError> {
+fn cleanup(
+    state: &State,
+    name: Option<&str>,
+    node: Option<&str>,
+    operator: &str,
+) -> Result<PreparedOperation, ApiError> {
     let node = node.map(|node| resolve_node(state, node)).transpose()?;
     let is_file_set = state.file_reports.keys().any(|file_set| Some(file_set.name()) == name);
     let resource = match name {
@@ -135,8 +144,11 @@ fn cleanup(state: &State, name: Option<&str>, node: Option<&str>, by: &str) -> R
         Some(name) => member_resources(state, name).into_iter().map(Some).collect(),
         None => vec![None],
     };
-    let commands =
-        members.into_iter().map(|resource| Command::ClearFailures { resource, node: node.clone(), by: by.to_owned() });
+    let commands = members.into_iter().map(|resource| Command::ClearFailures {
+        resource,
+        node: node.clone(),
+        by: operator.to_owned(),
+    });
     Ok(PreparedOperation::new(commands.collect(), WaitFor::Nothing, summary))
 }
 

@@ -12,11 +12,11 @@ use hafen_model::{NodeId, ResourceId};
 use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
-/// An operator's request to set or end an override, with the current state and the operator's name (`by`).
+/// An operator's request to set or end an override, with the current state and the operator's name.
 pub(super) struct OverrideRequest<'a> {
     pub state: &'a State,
     pub request: &'a OperateRequest,
-    pub by: &'a str,
+    pub operator: &'a str,
 }
 
 impl OverrideRequest<'_> {
@@ -97,7 +97,7 @@ impl OverrideRequest<'_> {
             }
             let stopped_members = member_resources(self.state, stopped_resource);
             if stopped_members.iter().all(|member| members.contains(member)) {
-                commands.push(Command::ClearOverride { id: *id, by: self.by.to_owned() });
+                commands.push(Command::ClearOverride { id: *id, by: self.operator.to_owned() });
             } else if stopped_members.iter().any(|member| members.contains(member)) {
                 enclosing_stop_override.get_or_insert((stopped_resource, &override_.by));
             }
@@ -116,8 +116,8 @@ impl OverrideRequest<'_> {
             return Err(ApiError::refused(format!("{member} is stopped by its manifest{location}"))
                 .hint("change `targetRole: Stopped` there, commit and push"));
         }
-        // No override stops the service, but it may be down anyway, for example after a failure. `hafen start` still
-        // waits for it, and then reports why it does not start.
+        // No override stops the service, but the service may be down anyway, for example after a failure. `hafen start`
+        // still waits for it, and then reports why it does not start.
         Ok(PreparedOperation::new(commands, wait_for, format!("nothing to do: nobody stopped {resource}")))
     }
 
@@ -156,27 +156,31 @@ impl OverrideRequest<'_> {
         vec![Command::SetOverride {
             scope,
             kind,
-            by: self.by.to_owned(),
+            by: self.operator.to_owned(),
             reason: self.request.reason.clone(),
             expires_ms: self.request.expires_ms,
         }]
     }
 
-    /// Prepares the commands that end every override for which `matches` returns true. Fails if there is no such
+    /// Prepares the commands that end every override for which `should_clear` returns true. Fails if there is no such
     /// override.
     fn prepare_clearing_overrides(
         &self,
         not_found_message: String,
-        matches: impl Fn(&OverrideScope, &OverrideKind) -> bool,
+        should_clear: impl Fn(&OverrideScope, &OverrideKind) -> bool,
     ) -> Result<PreparedOperation, ApiError> {
-        let matching_overrides: Vec<_> =
-            self.state.overrides.iter().filter(|(_, override_)| matches(&override_.scope, &override_.kind)).collect();
-        let Some((_, first)) = matching_overrides.first() else {
+        let matching_overrides: Vec<_> = self
+            .state
+            .overrides
+            .iter()
+            .filter(|(_, override_)| should_clear(&override_.scope, &override_.kind))
+            .collect();
+        let Some((_, first_override)) = matching_overrides.first() else {
             return Err(ApiError::new(ErrorCode::NoSuchObject, not_found_message));
         };
-        let summary = format!("{} of {} has ended", override_label(&first.kind), first.scope);
+        let summary = format!("{} of {} has ended", override_label(&first_override.kind), first_override.scope);
         let commands =
-            matching_overrides.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: self.by.to_owned() });
+            matching_overrides.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: self.operator.to_owned() });
         Ok(PreparedOperation::new(commands.collect(), WaitFor::Nothing, summary))
     }
 }

@@ -12,7 +12,9 @@ use hafen_state::{Command, State};
 pub(super) struct ReplicasOnNode<'a> {
     state: &'a State,
     spec: &'a Spec,
+    /// The clone or resource that the operator named.
     name: ResourceId,
+    /// The resources within `name` that have `promoteIf`.
     members: Vec<ResourceId>,
     node: NodeId,
 }
@@ -39,20 +41,29 @@ impl<'a> ReplicasOnNode<'a> {
     }
 
     /// Promotes a replica that may lack writes.
-    pub fn promote(self, request: &OperateRequest, accept_loss: bool, by: &str) -> Result<PreparedOperation, ApiError> {
+    pub fn promote(
+        self,
+        request: &OperateRequest,
+        accept_loss: bool,
+        operator: &str,
+    ) -> Result<PreparedOperation, ApiError> {
         let Self { state, spec, name, mut members, node } = self;
         members.retain(|member| state.replica_behind_reason(spec, member, &node).is_some());
-        let losses: Vec<String> = members.iter().map(|member| describe_write_loss(state, member, &node)).collect();
-        let losses = losses.join("; ");
+        let write_losses: Vec<String> =
+            members.iter().map(|member| describe_write_loss(state, member, &node)).collect();
+        let loss_description = write_losses.join("; ");
         if let Some((key, _)) = members.iter().find_map(|member| state.healthy_primary(member)) {
             let message = format!("{name} is promoted on {}, and {node} has not caught up with it", key.node);
             return Err(ApiError::new(ErrorCode::Unsafe, message)
                 .hint(format!("`hafen move {name} --to {node}` changes the roles without a loss once it has")));
         }
         if !accept_loss {
-            return Err(ApiError::new(ErrorCode::Unsafe, format!("{name} is not promoted on {node}: {losses}"))
-                .hint("bring back the node that has the newest data; `hafen status` names it if it is known")
-                .hint(format!("or accept the loss: `hafen promote {name} --on {node} --accept-loss`")));
+            return Err(ApiError::new(
+                ErrorCode::Unsafe,
+                format!("{name} is not promoted on {node}: {loss_description}"),
+            )
+            .hint("bring back the node that has the newest data; `hafen status` names it if it is known")
+            .hint(format!("or accept the loss: `hafen promote {name} --on {node} --accept-loss`")));
         }
 
         let mut commands = Vec::new();
@@ -60,7 +71,7 @@ impl<'a> ReplicasOnNode<'a> {
             commands.push(Command::AcceptLoss {
                 resource: member.clone(),
                 node: node.clone(),
-                by: by.to_owned(),
+                by: operator.to_owned(),
                 reason: request.reason.clone(),
             });
         }
@@ -72,7 +83,7 @@ impl<'a> ReplicasOnNode<'a> {
         }
 
         let verb = if request.dry_run { "would promote" } else { "promoting" };
-        let mut summary = format!("{verb} {name} on {node}: {losses}");
+        let mut summary = format!("{verb} {name} on {node}: {loss_description}");
         for primary in members.iter().filter_map(|member| next_state.primaries.get(member)) {
             for other_node in &primary.diverged {
                 summary += &format!(
@@ -84,7 +95,7 @@ impl<'a> ReplicasOnNode<'a> {
     }
 
     /// Allows a previous primary to start again. It has writes that the current primary lacks, and will lose them.
-    pub fn rejoin(self, request: &OperateRequest, by: &str) -> PreparedOperation {
+    pub fn rejoin(self, request: &OperateRequest, operator: &str) -> PreparedOperation {
         let Self { state, spec, name, mut members, node } = self;
         members.retain(|member| state.has_replica_diverged(spec, member, &node));
         let summary = if members.is_empty() {
@@ -97,7 +108,7 @@ impl<'a> ReplicasOnNode<'a> {
         let commands = members.into_iter().map(|resource| Command::AllowRejoin {
             resource,
             node: node.clone(),
-            by: by.to_owned(),
+            by: operator.to_owned(),
         });
         PreparedOperation::new(commands.collect(), WaitFor::Nothing, summary)
     }

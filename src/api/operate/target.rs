@@ -11,29 +11,33 @@ use hafen_state::{Command, State};
 const MIN_REVISION_DIGITS: usize = 4;
 
 /// Prepares the command that confirms the target commit, which ends its trial.
-pub(super) fn confirm(state: &State, revision: Option<&str>, by: &str) -> Result<PreparedOperation, ApiError> {
+pub(super) fn confirm(state: &State, revision: Option<&str>, operator: &str) -> Result<PreparedOperation, ApiError> {
     let revision = target_revision(state, revision)?;
     let summary = format!("{} is confirmed", revision.short());
-    let command = Command::Confirm { leader: None, revision, by: by.to_owned() };
+    let command = Command::Confirm { leader: None, revision, by: operator.to_owned() };
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
 /// Prepares the command that rolls the cluster back to the last good commit.
-pub(super) fn rollback(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
+pub(super) fn rollback(state: &State, request: &OperateRequest, operator: &str) -> Result<PreparedOperation, ApiError> {
     let current_revision = target_revision(state, None)?;
-    let Some(last_good) = &state.last_good else {
+    let Some(last_good_target) = &state.last_good else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
             .hint("`git push --force -o allow-rewind` goes back to any commit"));
     };
     let waived_checks = if request.force { WaivedChecks::ALL } else { WaivedChecks::default() };
     ensure_rollback_allowed(state, waived_checks)?;
     let summary = if request.dry_run {
-        format!("the cluster follows {}, and would return to {}", current_revision.short(), last_good.revision.short())
+        format!(
+            "the cluster follows {}, and would return to {}",
+            current_revision.short(),
+            last_good_target.revision.short()
+        )
     } else {
-        format!("the cluster returns from {} to {}", current_revision.short(), last_good.revision.short())
+        format!("the cluster returns from {} to {}", current_revision.short(), last_good_target.revision.short())
     };
     let reason = if request.reason.is_empty() { "by hand" } else { &request.reason };
-    let command = Command::Rollback { from: current_revision, by: by.to_owned(), reason: reason.to_owned() };
+    let command = Command::Rollback { from: current_revision, by: operator.to_owned(), reason: reason.to_owned() };
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
@@ -50,12 +54,12 @@ fn ensure_rollback_allowed(state: &State, waived_checks: WaivedChecks) -> Result
 }
 
 /// The revision of the target. If the request names a revision, it must be the target.
-fn target_revision(state: &State, requested: Option<&str>) -> Result<Revision, ApiError> {
+fn target_revision(state: &State, requested_revision: Option<&str>) -> Result<Revision, ApiError> {
     let target = state.target.as_ref().ok_or_else(ApiError::no_manifests)?;
-    if let Some(requested) = requested
-        && (requested.len() < MIN_REVISION_DIGITS || !target.revision.as_str().starts_with(requested))
+    if let Some(requested_revision) = requested_revision
+        && (requested_revision.len() < MIN_REVISION_DIGITS || !target.revision.as_str().starts_with(requested_revision))
     {
-        let message = format!("the target is {}, not `{requested}`", target.revision.short());
+        let message = format!("the target is {}, not `{requested_revision}`", target.revision.short());
         return Err(ApiError::new(ErrorCode::NoSuchObject, message)
             .hint(format!("at least {MIN_REVISION_DIGITS} digits of it; `hafen status` shows it")));
     }

@@ -60,35 +60,35 @@ fn guest_state(claim: Option<&Claim>) -> GuestState {
 
 /// All disks, sorted by name. This includes disks that no guest uses any more.
 pub fn disk_views(state: &State) -> Vec<DiskView> {
-    state.disks.iter().map(|(id, record)| disk_view(id, record)).collect()
+    state.disks.iter().map(|(id, disk_record)| disk_view(id, disk_record)).collect()
 }
 
-fn disk_view(id: &DiskId, record: &DiskRecord) -> DiskView {
-    let is_being_filled = record.size.is_some() && !record.created;
+fn disk_view(id: &DiskId, disk_record: &DiskRecord) -> DiskView {
+    let is_being_filled = disk_record.size.is_some() && !disk_record.created;
     DiskView {
         name: id.to_string(),
-        guest: record.guest.to_string(),
-        place: record.place.to_string(),
-        size_mib: record.size.map(|size| size.0),
-        filled: is_being_filled.then_some(record.filled_percent),
-        kept_since_ms: record.orphaned_since_ms,
-        adopted: record.adopted,
-        destroying: record.destroy_pending_on.iter().map(ToString::to_string).collect(),
-        troubles: disk_faults(record),
+        guest: disk_record.guest.to_string(),
+        place: disk_record.place.to_string(),
+        size_mib: disk_record.size.map(|size| size.0),
+        filled: is_being_filled.then_some(disk_record.filled_percent),
+        kept_since_ms: disk_record.orphaned_since_ms,
+        adopted: disk_record.adopted,
+        destroying: disk_record.destroy_pending_on.iter().map(ToString::to_string).collect(),
+        troubles: disk_faults(disk_record),
     }
 }
 
 /// The faults of a disk as messages: disk replicas from which no guest can start, and errors that nodes have reported.
-fn disk_faults(record: &DiskRecord) -> Vec<String> {
+fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
     let mut faults = Vec::new();
-    if record.orphaned_since_ms.is_none() {
-        for node in record.place.nodes() {
-            if let Some(reason) = record.unusable_reason(node) {
+    if disk_record.orphaned_since_ms.is_none() {
+        for node in disk_record.place.nodes() {
+            if let Some(reason) = disk_record.unusable_reason(node) {
                 faults.push(format!("its copy on {node} {reason}"));
             }
         }
     }
-    for (node, replica) in &record.copies {
+    for (node, replica) in &disk_record.copies {
         if !replica.error.is_empty() {
             faults.push(format!("on {node}: {}", replica.error));
         }
@@ -105,18 +105,18 @@ pub fn describe_guest_changes(next_spec: &Spec, state: &State) -> Vec<String> {
             notes.push(format!("{name} runs on, and gets {changes} at its next start: `hafen vm reboot {name}`"));
         }
     }
-    for (id, record) in &state.disks {
-        notes.extend(disk_change_note(next_spec, id, record));
+    for (id, disk_record) in &state.disks {
+        notes.extend(disk_change_note(next_spec, id, disk_record));
     }
     notes
 }
 
-fn disk_change_note(next_spec: &Spec, id: &DiskId, record: &DiskRecord) -> Option<String> {
-    let size = record.size?;
-    let is_orphaned = record.orphaned_since_ms.is_some();
+fn disk_change_note(next_spec: &Spec, id: &DiskId, disk_record: &DiskRecord) -> Option<String> {
+    let size = disk_record.size?;
+    let is_orphaned = disk_record.orphaned_since_ms.is_some();
     match next_spec.guests.all.values().find_map(|guest| guest.disks.get(id)) {
         None if is_orphaned => None,
-        None => Some(format!("the disk {id} is kept {}; `hafen vm disk destroy {id}` destroys it", record.place)),
+        None => Some(format!("the disk {id} is kept {}; `hafen vm disk destroy {id}` destroys it", disk_record.place)),
         Some(_) if is_orphaned => Some(format!("the kept disk {id} is used again, with its data")),
         Some(disk) => {
             let new_size = disk.size.filter(|new_size| *new_size > size)?;

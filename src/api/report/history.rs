@@ -97,7 +97,7 @@ impl History {
         }
     }
 
-    /// Since when a resource has run nowhere.
+    /// The time since which a resource has run on no node. None if it runs.
     pub fn down_since_ms(&self, name: &str) -> Option<u64> {
         let mut since_ms = None;
         for delta in self.deltas.iter().rev() {
@@ -128,9 +128,9 @@ impl History {
             let error = ApiError::new(ErrorCode::NoSuchObject, format!("this node does not remember entry {index}"));
             return Err(error.hint("`hafen events` lists the entries"));
         };
-        let mut marks = BTreeMap::new();
+        let mut resource_statuses = BTreeMap::new();
         for delta in self.deltas.range(..=position) {
-            delta.apply_to(&mut marks);
+            delta.apply_to(&mut resource_statuses);
         }
         // The history does not record which nodes were lost, nor how much of their capacity was in use.
         for node in &mut current_map.nodes {
@@ -138,12 +138,12 @@ impl History {
             node.capacity = None;
         }
         let delta = &self.deltas[position];
-        let verdict = delta.events.last().map(|event| event.text.clone()).unwrap_or_default();
+        let headline = delta.events.last().map(|event| event.text.clone()).unwrap_or_default();
         Ok(OverviewView {
             index: delta.index,
             at_ms: delta.at_ms,
-            verdict,
-            map: current_map.with(marks),
+            verdict: headline,
+            map: current_map.with(resource_statuses),
             ..Default::default()
         })
     }
@@ -157,11 +157,13 @@ mod tests {
     #[test]
     fn marks_older_than_the_retention_period_still_show() {
         let mut history = History::default();
-        let runs_on = |node: u64| Marks::from([(format!("n{node}"), Mark::Runs)]);
+        let statuses_running_on = |node: u64| Marks::from([(format!("n{node}"), Mark::Runs)]);
         for day in 0..=40 {
-            let mut resource_statuses_by_node =
-                BTreeMap::from([("moves".to_owned(), runs_on(day)), ("stays".to_owned(), runs_on(0))]);
-            resource_statuses_by_node.extend((day < 20).then(|| ("goes".to_owned(), runs_on(0))));
+            let mut resource_statuses_by_node = BTreeMap::from([
+                ("moves".to_owned(), statuses_running_on(day)),
+                ("stays".to_owned(), statuses_running_on(0)),
+            ]);
+            resource_statuses_by_node.extend((day < 20).then(|| ("goes".to_owned(), statuses_running_on(0))));
             history.add(HistoryDelta {
                 index: day,
                 at_ms: day * HISTORY_RETENTION_MS / 30,
@@ -169,12 +171,16 @@ mod tests {
                 events: Vec::new(),
             });
         }
-        let marks_on_day = |day| {
+        let statuses_on_day = |day| {
             Some(history.overview_at(day, MapView::default()).ok()?.map.rows.into_iter().map(|row| row.marks).collect())
         };
         assert_eq!(
-            [8, 10, 20].map(marks_on_day),
-            [None, Some(vec![runs_on(0), runs_on(10), runs_on(0)]), Some(vec![runs_on(20), runs_on(0)])]
+            [8, 10, 20].map(statuses_on_day),
+            [
+                None,
+                Some(vec![statuses_running_on(0), statuses_running_on(10), statuses_running_on(0)]),
+                Some(vec![statuses_running_on(20), statuses_running_on(0)])
+            ]
         );
     }
 }

@@ -31,9 +31,9 @@ pub fn join_names_with_verb(
         _ => plural,
     };
     let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_PER_SENTENCE).collect();
-    let remainder = format!("{} more", names.len() - shown_names.len());
+    let hidden_names_text = format!("{} more", names.len() - shown_names.len());
     if names.len() > MAX_NAMES_PER_SENTENCE {
-        shown_names.push(&remainder);
+        shown_names.push(&hidden_names_text);
     }
     Some(format!("{} {verb}", join_names(&shown_names)))
 }
@@ -61,10 +61,10 @@ pub(crate) fn describe_downtime(
     names: impl IntoIterator<Item = impl AsRef<str>>,
     duration: Option<EstimateView>,
 ) -> Option<String> {
-    let subject = join_names_with_verb(names, "is", "are")?;
+    let names_with_verb = join_names_with_verb(names, "is", "are")?;
     Some(match duration {
-        Some(duration) => format!("{subject} down for {}", format_estimate(duration)),
-        None => format!("{subject} down for a while"),
+        Some(duration) => format!("{names_with_verb} down for {}", format_estimate(duration)),
+        None => format!("{names_with_verb} down for a while"),
     })
 }
 
@@ -76,13 +76,13 @@ pub fn actions_with_time_estimates(plan: &PlanView) -> Vec<TimedAction> {
         let start_estimate =
             action.after.iter().filter_map(|index| Some(actions.get(*index as usize)?.ends)).max().unwrap_or_default();
         let duration = action.takes.unwrap_or_default();
-        let ends =
+        let end_estimate =
             EstimateView { ms: start_estimate.ms + duration.ms, basis: start_estimate.basis.max(duration.basis) };
         actions.push(TimedAction {
             object: action.object.clone(),
             does: action_phrase(action),
             begins_ms: start_estimate.ms,
-            ends,
+            ends: end_estimate,
         });
     }
     actions
@@ -113,20 +113,21 @@ fn action_phrase(action: &PlannedAction) -> String {
 /// first.
 pub fn describe_impact(plan: &PlanView) -> String {
     let mut clauses = Vec::new();
-    let fenced = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
-    clauses.extend(join_names_with_verb(fenced, "is switched off", "are switched off"));
+    let fenced_nodes = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
+    clauses.extend(join_names_with_verb(fenced_nodes, "is switched off", "are switched off"));
     clauses.extend(join_names_with_verb(permanent_outages(plan, None), "stays off", "stay off"));
-    let unpromoted = permanent_outages(plan, Some(Role::Promoted)).map(resource_of);
-    clauses.extend(join_names_with_verb(unpromoted, "is promoted nowhere", "are promoted nowhere"));
+    let unpromoted_resources = permanent_outages(plan, Some(Role::Promoted)).map(resource_of);
+    clauses.extend(join_names_with_verb(unpromoted_resources, "is promoted nowhere", "are promoted nowhere"));
 
     let temporary_outages = plan.outages.iter().filter(|outage| outage.returns);
-    let longest = temporary_outages.clone().filter_map(|outage| outage.lasts).max();
-    clauses.extend(describe_downtime(temporary_outages.map(|outage| &outage.object), longest));
+    let longest_outage = temporary_outages.clone().filter_map(|outage| outage.lasts).max();
+    clauses.extend(describe_downtime(temporary_outages.map(|outage| &outage.object), longest_outage));
 
-    let starts = timed_actions_with_impact(plan, &[Impact::Start]);
-    if let Some(starting) = join_names_with_verb(starts.iter().map(|start| &start.object), "runs", "run") {
-        let ready_in = starts.iter().map(|start| start.ends).max().unwrap_or_default();
-        clauses.push(format!("{starting} in {}", format_estimate(ready_in)));
+    let start_actions = timed_actions_with_impact(plan, &[Impact::Start]);
+    if let Some(starting_clause) = join_names_with_verb(start_actions.iter().map(|start| &start.object), "runs", "run")
+    {
+        let time_until_started = start_actions.iter().map(|start| start.ends).max().unwrap_or_default();
+        clauses.push(format!("{starting_clause} in {}", format_estimate(time_until_started)));
     }
     if clauses.is_empty() { "Nothing that runs is disturbed".to_owned() } else { clauses.join("; ") }
 }

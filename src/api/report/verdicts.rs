@@ -48,8 +48,9 @@ fn merge_placement_and_graph_verdicts(
     for (instance, verdict) in graph.verdicts() {
         // A verdict of `Keep` or `Act` from `plan::assign` only says that the instance has a node. The action graph
         // also knows whether the instance's actions must wait, so its verdict is preferred.
-        let is_unspecific = matches!(verdicts.get(instance), None | Some(InstanceVerdict::Keep | InstanceVerdict::Act));
-        if is_unspecific || matches!(verdict, InstanceVerdict::Blocked(_)) {
+        let placement_has_no_obstacle =
+            matches!(verdicts.get(instance), None | Some(InstanceVerdict::Keep | InstanceVerdict::Act));
+        if placement_has_no_obstacle || matches!(verdict, InstanceVerdict::Blocked(_)) {
             verdicts.insert(instance.clone(), verdict.clone());
         }
     }
@@ -127,12 +128,12 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
         InstanceVerdict::Wait(reason) => (Verdict::Wait, reason),
         InstanceVerdict::Blocked(reason) => (Verdict::Blocked, reason),
     };
-    let next = match reason {
+    let next_step = match reason {
         Reason::FailedBlocked { .. } => Some(cleanup_command_hint(&instance.resource)),
         _ => None,
     };
     VerdictView {
-        next,
+        next: next_step,
         held_up: blockers::classify_blocking_reason(reason),
         ..VerdictView::new(kind, reason.to_string())
     }
@@ -143,8 +144,8 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
 fn with_remedy(view: VerdictView, remedy: Option<&Remedy>) -> VerdictView {
     match remedy {
         Some(Remedy::Undrain(node)) => {
-            let held_up = if view.held_up == HeldUp::NoNode { HeldUp::Unrelated } else { view.held_up };
-            VerdictView { next: Some(format!("`hafen undrain {node}`")), held_up, ..view }
+            let blocker = if view.held_up == HeldUp::NoNode { HeldUp::Unrelated } else { view.held_up };
+            VerdictView { next: Some(format!("`hafen undrain {node}`")), held_up: blocker, ..view }
         }
         Some(Remedy::Cleanup) if view.held_up == HeldUp::NoNode => {
             VerdictView { held_up: HeldUp::Failure(view.reason.clone()), ..view }

@@ -25,7 +25,7 @@ pub struct ApiCache {
     change_counter: watch::Sender<u64>,
     /// The web console sessions that this node could not store in the Raft log.
     pub(super) local_sessions: Mutex<Sessions>,
-    losses: tokio::sync::Mutex<FailureSimulationCache>,
+    failure_simulations: tokio::sync::Mutex<FailureSimulationCache>,
     status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
 }
 
@@ -37,9 +37,9 @@ impl ApiCache {
 
     /// A receiver that reports a change at once, and then after every invalidation.
     pub fn subscribe(&self) -> watch::Receiver<u64> {
-        let mut changes = self.change_counter.subscribe();
-        changes.mark_changed();
-        changes
+        let mut receiver = self.change_counter.subscribe();
+        receiver.mark_changed();
+        receiver
     }
 
     /// Whether any page of the web console or any status stream is open.
@@ -108,8 +108,8 @@ pub async fn losses<B: ClusterBackend>(
     }
     let deadline = Instant::now() + time_budget;
     run_blocking(backend, move |backend| {
-        let mut losses = backend.cache().losses.blocking_lock();
-        losses
+        let mut simulation_cache = backend.cache().failure_simulations.blocking_lock();
+        simulation_cache
             .simulate_component_failures(&backend.state(), required_component.as_deref(), || Instant::now() < deadline)
     })
     .await

@@ -46,17 +46,17 @@ impl EventStore {
     pub fn restore(&self, history: History) {
         let mut recent_events = lock(&self.recent_events);
         let first_index = recent_events.front().map_or(LogIndex(u64::MAX), |event| event.index);
-        let newest_first = history.deltas().iter().flat_map(|delta| &delta.events).rev();
-        for event in newest_first.filter(|event| event.index < first_index).take(MAX_RECENT_EVENTS) {
+        let stored_events_newest_first = history.deltas().iter().flat_map(|delta| &delta.events).rev();
+        for event in stored_events_newest_first.filter(|event| event.index < first_index).take(MAX_RECENT_EVENTS) {
             recent_events.push_front(event.clone());
         }
         drop(recent_events);
         *self.history() = history;
     }
 
-    /// Adds the events up to the log entry `index` to the history. `marks` says what runs where now. `now_ms` is the
-    /// timestamp to use if there is no event to take one from. Returns whether the history has changed.
-    pub fn record_history(&self, index: LogIndex, marks: &BTreeMap<String, Marks>, now_ms: u64) -> bool {
+    /// Adds the events up to the log entry `index` to the history. `resource_statuses` says what runs where now.
+    /// `now_ms` is the timestamp to use if there is no event to take one from. Returns whether the history has changed.
+    pub fn record_history(&self, index: LogIndex, resource_statuses: &BTreeMap<String, Marks>, now_ms: u64) -> bool {
         let mut history = self.history();
         let recorded_index = LogIndex(history.deltas().back().map_or(0, |delta| delta.index));
         if index <= recorded_index {
@@ -64,12 +64,12 @@ impl EventStore {
         }
         let mut events = self.after(recorded_index, usize::MAX);
         events.retain(|event| event.index <= index);
-        let marks = history.changed_resource_statuses(marks);
-        if events.is_empty() && marks.is_empty() {
+        let changed_statuses = history.changed_resource_statuses(resource_statuses);
+        if events.is_empty() && changed_statuses.is_empty() {
             return false;
         }
         let at_ms = events.last().map_or(now_ms, |event| event.at_ms);
-        history.add(HistoryDelta { index: index.0, at_ms, events, marks });
+        history.add(HistoryDelta { index: index.0, at_ms, events, marks: changed_statuses });
         true
     }
 
@@ -77,9 +77,9 @@ impl EventStore {
     /// never split.
     pub fn after(&self, index: LogIndex, limit: usize) -> Vec<Event> {
         let recent_events = lock(&self.recent_events);
-        let start = recent_events.partition_point(|event| event.index <= index);
+        let start_position = recent_events.partition_point(|event| event.index <= index);
         let mut events: Vec<Event> = Vec::new();
-        for event in recent_events.range(start..) {
+        for event in recent_events.range(start_position..) {
             let is_same_entry = events.last().is_some_and(|last| last.index == event.index);
             if events.len() >= limit && !is_same_entry {
                 break;
@@ -118,7 +118,7 @@ impl EventStore {
             if !events.is_empty() {
                 return events;
             }
-            // This cannot fail, because `self` owns the sender.
+            // `changed` fails only if the sender was dropped, and `self` owns the sender.
             let _ = applied_index.changed().await;
         }
     }
@@ -157,11 +157,11 @@ mod tests {
     #[test]
     fn a_follower_sleeps_through_entries_without_events() {
         let store = EventStore::default();
-        let mut next = std::pin::pin!(store.wait_for_events_after(LogIndex(1), 10));
+        let mut next_events = std::pin::pin!(store.wait_for_events_after(LogIndex(1), 10));
         store.append(&[], LogIndex(2));
-        assert_eq!(next.as_mut().now_or_never(), None);
+        assert_eq!(next_events.as_mut().now_or_never(), None);
         store.append(&events_at(&[3]), LogIndex(3));
-        assert_eq!(next.now_or_never(), Some(events_at(&[3])));
+        assert_eq!(next_events.now_or_never(), Some(events_at(&[3])));
     }
 
     #[test]
@@ -172,8 +172,9 @@ mod tests {
         assert!(!store.record_history(LogIndex(1), &BTreeMap::new(), 0));
         assert!(store.record_history(LogIndex(2), &BTreeMap::new(), 0));
         assert!(!store.record_history(LogIndex(3), &BTreeMap::new(), 0), "entry 3 has changed nothing");
-        let recorded: Vec<Event> = store.history().deltas().iter().flat_map(|delta| delta.events.clone()).collect();
-        assert_eq!(recorded, events_at(&[1, 2]));
+        let recorded_events: Vec<Event> =
+            store.history().deltas().iter().flat_map(|delta| delta.events.clone()).collect();
+        assert_eq!(recorded_events, events_at(&[1, 2]));
     }
 
     #[test]

@@ -62,15 +62,15 @@ mod tests {
     #[tokio::test]
     async fn a_secret_is_the_first_line_of_its_file_and_never_in_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let write = |name: &str, bytes: &[u8]| {
+        let write_file = |name: &str, bytes: &[u8]| {
             let path = dir.path().join(name);
             std::fs::write(&path, bytes).unwrap();
             path.display().to_string()
         };
-        assert_eq!(read_secret(&write("a", b"hunter22\r\n")).await.as_deref(), Ok("hunter22"));
-        assert_eq!(read_secret(&write("b", b"hunter22\nmore")).await.as_deref(), Ok("hunter22"));
+        assert_eq!(read_secret(&write_file("a", b"hunter22\r\n")).await.as_deref(), Ok("hunter22"));
+        assert_eq!(read_secret(&write_file("b", b"hunter22\nmore")).await.as_deref(), Ok("hunter22"));
         for (name, bytes) in [("c", &b"\nhunter22"[..]), ("d", b""), ("e", b"hunter22\xff"), ("f", &[b'h'; 5000])] {
-            let error = read_secret(&write(name, bytes)).await.unwrap_err().to_string();
+            let error = read_secret(&write_file(name, bytes)).await.unwrap_err().to_string();
             assert!(error.contains(name) && !error.contains("hunter22") && !error.contains("hhh"), "{error}");
         }
         assert!(read_secret("/dev/zero").await.is_err() && read_secret("/nowhere/secret").await.is_err());

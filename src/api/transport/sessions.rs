@@ -39,8 +39,8 @@ impl SessionStorage {
 /// Refuses an author that git would not accept as `NAME <MAIL>`.
 pub fn validate_git_author(author: &str) -> SessionResult<()> {
     if author.len() <= MAX_GIT_AUTHOR_LEN
-        && let Some(rest) = author.strip_suffix('>')
-        && let Some((name, mail)) = rest.split_once(" <")
+        && let Some(name_and_mail) = author.strip_suffix('>')
+        && let Some((name, mail)) = name_and_mail.split_once(" <")
         && is_valid_author_part(name)
         && is_valid_author_part(mail)
     {
@@ -64,17 +64,17 @@ pub async fn create_login_link(
     let created_ms = backend.log_clock_ms();
     let author = request.author.unwrap_or_else(|| format!("{user} <{user}@{node}>"));
     validate_git_author(&author)?;
-    let can_commit =
+    let can_store_in_log =
         backend.leadership().leader.is_some() && backend.state().feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
-    let storage = if can_commit { SessionStorage::Replicated } else { SessionStorage::Local };
+    let storage = if can_store_in_log { SessionStorage::Replicated } else { SessionStorage::Local };
     let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_LIFETIME_MS);
     let link_ends_ms = Some(ends_ms.min(created_ms + LOGIN_LINK_LIFETIME_MS));
     let session =
-        Session { user, node, author, may_act: request.may_act && can_commit, created_ms, link_ends_ms, ends_ms };
-    let (secret, link) = new_secret()?;
+        Session { user, node, author, may_act: request.may_act && can_store_in_log, created_ms, link_ends_ms, ends_ms };
+    let (secret, link_digest) = new_secret()?;
     let (address, fingerprint) = backend.address_and_fingerprint()?;
-    let created_session = session_view(backend, &link, &session, storage);
-    store_session_change(backend, SessionChange::Offer { link, session }, storage).await?;
+    let created_session = session_view(backend, &link_digest, &session, storage);
+    store_session_change(backend, SessionChange::Offer { link: link_digest, session }, storage).await?;
     let link = format!("https://{address}/login/{secret}");
     Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: created_session, ..LoginView::default() })
 }
@@ -91,23 +91,23 @@ pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> 
 }
 
 /// Exchanges the secret of a login link for the secret of a session cookie. The link is invalid afterwards.
-pub async fn redeem_login_link(backend: &impl ClusterBackend, link: &str) -> SessionResult<String> {
-    let session =
-        find(backend, link).ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
-    let (secret, cookie) = new_secret()?;
-    let change = SessionChange::Open { link: Digest::of(link.as_bytes()), cookie };
+pub async fn redeem_login_link(backend: &impl ClusterBackend, link_secret: &str) -> SessionResult<String> {
+    let session = find(backend, link_secret)
+        .ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
+    let (secret, cookie_digest) = new_secret()?;
+    let change = SessionChange::Open { link: Digest::of(link_secret.as_bytes()), cookie: cookie_digest };
     store_session_change(backend, change, SessionStorage::of(&session)).await?;
     Ok(secret)
 }
 
-/// All valid sessions and links, oldest first.
+/// All valid sessions and unused login links, oldest first.
 pub fn list(backend: &impl ClusterBackend) -> SessionsView {
     let mut sessions: Vec<SessionView> = all_sessions(backend).into_iter().map(|(_, view)| view).collect();
     sessions.sort_by_key(|session| session.made_ms);
     SessionsView { sessions, ..SessionsView::default() }
 }
 
-/// Ends a session or a link by its public id.
+/// Ends a session, or invalidates an unused login link. `id` is the public id that `hafen sessions` shows.
 pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
     let Some((secret_digest, session)) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id) else {
         return Err(
@@ -140,8 +140,8 @@ async fn store_session_change(
     if storage == SessionStorage::Local {
         return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.log_clock_ms())?);
     }
-    let applied = backend.propose(vec![Command::Session(change)]).await?;
-    for result in applied.answers {
+    let applied_entry = backend.propose(vec![Command::Session(change)]).await?;
+    for result in applied_entry.answers {
         result?;
     }
     Ok(())

@@ -26,7 +26,7 @@ pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("hafen.sock")
 }
 
-/// The process at the other end, as the kernel identifies it.
+/// The process at the other end of the socket, as the kernel identifies it.
 #[derive(Debug, Clone)]
 pub struct SocketPeer {
     pub uid: Option<u32>,
@@ -60,7 +60,8 @@ fn user_name(uid: u32) -> String {
     }
 }
 
-/// Opens the socket and replaces one that a dead daemon left. The caller must hold the lock of the data directory.
+/// Opens the socket. A socket file that an earlier daemon left behind is replaced. The caller must hold the lock of the
+/// data directory.
 pub fn bind(data_dir: &Path) -> io::Result<UnixListener> {
     let path = path(data_dir);
     remove_if_exists(&path)?;

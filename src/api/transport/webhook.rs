@@ -27,7 +27,7 @@ use tokio::sync::Semaphore;
 
 /// The largest message whose signature is checked. A push of a hundred commits sends about 200 KiB. After a larger
 /// push, the regular fetch of the source finds the commits.
-pub const BODY_LIMIT: usize = 1024 * 1024;
+pub const MAX_BODY_BYTES: usize = 1024 * 1024;
 /// How long to wait for the body of a webhook. Git servers give up after 10 s themselves.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many webhook bodies may be in memory at the same time. Unauthenticated callers can send them, so the memory must
@@ -181,8 +181,8 @@ pub struct Webhooks {
 
 #[derive(Debug)]
 struct WebhookCounters {
-    accepted: u64,
-    refused: u64,
+    accepted_count: u64,
+    refused_count: u64,
     /// The time (in ms since 1970) and the reason of the last refused webhook.
     last_refusal: Option<(u64, WebhookRefusal)>,
     last_refusal_logged_at: Option<Instant>,
@@ -194,8 +194,8 @@ struct WebhookCounters {
 impl Default for Webhooks {
     fn default() -> Self {
         let counters = WebhookCounters {
-            accepted: 0,
-            refused: 0,
+            accepted_count: 0,
+            refused_count: 0,
             last_refusal: None,
             last_refusal_logged_at: None,
             rate_limit_tokens_left: f64::from(MAX_WEBHOOK_BURST),
@@ -226,26 +226,26 @@ impl Webhooks {
     pub fn record_outcome(&self, outcome: Result<(), WebhookRefusal>, now: Instant, wall_ms: u64) {
         let mut counters = lock(&self.counters);
         let Err(refusal) = outcome else {
-            counters.accepted += 1;
+            counters.accepted_count += 1;
             return;
         };
-        counters.refused += 1;
+        counters.refused_count += 1;
         counters.last_refusal = Some((wall_ms, refusal));
         if counters.last_refusal_logged_at.is_none_or(|at| now.saturating_duration_since(at) >= REFUSAL_LOG_INTERVAL) {
             counters.last_refusal_logged_at = Some(now);
-            tracing::warn!(refused = counters.refused, "a webhook was refused: {refusal}");
+            tracing::warn!(refused = counters.refused_count, "a webhook was refused: {refusal}");
         }
     }
 
     /// The numbers of accepted and refused webhooks, for `hafen status`. None before the first webhook.
     pub fn view(&self) -> Option<WebhookView> {
         let counters = lock(&self.counters);
-        if counters.accepted + counters.refused == 0 {
+        if counters.accepted_count + counters.refused_count == 0 {
             return None;
         }
         let last_refusal =
             counters.last_refusal.map(|(at_ms, refusal)| WebhookRefusalView { at_ms, why: refusal.to_string() });
-        Some(WebhookView { accepted: counters.accepted, refused: counters.refused, last_refusal })
+        Some(WebhookView { accepted: counters.accepted_count, refused: counters.refused_count, last_refusal })
     }
 }
 
@@ -258,59 +258,71 @@ mod tests {
     /// The example of GitHub's documentation ("Validating webhook deliveries"): the body, and its signature with
     /// `SECRET`.
     const BODY: &[u8] = b"Hello, World!";
-    const HEX: &str = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
+    const SIGNATURE_HEX: &str = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
-        let pair = |(name, value): &(&'static str, &str)| {
+        let parse_header = |(name, value): &(&'static str, &str)| {
             (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
         };
-        pairs.iter().map(pair).collect()
+        pairs.iter().map(parse_header).collect()
     }
 
-    fn check(pairs: &[(&'static str, &str)], expected: Result<WebhookSender, WebhookRefusal>) {
+    fn assert_verification(pairs: &[(&'static str, &str)], expected: Result<WebhookSender, WebhookRefusal>) {
         assert_eq!(verify(SECRET, &headers(pairs), BODY), expected, "{pairs:?}");
     }
 
     #[test]
     fn valid_signatures_of_three_forges_are_accepted_and_wrong_ones_refused() {
-        let (signed, other) = (format!("sha256={HEX}"), format!("sha256={}", HEX.replace('7', "8")));
-        check(&[("x-hub-signature-256", &signed)], Ok(WebhookSender::GitHub));
-        check(&[("x-hub-signature-256", &other)], Err(WebhookRefusal::WrongSignature));
-        check(&[("x-hub-signature-256", HEX)], Err(WebhookRefusal::WrongSignature));
-        // Incomplete, empty and invalid signatures.
-        for bad in ["sha256=", "sha256=7571", "sha256=zz", "sha256=757", ""] {
-            check(&[("x-hub-signature-256", bad)], Err(WebhookRefusal::WrongSignature));
+        let valid_signature = format!("sha256={SIGNATURE_HEX}");
+        let wrong_signature = format!("sha256={}", SIGNATURE_HEX.replace('7', "8"));
+        assert_verification(&[("x-hub-signature-256", &valid_signature)], Ok(WebhookSender::GitHub));
+        assert_verification(&[("x-hub-signature-256", &wrong_signature)], Err(WebhookRefusal::WrongSignature));
+        assert_verification(&[("x-hub-signature-256", SIGNATURE_HEX)], Err(WebhookRefusal::WrongSignature));
+        // Signatures that are incomplete, empty or not hexadecimal are refused.
+        for invalid_signature in ["sha256=", "sha256=7571", "sha256=zz", "sha256=757", ""] {
+            assert_verification(&[("x-hub-signature-256", invalid_signature)], Err(WebhookRefusal::WrongSignature));
         }
         // SHA-1 signatures are ignored, because GitHub also sends SHA-256.
-        check(&[("x-hub-signature", "sha1=01dc10d0c83e72ed246219cdd91669667fe2ca59")], Err(WebhookRefusal::Unsigned));
+        assert_verification(
+            &[("x-hub-signature", "sha1=01dc10d0c83e72ed246219cdd91669667fe2ca59")],
+            Err(WebhookRefusal::Unsigned),
+        );
         for name in ["x-gitea-signature", "x-forgejo-signature", "x-gogs-signature"] {
-            check(&[(name, HEX)], Ok(WebhookSender::Gitea));
-            check(&[(name, &HEX.to_uppercase())], Ok(WebhookSender::Gitea));
-            check(&[(name, &signed)], Err(WebhookRefusal::WrongSignature));
+            assert_verification(&[(name, SIGNATURE_HEX)], Ok(WebhookSender::Gitea));
+            assert_verification(&[(name, &SIGNATURE_HEX.to_uppercase())], Ok(WebhookSender::Gitea));
+            assert_verification(&[(name, &valid_signature)], Err(WebhookRefusal::WrongSignature));
         }
-        // Gitea sends its own header and GitHub's.
-        check(&[("x-gitea-signature", HEX), ("x-hub-signature-256", &signed)], Ok(WebhookSender::GitHub));
-        check(&[("x-gitlab-token", "It's a Secret to Everybody")], Ok(WebhookSender::GitLab));
-        for wrong in ["It's a Secret to Everybod", "It's a Secret to Everybody!", ""] {
-            check(&[("x-gitlab-token", wrong)], Err(WebhookRefusal::WrongSignature));
+        // Gitea sends both its own signature header and that of GitHub.
+        assert_verification(
+            &[("x-gitea-signature", SIGNATURE_HEX), ("x-hub-signature-256", &valid_signature)],
+            Ok(WebhookSender::GitHub),
+        );
+        assert_verification(&[("x-gitlab-token", "It's a Secret to Everybody")], Ok(WebhookSender::GitLab));
+        for wrong_secret in ["It's a Secret to Everybod", "It's a Secret to Everybody!", ""] {
+            assert_verification(&[("x-gitlab-token", wrong_secret)], Err(WebhookRefusal::WrongSignature));
         }
-        check(&[], Err(WebhookRefusal::Unsigned));
+        assert_verification(&[], Err(WebhookRefusal::Unsigned));
     }
 
     #[test]
     fn a_gitlab_signature_covers_the_message_id_and_timestamp() {
-        // The example of the Standard Webhooks libraries.
+        // The secret, the body and the signature are the test vector of the Standard Webhooks libraries.
         let secret = b"whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let body = br#"{"test": 2432232314}"#;
         let signature = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
         let verify_with = |id: &str, time: &str, signature: &str| {
-            let pairs = [("webhook-id", id), ("webhook-timestamp", time), ("webhook-signature", signature)];
-            verify(secret, &headers(&pairs), body)
+            let header_pairs = [("webhook-id", id), ("webhook-timestamp", time), ("webhook-signature", signature)];
+            verify(secret, &headers(&header_pairs), body)
         };
-        let (id, time) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", "1614265330");
+        let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
+        let time = "1614265330";
         assert_eq!(verify_with(id, time, signature), Ok(WebhookSender::GitLab));
-        let two = format!("v1,AAAA {signature}");
-        assert_eq!(verify_with(id, time, &two), Ok(WebhookSender::GitLab), "while a token is replaced there are two");
+        let two_signatures = format!("v1,AAAA {signature}");
+        assert_eq!(
+            verify_with(id, time, &two_signatures),
+            Ok(WebhookSender::GitLab),
+            "while a token is replaced there are two"
+        );
         for (id, time, signature) in [
             (id, "1614265331", signature),
             ("msg_other", time, signature),
@@ -323,15 +335,19 @@ mod tests {
 
     #[test]
     fn a_flood_is_rate_limited_and_counted_and_the_limit_recovers() {
-        let (webhooks, begin) = (Webhooks::default(), Instant::now());
-        let admitted = (0..100).filter(|_| webhooks.check_rate_limit(begin).is_ok()).count();
-        assert_eq!(admitted, MAX_WEBHOOK_BURST as usize);
-        assert_eq!(webhooks.check_rate_limit(begin + Duration::from_millis(100)), Err(WebhookRefusal::RateLimited));
-        assert_eq!(webhooks.check_rate_limit(begin + Duration::from_secs(1)), Ok(()));
+        let webhooks = Webhooks::default();
+        let start_time = Instant::now();
+        let accepted_count = (0..100).filter(|_| webhooks.check_rate_limit(start_time).is_ok()).count();
+        assert_eq!(accepted_count, MAX_WEBHOOK_BURST as usize);
+        assert_eq!(
+            webhooks.check_rate_limit(start_time + Duration::from_millis(100)),
+            Err(WebhookRefusal::RateLimited)
+        );
+        assert_eq!(webhooks.check_rate_limit(start_time + Duration::from_secs(1)), Ok(()));
         assert_eq!(webhooks.view(), None, "nothing was counted yet");
-        webhooks.record_outcome(Ok(()), begin, 1);
-        webhooks.record_outcome(Err(WebhookRefusal::WrongSignature), begin, 2);
-        webhooks.record_outcome(Err(WebhookRefusal::Unsigned), begin, 3);
+        webhooks.record_outcome(Ok(()), start_time, 1);
+        webhooks.record_outcome(Err(WebhookRefusal::WrongSignature), start_time, 2);
+        webhooks.record_outcome(Err(WebhookRefusal::Unsigned), start_time, 3);
         let view = webhooks.view().expect("three came");
         assert_eq!((view.accepted, view.refused), (1, 2));
         assert_eq!(

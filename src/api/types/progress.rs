@@ -23,19 +23,19 @@ impl WaitFor {
             Self::Nothing => Progress::Reached,
             Self::NodeEmpty { node } => {
                 let remaining_rows = rows.filter(|row| row.is_active_on(node)).collect();
-                progress_of(remaining_rows, &[], &format!("still on {node}"))
+                progress_from_remaining(remaining_rows, &[], &format!("still on {node}"))
             }
             Self::GoneFrom { instances, node } => {
                 let mut remaining_rows = Vec::new();
                 for instance in instances {
-                    remaining_rows.extend(rows_of(status, instance).find(|row| row.is_active_on(node)));
+                    remaining_rows.extend(rows_of_instance(status, instance).find(|row| row.is_active_on(node)));
                 }
-                progress_of(remaining_rows, &[], &format!("still on {node}"))
+                progress_from_remaining(remaining_rows, &[], &format!("still on {node}"))
             }
             Self::Stopped { resources } => {
                 let remaining_rows =
                     rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource()));
-                progress_of(remaining_rows.collect(), &[], "still there")
+                progress_from_remaining(remaining_rows.collect(), &[], "still there")
             }
             Self::Started { instances } => start_progress(status, instances),
             Self::RunsOn { instances, node } => move_progress(status, instances, node, None),
@@ -73,10 +73,10 @@ impl WaitFor {
         let Self::Started { instances } = self else { return None };
         let mut reason = None;
         for name in instances.iter().filter(|name| !has_started(status, name)) {
-            let row = rows_named(status, name).next()?;
+            let row = rows_of_instance_or_resource(status, name).next()?;
             // The verdict is `Keep` if an operator stopped something that the instance needs.
-            let stays_down = row.phase.is_none() && matches!(row.verdict.verdict, Verdict::Blocked | Verdict::Keep);
-            if !stays_down {
+            let will_stay_down = row.phase.is_none() && matches!(row.verdict.verdict, Verdict::Blocked | Verdict::Keep);
+            if !will_stay_down {
                 return None;
             }
             reason.get_or_insert_with(|| format!("{name} has no node: {}", row.verdict.reason));
@@ -86,23 +86,23 @@ impl WaitFor {
 }
 
 /// The status rows of one instance. An instance that is moving has two, one for each node.
-fn rows_of<'a>(status: &'a StatusView, instance: &str) -> impl Iterator<Item = &'a ResourceView> {
+fn rows_of_instance<'a>(status: &'a StatusView, instance: &str) -> impl Iterator<Item = &'a ResourceView> {
     status.resources.iter().filter(move |row| row.instance == instance)
 }
 
 /// The rows of an instance, or of all instances of a cloned resource.
-fn rows_named<'a>(status: &'a StatusView, name: &str) -> impl Iterator<Item = &'a ResourceView> {
+fn rows_of_instance_or_resource<'a>(status: &'a StatusView, name: &str) -> impl Iterator<Item = &'a ResourceView> {
     status.resources.iter().filter(move |row| row.instance == name || row.resource() == name)
 }
 
 fn has_started(status: &StatusView, name: &str) -> bool {
-    rows_named(status, name).any(|row| row.is_running() && row.is_settled())
+    rows_of_instance_or_resource(status, name).any(|row| row.is_running() && row.is_settled())
 }
 
 /// Whether any replica of the resource of `instance` is promoted on a node. The replica number is ignored, because a
 /// new replica may get a different number than the plan predicted.
 fn is_promoted_on(status: &StatusView, instance: &str, node: &str) -> bool {
-    rows_named(status, resource_of(instance)).any(|row| runs_on(row, node, Some(Role::Promoted)))
+    rows_of_instance_or_resource(status, resource_of(instance)).any(|row| runs_on(row, node, Some(Role::Promoted)))
 }
 
 /// Whether the instance of a row runs on a node, and has the required role if there is one.
@@ -114,7 +114,7 @@ fn runs_on(row: &ResourceView, node: &str, required_role: Option<Role>) -> bool 
 fn is_any_misplaced(status: &StatusView, instances: &[String], is_wrong_node: impl Fn(&str) -> bool) -> bool {
     let mut is_misplaced = false;
     for instance in instances {
-        let running_rows = rows_of(status, instance).filter(|row| row.is_running());
+        let running_rows = rows_of_instance(status, instance).filter(|row| row.is_running());
         let nodes: Vec<&str> = running_rows.filter_map(|row| row.node.as_deref()).collect();
         if nodes.is_empty() {
             return false;
@@ -128,29 +128,32 @@ fn start_progress(status: &StatusView, instances: &[String]) -> Progress {
     let mut remaining_rows = Vec::new();
     let mut unlisted_instances = Vec::new();
     for name in instances.iter().filter(|name| !has_started(status, name)) {
-        match rows_named(status, name).next() {
+        match rows_of_instance_or_resource(status, name).next() {
             Some(row) => remaining_rows.push(row),
             None => unlisted_instances.push(name.as_str()),
         }
     }
-    progress_of(remaining_rows, &unlisted_instances, "not started yet")
+    progress_from_remaining(remaining_rows, &unlisted_instances, "not started yet")
 }
 
 fn move_progress(status: &StatusView, instances: &[String], node: &str, required_role: Option<Role>) -> Progress {
     let remaining_rows =
         status.resources.iter().filter(|row| instances.contains(&row.instance) && !runs_on(row, node, required_role));
-    let unlisted_instances: Vec<&str> =
-        instances.iter().map(String::as_str).filter(|instance| rows_of(status, instance).next().is_none()).collect();
-    progress_of(remaining_rows.collect(), &unlisted_instances, &format!("not on {node} yet"))
+    let unlisted_instances: Vec<&str> = instances
+        .iter()
+        .map(String::as_str)
+        .filter(|instance| rows_of_instance(status, instance).next().is_none())
+        .collect();
+    progress_from_remaining(remaining_rows.collect(), &unlisted_instances, &format!("not on {node} yet"))
 }
 
 fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Progress {
-    if let Some(view) = status.nodes.iter().find(|view| view.name == node) {
-        let has_rebooted = view.boot.as_deref().is_some_and(|boot| boot != previous_boot);
-        if view.membership == MembershipView::Online && has_rebooted {
+    if let Some(node_view) = status.nodes.iter().find(|node_view| node_view.name == node) {
+        let has_rebooted = node_view.boot.as_deref().is_some_and(|boot| boot != previous_boot);
+        if node_view.membership == MembershipView::Online && has_rebooted {
             return Progress::Reached;
         }
-        if view.membership == MembershipView::Left {
+        if node_view.membership == MembershipView::Left {
             return Progress::Stuck(format!("{node} left"));
         }
     }
@@ -158,23 +161,30 @@ fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Prog
 }
 
 fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
-    let Some(view) = status.fencing.iter().find(|view| view.attempt == attempt) else {
+    let Some(attempt_view) = status.fencing.iter().find(|attempt_view| attempt_view.attempt == attempt) else {
         return Progress::Missing(format!("attempt {attempt} has not begun"));
     };
-    match view.outcome {
+    match attempt_view.outcome {
         AttemptOutcome::Off => Progress::Reached,
-        AttemptOutcome::Open => {
-            Progress::Missing(format!("{} switches {} off with {}", view.executor, view.node, view.devices.join(", ")))
-        }
+        AttemptOutcome::Open => Progress::Missing(format!(
+            "{} switches {} off with {}",
+            attempt_view.executor,
+            attempt_view.node,
+            attempt_view.devices.join(", ")
+        )),
         AttemptOutcome::Failed | AttemptOutcome::Unknown => {
-            Progress::Stuck(format!("attempt {attempt}: {}", view.error.as_deref().unwrap_or("unknown")))
+            Progress::Stuck(format!("attempt {attempt}: {}", attempt_view.error.as_deref().unwrap_or("unknown")))
         }
     }
 }
 
 /// Turns the instances that are not done yet into a [`Progress`]: `Reached` if there are none, `Stuck` if one is
 /// blocked, and otherwise `Missing`. `remaining_rows` are their status rows. `unlisted_instances` have no row yet.
-fn progress_of(remaining_rows: Vec<&ResourceView>, unlisted_instances: &[&str], state_text: &str) -> Progress {
+fn progress_from_remaining(
+    remaining_rows: Vec<&ResourceView>,
+    unlisted_instances: &[&str],
+    state_text: &str,
+) -> Progress {
     if remaining_rows.is_empty() {
         if unlisted_instances.is_empty() {
             return Progress::Reached;

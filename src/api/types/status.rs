@@ -223,11 +223,11 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// Whether the node `by`, which built this status, currently receives heartbeats from this node. Always true for
-    /// `by` itself.
-    pub fn is_heard(&self, by: &str) -> bool {
+    /// Whether `answering_node`, which built this status, currently receives heartbeats from this node. Always true for
+    /// `answering_node` itself.
+    pub fn is_heard(&self, answering_node: &str) -> bool {
         // A new link counts as up until it has been silent for too long, so also check that it was ever heard.
-        self.name == by || self.links.iter().any(|link| link.up && link.last_heard_ms.is_some())
+        self.name == answering_node || self.links.iter().any(|link| link.up && link.last_heard_ms.is_some())
     }
 }
 

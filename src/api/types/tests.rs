@@ -15,15 +15,15 @@ fn the_schemas_of_the_outputs_are_current() {
 
 #[test]
 fn a_document_of_another_kind_is_refused() {
-    let plan = serde_json::to_string(&PlanView::default()).unwrap();
-    assert!(plan.starts_with(r#"{"apiVersion":"hafen/v1alpha1","kind":"Plan""#), "{plan}");
-    assert!(serde_json::from_str::<PlanView>(&plan).is_ok());
-    assert!(serde_json::from_str::<PlanView>(&plan.replace("\"Plan\"", "\"Why\"")).is_err());
+    let plan_json = serde_json::to_string(&PlanView::default()).unwrap();
+    assert!(plan_json.starts_with(r#"{"apiVersion":"hafen/v1alpha1","kind":"Plan""#), "{plan_json}");
+    assert!(serde_json::from_str::<PlanView>(&plan_json).is_ok());
+    assert!(serde_json::from_str::<PlanView>(&plan_json.replace("\"Plan\"", "\"Why\"")).is_err());
 }
 
 #[test]
 fn fail_on_finds_what_it_names_and_nothing_else() {
-    let action = |impact| PlannedAction {
+    let action_with_impact = |impact| PlannedAction {
         impact,
         object: "db".into(),
         node: None,
@@ -34,7 +34,7 @@ fn fail_on_finds_what_it_names_and_nothing_else() {
         takes: None,
         after: vec![],
     };
-    let plan = PlanView { actions: vec![action(Impact::Migrate)], ..PlanView::default() };
+    let plan = PlanView { actions: vec![action_with_impact(Impact::Migrate)], ..PlanView::default() };
     assert!(plan.does(FailOn::Move) && plan.does(FailOn::Any));
     assert!(!plan.does(FailOn::Restart) && !plan.does(FailOn::Outage) && !plan.does(FailOn::Fence));
     assert!(!PlanView::default().does(FailOn::Any));

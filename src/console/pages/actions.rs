@@ -1,7 +1,7 @@
 //! The form of an action: its plan first, then the reason, the duration and the equivalent command.
 
 use super::layout::Page;
-use super::widgets::{MAX_LIST_ITEMS_SHOWN, error_box, link, plan, render_backticks_as_code};
+use super::widgets::{MAX_LIST_ITEMS_SHOWN, error_box, link, plan_summary, render_backticks_as_code};
 use hafen_api::report::text::button_label_and_cli_command;
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation, PlanView};
@@ -21,12 +21,14 @@ pub enum ConsoleAction {
     Operate(Operation),
     Fence {
         /// The name of the node to fence.
-        fence: String,
+        #[serde(rename = "fence")]
+        node: String,
     },
     /// Makes a commit the target again after a rollback.
     Retry {
         /// The hash of the commit that was rolled back.
-        retry: String,
+        #[serde(rename = "retry")]
+        revision: String,
     },
 }
 
@@ -35,10 +37,12 @@ pub enum ConsoleAction {
 pub struct ActionOptions {
     pub reason: String,
     /// How long the override lasts, such as `2h`. Empty for no limit.
-    pub until: String,
+    #[serde(rename = "until")]
+    pub override_duration: String,
     pub force: bool,
     /// The id of the preview that the operator has seen.
-    pub seen: String,
+    #[serde(rename = "seen")]
+    pub seen_preview_id: String,
 }
 
 /// Why the form of an action is shown.
@@ -53,6 +57,7 @@ pub enum ReasonToShowForm {
 pub struct ActionPreview {
     pub plan: PlanView,
     pub warnings: Vec<String>,
+    /// A digest of the effects, which shows whether they have changed since the operator saw them.
     pub id: String,
 }
 
@@ -75,7 +80,7 @@ impl ConsoleAction {
             Operation::Move { resource, .. } => {
                 match find_resource_row(&cached_status.overview.map, &resource).and_then(current_node) {
                     Some(from) => Operation::Move { to: from.clone(), resource },
-                    None if options.until.is_empty() => return None,
+                    None if options.override_duration.is_empty() => return None,
                     None => Operation::Unmove { resource },
                 }
             }
@@ -89,7 +94,7 @@ impl ConsoleAction {
             Operation::Suspend => Operation::Resume,
             Operation::Resume => Operation::Suspend,
             Operation::Rollback => {
-                return cached_status.state.git_tip().map(|tip| Self::Retry { retry: tip.to_string() });
+                return cached_status.state.git_tip().map(|tip| Self::Retry { revision: tip.to_string() });
             }
             Operation::Start { .. }
             | Operation::Unmove { .. }
@@ -125,11 +130,11 @@ fn current_node(row: &MapRow) -> Option<&String> {
     first_node_with_status(row, Mark::Promoted).or_else(|| first_node_with_status(row, Mark::Runs))
 }
 
-fn first_node_with_status(row: &MapRow, wanted: Mark) -> Option<&String> {
-    row.marks.iter().find(|(_, mark)| **mark == wanted).map(|(node, _)| node)
+fn first_node_with_status(row: &MapRow, wanted_status: Mark) -> Option<&String> {
+    row.marks.iter().find(|(_, mark)| **mark == wanted_status).map(|(node, _)| node)
 }
 
-/// Whether a node is up and eligible for the service.
+/// Whether `node` is not lost, and is an eligible node for the service in `row`.
 pub fn can_run_on(row: &MapRow, node: &MapNode) -> bool {
     !node.lost && row.homes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.contains(&node.name))
 }
@@ -141,8 +146,8 @@ fn move_destinations<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Ite
 
 /// The URL of the form that moves a resource. None if there is no other node to move it to.
 pub fn move_form_url(map: &MapView, row: &MapRow) -> Option<String> {
-    let to = move_destinations(map, row).next()?.clone();
-    Some(ConsoleAction::Operate(Operation::Move { resource: row.moves_with.clone(), to }).link())
+    let destination = move_destinations(map, row).next()?.clone();
+    Some(ConsoleAction::Operate(Operation::Move { resource: row.moves_with.clone(), to: destination }).link())
 }
 
 pub fn action_page(
@@ -155,16 +160,18 @@ pub fn action_page(
     use Operation::{Ban, ConfirmOff, Drain, Maintenance, Move, Stop, Suspend};
     let (label, command) = match action {
         ConsoleAction::Operate(operation) => button_label_and_cli_command(operation),
-        ConsoleAction::Fence { fence } => (format!("Switch {fence} off"), format!("hafen fence {fence}")),
-        ConsoleAction::Retry { retry } => {
-            (format!("Follow {retry:.8} again"), "git commit --allow-empty -m again && git push -o allow-held".into())
-        }
+        ConsoleAction::Fence { node } => (format!("Switch {node} off"), format!("hafen fence {node}")),
+        ConsoleAction::Retry { revision } => (
+            format!("Follow {revision:.8} again"),
+            "git commit --allow-empty -m again && git push -o allow-held".into(),
+        ),
     };
-    let can_force = matches!(action, ConsoleAction::Operate(Drain { .. } | Move { .. } | Ban { .. } | Stop { .. }));
+    let supports_force =
+        matches!(action, ConsoleAction::Operate(Drain { .. } | Move { .. } | Ban { .. } | Stop { .. }));
     let is_unsafe = options.force || preview.as_ref().is_err_and(|error| error.code == ErrorCode::Unsafe);
     let hidden_fields: Vec<(String, String)> = serde_urlencoded::from_str(&link("", action)[1..]).unwrap_or_default();
     let map = &cached_status.overview.map;
-    let main = html! {
+    let content = html! {
         form #act .plan.act method="post" action="/act" {
             h1 #act-is { (label) }
             div aria-live="polite" {
@@ -173,7 +180,7 @@ pub fn action_page(
                         @if reason == ReasonToShowForm::PlanChanged {
                             p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
                         }
-                        (plan(&current_preview.plan))
+                        (plan_summary(&current_preview.plan))
                         @for warning in current_preview.warnings.iter().take(MAX_LIST_ITEMS_SHOWN) {
                             p.hint { (render_backticks_as_code(warning)) }
                         }
@@ -189,8 +196,8 @@ pub fn action_page(
                 input type="hidden" name=(name) value=(value);
             }
             @if let ConsoleAction::Operate(Move { resource, to }) = action {
-                @let targets = find_resource_row(map, resource).into_iter().flat_map(|row| move_destinations(map, row));
-                @let nodes: BTreeSet<_> = targets.chain([to]).collect();
+                @let destinations = find_resource_row(map, resource).into_iter().flat_map(|row| move_destinations(map, row));
+                @let nodes: BTreeSet<_> = destinations.chain([to]).collect();
                 label { "To " select name="to" { @for node in nodes { option selected[node == to] { (node) } } } }
             }
             label {
@@ -198,7 +205,7 @@ pub fn action_page(
                 input name="reason" value=(options.reason) required maxlength="200"
                     placeholder="For whoever reads this at night";
             }
-            @if can_force || matches!(action, ConsoleAction::Operate(Maintenance { .. } | Suspend)) {
+            @if supports_force || matches!(action, ConsoleAction::Operate(Maintenance { .. } | Suspend)) {
                 label {
                     "How long "
                     select name="until" {
@@ -210,19 +217,19 @@ pub fn action_page(
                             }
                         }
                         @for (value, duration_label) in OVERRIDE_DURATION_CHOICES {
-                            option value=(value) selected[options.until == value] { "for " (duration_label) }
+                            option value=(value) selected[options.override_duration == value] { "for " (duration_label) }
                         }
                     }
                 }
             }
-            label hidden[!(can_force && is_unsafe)] {
+            label hidden[!(supports_force && is_unsafe)] {
                 input type="checkbox" name="force" value="true" checked[options.force]; "Do it all the same"
             }
             p {
                 @if preview.is_ok() {
                     code.cmd {
                         (command)
-                        @if !options.until.is_empty() { " --until " (options.until) }
+                        @if !options.override_duration.is_empty() { " --until " (options.override_duration) }
                         @if options.force { " --force" }
                     }
                 }
@@ -235,5 +242,5 @@ pub fn action_page(
             }
         }
     };
-    Page::new(&label, "/", main)
+    Page::new(&label, "/", content)
 }

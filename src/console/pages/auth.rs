@@ -1,4 +1,4 @@
-//! Signing in, sessions, and errors.
+//! The pages for signing in, the list of sessions, and the error page.
 
 use super::layout::Page;
 use super::widgets::{author_name, error_box, icon, time_element};
@@ -11,7 +11,7 @@ fn plain_page(title: &str, body: Markup) -> Page {
     Page::new(title, "", html! { .door { p.row { (icon("pier")) b { "hafen" } } h1 { (title) } (body) } })
 }
 
-pub fn sign_in_help(title: &str, node: &NodeId) -> Page {
+pub fn sign_in_help_page(title: &str, node: &NodeId) -> Page {
     let body = html! {
         p { "Run this where you use ssh, and open the link that it prints. It is good once, for 5 minutes." }
         p { code.cmd { "ssh " (node) " hafen login" } }
@@ -20,24 +20,24 @@ pub fn sign_in_help(title: &str, node: &NodeId) -> Page {
     plain_page(title, body)
 }
 
-pub fn confirm_sign_in(link: &SessionView) -> Page {
+pub fn confirm_sign_in_page(session: &SessionView) -> Page {
     let body = html! {
         p {
-            (link.user) " made this link on " (link.node) " at " (time_element(link.made_ms, link.made_ms))
+            (session.user) " made this link on " (session.node) " at " (time_element(session.made_ms, session.made_ms))
             ". You may read "
-            @if link.may_act { "and act " } "until " (time_element(link.ends_ms, link.made_ms)) "."
+            @if session.may_act { "and act " } "until " (time_element(session.ends_ms, session.made_ms)) "."
         }
         form.row method="post" { button.b.main { "Sign in" } a.b.plain href="/login" { "That is not me" } }
     };
-    plain_page(&format!("Are you {}?", author_name(&link.author)), body)
+    plain_page(&format!("Are you {}?", author_name(&session.author)), body)
 }
 
-pub fn error(error: &ApiError) -> Page {
+pub fn error_page(error: &ApiError) -> Page {
     plain_page("That did not work", html! { (error_box(error)) p { a.b href="/" { "To the cluster" } } })
 }
 
 pub fn sessions_page(view: &SessionsView, current_session: &SessionView, now_ms: u64) -> Page {
-    let main = html! {
+    let content = html! {
         header.title { h1 { "Sessions" } code.cmd { "hafen sessions" } }
         table.facts {
             thead { tr { th { "Who" } th { "Made by" } th { "May" } th { "Until" } th { span.vh { "End" } } } }
@@ -61,5 +61,5 @@ pub fn sessions_page(view: &SessionsView, current_session: &SessionView, now_ms:
             }
         }
     };
-    Page::new("Sessions", "", main)
+    Page::new("Sessions", "", content)
 }

@@ -55,32 +55,32 @@ pub fn cluster_page(
                     (timeline::pending_actions(&overview.under_way))
                 }
                 @if let Some(details) = shown_failure_details {
-                    @let word = details.likely_cause_word();
-                    .stack { (details.agent_output_section(ctx, word)) (details.manifest_section(ctx, word)) }
+                    @let likely_cause_word = details.likely_cause_word();
+                    .stack { (details.agent_output_section(ctx, likely_cause_word)) (details.manifest_section(ctx, likely_cause_word)) }
                 }
             }
         }
     };
     let extra_column = extra_column(ctx, losses);
     let action_context = if lacks_quorum { None } else { Some(ctx) };
-    let map = html! {
+    let placement_table = html! {
         @if lacks_quorum {
             .head { h2 { "As it was last known" } small { (status.node) " cannot know what runs now" } }
         }
-        (PlacementTable { view: &overview.map, query: ctx.query, ctx: action_context, extra_column }.html())
+        (PlacementTable { view: &overview.map, query: ctx.query, action_context, extra_column }.html())
         @if ctx.may_act && !lacks_quorum {
             p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) }
         }
     };
-    let main = arrange_start_page(
+    let content = arrange_start_page(
         top_section,
-        map,
+        placement_table,
         timeline::timeline(ctx, history, None),
         timeline::event_list(ctx, events.iter().rev()),
     );
     Page {
         has_pending_results: losses.is_some_and(|losses| !losses.untried.is_empty()),
-        ..Page::new(&overview.verdict, "/", main)
+        ..Page::new(&overview.verdict, "/", content)
     }
 }
 
@@ -129,22 +129,23 @@ fn down_since_ms(overview: &OverviewView, row: &MapRow) -> Option<u64> {
 pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, ApiError> {
     let index = requested_log_index(ctx.query, history);
     let past_overview = history.overview_at(index, ctx.cached_status.overview.map.clone())?;
-    let position = history.delta_position_of_log_index(index);
+    let delta_position = history.delta_position_of_log_index(index);
     let title = format!("As it was at {}", format_time(past_overview.at_ms, ctx.cached_status.status.now_ms));
     let top_section = page_header_with_icon(
         "held",
         &title,
         html! { p { (render_backticks_as_code(&past_overview.verdict)) } .row { a.b href="/" { "Back to now" } } },
     );
-    let map = PlacementTable { view: &past_overview.map, query: ctx.query, ctx: None, extra_column: None }.html();
-    let events = history.deltas().range(..=position.unwrap_or(0)).flat_map(|delta| &delta.events).rev();
+    let placement_table =
+        PlacementTable { view: &past_overview.map, query: ctx.query, action_context: None, extra_column: None }.html();
+    let events = history.deltas().range(..=delta_position.unwrap_or(0)).flat_map(|delta| &delta.events).rev();
     Ok(Page::new(
         &title,
         "/",
         arrange_start_page(
             top_section,
-            map,
-            timeline::timeline(ctx, history, position),
+            placement_table,
+            timeline::timeline(ctx, history, delta_position),
             timeline::event_list(ctx, events.take(MAX_EVENTS_LOADED_PER_PAGE)),
         ),
     ))
@@ -152,18 +153,18 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
 
 /// The log entry that a query names, directly or by a time. A time before the history selects its first entry.
 fn requested_log_index(query: &PageQuery, history: &History) -> u64 {
-    if let Some(index) = query.at {
+    if let Some(index) = query.log_index {
         return index;
     }
     let deltas = history.deltas();
-    let delta = deltas.iter().rfind(|delta| Some(delta.at_ms) <= query.time).or(deltas.front());
+    let delta = deltas.iter().rfind(|delta| Some(delta.at_ms) <= query.time_ms).or(deltas.front());
     delta.map_or(0, |delta| delta.index)
 }
 
 /// Arranges the parts of the start page. The current and the historical page have the same element tree, so that an
 /// update does not replace the timeline's slider while it is dragged.
-fn arrange_start_page(top_section: Markup, map: Markup, timeline: Markup, events: Markup) -> Markup {
-    html! { div { (top_section) } .two.below { div { div { (map) } (timeline) } (events) } }
+fn arrange_start_page(top_section: Markup, placement_table: Markup, timeline: Markup, events: Markup) -> Markup {
+    html! { div { (top_section) } .two.below { div { div { (placement_table) } (timeline) } (events) } }
 }
 
 /// Whether a problem keeps a service from running.
@@ -173,7 +174,7 @@ fn has_service_down(overview: &OverviewView) -> bool {
 
 fn headline(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, overview, .. } = ctx.cached_status;
-    let icon = match status.health {
+    let icon_name = match status.health {
         Health::NoQuorum => "fail",
         _ if has_service_down(overview) => "fail",
         Health::Healthy => "well",
@@ -196,12 +197,12 @@ fn headline(ctx: PageContext<'_>) -> Markup {
             (_, None) => { (status.summary_details()) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
-    page_header_with_icon(icon, &overview.verdict, html! { p { (explanation) } })
+    page_header_with_icon(icon_name, &overview.verdict, html! { p { (explanation) } })
 }
 
 fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&str>) -> Markup {
     html! {
-        @if let Some(since_ms) = problem.since_ms { "Since " b { (ctx.time(since_ms)) } ": " }
+        @if let Some(since_ms) = problem.since_ms { "Since " b { (ctx.time_element(since_ms)) } ": " }
         (render_backticks_as_code(&problem.what)) "."
         @if let Some(next_step) = next_step { " Next: " (render_backticks_as_code(next_step)) }
         @if let Some(name) = problem.instance.as_deref().map(resource_of) {
@@ -222,7 +223,7 @@ fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
             @for override_ in status.overrides.iter().take(MAX_LIST_ITEMS_SHOWN) {
                 p {
                     (icon("held")) " " b { (override_.scope) ": " (override_.what) }
-                    @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time(end_ms)) }
+                    @if let Some(end_ms) = override_.expires_ms { " until " (ctx.time_element(end_ms)) }
                     ", by " (override_.by) @if !override_.reason.is_empty() { ": " (override_.reason) } ". "
                     @let stored_override = state.overrides.get(&OverrideId(override_.id));
                     @if let Some(ending_operation) = stored_override.and_then(operation_that_ends_override) {
@@ -233,7 +234,7 @@ fn notes_below_headline(ctx: PageContext<'_>) -> Markup {
             (hidden_item_count_note(status.overrides.len(), MAX_LIST_ITEMS_SHOWN))
             @if let (TrialView::On, Some(end_ms)) = (status.rollout.trial, status.rollout.until_ms) {
                 p {
-                    (icon("wait")) " The last commit is on trial until " (ctx.time(end_ms)) ". "
+                    (icon("wait")) " The last commit is on trial until " (ctx.time_element(end_ms)) ". "
                     @let revision = status.target.as_ref().map(|target| target.revision.clone());
                     (ctx.operation_link("", Operation::Confirm { revision }))
                 }
@@ -265,7 +266,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
     let CachedStatus { status, state, .. } = ctx.cached_status;
     let other_voters =
         status.nodes.iter().filter(|node| node.name != status.node && status.voters.contains(&node.name));
-    let heard_count =
+    let heard_voter_count =
         status.nodes.iter().filter(|node| status.voters.contains(&node.name) && node.is_heard(&status.node)).count();
     let silent_voter = other_voters
         .clone()
@@ -274,7 +275,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
             let member = state.nodes.get(node.name.as_str())?;
             Some((&node.name, std::net::SocketAddr::new(*member.addresses.first()?, member.port)))
         });
-    let links = html! {
+    let link_status_table = html! {
         table.facts {
             @for node in other_voters {
                 tr {
@@ -287,7 +288,7 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
                             }
                         }
                     }
-                    td.num { @if let Some(ms) = node.last_known_ms { "since " (ctx.time(ms)) } }
+                    td.num { @if let Some(ms) = node.last_known_ms { "since " (ctx.time_element(ms)) } }
                 }
             }
         }
@@ -316,8 +317,8 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
                     }
                 }
             }
-            @let title = format!("{} hears {heard_count} of {} votes", status.node, status.voters.len());
-            (section(&title, html! { (status.voters.len() / 2 + 1) " are needed" }, links))
+            @let title = format!("{} hears {heard_voter_count} of {} votes", status.node, status.voters.len());
+            (section(&title, html! { (status.voters.len() / 2 + 1) " are needed" }, link_status_table))
         }
     }
 }

@@ -3,8 +3,8 @@
 
 use super::layout::Page;
 use super::widgets::{
-    MAX_LIST_ITEMS_SHOWN, author_name, error_box, link, page_header_with_icon, plan, render_backticks_as_code, section,
-    time_element,
+    MAX_LIST_ITEMS_SHOWN, author_name, error_box, link, page_header_with_icon, plan_summary, render_backticks_as_code,
+    section, time_element,
 };
 use base64::Engine as _;
 use hafen_api::ApiError;
@@ -25,13 +25,17 @@ pub const MAX_COMMITS_SHOWN: usize = 20;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct EditQuery {
     /// A line number that selects the YAML document to edit within the file. None means the whole file.
-    pub at: Option<u32>,
+    #[serde(rename = "at")]
+    pub document_line: Option<u32>,
     /// Whether the document is shown as a form instead of as text.
-    pub form: Option<bool>,
+    #[serde(rename = "form")]
+    pub shows_form: Option<bool>,
     /// An earlier commit from which the editor takes the file's initial text.
-    pub from: Option<String>,
+    #[serde(rename = "from")]
+    pub earlier_revision: Option<String>,
     /// Whether the file is new, and not in git yet.
-    pub new: Option<bool>,
+    #[serde(rename = "new")]
+    pub is_new_file: Option<bool>,
 }
 
 impl EditQuery {
@@ -49,7 +53,7 @@ pub struct EditDraft<'a> {
     /// The complete text of the file after the edit.
     pub text: &'a str,
     /// The result of checking the edit. None: the text is unchanged.
-    pub outcome: Option<&'a Result<EditOutcome, ApiError>>,
+    pub check_result: Option<&'a Result<EditOutcome, ApiError>>,
     pub session: &'a SessionView,
 }
 
@@ -65,7 +69,7 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
             }
         }
     };
-    let commits = html! {
+    let commit_list = html! {
         ol.events {
             @for commit in &history.commits {
                 li {
@@ -81,7 +85,7 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
             }
         }
     };
-    let main = html! {
+    let content = html! {
         header.title { h1 { "Manifests" } small { "Open a file, or one document in it" } }
         .two {
             table.facts {
@@ -91,17 +95,17 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
                         td {
                             .row {
                                 @for (line, name) in documents {
-                                    a href=(EditQuery { at: Some(*line), ..EditQuery::default() }.link(path)) { (name) }
+                                    a href=(EditQuery { document_line: Some(*line), ..EditQuery::default() }.link(path)) { (name) }
                                 }
                             }
                         }
                     }
                 }
             }
-            (section("Commits", rollback_link, commits))
+            (section("Commits", rollback_link, commit_list))
         }
     };
-    Page::new("Manifests", "/edit", main)
+    Page::new("Manifests", "/edit", content)
 }
 
 /// The files of the target. For each file, the names of its YAML documents, keyed by line number. Template files have
@@ -121,16 +125,16 @@ fn documents_by_file(cached_status: &CachedStatus) -> BTreeMap<&str, BTreeMap<u3
 
 pub fn edit_page(draft: &EditDraft<'_>) -> Page {
     let EditDraft { file, query, form_fields, text, .. } = draft;
-    let excerpt = DocumentExcerpt::at_line(&file.text, query.at);
-    let is_form = query.form == Some(true);
+    let excerpt = DocumentExcerpt::at_line(&file.text, query.document_line);
+    let is_form = query.shows_form == Some(true);
     let title = format!("Edit {}", file.path);
-    let main = html! {
+    let content = html! {
         header.title {
             h1 { (title) }
-            @if query.at.is_some() {
+            @if query.document_line.is_some() {
                 small {
                     "From line " (excerpt.first_line()) ". "
-                    a href=(EditQuery { at: query.at, form: Some(!is_form), ..EditQuery::default() }.link(&file.path)) {
+                    a href=(EditQuery { document_line: query.document_line, shows_form: Some(!is_form), ..EditQuery::default() }.link(&file.path)) {
                         @if is_form { "As text" } @else { "As a form" }
                     }
                     " · " a href=(EditQuery::default().link(&file.path)) { "The whole file" }
@@ -143,18 +147,18 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                 @if is_form {
                     .form {
                         @for (field_index, field) in excerpt.fields().iter().enumerate() {
-                            @let name = format!("v{field_index}");
+                            @let input_name = format!("v{field_index}");
                             label {
                                 (field.name)
-                                input name=(name) value=(form_fields.get(&name).unwrap_or(&field.value))
+                                input name=(input_name) value=(form_fields.get(&input_name).unwrap_or(&field.value))
                                     spellcheck="false";
                             }
                         }
                     }
                 } @else {
-                    @let rows = (excerpt.text.lines().count() + 1).clamp(8, 28);
+                    @let row_count = (excerpt.text.lines().count() + 1).clamp(8, 28);
                     // A browser drops the first line break of a textarea, so add one.
-                    textarea name="text" rows=(rows) spellcheck="false" autocapitalize="off" aria-label="The text" {
+                    textarea name="text" rows=(row_count) spellcheck="false" autocapitalize="off" aria-label="The text" {
                         "\n" (form_fields.get("text").map_or(excerpt.text, String::as_str))
                     }
                 }
@@ -168,11 +172,11 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
             (plan_section(draft))
         }
     };
-    Page::new(&title, "/edit", main)
+    Page::new(&title, "/edit", content)
 }
 
-fn diff_table(old: &str, new: &str) -> Markup {
-    let diff = TextDiff::from_lines(old, new);
+fn diff_table(old_text: &str, new_text: &str) -> Markup {
+    let diff = TextDiff::from_lines(old_text, new_text);
     html! {
         table.diff {
             @for line in diff.grouped_ops(1).iter().flatten().flat_map(|diff_op| diff.iter_changes(diff_op)) {
@@ -186,20 +190,21 @@ fn diff_table(old: &str, new: &str) -> Markup {
     }
 }
 
-/// What the edit would do, with the button that applies it.
+/// Renders the predicted effects of the edit, and the button that applies the edit.
 fn plan_section(draft: &EditDraft<'_>) -> Markup {
-    let EditDraft { form_fields, outcome, session, file, .. } = draft;
-    let edit_outcome = outcome.and_then(|outcome| outcome.as_ref().ok());
+    let EditDraft { form_fields, check_result, session, file, .. } = draft;
+    let edit_outcome = check_result.and_then(|check_result| check_result.as_ref().ok());
     let empty_view = EditView::default();
     let EditView { check, needs_signature, forge, .. } =
         edit_outcome.map_or(&empty_view, |edit_outcome| &edit_outcome.view);
     let plan_id = check.plan.as_ref().and_then(|plan| plan.id.as_ref());
-    let plan_changed =
+    let has_plan_changed =
         plan_id.is_some() && form_fields.get("apply").is_some_and(|shown_plan_id| Some(shown_plan_id) != plan_id);
     // The daemon refuses an edit whose plan has changed. The page has its own message for that case, so hide the
     // refusal.
-    let refusal_reason = if plan_changed { None } else { check.refusal.as_deref() };
-    let offered_waiver = if plan_changed { None } else { edit_outcome.and_then(|edit_outcome| edit_outcome.waiver) };
+    let refusal_reason = if has_plan_changed { None } else { check.refusal.as_deref() };
+    let offered_waiver =
+        if has_plan_changed { None } else { edit_outcome.and_then(|edit_outcome| edit_outcome.waiver) };
     let findings = check.diagnostics.iter().filter(|finding| {
         if check.has_errors() { finding.severity == Severity::Error } else { finding.file == file.path }
     });
@@ -207,16 +212,16 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
         section #plan .plan {
             h2.soft { "What it does" }
             div aria-live="polite" {
-                @match outcome {
+                @match check_result {
                     None => p.sum { "Nothing is changed yet" },
                     Some(Err(error)) => (error_box(error)),
                     Some(Ok(_)) => @if check.has_errors() { p.sum { "The text has a mistake" } },
                 }
-                @if plan_changed {
+                @if has_plan_changed {
                     p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
                 }
                 @if let Some(reason) = refusal_reason { p.refused { b { "Refused: " } (render_backticks_as_code(reason)) } }
-                @if let Some(plan_view) = &check.plan { (plan(plan_view)) }
+                @if let Some(plan_view) = &check.plan { (plan_summary(plan_view)) }
                 @for finding in findings.take(MAX_LIST_ITEMS_SHOWN) {
                     p class=(if check.has_errors() { "refused" } else { "hint" }) {
                         (finding.file) ":" (finding.line) ":" (finding.column) ": "
@@ -262,24 +267,24 @@ fn skip_check_checkbox_label(waiver: PushCheckWaiver) -> &'static str {
 pub fn proposed_commit_page(view: &EditView) -> Page {
     let title = "The change is proposed, and does not count yet";
     let patch = view.patch.as_deref().unwrap_or_default();
-    let name = format!("{:.8}.patch", view.revision);
+    let patch_file_name = format!("{:.8}.patch", view.revision);
     let explanation = html! {
         @if view.needs_signature { p { "This file needs a signature, and only you can give yours." } }
         @for warning in &view.warnings { p { (render_backticks_as_code(warning)) } }
     };
-    let main = html! {
+    let content = html! {
         (page_header_with_icon("held", title, explanation))
         .half {
             ol.steps aria-label="What to do" {
                 li {
-                    a.b.main download=(name)
+                    a.b.main download=(patch_file_name)
                         href={ "data:text/x-patch;base64," (base64::engine::general_purpose::STANDARD.encode(patch)) } {
                         "Save the patch"
                     }
                     p {
                         "Then run this in your clone."
                         small {
-                            code.cmd { "git am --keep-cr " @if view.needs_signature { "-S " } (name) " && git push" }
+                            code.cmd { "git am --keep-cr " @if view.needs_signature { "-S " } (patch_file_name) " && git push" }
                         }
                     }
                 }
@@ -293,5 +298,5 @@ pub fn proposed_commit_page(view: &EditView) -> Page {
             pre.words { (patch) }
         }
     };
-    Page::new(title, "/edit", main)
+    Page::new(title, "/edit", content)
 }

@@ -20,7 +20,7 @@ pub struct FailureDetails {
 /// A word that appears both in the output and in a line of the manifest, and so may be the cause of the failure.
 #[derive(Clone, Copy)]
 pub struct LikelyCauseWord<'a> {
-    line: u32,
+    line_number: u32,
     word: &'a str,
 }
 
@@ -64,8 +64,8 @@ impl ManifestExcerpt {
     fn render_lines_around_word(&self, likely_cause_word: LikelyCauseWord<'_>) -> Markup {
         html! {
             table.lines {
-                @for (line_number, text) in self.lines.iter().filter(|(line, _)| line.abs_diff(likely_cause_word.line) <= 1) {
-                    @let is_likely_cause = *line_number == likely_cause_word.line;
+                @for (line_number, text) in self.lines.iter().filter(|(line, _)| line.abs_diff(likely_cause_word.line_number) <= 1) {
+                    @let is_likely_cause = *line_number == likely_cause_word.line_number;
                     tr.hot[is_likely_cause] {
                         td.no { (line_number) }
                         td { @if is_likely_cause { (highlight_word(text, Some(likely_cause_word))) } @else { (text) } }
@@ -81,20 +81,20 @@ impl FailureDetails {
     /// output. The most recently changed line wins, then the longest word.
     pub fn likely_cause_word(&self) -> Option<LikelyCauseWord<'_>> {
         let output = &self.output.as_ref().ok()?.output;
-        let document = self.excerpt.as_ref().ok()?;
+        let excerpt = self.excerpt.as_ref().ok()?;
         let mut candidates = Vec::new();
-        for (line, text) in document.lines.iter().skip_while(|(_, text)| !text.starts_with("spec")) {
+        for (line, text) in excerpt.lines.iter().skip_while(|(_, text)| !text.starts_with("spec")) {
             if text.trim_start().starts_with('#') {
                 continue;
             }
             for word in words_in_yaml_values(text) {
                 if word.len() >= MIN_HIGHLIGHTED_WORD_LEN && output.contains(word) {
-                    candidates.push(LikelyCauseWord { line: *line, word });
+                    candidates.push(LikelyCauseWord { line_number: *line, word });
                 }
             }
         }
         candidates.into_iter().max_by_key(|candidate| {
-            (document.commit_of_line(candidate.line).map(|commit| commit.time), candidate.word.len())
+            (excerpt.commit_of_line(candidate.line_number).map(|commit| commit.time), candidate.word.len())
         })
     }
 
@@ -111,11 +111,11 @@ impl FailureDetails {
             }
         };
         let lines: Vec<&str> = output.output.trim().lines().collect();
-        let tail = lines[lines.len().saturating_sub(MAX_OUTPUT_LINES)..].join("\n");
+        let last_lines = lines[lines.len().saturating_sub(MAX_OUTPUT_LINES)..].join("\n");
         let subtitle =
-            html! { (output.action) " on " (output.node) ", " (ctx.time(output.at_ms)) ": " (output.status) };
+            html! { (output.action) " on " (output.node) ", " (ctx.time_element(output.at_ms)) ": " (output.status) };
         let body = html! {
-            @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, likely_cause_word)) } }
+            @if last_lines.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&last_lines, likely_cause_word)) } }
         };
         section(&format!("What {} said", output.instance), subtitle, body)
     }
@@ -123,8 +123,8 @@ impl FailureDetails {
     /// Renders the resource's manifest. If a word is suspected of causing the failure, only the lines around it are
     /// shown.
     pub fn manifest_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
-        let document = match &self.excerpt {
-            Ok(document) => document,
+        let excerpt = match &self.excerpt {
+            Ok(excerpt) => excerpt,
             Err(error) => {
                 return section(
                     "Its lines in git",
@@ -134,14 +134,14 @@ impl FailureDetails {
             }
         };
         let table = match likely_cause_word {
-            Some(likely_cause_word) => document.render_lines_around_word(likely_cause_word),
-            None => document.git_blame_table(ctx),
+            Some(likely_cause_word) => excerpt.render_lines_around_word(likely_cause_word),
+            None => excerpt.git_blame_table(ctx),
         };
         let likely_cause_commit =
-            likely_cause_word.and_then(|likely_cause_word| document.commit_of_line(likely_cause_word.line));
+            likely_cause_word.and_then(|likely_cause_word| excerpt.commit_of_line(likely_cause_word.line_number));
         let subtitle = html! {
             @if let Some(commit) = likely_cause_commit { "“" (commit.subject) "” " (commit_label(ctx, commit)) }
-            @else { "Edit " (ctx.manifest_line_link(Some(&document.location))) }
+            @else { "Edit " (ctx.manifest_line_link(Some(&excerpt.location))) }
         };
         section(if likely_cause_word.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
     }
@@ -161,6 +161,6 @@ fn words_in_yaml_values(line: &str) -> impl Iterator<Item = &str> {
 fn commit_label(ctx: PageContext<'_>, commit: &LineCommit) -> Markup {
     html! {
         code title=(commit.subject) { (format!("{:.8}", commit.revision)) } " " (author_name(&commit.author)) ", "
-        (ctx.time((commit.time as u64).saturating_mul(1_000)))
+        (ctx.time_element((commit.time as u64).saturating_mul(1_000)))
     }
 }

@@ -40,15 +40,15 @@ fn start_or_stop_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
 
 pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
     let status = &ctx.cached_status.status;
-    let retained_disks: Vec<&DiskView> = status.disks.iter().filter(|disk| disk.kept_since_ms.is_some()).collect();
-    let retained_table = html! {
-        table.facts.guests { @for disk in &retained_disks { tr {
+    let orphaned_disks: Vec<&DiskView> = status.disks.iter().filter(|disk| disk.kept_since_ms.is_some()).collect();
+    let orphaned_disk_table = html! {
+        table.facts.guests { @for disk in &orphaned_disks { tr {
             th scope="row" { (disk.name) }
             td { (render_backticks_as_code(&disk.words())) }
             td { code.cmd { "hafen vm disk destroy " (disk.name) } }
         } } }
     };
-    let main = html! {
+    let content = html! {
         header.head { h1 { "Machines" } @if ctx.may_act { a.b.main href="/new-machine" { "New machine" } } }
         .stack {
             @if status.guests.is_empty() { p.soft { "There is no " code { "VirtualMachine" } " yet." } }
@@ -76,10 +76,10 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                     } } }
                 } } }
             } }
-            @if !retained_disks.is_empty() { (section("Kept disks", html! { "of removed guests" }, retained_table)) }
+            @if !orphaned_disks.is_empty() { (section("Kept disks", html! { "of removed guests" }, orphaned_disk_table)) }
         }
     };
-    Page::new("Machines", GUESTS_PATH, main)
+    Page::new("Machines", GUESTS_PATH, content)
 }
 
 pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
@@ -110,28 +110,28 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             td { (render_backticks_as_code(&disk.map_or("used as it is".into(), DiskView::words))) }
         } } }
     };
-    let location = ctx
+    let manifest_location = ctx
         .cached_status
         .state
         .spec()
         .and_then(|spec| spec.origin(Kind::VirtualMachine, name))
         .map(ToString::to_string);
-    let main = html! {
+    let content = html! {
         (page_header_with_icon(state_icon(guest), &title, details))
         .two {
             (console_section(ctx, guest))
             .stack {
                 (section("Disks", html! {}, disk_table))
-                (section("Its lines in git", html! {}, ctx.manifest_line_link(location.as_deref())))
+                (section("Its lines in git", html! {}, ctx.manifest_line_link(manifest_location.as_deref())))
             }
         }
     };
-    Page::new(&title, GUESTS_PATH, main)
+    Page::new(&title, GUESTS_PATH, content)
 }
 
 /// The console of a guest. The URL of the iframe contains the guest's node, so the iframe reconnects after a move.
 fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
-    let selected_view = ctx.query.show.as_deref();
+    let selected_view = ctx.query.guest_console_kind.as_deref();
     let path = format!("{GUESTS_PATH}/{}", guest.name);
     let console_node = if guest.parsed_state() == Some(GuestState::Starting) { None } else { guest.node.as_ref() };
     let body = html! {
@@ -156,7 +156,7 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
 
 /// The HTML page inside the iframe, which runs noVNC for the screen or xterm.js for the serial line.
 pub fn guest_console_document(guest: &str, kind: GuestConsoleKind) -> Markup {
-    let screen = kind.is_screen();
+    let is_screen = kind.is_screen();
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -164,12 +164,12 @@ pub fn guest_console_document(guest: &str, kind: GuestConsoleKind) -> Markup {
                 meta charset="utf-8";
                 title { (guest) }
                 link rel="stylesheet" href="/console.css";
-                @if !screen { link rel="stylesheet" href="/vendor/xterm.css"; script src="/vendor/xterm.js" {} }
+                @if !is_screen { link rel="stylesheet" href="/vendor/xterm.css"; script src="/vendor/xterm.js" {} }
                 script type="module" src="/screen.js" {}
             }
-            body.viewer data-guest=(guest) data-screen=(screen) {
+            body.viewer data-guest=(guest) data-screen=(is_screen) {
                 .row {
-                    @if screen { button #reset .b { "Ctrl Alt Del" } }
+                    @if is_screen { button #reset .b { "Ctrl Alt Del" } }
                     button #full .b { "Full window" }
                     button #again .b hidden { "Connect again" }
                     span #note role="status" { "Connecting…" }
@@ -190,16 +190,20 @@ pub struct NewGuestForm {
     bridge: String,
     cpus: String,
     memory: String,
-    size: String,
+    #[serde(rename = "size")]
+    disk_size: String,
     /// Where the disk is stored: the path of a shared directory, or the name of an LVM volume group.
-    place: String,
-    nodes: String,
+    #[serde(rename = "place")]
+    disk_storage: String,
+    /// The nodes that have the volume group, separated by commas or spaces.
+    #[serde(rename = "nodes")]
+    volume_nodes: String,
 }
 
 impl NewGuestForm {
     /// The VirtualMachine document that the form describes.
     pub fn to_manifest(&self) -> String {
-        let image =
+        let image_field =
             if self.image.is_empty() { String::new() } else { format!("image: {}, ", yaml_scalar(&self.image)) };
         let mut manifest = format!(
             "apiVersion: {}\nkind: VirtualMachine\nmetadata: {{ name: {} }}\nspec:\n",
@@ -209,8 +213,8 @@ impl NewGuestForm {
         manifest += &format!("  cpus: {}\n", yaml_scalar(&self.cpus));
         manifest += &format!("  memory: {}\n", yaml_scalar(&self.memory));
         manifest += &format!(
-            "  disks:\n    root: {{ {image}size: {}, {} }}\n",
-            yaml_scalar(&self.size),
+            "  disks:\n    root: {{ {image_field}size: {}, {} }}\n",
+            yaml_scalar(&self.disk_size),
             self.disk_storage_yaml_fields()
         );
         if !self.bridge.is_empty() {
@@ -221,12 +225,12 @@ impl NewGuestForm {
 
     /// The fields that say where the disk is stored.
     fn disk_storage_yaml_fields(&self) -> String {
-        if self.place.starts_with('/') {
-            return format!("folder: {}", yaml_scalar(&self.place));
+        if self.disk_storage.starts_with('/') {
+            return format!("folder: {}", yaml_scalar(&self.disk_storage));
         }
         let nodes: Vec<String> =
-            self.nodes.split([',', ' ']).filter(|node| !node.is_empty()).map(yaml_scalar).collect();
-        format!("volume: {}, nodes: [{}]", yaml_scalar(&self.place), nodes.join(", "))
+            self.volume_nodes.split([',', ' ']).filter(|node| !node.is_empty()).map(yaml_scalar).collect();
+        format!("volume: {}, nodes: [{}]", yaml_scalar(&self.disk_storage), nodes.join(", "))
     }
 }
 
@@ -245,10 +249,10 @@ pub fn new_guest_page(spec: &Spec) -> Page {
         DiskLocation::Rbd(_) | DiskLocation::Device(_) => None,
     });
     let bridges = spec.guests.all.values().flat_map(|guest| &guest.bridges).map(String::as_str).collect();
-    let hosts = spec.resource_nodes().take(2).map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
+    let suggested_nodes = spec.resource_nodes().take(2).map(|node| node.as_str()).collect::<Vec<_>>().join(", ");
 
     let size_pattern = "[0-9]+(MiB|GiB|TiB)";
-    let main = html! {
+    let content = html! {
         header.title { h1 { "New machine" } small { "The next page shows its document and what it does" } }
         form.stack action="/new-machine" {
             .form {
@@ -261,13 +265,13 @@ pub fn new_guest_page(spec: &Spec) -> Page {
                 label { "Memory" input name="memory" value="2GiB" pattern=(size_pattern) required; }
                 label { "Disk" input name="size" value="20GiB" pattern=(size_pattern) required; }
                 (input_with_suggestions("Shared folder, or volume group", "place", storage_names.collect(), true))
-                label { "Nodes with the volume" input name="nodes" value=(hosts); }
+                label { "Nodes with the volume" input name="nodes" value=(suggested_nodes); }
                 (input_with_suggestions("Bridge", "bridge", bridges, false))
             }
             p { button.b.main { "Show the plan" } }
         }
     };
-    Page::new("New machine", GUESTS_PATH, main)
+    Page::new("New machine", GUESTS_PATH, content)
 }
 
 /// A text field with suggestions. The first one is its initial value.

@@ -11,8 +11,9 @@ const MAX_SEARCH_SUGGESTIONS: usize = 300;
 pub struct Page {
     pub title: String,
     /// The URL of the tab that is highlighted in the navigation bar.
-    pub tab: &'static str,
-    pub main: Markup,
+    pub tab_url: &'static str,
+    /// The content of the `<main>` element.
+    pub content: Markup,
     /// Whether some results were not ready, so that rendering the page again will show more.
     pub has_pending_results: bool,
 }
@@ -33,13 +34,13 @@ pub enum PageUpdateMode {
 }
 
 impl Page {
-    pub fn new(title: &str, tab: &'static str, main: Markup) -> Self {
-        Self { title: title.to_owned(), tab, main, has_pending_results: false }
+    pub fn new(title: &str, tab_url: &'static str, content: Markup) -> Self {
+        Self { title: title.to_owned(), tab_url, content, has_pending_results: false }
     }
 }
 
 pub fn main_element(page: &Page) -> Markup {
-    html! { main #main { (page.main) } }
+    html! { main #main { (page.content) } }
 }
 
 /// A page without navigation, for somebody who may not be signed in.
@@ -52,7 +53,7 @@ pub fn document_with_navigation(
     cached_status: &CachedStatus,
     session: &SessionView,
     page: &Page,
-    flash: Option<FlashMessage>,
+    flash_message: Option<FlashMessage>,
 ) -> Markup {
     let cluster = cached_status.status.cluster.as_deref().unwrap_or("hafen");
     let map = &cached_status.overview.map;
@@ -60,21 +61,21 @@ pub fn document_with_navigation(
     if session.may_act {
         tabs.push(("/edit", "Manifests"));
     }
-    let names = map.nodes.iter().map(|node| &node.name).chain(map.rows.iter().map(|row| &row.name));
+    let search_suggestions = map.nodes.iter().map(|node| &node.name).chain(map.rows.iter().map(|row| &row.name));
     let body = html! {
         a.skip href="#main" { "To the content" }
         header.bar {
             a.home href="/" { (icon("pier")) (cluster) }
             nav aria-label="Console" {
                 @for (href, name) in tabs {
-                    a href=(href) aria-current=[(href == page.tab).then_some("page")] { (name) }
+                    a href=(href) aria-current=[(href == page.tab_url).then_some("page")] { (name) }
                 }
             }
             form.go role="search" action="/go" {
                 input #go name="name" list="names" placeholder="Go to…" autocomplete="off"
                     aria-label="Go to a service or node";
                 kbd aria-hidden="true" { "/" }
-                datalist #names { @for name in names.take(MAX_SEARCH_SUGGESTIONS) { option { (name) } } }
+                datalist #names { @for name in search_suggestions.take(MAX_SEARCH_SUGGESTIONS) { option { (name) } } }
             }
             (last_updated_indicator(&cached_status.status, PageUpdateMode::Snapshot))
             details.menu.me name="menu" {
@@ -90,9 +91,9 @@ pub fn document_with_navigation(
                 }
             }
         }
-        @if let Some(FlashMessage { text, undo_link: undo }) = flash {
+        @if let Some(FlashMessage { text, undo_link }) = flash_message {
             .said role="status" {
-                span { (render_backticks_as_code(&text)) } @if let Some(undo) = undo { a.b href=(undo) { "Undo…" } }
+                span { (render_backticks_as_code(&text)) } @if let Some(url) = undo_link { a.b href=(url) { "Undo…" } }
             }
         }
         (main_element(page))
@@ -102,13 +103,13 @@ pub fn document_with_navigation(
 }
 
 /// Renders the line that says how recent the page is, and which node served it.
-pub fn last_updated_indicator(status: &StatusView, freshness: PageUpdateMode) -> Markup {
+pub fn last_updated_indicator(status: &StatusView, update_mode: PageUpdateMode) -> Markup {
     html! {
         p #stamp .stamp.old[status.leader.is_none()] {
             i {}
             span {
                 span #age {
-                    @if freshness == PageUpdateMode::Live {
+                    @if update_mode == PageUpdateMode::Live {
                         "live"
                     } @else {
                         "as of " (time_element(status.now_ms, status.now_ms))

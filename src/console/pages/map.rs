@@ -28,21 +28,21 @@ pub struct PlacementTable<'a> {
     pub query: &'a PageQuery,
     /// The context for rendering links to actions. None for a table of a past or simulated state, which offers no
     /// actions.
-    pub ctx: Option<PageContext<'a>>,
+    pub action_context: Option<PageContext<'a>>,
     pub extra_column: Option<TrailingTableColumn<'a>>,
 }
 
 /// An optional last column of the placement table, with a heading and a function that computes each cell.
 pub struct TrailingTableColumn<'a> {
     heading: &'static str,
-    cell: CellTextFn<'a>,
+    cell_text: CellTextFn<'a>,
 }
 
 type CellTextFn<'a> = Box<dyn Fn(&MapRow) -> Option<String> + 'a>;
 
 impl<'a> TrailingTableColumn<'a> {
-    pub fn new(heading: &'static str, cell: impl Fn(&MapRow) -> Option<String> + 'a) -> Self {
-        Self { heading, cell: Box::new(cell) }
+    pub fn new(heading: &'static str, cell_text: impl Fn(&MapRow) -> Option<String> + 'a) -> Self {
+        Self { heading, cell_text: Box::new(cell_text) }
     }
 }
 
@@ -99,7 +99,7 @@ impl PlacementTable<'_> {
     }
 
     fn may_act(&self) -> bool {
-        self.ctx.is_some_and(|ctx| ctx.may_act)
+        self.action_context.is_some_and(|ctx| ctx.may_act)
     }
 
     /// Renders a range of rows that can be collapsed. When collapsed, it shows one summary row, plus those of its rows
@@ -112,7 +112,7 @@ impl PlacementTable<'_> {
     ) -> Markup {
         let is_expanded = self.view.rows.len() <= MAX_ROWS_BEFORE_COLLAPSING
             || collapsible_range.len() == 1
-            || collapsible_range.iter().any(|row| self.query.row.as_ref() == Some(&row.name));
+            || collapsible_range.iter().any(|row| self.query.expanded_row.as_ref() == Some(&row.name));
         html! {
             @if is_expanded {
                 @for (index, row) in collapsible_range.iter().enumerate() {
@@ -121,7 +121,7 @@ impl PlacementTable<'_> {
             } @else {
                 (self.collapsed_summary_row(collapsible_range, columns))
                 @for row in collapsible_range {
-                    @if always_visible_rows.iter().any(|exposed| std::ptr::eq(*exposed, row)) {
+                    @if always_visible_rows.iter().any(|visible_row| std::ptr::eq(*visible_row, row)) {
                         (self.service_row(row, [None, None], columns))
                     }
                 }
@@ -164,7 +164,8 @@ impl PlacementTable<'_> {
         let has_few_lost_nodes = nodes.iter().filter(|node| node.lost).count() <= MAX_COLLAPSED_COLUMNS;
         let mut columns = Vec::new();
         for collapsible_range in collapsible_ranges {
-            let is_expanded = collapsible_range.iter().any(|node| self.query.node.as_ref() == Some(&node.name));
+            let is_expanded =
+                collapsible_range.iter().any(|node| self.query.expanded_node.as_ref() == Some(&node.name));
             let (expanded_nodes, collapsed_nodes): (NodesInColumn<'_>, NodesInColumn<'_>) =
                 collapsible_range.iter().partition(|node| is_expanded || (node.lost && has_few_lost_nodes));
             if !collapsed_nodes.is_empty() {
@@ -183,7 +184,7 @@ impl PlacementTable<'_> {
             let rack = if is_one_rack { rack.as_ref() } else { None };
             return html! {
                 th.n scope="col" {
-                    a href=(link("", &PageQuery { node: Some(name.clone()), ..self.query.clone() })) {
+                    a href=(link("", &PageQuery { expanded_node: Some(name.clone()), ..self.query.clone() })) {
                         @if let Some(rack) = rack { (rack) } @else { (name) "…" }
                     }
                     small {
@@ -202,13 +203,13 @@ impl PlacementTable<'_> {
                                 "What if " (name) " is lost?"
                             }
                         }
-                        @if let Some(ctx) = self.ctx.filter(|ctx| ctx.may_act) {
+                        @if let Some(ctx) = self.action_context.filter(|ctx| ctx.may_act) {
                             li { (ctx.operation_link("", Operation::Drain { node: name.clone() })) }
                             li {
                                 (ctx.operation_link("", Operation::Maintenance { node: Some(name.clone()), resource: None }))
                             }
                             li {
-                                a href=(ConsoleAction::Fence { fence: name.clone() }.link()) {
+                                a href=(ConsoleAction::Fence { node: name.clone() }.link()) {
                                     "Switch " (name) " off…"
                                 }
                             }
@@ -228,21 +229,21 @@ impl PlacementTable<'_> {
 
     /// Renders the summary row for collapsed `rows`: how many of these services run in each column.
     fn collapsed_summary_row(&self, rows: &[MapRow], columns: &[NodesInColumn<'_>]) -> Markup {
-        let first = &rows[0];
-        let last = &rows[rows.len() - 1];
+        let first_row = &rows[0];
+        let last_row = &rows[rows.len() - 1];
         let serving_nodes: Vec<&String> =
             rows.iter().flat_map(|row| &row.marks).filter(|(_, mark)| mark.serves()).map(|(node, _)| node).collect();
         html! {
             tr {
                 th scope="row" {
-                    a href=(link("", &PageQuery { row: Some(first.name.clone()), ..self.query.clone() })) {
-                        "▸ " (first.moves_with) @if last.moves_with != first.moves_with { " … " (last.moves_with) }
+                    a href=(link("", &PageQuery { expanded_row: Some(first_row.name.clone()), ..self.query.clone() })) {
+                        "▸ " (first_row.moves_with) @if last_row.moves_with != first_row.moves_with { " … " (last_row.moves_with) }
                     }
                 }
                 @for column in columns {
-                    @let count =
+                    @let running_count =
                         serving_nodes.iter().filter(|name| column.iter().any(|node| node.name == ***name)).count();
-                    td.c { @if count > 0 { (count) } }
+                    td.c { @if running_count > 0 { (running_count) } }
                 }
                 td.is { (rows.len()) " services" }
                 @if self.extra_column.is_some() { td.num {} }
@@ -253,8 +254,8 @@ impl PlacementTable<'_> {
     /// Renders the row of one service. `neighbours` are the rows above and below. If they are in the same group, a
     /// vertical line connects their icons.
     fn service_row(&self, row: &MapRow, neighbours: [Option<&MapRow>; 2], columns: &[NodesInColumn<'_>]) -> Markup {
-        let marks: Vec<Option<Mark>> = columns.iter().map(|column| most_urgent_status(row, column)).collect();
-        let line_columns = columns_spanned_by_failover(row, &marks);
+        let column_statuses: Vec<Option<Mark>> = columns.iter().map(|column| most_urgent_status(row, column)).collect();
+        let failover_line_columns = columns_spanned_by_failover(row, &column_statuses);
         let move_href = if self.may_act() { move_form_url(self.view, row) } else { None };
         html! {
             tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()] data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
@@ -262,25 +263,25 @@ impl PlacementTable<'_> {
                     a href={ "/s/" (row.name) } { (row.name) }
                     @if let Some(note) = &row.note { " " span.note { (note) } }
                 }
-                @for (index, (column, mark)) in columns.iter().zip(&marks).enumerate() {
+                @for (index, (column, mark)) in columns.iter().zip(&column_statuses).enumerate() {
                     @let is_eligible = column.iter().any(|node| can_run_on(row, node));
                     td.c.may[is_eligible]
                         .off-col[column.iter().all(|node| node.lost)]
                         .u[runs_beside_group_member(row, neighbours[0], column)]
                         .d[runs_beside_group_member(row, neighbours[1], column)]
-                        .r[line_columns.contains(&index)]
-                        .l[line_columns.contains(&index.wrapping_sub(1))] {
+                        .r[failover_line_columns.contains(&index)]
+                        .l[failover_line_columns.contains(&index.wrapping_sub(1))] {
                         @if let Some(mark) = mark {
-                            @let dot = html! { (icon(status_icon_name(*mark))) span.vh { (mark.word()) } };
+                            @let status_icon = html! { (icon(status_icon_name(*mark))) span.vh { (mark.word()) } };
                             @match &move_href {
-                                Some(href) if mark.serves() => a href=(href) tabindex="-1" { (dot) },
-                                Some(_) | None => (dot),
+                                Some(href) if mark.serves() => a href=(href) tabindex="-1" { (status_icon) },
+                                Some(_) | None => (status_icon),
                             }
                         }
                     }
                 }
                 td.is { (row.what) }
-                @if let Some(column) = &self.extra_column { td.num { ((column.cell)(row).unwrap_or_default()) } }
+                @if let Some(column) = &self.extra_column { td.num { ((column.cell_text)(row).unwrap_or_default()) } }
             }
         }
     }
@@ -307,12 +308,12 @@ fn runs_beside_group_member(row: &MapRow, neighbour: Option<&MapRow>, column: &N
 
 /// For a service that is failing over: the columns between its old and its new node. Each of these columns draws a line
 /// to the column on its right, which connects the two nodes.
-fn columns_spanned_by_failover(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
+fn columns_spanned_by_failover(row: &MapRow, column_statuses: &[Option<Mark>]) -> Range<usize> {
     if row.marks.len() == 2
-        && let Some(from) = marks.iter().position(|mark| *mark == Some(Mark::Gone))
-        && let Some(to) = marks.iter().position(|mark| is_running_or_starting(*mark))
+        && let Some(old_column) = column_statuses.iter().position(|mark| *mark == Some(Mark::Gone))
+        && let Some(new_column) = column_statuses.iter().position(|mark| is_running_or_starting(*mark))
     {
-        return from.min(to)..from.max(to);
+        return old_column.min(new_column)..old_column.max(new_column);
     }
     0..0
 }
@@ -322,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_large_map_is_folded_but_shows_problem_rows_and_lost_nodes() {
+    fn a_large_table_is_collapsed_but_shows_problem_rows_and_lost_nodes() {
         let node = |number| MapNode { name: format!("n{number:02}"), lost: number == 17, ..MapNode::default() };
         let row = |number| MapRow {
             name: format!("service-{number}"),
@@ -333,18 +334,29 @@ mod tests {
             ..MapRow::default()
         };
         let view = MapView { nodes: (0..64).map(node).collect(), rows: (0..2_000).map(row).collect() };
-        let html = |query| PlacementTable { view: &view, query: &query, ctx: None, extra_column: None }.html().0;
-        let folded = html(PageQuery::default());
-        assert!(folded.len() < 100_000 && folded.contains("&lt;waits&gt;"), "{} bytes", folded.len());
-        let open =
-            html(PageQuery { row: Some("service-1000".into()), node: Some("n40".into()), ..PageQuery::default() });
-        for (part, is_wrong) in [
+        let render_table =
+            |query| PlacementTable { view: &view, query: &query, action_context: None, extra_column: None }.html().0;
+        let collapsed_html = render_table(PageQuery::default());
+        assert!(
+            collapsed_html.len() < 100_000 && collapsed_html.contains("&lt;waits&gt;"),
+            "{} bytes",
+            collapsed_html.len()
+        );
+        let expanded_html = render_table(PageQuery {
+            expanded_row: Some("service-1000".into()),
+            expanded_node: Some("n40".into()),
+            ..PageQuery::default()
+        });
+        for (fragment, is_always_visible) in [
             ("/s/service-1998", true),
             ("data-node=\"n17", true),
             ("/s/service-1001", false),
             ("data-node=\"n41", false),
         ] {
-            assert!(open.contains(part) && folded.contains(part) == is_wrong, "{part}");
+            assert!(
+                expanded_html.contains(fragment) && collapsed_html.contains(fragment) == is_always_visible,
+                "{fragment}"
+            );
         }
     }
 }

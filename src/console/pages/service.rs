@@ -16,16 +16,16 @@ use maud::{Markup, html};
 
 pub fn service_page(
     ctx: PageContext<'_>,
-    why: &WhyView,
+    explanation: &WhyView,
     failure_details: Option<&FailureDetails>,
     history: &History,
 ) -> Page {
-    let name = &why.resource;
+    let name = &explanation.resource;
     let map = &ctx.cached_status.overview.map;
     let empty_row = MapRow::default();
     let row = map.rows.iter().find(|row| row.name == *name).unwrap_or(&empty_row);
     let (icon_name, title) = icon_and_title(ctx, name, row);
-    let verdicts = why.instances.iter().map(|instance| &instance.verdict);
+    let verdicts = explanation.instances.iter().map(|instance| &instance.verdict);
     let worst_verdict = verdicts.min_by_key(|verdict| verdict.verdict == Verdict::Keep);
     let notable_verdict = worst_verdict.filter(|verdict| !verdict.is_as_desired());
     let likely_cause_word = if row.wrong { failure_details.and_then(FailureDetails::likely_cause_word) } else { None };
@@ -36,11 +36,11 @@ pub fn service_page(
     let events = history.deltas().iter().flat_map(|delta| &delta.events).rev();
     let events =
         events.filter(|event| event.instance.as_ref().is_some_and(|instance| instance.resource.as_str() == name));
-    let main = html! {
+    let content = html! {
         (page_header_with_icon(icon_name, &title, details))
         .half {
             .stack {
-                (placement_reasons(ctx, why, row)) (start_order(map, row))
+                (placement_reasons(ctx, explanation, row)) (start_order(map, row))
                 @if let Some(failure_details) = failure_details { (failure_details.manifest_section(ctx, None)) }
             }
             .stack {
@@ -50,7 +50,7 @@ pub fn service_page(
             }
         }
     };
-    Page::new(&title, "/", main)
+    Page::new(&title, "/", content)
 }
 
 fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static str, String) {
@@ -67,17 +67,17 @@ fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static s
     }
 }
 
-/// The nodes that have this mark, as a list in a sentence. None if there are none.
-fn list_nodes_with_status(row: &MapRow, wanted: Mark) -> Option<String> {
-    let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted).map(|(node, _)| node);
+/// The nodes on which the service has this status, as a list in a sentence. None if there are none.
+fn list_nodes_with_status(row: &MapRow, wanted_status: Mark) -> Option<String> {
+    let nodes = row.marks.iter().filter(|(_, mark)| **mark == wanted_status).map(|(node, _)| node);
     Some(join_names_with_verb(nodes, "", "")?.trim_end().to_owned())
 }
 
 fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
     html! {
         @if row.marks.values().any(|mark| *mark == Mark::Failed) {
-            @let cleanup = Operation::Cleanup { resource: Some(row.name.clone()), node: None };
-            (operation_button("Forget its failures…", cleanup))
+            @let cleanup_operation = Operation::Cleanup { resource: Some(row.name.clone()), node: None };
+            (operation_button("Forget its failures…", cleanup_operation))
         }
         @if ctx.cached_status.status.guests.iter().any(|guest| guest.name == row.name) {
             a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" }
@@ -92,10 +92,10 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
 }
 
 /// Renders the reasons for and against placing the service on each node.
-fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Markup {
-    let scores = why.instances.iter().take(1).flat_map(|first| &first.contributions);
+fn placement_reasons(ctx: PageContext<'_>, explanation: &WhyView, row: &MapRow) -> Markup {
+    let scores = explanation.instances.iter().take(1).flat_map(|first| &first.contributions);
     let contributions: Vec<&Contribution> =
-        scores.chain(why.instances.iter().flat_map(|instance| &instance.promotion)).collect();
+        scores.chain(explanation.instances.iter().flat_map(|instance| &instance.promotion)).collect();
     let table = html! {
         table.facts {
             @for node in &ctx.cached_status.overview.map.nodes {
@@ -119,26 +119,28 @@ fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Marku
             }
         }
     };
-    section("Why there", html! { code.cmd { "hafen why " (why.resource) } }, table)
+    section("Why there", html! { code.cmd { "hafen why " (explanation.resource) } }, table)
 }
 
 /// One chain of start dependencies that includes this service.
 fn start_order(map: &MapView, row: &MapRow) -> Markup {
-    let position = map.rows.iter().position(|other| other.name == row.name).unwrap_or(0);
-    let mut chain = vec![row];
-    for other in map.rows[..position].iter().rev() {
-        if chain[0].after.contains(&other.name) && chain.len() < MAX_LIST_ITEMS_SHOWN / 2 {
-            chain.insert(0, other);
+    let position = map.rows.iter().position(|other_row| other_row.name == row.name).unwrap_or(0);
+    let mut start_sequence = vec![row];
+    for other_row in map.rows[..position].iter().rev() {
+        if start_sequence[0].after.contains(&other_row.name) && start_sequence.len() < MAX_LIST_ITEMS_SHOWN / 2 {
+            start_sequence.insert(0, other_row);
         }
     }
-    for other in &map.rows[position..] {
-        if other.after.contains(&chain[chain.len() - 1].name) && chain.len() < MAX_LIST_ITEMS_SHOWN {
-            chain.push(other);
+    for other_row in &map.rows[position..] {
+        if other_row.after.contains(&start_sequence[start_sequence.len() - 1].name)
+            && start_sequence.len() < MAX_LIST_ITEMS_SHOWN
+        {
+            start_sequence.push(other_row);
         }
     }
     let list = html! {
         ol.chain {
-            @for member in &chain {
+            @for member in &start_sequence {
                 li {
                     a href={ "/s/" (member.name) } aria-current=[(member.name == row.name).then_some("page")] {
                         (member.name)
@@ -147,5 +149,5 @@ fn start_order(map: &MapView, row: &MapRow) -> Markup {
             }
         }
     };
-    html! { @if chain.len() > 1 { (section("Starts in this order", html! {}, list)) } }
+    html! { @if start_sequence.len() > 1 { (section("Starts in this order", html! {}, list)) } }
 }

@@ -22,8 +22,8 @@ const NODE_ROW_HEIGHT_PX: usize = 34;
 /// reverse of their sort order, so failures are drawn last and appear on top.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum HistoryChartShape {
-    Failure { at: String },
-    Running { end: String, start: String },
+    Failure { x: String },
+    Running { end_x: String, start_x: String },
 }
 
 #[derive(Clone, Copy)]
@@ -83,7 +83,7 @@ pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Eve
         ol.events {
             @for (index, event) in notable_events.take(MAX_EVENTS_SHOWN) {
                 li {
-                    a href={ "/?at=" (event.index) } { (ctx.time(event.at_ms)) }
+                    a href={ "/?at=" (event.index) } { (ctx.time_element(event.at_ms)) }
                     div {
                         (render_backticks_as_code(&event.text))
                         @if let Some(reason) = start_reason(event, events.clone().skip(index + 1)) {
@@ -103,13 +103,13 @@ fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a 
     if event.kind != EventKind::Started {
         return None;
     }
-    let previous = earlier_events.find(|other| {
+    let previous_event = earlier_events.find(|other| {
         other.instance == event.instance && matches!(other.kind, EventKind::Assigned | EventKind::Started)
     })?;
-    if previous.kind != EventKind::Assigned {
+    if previous_event.kind != EventKind::Assigned {
         return None;
     }
-    previous.reason.as_ref().map(ToString::to_string)
+    previous_event.reason.as_ref().map(ToString::to_string)
 }
 
 /// The slider for going back in time. `position` is the index of the history entry that the page shows, or None for the
@@ -117,11 +117,12 @@ fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a 
 pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
     let deltas = history.deltas();
-    let commits = axis.event_positions(history, &[EventKind::Target]);
-    let failures = axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
+    let commit_positions = axis.event_positions(history, &[EventKind::Target]);
+    let failure_positions =
+        axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
     let shown_ms = position.map_or(axis.to_ms, |position| deltas[position].at_ms);
     let earlier_delta = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta));
-    let navigation = html! {
+    let navigation_links = html! {
         @if let Some(delta) = earlier_delta { a rel="prev" href={ "/?at=" (delta.index) } { "Earlier" } }
         @if let Some(position) = position {
             @let later_delta = deltas.range(position + 1..).find(|delta| has_notable_event(delta));
@@ -133,37 +134,37 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
         .strip {
             svg.lanes height="48" role="img" aria-label="Commits as rings and failures as diamonds, in the order of time" {
                 line.ran x2="100%" y1="16" y2="16" {}
-                @for x in commits { circle.commit cx=(x) cy="16" r="4" {} }
-                @for x in failures { (failure_symbol(&x, 16)) }
+                @for x in commit_positions { circle.commit cx=(x) cy="16" r="4" {} }
+                @for x in failure_positions { (failure_symbol(&x, 16)) }
                 (axis.axis_end_labels(44))
             }
             input #when .with-script type="range" min=(axis.from_ms) max=(axis.to_ms) value=(shown_ms)
                 aria-label="The time that the page shows" aria-valuetext=(format_time(shown_ms, axis.to_ms));
         }
     };
-    html! { .below { (section("History, up to 30 days", navigation, slider)) } }
+    html! { .below { (section("History, up to 30 days", navigation_links, slider)) } }
 }
 
-/// Renders a chart of where a resource ran over time, with one horizontal lane for each node.
+/// Renders a chart of where a resource ran over time, with one row for each node.
 pub fn placement_history_chart(ctx: PageContext<'_>, history: &History, name: &str) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
-    let lanes = chart_shapes_by_node(history, name, axis);
-    let picture = html! {
-        svg.lanes height=(lanes.len() * NODE_ROW_HEIGHT_PX + 22) role="img" aria-label={ "Where " (name) " ran. The events below say the same" } {
-            @for ((node, items), y) in lanes.iter().zip((24..).step_by(NODE_ROW_HEIGHT_PX)) {
+    let shapes_by_node = chart_shapes_by_node(history, name, axis);
+    let chart = html! {
+        svg.lanes height=(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 22) role="img" aria-label={ "Where " (name) " ran. The events below say the same" } {
+            @for ((node, shapes), y) in shapes_by_node.iter().zip((24..).step_by(NODE_ROW_HEIGHT_PX)) {
                 text y=(y - 10) { (node) }
                 line.tick x2="100%" y1=(y) y2=(y) {}
-                @for item in items.iter().rev() {
-                    @match item {
-                        HistoryChartShape::Running { end, start } => line.ran x1=(start) x2=(end) y1=(y) y2=(y) {},
-                        HistoryChartShape::Failure { at } => (failure_symbol(at, y)),
+                @for shape in shapes.iter().rev() {
+                    @match shape {
+                        HistoryChartShape::Running { end_x, start_x } => line.ran x1=(start_x) x2=(end_x) y1=(y) y2=(y) {},
+                        HistoryChartShape::Failure { x } => (failure_symbol(x, y)),
                     }
                 }
             }
-            (axis.axis_end_labels(lanes.len() * NODE_ROW_HEIGHT_PX + 16))
+            (axis.axis_end_labels(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 16))
         }
     };
-    section("History, up to 30 days", html! {}, picture)
+    section("History, up to 30 days", html! {}, chart)
 }
 
 /// For each node: the periods in which the resource ran there, and its failures, as shapes for the history chart.
@@ -172,25 +173,25 @@ fn chart_shapes_by_node<'a>(
     name: &str,
     axis: TimeAxis,
 ) -> BTreeMap<&'a str, BTreeSet<HistoryChartShape>> {
-    let changes: Vec<_> =
+    let status_changes: Vec<_> =
         history.deltas().iter().filter_map(|delta| Some((delta.at_ms, delta.marks.get(name)?))).collect();
-    let mut lanes: BTreeMap<&str, BTreeSet<HistoryChartShape>> = BTreeMap::new();
-    for (index, &(from_ms, marks)) in changes.iter().enumerate() {
-        let to_ms = changes.get(index + 1).map_or(axis.to_ms, |(next_ms, _)| *next_ms);
-        let previous_marks = index.checked_sub(1).map(|previous| changes[previous].1);
+    let mut shapes_by_node: BTreeMap<&str, BTreeSet<HistoryChartShape>> = BTreeMap::new();
+    for (index, &(from_ms, marks)) in status_changes.iter().enumerate() {
+        let to_ms = status_changes.get(index + 1).map_or(axis.to_ms, |(next_ms, _)| *next_ms);
+        let previous_marks = index.checked_sub(1).map(|previous| status_changes[previous].1);
         for (node, mark) in marks {
-            let is_new = previous_marks.is_none_or(|previous| previous.get(node) != Some(mark));
-            let item = if mark.serves() {
-                HistoryChartShape::Running { end: axis.x_percent(to_ms), start: axis.x_percent(from_ms) }
-            } else if is_new && matches!(mark, Mark::Failed | Mark::Gone) {
-                HistoryChartShape::Failure { at: axis.x_percent(from_ms) }
+            let is_new_status = previous_marks.is_none_or(|previous| previous.get(node) != Some(mark));
+            let shape = if mark.serves() {
+                HistoryChartShape::Running { end_x: axis.x_percent(to_ms), start_x: axis.x_percent(from_ms) }
+            } else if is_new_status && matches!(mark, Mark::Failed | Mark::Gone) {
+                HistoryChartShape::Failure { x: axis.x_percent(from_ms) }
             } else {
                 continue;
             };
-            lanes.entry(node).or_default().insert(item);
+            shapes_by_node.entry(node).or_default().insert(shape);
         }
     }
-    lanes
+    shapes_by_node
 }
 
 /// The actions that the cluster has yet to finish, as a Gantt chart.

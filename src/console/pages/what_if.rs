@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 /// One entry in the list of components whose loss can be simulated.
 struct SimulatedFailureEntry<'a> {
-    part: &'a String,
+    component_label: &'a String,
     name: String,
     /// The simulated effect of losing the component. None if it has not been simulated yet.
     loss: Option<&'a LossAnswer>,
@@ -20,7 +20,9 @@ struct SimulatedFailureEntry<'a> {
 /// Shows the simulated failure of the component that the URL query names, or else the failure with the worst effect.
 pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     let worst_loss = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
-    let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst_loss) else {
+    let Some(loss) =
+        view.losses.iter().find(|loss| ctx.query.lost_component.as_ref() == Some(&loss.part)).or(worst_loss)
+    else {
         return Page {
             has_pending_results: !view.untried.is_empty(),
             ..Page::new("What if", "/what-if", html! { h1 { "No loss was tried yet" } })
@@ -34,10 +36,11 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     let map_view = placement_after_failure(ctx.cached_status.overview.map.clone(), loss);
     let extra_column =
         Some(TrailingTableColumn::new("Down for", |row| loss.outages.get(&row.name).copied().map(format_outage)));
-    let map = PlacementTable { view: &map_view, query: ctx.query, ctx: None, extra_column }.html();
+    let placement_table =
+        PlacementTable { view: &map_view, query: ctx.query, action_context: None, extra_column }.html();
     let blockers =
         loss.homeless.iter().flat_map(|unplaced| unplaced.bars.iter().map(move |blocker| (unplaced, blocker)));
-    let main = html! {
+    let content = html! {
         .two.rev {
             (simulated_failure_list(view, loss))
             div {
@@ -50,11 +53,11 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
                         }
                     }
                 }
-                (map)
+                (placement_table)
             }
         }
     };
-    Page { has_pending_results: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
+    Page { has_pending_results: !view.untried.is_empty(), ..Page::new(&title, "/what-if", content) }
 }
 
 /// The components whose loss can be simulated, grouped by kind, each group with its heading.
@@ -64,15 +67,21 @@ fn failures_by_component_kind(view: &LossesView) -> [(&'static str, Vec<Simulate
     let mut links = Vec::new();
     let mut devices = Vec::new();
     let simulated_losses = view.losses.iter().map(|loss| (&loss.part, Some(loss)));
-    for (part, loss) in simulated_losses.chain(view.untried.iter().map(|part| (part, None))) {
-        match parse_component(part) {
+    for (component_label, loss) in
+        simulated_losses.chain(view.untried.iter().map(|component_label| (component_label, None)))
+    {
+        match parse_component(component_label) {
             Some(ClusterComponent::Node(node)) => {
-                nodes.push(SimulatedFailureEntry { part, name: node.to_string(), loss })
+                nodes.push(SimulatedFailureEntry { component_label, name: node.to_string(), loss })
             }
-            Some(ClusterComponent::Rack(rack)) => racks.push(SimulatedFailureEntry { part, name: rack, loss }),
-            Some(ClusterComponent::Link(_)) => links.push(SimulatedFailureEntry { part, name: part.clone(), loss }),
+            Some(ClusterComponent::Rack(rack)) => {
+                racks.push(SimulatedFailureEntry { component_label, name: rack, loss })
+            }
+            Some(ClusterComponent::Link(_)) => {
+                links.push(SimulatedFailureEntry { component_label, name: component_label.clone(), loss })
+            }
             Some(ClusterComponent::Device(device)) => {
-                devices.push(SimulatedFailureEntry { part, name: device.to_string(), loss })
+                devices.push(SimulatedFailureEntry { component_label, name: device.to_string(), loss })
             }
             None => {}
         }
@@ -88,8 +97,8 @@ fn simulated_failure_list(view: &LossesView, selected_loss: &LossAnswer) -> Mark
                 div {
                     h3 { (heading) }
                     ul {
-                        @for SimulatedFailureEntry { part, name, loss } in entries {
-                            li { a href=(link("/what-if", &[("lost", part)])) aria-current=[(*part == selected_loss.part).then_some("true")] {
+                        @for SimulatedFailureEntry { component_label, name, loss } in entries {
+                            li { a href=(link("/what-if", &[("lost", component_label)])) aria-current=[(*component_label == selected_loss.part).then_some("true")] {
                                 b { (name) }
                                 span { (simulation_result_text(loss)) }
                             } }

@@ -20,24 +20,31 @@ const MAX_AGE_WITHOUT_DATE_MS: u64 = 12 * 3_600_000;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct PageQuery {
     /// The index of an earlier log entry. The page then shows the cluster as it was at that entry.
-    pub at: Option<u64>,
-    /// An earlier time to show, in ms since 1970. It is ignored if `at` is given.
-    pub time: Option<u64>,
+    #[serde(rename = "at")]
+    pub log_index: Option<u64>,
+    /// An earlier time to show, in ms since 1970. It is ignored if `log_index` is given.
+    #[serde(rename = "time")]
+    pub time_ms: Option<u64>,
     /// The part of the cluster whose loss is simulated.
-    pub lost: Option<String>,
+    #[serde(rename = "lost")]
+    pub lost_component: Option<String>,
     /// A service whose collapsed rows in the placement table are expanded.
-    pub row: Option<String>,
+    #[serde(rename = "row")]
+    pub expanded_row: Option<String>,
     /// A node whose collapsed column in the placement table is expanded.
-    pub node: Option<String>,
+    #[serde(rename = "node")]
+    pub expanded_node: Option<String>,
     /// Which console of a guest is shown: `screen` or `serial`.
-    pub show: Option<String>,
+    #[serde(rename = "show")]
+    pub guest_console_kind: Option<String>,
 }
 
-/// What every page is rendered from.
+/// The data from which the pages about the live cluster are rendered.
 #[derive(Clone, Copy)]
 pub struct PageContext<'a> {
     pub cached_status: &'a CachedStatus,
     pub query: &'a PageQuery,
+    /// Whether the session may run operations and edit manifests, and not only read.
     pub may_act: bool,
 }
 
@@ -61,7 +68,7 @@ impl PageContext<'_> {
         html! { a href=[href] { (file) ":" (line) } }
     }
 
-    pub fn time(self, ms: u64) -> Markup {
+    pub fn time_element(self, ms: u64) -> Markup {
         time_element(ms, self.cached_status.status.now_ms)
     }
 }
@@ -78,10 +85,10 @@ pub fn operation_button(label: &str, operation: Operation) -> Markup {
 /// The URL of the editor for a `file:line:column`.
 pub fn editor_url(location: &str) -> String {
     let Some((file, line)) = parse_file_and_line(location) else { return "/edit".to_owned() };
-    EditQuery { at: Some(line), ..EditQuery::default() }.link(file)
+    EditQuery { document_line: Some(line), ..EditQuery::default() }.link(file)
 }
 
-/// One of the icons in `assets/marks.svg`.
+/// Renders one of the icons in `assets/marks.svg`.
 pub fn icon(name: &str) -> Markup {
     html! { svg.m.(name) aria-hidden="true" { use href={ "#" (name) } {} } }
 }
@@ -120,8 +127,8 @@ pub fn page_header_with_icon(icon_name: &str, title: &str, details: Markup) -> M
 }
 
 /// Says how many items of a list are not shown.
-pub fn hidden_item_count_note(count: usize, shown: usize) -> Markup {
-    html! { @if count > shown { p.hint { "and " (count - shown) " more" } } }
+pub fn hidden_item_count_note(item_count: usize, shown_count: usize) -> Markup {
+    html! { @if item_count > shown_count { p.hint { "and " (item_count - shown_count) " more" } } }
 }
 
 pub fn error_box(error: &ApiError) -> Markup {
@@ -132,8 +139,8 @@ pub fn error_box(error: &ApiError) -> Markup {
     }
 }
 
-/// A plan: its total impact first, then the actions, the warnings and the changed files.
-pub fn plan(plan: &PlanView) -> Markup {
+/// Renders a plan: its total impact first, then the actions, the warnings and the changed files.
+pub fn plan_summary(plan: &PlanView) -> Markup {
     html! {
         p.sum { (describe_impact(plan)) }
         @if !plan.actions.is_empty() {

@@ -24,7 +24,7 @@ pub struct PreparedFenceRequest {
 }
 
 /// Turns a request into commands, or refuses it if it can have no effect.
-pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<PreparedFenceRequest, ApiError> {
+pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<PreparedFenceRequest, ApiError> {
     let name = resolve_node(state, &request.node)?;
     let Some(node) = state.nodes.get(&name) else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("{name} never joined: there is nothing to fence")));
@@ -33,9 +33,13 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<Prepar
         .map_err(|error| error.hint("look again: `hafen status`"))?;
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
     match request.what {
-        FenceKind::Trust => {
-            prepare_marking_fencing_tested(state, request, &name, requested_fencing_level(request, &name, levels)?, by)
-        }
+        FenceKind::Trust => prepare_marking_fencing_tested(
+            state,
+            request,
+            &name,
+            requested_fencing_level(request, &name, levels)?,
+            operator,
+        ),
         FenceKind::Fence => {
             if let Some(summary) = message_if_already_off(node, &name)? {
                 return Ok(PreparedFenceRequest { commands: Vec::new(), attempt: None, summary });
@@ -43,7 +47,7 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<Prepar
             requested_fencing_level(request, &name, levels)?;
             refuse_impossible_fencing(state, &name)?;
             let summary = format!("{name} is to be powered off (boot {})", node.incarnation.boot);
-            Ok(prepare_power_off(state, &name, node, None, &request.reason, by, summary))
+            Ok(prepare_power_off(state, &name, node, None, &request.reason, operator, summary))
         }
         FenceKind::Test => {
             let level = requested_fencing_level(request, &name, levels)?.unwrap_or(0);
@@ -53,16 +57,16 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<Prepar
             let devices: Vec<&str> = levels[level as usize].iter().map(DeviceId::as_str).collect();
             let summary =
                 format!("{name} is powered off to test level {} of its fencing ({})", level + 1, devices.join(", "));
-            Ok(prepare_power_off(state, &name, node, Some(level), &request.reason, by, summary))
+            Ok(prepare_power_off(state, &name, node, Some(level), &request.reason, operator, summary))
         }
-        FenceKind::Cancel => prepare_cancel_fencing(state, &name, by),
-        FenceKind::Disarm => prepare_disarm_watchdog(state, &name, &request.reason, by),
-        FenceKind::Arm => prepare_arm_watchdog(state, &name, by),
+        FenceKind::Cancel => prepare_cancel_fencing(state, &name, operator),
+        FenceKind::Disarm => prepare_disarm_watchdog(state, &name, &request.reason, operator),
+        FenceKind::Arm => prepare_arm_watchdog(state, &name, operator),
     }
 }
 
-/// The fencing level that the request names, converted to count from 0. Fails if the node has no fencing devices, or no
-/// such level.
+/// The index (from 0) of the fencing level that the request names by its number (from 1). Fails if the node has no
+/// fencing devices, or no such level.
 fn requested_fencing_level(
     request: &FenceRequest,
     name: &NodeId,
@@ -112,18 +116,18 @@ fn prepare_power_off(
     node: &NodeState,
     test_level: Option<u32>,
     reason: &str,
-    by: &str,
+    operator: &str,
     summary: String,
 ) -> PreparedFenceRequest {
     if state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL {
         let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
-        return prepare_node_override(state, name, kind, reason, by, summary);
+        return prepare_node_override(state, name, kind, reason, operator, summary);
     }
     let command = Command::FenceBoot {
         node: name.clone(),
         boot: node.incarnation.boot.clone(),
         test_level,
-        by: by.to_owned(),
+        by: operator.to_owned(),
         reason: reason.to_owned(),
         expires_ms: None,
     };
@@ -135,11 +139,12 @@ fn prepare_node_override(
     name: &NodeId,
     kind: OverrideKind,
     reason: &str,
-    by: &str,
+    operator: &str,
     summary: String,
 ) -> PreparedFenceRequest {
     let scope = OverrideScope::Node(name.clone());
-    let command = Command::SetOverride { scope, kind, by: by.to_owned(), reason: reason.to_owned(), expires_ms: None };
+    let command =
+        Command::SetOverride { scope, kind, by: operator.to_owned(), reason: reason.to_owned(), expires_ms: None };
     PreparedFenceRequest { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
@@ -213,7 +218,7 @@ fn prepare_marking_fencing_tested(
     request: &FenceRequest,
     name: &NodeId,
     level: Option<u32>,
-    by: &str,
+    operator: &str,
 ) -> Result<PreparedFenceRequest, ApiError> {
     if request.reason.trim().is_empty() {
         return Err(ApiError::new(ErrorCode::Usage, "an empty reason").hint("say how you know that the devices work"));
@@ -228,20 +233,26 @@ fn prepare_marking_fencing_tested(
             && let Some(digest) = State::fencing_level_digest(node, level_index)
         {
             let reason = request.reason.clone();
-            commands.push(Command::Trust { node: name.clone(), level: level_index, digest, by: by.to_owned(), reason });
+            commands.push(Command::Trust {
+                node: name.clone(),
+                level: level_index,
+                digest,
+                by: operator.to_owned(),
+                reason,
+            });
         }
     }
     let summary = match (level, level_count) {
-        (Some(level), _) => format!("{by} vouches for level {} of the fencing of {name}", level + 1),
-        (None, 1) => format!("{by} vouches for the fencing of {name}"),
-        (None, levels) => format!("{by} vouches for all {levels} fencing levels of {name}"),
+        (Some(level), _) => format!("{operator} vouches for level {} of the fencing of {name}", level + 1),
+        (None, 1) => format!("{operator} vouches for the fencing of {name}"),
+        (None, levels) => format!("{operator} vouches for all {levels} fencing levels of {name}"),
     };
     Ok(PreparedFenceRequest { commands, attempt: None, summary })
 }
 
 /// Withdraws a request to fence a node or to test its fencing. A fencing attempt that has already begun continues.
-fn prepare_cancel_fencing(state: &State, name: &NodeId, by: &str) -> Result<PreparedFenceRequest, ApiError> {
-    let commands = commands_to_clear_node_overrides(state, name, by, OverrideKind::is_fence);
+fn prepare_cancel_fencing(state: &State, name: &NodeId, operator: &str) -> Result<PreparedFenceRequest, ApiError> {
+    let commands = commands_to_clear_node_overrides(state, name, operator, OverrideKind::is_fence);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody asked to fence {name}")));
     }
@@ -255,13 +266,13 @@ fn prepare_cancel_fencing(state: &State, name: &NodeId, by: &str) -> Result<Prep
 fn commands_to_clear_node_overrides(
     state: &State,
     name: &NodeId,
-    by: &str,
+    operator: &str,
     matches_kind: impl Fn(&OverrideKind) -> bool,
 ) -> Vec<Command> {
     let scope = OverrideScope::Node(name.clone());
     let matching_overrides =
         state.overrides.iter().filter(|(_, override_)| override_.scope == scope && matches_kind(&override_.kind));
-    matching_overrides.map(|(id, _)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect()
+    matching_overrides.map(|(id, _)| Command::ClearOverride { id: *id, by: operator.to_owned() }).collect()
 }
 
 /// Disarms the watchdog of a node for maintenance work, so that it cannot reset the node. The node must hold no claims,
@@ -271,7 +282,7 @@ fn prepare_disarm_watchdog(
     state: &State,
     name: &NodeId,
     reason: &str,
-    by: &str,
+    operator: &str,
 ) -> Result<PreparedFenceRequest, ApiError> {
     if state.watchdog_of(name).is_none() {
         let message = format!("{name} has no level of fencing that is its watchdog alone");
@@ -284,12 +295,12 @@ fn prepare_disarm_watchdog(
     }
     let summary =
         format!("the watchdog of {name} is disarmed; nothing is started there before `hafen fence arm {name}`");
-    let prepared = prepare_node_override(state, name, OverrideKind::Disarm, reason, by, summary);
-    Ok(PreparedFenceRequest { attempt: None, ..prepared })
+    let disarm_request = prepare_node_override(state, name, OverrideKind::Disarm, reason, operator, summary);
+    Ok(PreparedFenceRequest { attempt: None, ..disarm_request })
 }
 
-fn prepare_arm_watchdog(state: &State, name: &NodeId, by: &str) -> Result<PreparedFenceRequest, ApiError> {
-    let commands = commands_to_clear_node_overrides(state, name, by, |kind| *kind == OverrideKind::Disarm);
+fn prepare_arm_watchdog(state: &State, name: &NodeId, operator: &str) -> Result<PreparedFenceRequest, ApiError> {
+    let commands = commands_to_clear_node_overrides(state, name, operator, |kind| *kind == OverrideKind::Disarm);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody disarmed the watchdog of {name}")));
     }

@@ -49,26 +49,26 @@ pub fn preflight(
     let Some(spec) = next_state.spec().cloned() else { return Ok(PredictedOperationEffects::default()) };
     let is_temporary =
         commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
-    let checker = OperationPredictor { current_state: state, next_state: &next_state, spec, force };
+    let predictor = OperationPredictor { current_state: state, next_state: &next_state, spec, force };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
-        checker.ensure_destination_files_usable()?;
+        predictor.ensure_destination_files_usable()?;
     }
     match operation {
         Operation::Move { resource, to } => {
             let resource = ResourceId::new(resource.as_str());
-            let to = NodeId::new(to.as_str());
-            let result = checker.predict_move(&resource, &to)?;
+            let destination = NodeId::new(to.as_str());
+            let effects = predictor.predict_move(&resource, &destination)?;
             if !force && !is_temporary {
-                checker.ensure_move_is_not_reverted(&resource, &to)?;
+                predictor.ensure_move_is_not_reverted(&resource, &destination)?;
             }
-            Ok(result)
+            Ok(effects)
         }
         Operation::Ban { resource, node } => {
-            checker.predict_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()))
+            predictor.predict_ban(&ResourceId::new(resource.as_str()), &NodeId::new(node.as_str()))
         }
-        Operation::Drain { node } => checker.predict_drain(&NodeId::new(node.as_str())),
-        Operation::Stop { resource } => checker.predict_stop(&ResourceId::new(resource.as_str())),
-        Operation::Start { resource } => Ok(checker.predict_start(&ResourceId::new(resource.as_str()))),
+        Operation::Drain { node } => predictor.predict_drain(&NodeId::new(node.as_str())),
+        Operation::Stop { resource } => predictor.predict_stop(&ResourceId::new(resource.as_str())),
+        Operation::Start { resource } => Ok(predictor.predict_start(&ResourceId::new(resource.as_str()))),
         Operation::Acknowledge { .. }
         | Operation::DestroyDisk { .. }
         | Operation::AcceptDisk { .. }
@@ -123,20 +123,23 @@ impl OperationPredictor<'_> {
 
     /// The instances that will be on the node after a move. Fails if the resource, or a member of the group or clone,
     /// would not arrive there.
-    fn predict_move(&self, resource: &ResourceId, to: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
-        let plan = plan::assign(&self.spec, self.next_state);
+    fn predict_move(&self, resource: &ResourceId, destination: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
+        let assignment = plan::assign(&self.spec, self.next_state);
         let mut instances = Vec::new();
         let mut misplaced_member: Option<ResourceId> = None;
         for member in self.spec.primitives_of(resource) {
-            let mut instances_on_node =
-                self.moved_instances(&plan, member).filter(|(_, node)| *node == to).map(|(id, _)| id).peekable();
+            let mut instances_on_node = self
+                .moved_instances(&assignment, member)
+                .filter(|(_, node)| *node == destination)
+                .map(|(id, _)| id)
+                .peekable();
             if instances_on_node.peek().is_none() {
                 misplaced_member.get_or_insert_with(|| member.clone());
             }
             instances.extend(instances_on_node);
         }
         match misplaced_member {
-            Some(member) if !self.force => Err(self.explain_refused_move(resource, &member, to, &plan)),
+            Some(member) if !self.force => Err(self.explain_refused_move(resource, &member, destination, &assignment)),
             Some(_) | None => Ok(PredictedOperationEffects { instances, stopped_service_warnings: Vec::new() }),
         }
     }
@@ -148,18 +151,18 @@ impl OperationPredictor<'_> {
         assignment: &'p ProposedAssignment,
         name: &'p ResourceId,
     ) -> impl Iterator<Item = (String, &'p NodeId)> {
-        let only_promoted = self.spec.files.hafen_chooses_primary(name);
-        placed_instances_in_role(assignment, name, move |role| !only_promoted || role == Role::Promoted)
+        let moves_only_primary = self.spec.files.hafen_chooses_primary(name);
+        placed_instances_in_role(assignment, name, move |role| !moves_only_primary || role == Role::Promoted)
     }
 
     /// Refuses a move that the manifests would reverse at once. A move override without an expiry is removed as soon as
     /// the resource has arrived.
-    fn ensure_move_is_not_reverted(&self, resource: &ResourceId, to: &NodeId) -> Result<(), ApiError> {
+    fn ensure_move_is_not_reverted(&self, resource: &ResourceId, destination: &NodeId) -> Result<(), ApiError> {
         let mut dry_run = DryRun::new(&self.spec, self.next_state);
         let has_settled = dry_run.finish();
         let state = &mut dry_run.state;
         let members = self.spec.primitives_of(resource);
-        let has_arrived = members.iter().all(|member| state.claims_of(member).any(|(key, _)| &key.node == to));
+        let has_arrived = members.iter().all(|member| state.claims_of(member).any(|(key, _)| &key.node == destination));
         if !has_settled || !has_arrived {
             return Ok(());
         }
@@ -169,16 +172,18 @@ impl OperationPredictor<'_> {
             .retain(|_, override_| !(override_.scope == scope && matches!(override_.kind, OverrideKind::Move { .. })));
         hafen_whatif::mark_replicas_in_sync(state);
         let next_assignment = plan::assign(&self.spec, state);
-        let leaving_member =
-            members.iter().find(|member| !self.moved_instances(&next_assignment, member).any(|(_, node)| node == to));
+        let leaving_member = members
+            .iter()
+            .find(|member| !self.moved_instances(&next_assignment, member).any(|(_, node)| node == destination));
         let Some(member) = leaving_member else { return Ok(()) };
         let preferred_node = self
             .moved_instances(&next_assignment, member)
             .next()
             .map_or("no node".to_owned(), |(_, node)| node.to_string());
-        let message = format!("{resource} would not stay on {to}: the manifests prefer {preferred_node} for {member}");
+        let message =
+            format!("{resource} would not stay on {destination}: the manifests prefer {preferred_node} for {member}");
         Err(unsafe_operation_error(message)
-            .hint(format!("`hafen move {resource} --to {to} --until 2h` keeps it there for that time"))
+            .hint(format!("`hafen move {resource} --to {destination} --until 2h` keeps it there for that time"))
             .hint(format!("`hafen why {member}` shows what prefers {preferred_node}")))
     }
 
@@ -187,15 +192,15 @@ impl OperationPredictor<'_> {
         &self,
         resource: &ResourceId,
         member: &ResourceId,
-        to: &NodeId,
+        destination: &NodeId,
         assignment: &ProposedAssignment,
     ) -> ApiError {
-        let obstacles = plan::obstacles_on_node(&self.spec, self.next_state, resource, to);
+        let obstacles = plan::obstacles_on_node(&self.spec, self.next_state, resource, destination);
         if !obstacles.is_empty() {
-            return error_from_placement_obstacles(format!("{resource} cannot go to {to}"), &obstacles);
+            return error_from_placement_obstacles(format!("{resource} cannot go to {destination}"), &obstacles);
         }
-        if let Some(reason) = self.next_state.replica_behind_reason(&self.spec, member, to) {
-            return unsafe_operation_error(format!("{member} cannot be promoted on {to}: {reason}"))
+        if let Some(reason) = self.next_state.replica_behind_reason(&self.spec, member, destination) {
+            return unsafe_operation_error(format!("{member} cannot be promoted on {destination}: {reason}"))
                 .hint(format!("`hafen why {member}`"));
         }
         let mut instances = assignment.placements.keys().filter(|id| &id.resource == member);
@@ -214,13 +219,13 @@ impl OperationPredictor<'_> {
                 }
             }
         };
-        unsafe_operation_error(format!("{resource} would not go to {to}: {member}: {reason}")).hint(hint)
+        unsafe_operation_error(format!("{resource} would not go to {destination}: {member}: {reason}")).hint(hint)
     }
 
     fn predict_ban(&self, resource: &ResourceId, node: &NodeId) -> Result<PredictedOperationEffects, ApiError> {
         let members: Vec<ResourceId> = self.spec.primitives_of(resource).into_iter().cloned().collect();
-        let summary = format!("{resource} cannot leave {node}");
-        self.predict_evacuation(node, &summary, |name| members.contains(name))
+        let refusal_prefix = format!("{resource} cannot leave {node}");
+        self.predict_evacuation(node, &refusal_prefix, |name| members.contains(name))
     }
 
     /// Predicts which other services will stop because they depend on `resource`. Fails if `resource` itself would not
@@ -229,12 +234,12 @@ impl OperationPredictor<'_> {
         let current_assignment = plan::assign(&self.spec, self.current_state);
         let next_assignment = plan::assign(&self.spec, self.next_state);
         let members = self.spec.primitives_of(resource);
-        let mut still_placed = next_assignment
+        let mut remaining_placements = next_assignment
             .placements
             .iter()
             .filter(|(id, placement)| members.contains(&&id.resource) && placement.is_some());
         if !self.force
-            && let Some((id, _)) = still_placed.next()
+            && let Some((id, _)) = remaining_placements.next()
         {
             let reason = reason_instance_stays(&next_assignment, id, "it is still to run");
             return Err(unsafe_operation_error(format!("{resource} would not stop: {id}: {reason}"))
@@ -286,7 +291,7 @@ impl OperationPredictor<'_> {
     fn predict_evacuation(
         &self,
         node: &NodeId,
-        summary: &str,
+        refusal_prefix: &str,
         must_leave: impl Fn(&ResourceId) -> bool,
     ) -> Result<PredictedOperationEffects, ApiError> {
         let current_assignment = self.current_state.spec().map(|spec| plan::assign(spec, self.current_state));
@@ -298,32 +303,32 @@ impl OperationPredictor<'_> {
             .filter(|name| must_leave(name))
             .collect();
         if !self.force {
-            ensure_resources_leave_node(&next_assignment, &resources_on_node, node, summary)?;
-            self.ensure_other_replica_is_promoted(&next_assignment, &resources_on_node, node, summary)?;
+            ensure_resources_leave_node(&next_assignment, &resources_on_node, node, refusal_prefix)?;
+            self.ensure_other_replica_is_promoted(&next_assignment, &resources_on_node, node, refusal_prefix)?;
         }
-        let mut unplaced = Vec::new();
+        let mut unplaced_resources = Vec::new();
         for name in resources_on_node {
             let was_placed = current_assignment.as_ref().is_some_and(|assignment| is_placed(assignment, name));
             if was_placed && !is_placed(&next_assignment, name) {
-                unplaced.push(name);
+                unplaced_resources.push(name);
             }
         }
-        let pinned_resources = self.resources_pinned_to_node(&unplaced);
-        let stranded_resources: Vec<&ResourceId> =
-            unplaced.iter().copied().filter(|name| !pinned_resources.contains(name)).collect();
-        if !stranded_resources.is_empty() && !self.force {
+        let single_node_resources = self.resources_restricted_to_one_node(&unplaced_resources);
+        let unplaced_movable_resources: Vec<&ResourceId> =
+            unplaced_resources.iter().copied().filter(|name| !single_node_resources.contains(name)).collect();
+        if !unplaced_movable_resources.is_empty() && !self.force {
             let obstacles: Vec<PlacementObstacle> =
-                stranded_resources.iter().flat_map(|name| self.obstacles_on_other_nodes(name, node)).collect();
-            let names: Vec<&str> = stranded_resources.iter().map(|name| name.as_str()).collect();
+                unplaced_movable_resources.iter().flat_map(|name| self.obstacles_on_other_nodes(name, node)).collect();
+            let names: Vec<&str> = unplaced_movable_resources.iter().map(|name| name.as_str()).collect();
             let error = error_from_placement_obstacles(
-                format!("{summary}: {} would run nowhere", names.join(", ")),
+                format!("{refusal_prefix}: {} would run nowhere", names.join(", ")),
                 &obstacles,
             );
             return Err(error.hint("`--force` stops it"));
         }
         let mut stopped_service_warnings = Vec::new();
-        for name in unplaced {
-            let reason = if pinned_resources.contains(name) {
+        for name in unplaced_resources {
+            let reason = if single_node_resources.contains(name) {
                 format!("no node but {node} may run it")
             } else {
                 describe_obstacles(&self.obstacles_on_other_nodes(name, node))
@@ -339,36 +344,39 @@ impl OperationPredictor<'_> {
         assignment: &ProposedAssignment,
         resources: &BTreeSet<&ResourceId>,
         node: &NodeId,
-        summary: &str,
+        refusal_prefix: &str,
     ) -> Result<(), ApiError> {
         for name in resources.iter().filter(|name| self.spec.files.has_promote_if(name)) {
             let is_primary_here = self.current_state.healthy_primary(name).is_some_and(|(key, _)| key.node == *node);
-            let gets_primary =
+            let will_have_primary =
                 placed_instances_in_role(assignment, name, |role| role == Role::Promoted).next().is_some();
-            if is_primary_here && is_placed(assignment, name) && !gets_primary {
-                let error = unsafe_operation_error(format!("{summary}: no other replica of {name} could be promoted"));
+            if is_primary_here && is_placed(assignment, name) && !will_have_primary {
+                let error =
+                    unsafe_operation_error(format!("{refusal_prefix}: no other replica of {name} could be promoted"));
                 return Err(error.hint(format!("`hafen why {name}`; `--force` leaves it without a primary")));
             }
         }
         Ok(())
     }
 
-    /// Returns those of the `unplaced` resources that may run on only one node. Either their own Locations restrict
+    /// Returns those of the `unplaced_resources` that may run on only one node. Either their own Locations restrict
     /// them, or they must run together with a resource that is restricted.
-    fn resources_pinned_to_node<'a>(&self, unplaced: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
+    fn resources_restricted_to_one_node<'a>(&self, unplaced_resources: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
         let movable_resources = plan::resources_that_can_fail_over(&self.spec, self.next_state);
-        let mut pinned_resources: BTreeSet<&ResourceId> =
-            unplaced.iter().copied().filter(|name| !movable_resources.contains(*name)).collect();
+        let mut single_node_resources: BTreeSet<&ResourceId> =
+            unplaced_resources.iter().copied().filter(|name| !movable_resources.contains(*name)).collect();
         loop {
-            let colocated_resources: Vec<&ResourceId> = unplaced
+            let colocated_resources: Vec<&ResourceId> = unplaced_resources
                 .iter()
                 .copied()
-                .filter(|name| !pinned_resources.contains(name) && self.is_colocated_with(name, &pinned_resources))
+                .filter(|name| {
+                    !single_node_resources.contains(name) && self.is_colocated_with(name, &single_node_resources)
+                })
                 .collect();
             if colocated_resources.is_empty() {
-                return pinned_resources;
+                return single_node_resources;
             }
-            pinned_resources.extend(colocated_resources);
+            single_node_resources.extend(colocated_resources);
         }
     }
 
@@ -403,23 +411,23 @@ fn ensure_resources_leave_node(
     assignment: &ProposedAssignment,
     resources: &BTreeSet<&ResourceId>,
     node: &NodeId,
-    summary: &str,
+    refusal_prefix: &str,
 ) -> Result<(), ApiError> {
     for (id, placement) in &assignment.placements {
         if resources.contains(&id.resource) && placement.as_ref().is_some_and(|placement| &placement.node == node) {
             let reason = reason_instance_stays(assignment, id, "it is still the best node");
-            let error = unsafe_operation_error(format!("{summary}: {id} stays there: {reason}"));
+            let error = unsafe_operation_error(format!("{refusal_prefix}: {id} stays there: {reason}"));
             return Err(error.hint(format!("`hafen why {}`; `--force` goes on with the rest", id.resource)));
         }
     }
     Ok(())
 }
 
-/// Why the planner leaves an instance where it is. `default` applies if nothing blocks or delays the instance.
-fn reason_instance_stays(assignment: &ProposedAssignment, id: &InstanceId, default: &str) -> String {
+/// Why the planner leaves an instance where it is. `fallback_reason` applies if nothing blocks or delays the instance.
+fn reason_instance_stays(assignment: &ProposedAssignment, id: &InstanceId, fallback_reason: &str) -> String {
     match assignment.verdicts.get(id) {
         Some(InstanceVerdict::Blocked(reason) | InstanceVerdict::Wait(reason)) => reason.to_string(),
-        Some(InstanceVerdict::Keep | InstanceVerdict::Act) | None => default.to_owned(),
+        Some(InstanceVerdict::Keep | InstanceVerdict::Act) | None => fallback_reason.to_owned(),
     }
 }
 

@@ -44,13 +44,13 @@ fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: 
 }
 
 fn instance_problem_headline(instance: &str, problem: &Problem) -> String {
-    let predicate = match problem.kind.failed_action() {
+    let verb_phrase = match problem.kind.failed_action() {
         Some(ActionKind::Start) => "does not start",
         Some(ActionKind::Stop) => "does not stop",
         _ if problem.kind.failed_on().is_some() => "has failed",
         _ => "cannot run",
     };
-    format!("{instance} {predicate}{}", describe_waiting_resources(problem))
+    format!("{instance} {verb_phrase}{}", describe_waiting_resources(problem))
 }
 
 fn warning_headline(problem: &Problem) -> String {
@@ -71,11 +71,13 @@ fn describe_waiting_resources(problem: &Problem) -> String {
 
 /// Which resources will run again and when, such as "db runs in about 9 s". None if the plan starts nothing.
 fn describe_recovery(plan: &PlanView) -> Option<String> {
-    let starts = timed_actions_with_impact(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
-    let ready_in = format_estimate(starts.iter().map(|start| start.ends).max()?);
-    let starting_clause = join_names_with_verb(starts.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
-    let unplaced = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
-    Some(match join_names_with_verb(unplaced, "stays off", "stay off") {
+    let start_actions =
+        timed_actions_with_impact(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
+    let ready_in = format_estimate(start_actions.iter().map(|start| start.ends).max()?);
+    let starting_clause =
+        join_names_with_verb(start_actions.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
+    let unplaced_instances = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
+    Some(match join_names_with_verb(unplaced_instances, "stays off", "stay off") {
         Some(staying_off) => format!("{staying_off}; {starting_clause} in {ready_in}"),
         None => format!("{starting_clause} in {ready_in}"),
     })

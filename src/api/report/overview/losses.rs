@@ -18,14 +18,15 @@ use std::collections::BTreeMap;
 pub struct FailureSimulationCache {
     key: Option<SimulationCacheKey>,
     /// The result of each simulation, keyed by the label of the lost component, such as `node n1`.
-    results: BTreeMap<String, LossAnswer>,
+    results_by_component: BTreeMap<String, LossAnswer>,
 }
 
 /// The digests of everything on which the result of a simulation depends.
 #[derive(PartialEq)]
 struct SimulationCacheKey {
     spec: Digest,
-    situation: Digest,
+    /// The digest of `hafen_plan::situation`, which summarizes the state for the planner.
+    planner_state: Digest,
     failover_inputs: Digest,
 }
 
@@ -42,22 +43,22 @@ impl FailureSimulationCache {
         let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return view };
         let key = Some(SimulationCacheKey {
             spec: target.spec,
-            situation: Digest::of(&hafen_plan::situation(state)),
+            planner_state: Digest::of(&hafen_plan::situation(state)),
             failover_inputs: failover_inputs_digest(state),
         });
         if self.key != key {
-            *self = Self { key, results: BTreeMap::new() };
+            *self = Self { key, results_by_component: BTreeMap::new() };
         }
         for (component, faults) in single_component_losses(spec) {
-            let part = compat::component_label(&component);
-            if let Some(loss) = self.results.get(&part) {
+            let component_label = compat::component_label(&component);
+            if let Some(loss) = self.results_by_component.get(&component_label) {
                 view.losses.push(loss.clone());
-            } else if required_component == Some(&part) || has_time() {
-                let loss = simulate_component_failure(spec, state, part.clone(), &faults);
-                self.results.insert(part, loss.clone());
+            } else if required_component == Some(&component_label) || has_time() {
+                let loss = simulate_component_failure(spec, state, component_label.clone(), &faults);
+                self.results_by_component.insert(component_label, loss.clone());
                 view.losses.push(loss);
             } else {
-                view.untried.push(part);
+                view.untried.push(component_label);
             }
         }
         view
@@ -67,25 +68,33 @@ impl FailureSimulationCache {
 /// A digest of the state that decides where and how fast a resource fails over, such as node attributes and measured
 /// durations. It complements `hafen_plan::situation`, which does not cover these.
 fn failover_inputs_digest(state: &State) -> Digest {
-    let nodes: Vec<_> =
+    let node_attributes: Vec<_> =
         state.nodes.values().map(|node| (&node.attributes, &node.permanent_attributes, &node.bad_devices)).collect();
-    let not_installed: Vec<_> =
+    let missing_agent_probes: Vec<_> =
         state.probes.iter().filter(|(_, probe)| probe.reading == MonitorResult::NotInstalled).collect();
     let primaries: Vec<_> = state
         .primaries
         .iter()
         .map(|(name, primary)| (name, &primary.node, &primary.in_sync, &primary.joined, &primary.diverged))
         .collect();
-    Digest::of(format!("{:?}", (nodes, not_installed, primaries, &state.file_reports, &state.durations)).as_bytes())
+    Digest::of(
+        format!("{:?}", (node_attributes, missing_agent_probes, primaries, &state.file_reports, &state.durations))
+            .as_bytes(),
+    )
 }
 
-fn simulate_component_failure(spec: &Spec, state: &State, part: String, faults: &[ScenarioFault]) -> LossAnswer {
+fn simulate_component_failure(
+    spec: &Spec,
+    state: &State,
+    component_label: String,
+    faults: &[ScenarioFault],
+) -> LossAnswer {
     let mut simulation = FaultSimulation::new(spec, state.clone());
     let outages = simulation.clone().outages(faults);
     simulation.step(faults);
     let result = simulation.result();
     let mut loss = LossAnswer {
-        part,
+        part: component_label,
         homeless: result.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
         keeps_quorum: result.connectivity.has_quorum,
         ..LossAnswer::default()
@@ -98,15 +107,15 @@ fn simulate_component_failure(spec: &Spec, state: &State, part: String, faults: 
     loss.nodes.extend(result.connectivity.cut_off.iter().map(ToString::to_string));
 
     let mut statuses_after_failure = resource_statuses_by_node(simulation.state());
-    for (resource, before) in resource_statuses_by_node(state) {
-        let after = statuses_after_failure.remove(&resource).unwrap_or_default();
+    for (resource, statuses_before) in resource_statuses_by_node(state) {
+        let statuses_after = statuses_after_failure.remove(&resource).unwrap_or_default();
         let resource_outages: Vec<&PredictedOutage> =
             outages.iter().filter(|outage| outage.instance.resource.as_str() == resource).collect();
-        if is_service_interrupted(&before, &after, &resource_outages) {
+        if is_service_interrupted(&statuses_before, &statuses_after, &resource_outages) {
             loss.outages.insert(resource.clone(), outage_duration(spec, &resource_outages));
         }
-        if after != before {
-            loss.marks.insert(resource, mark_vacated_nodes_gone(before, after));
+        if statuses_after != statuses_before {
+            loss.marks.insert(resource, mark_vacated_nodes_gone(statuses_before, statuses_after));
         }
     }
     loss.answer = describe_worst_consequence(&loss);
@@ -114,17 +123,18 @@ fn simulate_component_failure(spec: &Spec, state: &State, part: String, faults: 
 }
 
 /// Whether a simulated failure interrupts a resource temporarily: the resource runs afterwards, but no node runs it
-/// without a break. For a promotable resource only the promoted instance counts. `before` and `after` are the
-/// resource's status on each node before and after the failure.
-fn is_service_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -> bool {
-    let active_status = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
-    for (node, mark) in before {
-        let restarts = outages.iter().any(|outage| outage.node.as_str() == node);
-        if *mark == active_status && after.get(node) == Some(&active_status) && !restarts {
+/// without a break. For a promotable resource only the promoted instance counts. `statuses_before` and `statuses_after`
+/// are the resource's status on each node before and after the failure.
+fn is_service_interrupted(statuses_before: &Marks, statuses_after: &Marks, outages: &[&PredictedOutage]) -> bool {
+    let active_status =
+        if statuses_before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
+    for (node, mark) in statuses_before {
+        let has_outage_on_node = outages.iter().any(|outage| outage.node.as_str() == node);
+        if *mark == active_status && statuses_after.get(node) == Some(&active_status) && !has_outage_on_node {
             return false;
         }
     }
-    after.values().any(|mark| *mark == active_status)
+    statuses_after.values().any(|mark| *mark == active_status)
 }
 
 /// The longest of the outages, plus the time that the cluster needs to detect a failed node. None if no outage has a
@@ -135,15 +145,15 @@ fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<Estimate
     Some(duration)
 }
 
-/// Returns the status per node after a loss (`after`), with `Mark::Gone` added for each node on which the resource ran
-/// only before the loss.
-fn mark_vacated_nodes_gone(before: Marks, mut after: Marks) -> Marks {
-    for (node, mark) in before {
+/// Returns the status per node after a loss (`statuses_after`), with `Mark::Gone` added for each node on which the
+/// resource ran only before the loss.
+fn mark_vacated_nodes_gone(statuses_before: Marks, mut statuses_after: Marks) -> Marks {
+    for (node, mark) in statuses_before {
         if mark.serves() {
-            after.entry(node).or_insert(Mark::Gone);
+            statuses_after.entry(node).or_insert(Mark::Gone);
         }
     }
-    after
+    statuses_after
 }
 
 /// The worst consequence of losing a node, rack, link or fencing device, in a few words.

@@ -16,28 +16,33 @@ const AGENT_PARAMS_SHOWN_AS_LABEL: [&str; 3] = ["ip", "directory", "drbd_resourc
 /// The current status of each resource on each node, keyed by resource name. Resources that are on no node are left
 /// out.
 pub fn resource_statuses_by_node(state: &State) -> BTreeMap<String, Marks> {
-    let mut marks = BTreeMap::new();
+    let mut resource_statuses = BTreeMap::new();
     // Each loop overwrites the statuses that the loop before it has set. So a claim wins over a past failure, which
     // wins over an assignment.
     for (instance, assignment) in &state.assignment {
-        set_resource_status(&mut marks, &instance.resource, &assignment.to.node, Mark::Waits);
+        set_resource_status(&mut resource_statuses, &instance.resource, &assignment.to.node, Mark::Waits);
     }
-    for (key, _) in state.history.iter().filter(|(_, record)| record.fail_count > 0) {
-        set_resource_status(&mut marks, &key.instance.resource, &key.node, Mark::Failed);
+    for (key, _) in state.history.iter().filter(|(_, history)| history.fail_count > 0) {
+        set_resource_status(&mut resource_statuses, &key.instance.resource, &key.node, Mark::Failed);
     }
     for (key, claim) in &state.claims {
         set_resource_status(
-            &mut marks,
+            &mut resource_statuses,
             &key.instance.resource,
             &key.node,
             display_status_of_claim(state, &key.node, claim),
         );
     }
-    marks
+    resource_statuses
 }
 
-fn set_resource_status(marks: &mut BTreeMap<String, Marks>, resource: &ResourceId, node: &NodeId, mark: Mark) {
-    marks.entry(resource.to_string()).or_default().insert(node.to_string(), mark);
+fn set_resource_status(
+    resource_statuses: &mut BTreeMap<String, Marks>,
+    resource: &ResourceId,
+    node: &NodeId,
+    mark: Mark,
+) {
+    resource_statuses.entry(resource.to_string()).or_default().insert(node.to_string(), mark);
 }
 
 fn display_status_of_claim(state: &State, node: &NodeId, claim: &Claim) -> Mark {
@@ -102,15 +107,15 @@ fn resource_status_note(instance: &ResourceView, marks: &Marks) -> Option<String
 fn most_utilized_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
     let mut capacities = Vec::new();
     for (name, &total) in spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0) {
-        let mut used: i64 = 0;
+        let mut used_amount: i64 = 0;
         for (key, _) in state.claims_on(node) {
             if let Some(resource) = spec.resources.get(&key.instance.resource)
                 && let Some(&amount) = resource.utilization.get(name)
             {
-                used = used.saturating_add(amount);
+                used_amount = used_amount.saturating_add(amount);
             }
         }
-        capacities.push(CapacityView { name: name.clone(), used, of: total });
+        capacities.push(CapacityView { name: name.clone(), used: used_amount, of: total });
     }
     capacities.into_iter().max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
 }
@@ -123,7 +128,7 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
     for ordering in &orderings {
         predecessors.entry(ordering.then).or_default().push(ordering.first.to_string());
     }
-    let facts = hafen_files::template_nodes_and_services(spec, &BTreeMap::new());
+    let template_variables = hafen_files::template_nodes_and_services(spec, &BTreeMap::new());
     let node_count = spec.resource_nodes().count();
 
     let mut rows = Vec::new();
@@ -136,7 +141,7 @@ fn resource_rows_in_start_order(spec: &Spec) -> Vec<MapRow> {
                 after: predecessors.remove(name).unwrap_or_default(),
                 ..MapRow::default()
             };
-            if let Some(service) = facts.services.get(name)
+            if let Some(service) = template_variables.services.get(name)
                 && service.eligible_nodes.len() < node_count
             {
                 row.homes = Some(service.eligible_nodes.iter().map(ToString::to_string).collect());
@@ -175,35 +180,36 @@ fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
 /// The top-level objects: clones, and the groups and resources that are not part of a clone or group. They are in
 /// manifest order, except that each comes after the objects that must start before it.
 fn top_level_resources_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>]) -> Vec<&'a ResourceId> {
-    let mut top_level_of: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
+    let mut top_level_by_resource: BTreeMap<&ResourceId, &ResourceId> =
+        spec.resources.keys().map(|name| (name, name)).collect();
     for top_level in spec.groups.keys().chain(spec.clones.keys()) {
         for member in spec.primitives_of(top_level) {
-            top_level_of.insert(member, top_level);
+            top_level_by_resource.insert(member, top_level);
         }
     }
-    let mut in_document_order: Vec<_> = spec.resources.iter().collect();
-    in_document_order.sort_by_key(|(_, resource)| resource.rank);
+    let mut resources_in_manifest_order: Vec<_> = spec.resources.iter().collect();
+    resources_in_manifest_order.sort_by_key(|(_, resource)| resource.rank);
 
     // Each edge points to a resource that must start earlier, so a post-order walk yields the resources in start order.
     // The walk tolerates cycles.
     let mut graph = DiGraph::<&ResourceId, ()>::new();
     let mut graph_indexes = BTreeMap::new();
-    for (name, _) in in_document_order {
-        let top_level = top_level_of[name];
+    for (name, _) in resources_in_manifest_order {
+        let top_level = top_level_by_resource[name];
         graph_indexes.entry(top_level).or_insert_with(|| graph.add_node(top_level));
     }
     for ordering in orderings {
-        if let Some(&later) = top_level_of.get(ordering.then).and_then(|name| graph_indexes.get(name))
-            && let Some(&earlier) = top_level_of.get(ordering.first).and_then(|name| graph_indexes.get(name))
+        if let Some(&later) = top_level_by_resource.get(ordering.then).and_then(|name| graph_indexes.get(name))
+            && let Some(&earlier) = top_level_by_resource.get(ordering.first).and_then(|name| graph_indexes.get(name))
         {
             graph.add_edge(later, earlier, ());
         }
     }
     let mut start_order = Vec::new();
-    let mut walk = DfsPostOrder::empty(&graph);
+    let mut post_order_walk = DfsPostOrder::empty(&graph);
     for start in graph.node_indices() {
-        walk.move_to(start);
-        while let Some(index) = walk.next(&graph) {
+        post_order_walk.move_to(start);
+        while let Some(index) = post_order_walk.next(&graph) {
             start_order.push(graph[index]);
         }
     }

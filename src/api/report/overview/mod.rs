@@ -28,10 +28,10 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
     {
         problems.insert(0, problem);
     }
-    let causing_resources: BTreeSet<&str> =
+    let resources_causing_problems: BTreeSet<&str> =
         problems.iter().filter_map(|problem| problem.kind.instance()).map(resource_of).collect();
     for row in &mut map.rows {
-        row.wrong = causing_resources.contains(row.name.as_str());
+        row.wrong = resources_causing_problems.contains(row.name.as_str());
     }
 
     let mut plan = pending_plan(state, status);
@@ -73,16 +73,16 @@ fn pending_plan(state: &State, status: &StatusView) -> PlanView {
 /// neither blocked nor waiting.
 fn retried_start_problem(state: &State, map: &MapView) -> Option<Problem> {
     let failed_starts =
-        state.history.iter().filter(|(key, record)| record.start_failed && is_start_being_retried(state, key));
-    let (key, record) = failed_starts.max_by_key(|(_, record)| record.last_failure_ms)?;
+        state.history.iter().filter(|(key, history)| history.start_failed && is_start_being_retried(state, key));
+    let (key, history) = failed_starts.max_by_key(|(_, history)| history.last_failure_ms)?;
     Some(Problem {
         kind: ProblemKind::StartRetried {
             instance: key.instance.to_string(),
             node: key.node.clone(),
-            action: failed_action(state, key, record),
-            message: record.last_failure.clone(),
+            action: failed_action(state, key, history),
+            message: history.last_failure.clone(),
         },
-        since_ms: Some(record.last_failure_ms),
+        since_ms: Some(history.last_failure_ms),
         waiting: stopped_dependents(map, key.instance.resource.as_str()),
     })
 }
@@ -93,12 +93,12 @@ fn is_start_being_retried(state: &State, key: &ClaimKey) -> bool {
     is_placed && !state.claims_of(&key.instance.resource).any(|(_, claim)| claim.is_running())
 }
 
-/// The agent action that failed, parsed from the failure text in `record`. The text names a node. After a failed
+/// The agent action that failed, parsed from the failure text in `history`. The text names a node. After a failed
 /// migration that is the source node and not the node of `key`, so all nodes are tried.
-fn failed_action(state: &State, key: &ClaimKey, record: &OperationHistory) -> Option<ActionKind> {
+fn failed_action(state: &State, key: &ClaimKey, history: &OperationHistory) -> Option<ActionKind> {
     for node in std::iter::once(&key.node).chain(state.nodes.keys()) {
         let key = ClaimKey { instance: key.instance.clone(), node: node.clone() };
-        if let Some(failure) = FailureText::parse(&record.last_failure, &key) {
+        if let Some(failure) = FailureText::parse(&history.last_failure, &key) {
             return Some(failure.action);
         }
     }

@@ -68,8 +68,8 @@ impl RemedyAdviser<'_> {
 
     /// Suggests what an operator can do about a failed resource: roll back, edit its manifest, or retry.
     fn remedies_for_failed_resource(&self, resource: &str) -> Vec<StepView> {
-        let cleanup = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
-        let retry_step = self.suggest_operation(cleanup, "If you have mended the cause on the node: ");
+        let cleanup_operation = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
+        let retry_step = self.suggest_operation(cleanup_operation, "If you have mended the cause on the node: ");
         let edit_step = self.edit_step(resource);
         // Suggest a rollback only if this resource has changed since the last good commit. It is not enough that the
         // rollback's plan starts the resource: if a retry of the start is pending, every plan does that.
@@ -97,11 +97,14 @@ impl RemedyAdviser<'_> {
     /// Whether the settings of the resource differ between the target and the last good commit.
     fn changed_since_last_good_commit(&self, resource: &str) -> bool {
         let Some(current_spec) = self.state.spec() else { return false };
-        let Some(last_good) = self.state.last_good_spec() else { return false };
-        let (Some(new), Some(old)) = (current_spec.resources.get(resource), last_good.resources.get(resource)) else {
+        let Some(last_good_spec) = self.state.last_good_spec() else { return false };
+        let (Some(current_resource), Some(last_good_resource)) =
+            (current_spec.resources.get(resource), last_good_spec.resources.get(resource))
+        else {
             return true;
         };
-        !new.has_same_run_settings(old) || !current_spec.has_same_extension_settings(last_good, &resource.into())
+        !current_resource.has_same_run_settings(last_good_resource)
+            || !current_spec.has_same_extension_settings(last_good_spec, &resource.into())
     }
 
     /// Suggests editing the manifest of a resource. None if no manifest defines the resource.

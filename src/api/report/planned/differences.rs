@@ -15,19 +15,31 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The changes from `old` to `new`. The caller must fill in the revisions `from` and `to` of the result.
 pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
     let mut view = DiffView::default();
-    let old_redacted = old.redacted();
-    let new_redacted = new.redacted();
+    let old_redacted_listing = old.redacted();
+    let new_redacted_listing = new.redacted();
     for kind in hafen_model::Kind::ALL {
-        let objects_of_both = old.objects.get(&kind).into_iter().chain(new.objects.get(&kind));
-        let names: BTreeSet<&String> = objects_of_both.flat_map(BTreeMap::keys).collect();
+        let documents_of_both_trees = old.objects.get(&kind).into_iter().chain(new.objects.get(&kind));
+        let names: BTreeSet<&String> = documents_of_both_trees.flat_map(BTreeMap::keys).collect();
         for name in names {
-            let object = format!("{kind}/{name}");
-            let old = ManifestDiffSide { object: old.get(kind, name), redacted: old_redacted.get(kind, name) };
-            let new = ManifestDiffSide { object: new.get(kind, name), redacted: new_redacted.get(kind, name) };
-            let fields = field_changes(old, new, &object, &mut view.not_compared);
-            let change = ChangeKind::between(old.object, new.object);
+            let document_id = format!("{kind}/{name}");
+            let old_side = ManifestDiffSide {
+                document: old.get(kind, name),
+                redacted_document: old_redacted_listing.get(kind, name),
+            };
+            let new_side = ManifestDiffSide {
+                document: new.get(kind, name),
+                redacted_document: new_redacted_listing.get(kind, name),
+            };
+            let fields = field_changes(old_side, new_side, &document_id, &mut view.not_compared);
+            let change = ChangeKind::between(old_side.document, new_side.document);
             if change != ChangeKind::Changed || !fields.is_empty() {
-                view.changes.push(Change { change, object, at: new.location(), was_at: old.location(), fields });
+                view.changes.push(Change {
+                    change,
+                    object: document_id,
+                    at: new_side.location(),
+                    was_at: old_side.location(),
+                    fields,
+                });
             }
         }
     }
@@ -38,25 +50,25 @@ pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
 /// hidden.
 #[derive(Clone, Copy)]
 struct ManifestDiffSide<'a> {
-    object: Option<&'a ListedDocument>,
-    redacted: Option<&'a ListedDocument>,
+    document: Option<&'a ListedDocument>,
+    redacted_document: Option<&'a ListedDocument>,
 }
 
 impl<'a> ManifestDiffSide<'a> {
     fn location(self) -> Option<String> {
-        self.object.map(|object| object.at.to_string())
+        self.document.map(|document| document.at.to_string())
     }
 
     fn field(self, path: &str) -> Option<&'a ListedField> {
-        self.object?.fields.get(path)
+        self.document?.fields.get(path)
     }
 
     fn redacted_value(self, path: &str) -> Option<&'a str> {
-        self.redacted?.fields.get(path).map(|field| field.value.as_str())
+        self.redacted_document?.fields.get(path).map(|field| field.value.as_str())
     }
 
     fn paths(self) -> impl Iterator<Item = &'a String> {
-        self.object.into_iter().flat_map(|object| object.fields.keys())
+        self.document.into_iter().flat_map(|document| document.fields.keys())
     }
 }
 
@@ -64,7 +76,7 @@ impl<'a> ManifestDiffSide<'a> {
 fn field_changes(
     old: ManifestDiffSide<'_>,
     new: ManifestDiffSide<'_>,
-    object: &str,
+    document_id: &str,
     not_compared: &mut Vec<String>,
 ) -> Vec<FieldChange> {
     let paths: BTreeSet<&String> = old.paths().chain(new.paths()).collect();
@@ -80,7 +92,7 @@ fn field_changes(
             && old_field.value.contains(REDACTED)
             && new.redacted_value(path) == Some(&old_field.value)
         {
-            not_compared.push(format!("{object} {path}"));
+            not_compared.push(format!("{document_id} {path}"));
             continue;
         }
         changes.push(FieldChange {

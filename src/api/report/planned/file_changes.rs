@@ -20,8 +20,9 @@ const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 /// The nodes on which the planner would place the resources if `spec` became the target.
 pub fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
     let assignment = plan::assign(spec, state);
-    let placed = assignment.placements.iter().filter_map(|(instance, placement)| Some((instance, placement.as_ref()?)));
-    hafen_state::resource_placements_of(placed, |_, _| true)
+    let placed_instances =
+        assignment.placements.iter().filter_map(|(instance, placement)| Some((instance, placement.as_ref()?)));
+    hafen_state::resource_placements_of(placed_instances, |_, _| true)
 }
 
 /// Renders the file sets of a spec for display, with placeholders for their secrets.
@@ -78,11 +79,12 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
     if old_file_sets.is_empty() && new_file_sets.is_empty() {
         return result;
     }
-    let assigned = state.assignment.iter().map(|(instance, assignment)| (instance, &assignment.to));
-    let old = FilePreview::new(&old_file_sets, hafen_state::resource_placements_of(assigned, |_, _| true));
-    let new = FilePreview::new(new_file_sets, planned_placements(spec, state));
+    let assigned_instances = state.assignment.iter().map(|(instance, assignment)| (instance, &assignment.to));
+    let old_preview =
+        FilePreview::new(&old_file_sets, hafen_state::resource_placements_of(assigned_instances, |_, _| true));
+    let new_preview = FilePreview::new(new_file_sets, planned_placements(spec, state));
     // Templates can refer to the nodes of resources, so a move may change files of an unchanged file set.
-    let placements_differ = old.placements != new.placements;
+    let placements_differ = old_preview.placements != new_preview.placements;
 
     let file_set_ids: BTreeSet<&FileSetId> = old_file_sets.sets.keys().chain(new_file_sets.sets.keys()).collect();
     for id in file_set_ids {
@@ -95,7 +97,7 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
                 result.warnings.insert(format!("the files of {id} may change; only the cluster can show how"));
             }
         } else if file_set_differs || placements_differ {
-            let comparison = FileSetComparison { id, old: &old, new: &new };
+            let comparison = FileSetComparison { id, old_preview: &old_preview, new_preview: &new_preview };
             result.changes.extend(comparison.changes(&mut result.warnings));
         }
     }
@@ -105,16 +107,16 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
 /// The old and the new version of one file set.
 struct FileSetComparison<'a> {
     id: &'a FileSetId,
-    old: &'a FilePreview<'a>,
-    new: &'a FilePreview<'a>,
+    old_preview: &'a FilePreview<'a>,
+    new_preview: &'a FilePreview<'a>,
 }
 
 /// The two versions of a file on one node. None means that the file does not exist.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct FileVersions {
     path: String,
-    old: Option<RenderedFile>,
-    new: Option<RenderedFile>,
+    old_file: Option<RenderedFile>,
+    new_file: Option<RenderedFile>,
 }
 
 impl FileSetComparison<'_> {
@@ -124,14 +126,15 @@ impl FileSetComparison<'_> {
         let nodes_by_versions = self.differing_files(warnings);
         let redactor = self.take_secret_redactor();
         let mut changes: Vec<FileChange> = Vec::new();
-        for (FileVersions { path, old, new }, nodes) in nodes_by_versions {
-            let change = ChangeKind::between(old.as_ref(), new.as_ref());
+        for (FileVersions { path, old_file, new_file }, nodes) in nodes_by_versions {
+            let change = ChangeKind::between(old_file.as_ref(), new_file.as_ref());
             let mut lines = Vec::new();
-            if old.is_none() && self.adopts_existing_file(&path) {
+            if old_file.is_none() && self.adopts_existing_file(&path) {
                 lines.push("~ a file that lies there is replaced, and kept".to_owned());
             }
-            if let Some(new) = &new {
-                lines.extend(diff_lines(old.as_ref(), new).iter().map(|line| redactor.redact_field("", line)));
+            if let Some(new_file) = &new_file {
+                lines
+                    .extend(diff_lines(old_file.as_ref(), new_file).iter().map(|line| redactor.redact_field("", line)));
             }
             // A file may have different contents on two nodes and still get the same diff. The nodes then share one
             // entry.
@@ -149,7 +152,7 @@ impl FileSetComparison<'_> {
 
     /// The old and the new version of the file set. One of them is missing if the file set is added or removed.
     fn versions(&self) -> impl Iterator<Item = &FileSet> {
-        [self.old, self.new].into_iter().filter_map(|preview| preview.file_sets.sets.get(self.id))
+        [self.old_preview, self.new_preview].into_iter().filter_map(|preview| preview.file_sets.sets.get(self.id))
     }
 
     /// Renders both versions on every node, and returns the files that differ, each with its nodes.
@@ -157,20 +160,23 @@ impl FileSetComparison<'_> {
         let nodes: BTreeSet<&NodeId> = self.versions().flat_map(|file_set| file_set.eligible_nodes.keys()).collect();
         let mut nodes_by_versions: BTreeMap<FileVersions, Vec<String>> = BTreeMap::new();
         for node in nodes {
-            let (old_files, new_files) =
-                match (self.old.render_files_for_node(self.id, node), self.new.render_files_for_node(self.id, node)) {
-                    (Ok(old_files), Ok(new_files)) => (old_files, new_files),
-                    (_, Err(error)) | (Err(error), _) => {
-                        warnings.insert(error.to_string());
-                        continue;
-                    }
-                };
+            let (old_files, new_files) = match (
+                self.old_preview.render_files_for_node(self.id, node),
+                self.new_preview.render_files_for_node(self.id, node),
+            ) {
+                (Ok(old_files), Ok(new_files)) => (old_files, new_files),
+                (_, Err(error)) | (Err(error), _) => {
+                    warnings.insert(error.to_string());
+                    continue;
+                }
+            };
             let paths: BTreeSet<&String> = old_files.keys().chain(new_files.keys()).collect();
             for path in paths {
-                let old = old_files.get(path);
-                let new = new_files.get(path);
-                if old != new {
-                    let versions = FileVersions { path: path.clone(), old: old.cloned(), new: new.cloned() };
+                let old_file = old_files.get(path);
+                let new_file = new_files.get(path);
+                if old_file != new_file {
+                    let versions =
+                        FileVersions { path: path.clone(), old_file: old_file.cloned(), new_file: new_file.cloned() };
                     nodes_by_versions.entry(versions).or_default().push(node.to_string());
                 }
             }
@@ -185,7 +191,7 @@ impl FileSetComparison<'_> {
         for part in self.versions().flat_map(|file_set| &file_set.parts) {
             params.extend(&part.params);
         }
-        for preview in [self.old, self.new] {
+        for preview in [self.old_preview, self.new_preview] {
             for name in preview.renderer.take_variable_reads().services {
                 if let Some(service) = preview.file_sets.services.get(&name) {
                     params.extend(&service.params);
@@ -197,7 +203,7 @@ impl FileSetComparison<'_> {
 
     /// Whether the new version replaces a file at this path that hafen did not write.
     fn adopts_existing_file(&self, path: &str) -> bool {
-        let Some(file_set) = self.new.file_sets.sets.get(self.id) else { return false };
+        let Some(file_set) = self.new_preview.file_sets.sets.get(self.id) else { return false };
         file_set.files().any(|(file_path, file)| file_path == path && file.adopt)
     }
 }

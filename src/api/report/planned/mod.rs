@@ -23,10 +23,14 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     state.preview_target_change(spec);
     let builder = PlanViewBuilder { spec, state: &state };
     let plan::Prediction { actions, outages } = plan::predict_with_outages(spec, &state);
-    let files = file_changes::file_changes(spec, &state);
+    let rendered_file_changes = file_changes::file_changes(spec, &state);
     let mut view = PlanView {
-        files: files.changes,
-        warnings: files.warnings.into_iter().chain(super::guests::describe_guest_changes(spec, &state)).collect(),
+        files: rendered_file_changes.changes,
+        warnings: rendered_file_changes
+            .warnings
+            .into_iter()
+            .chain(super::guests::describe_guest_changes(spec, &state))
+            .collect(),
         id: Some(id.to_string()),
         from: state.target.as_ref().map(|target| target.revision.to_string()),
         actions: actions.iter().map(|action| builder.action_view(action)).collect(),
@@ -39,14 +43,14 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
 }
 
 /// The plan that would follow if these commands were committed at `at_ms`.
-pub fn predict(before: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
-    let mut state = before.clone();
-    let (results, _) = state.apply(hafen_model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
+pub fn predict(current_state: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
+    let mut state = current_state.clone();
+    let (results, _) = state.apply(hafen_model::LogIndex(current_state.index.0 + 1), &Entry { at_ms, commands });
     for result in results {
         result?;
     }
     // If the commands changed the target (a rollback), plan from the state before them, in the same way as for a push.
-    let base_state = if state.target == before.target { &state } else { before };
+    let base_state = if state.target == current_state.target { &state } else { current_state };
     Ok(state.spec().map(|spec| plan_view(spec, base_state)).unwrap_or_default())
 }
 
@@ -79,7 +83,7 @@ impl PlanViewBuilder<'_> {
             PredictedKind::Promote => Impact::Promote,
             PredictedKind::Demote => Impact::Demote,
         };
-        let at = match &action.instance {
+        let manifest_location = match &action.instance {
             Some(instance) => self.location(Kind::Resource, instance.resource.as_str()),
             None => self.location(Kind::Node, action.node.as_str()),
         };
@@ -90,7 +94,7 @@ impl PlanViewBuilder<'_> {
             from: action.from.as_ref().map(ToString::to_string),
             role: None,
             reason: self.action_reason(action),
-            at,
+            at: manifest_location,
             takes: Some(estimate_view(action.takes)),
             after: action.after.clone(),
         }
@@ -123,33 +127,40 @@ impl PlanViewBuilder<'_> {
         let Some(old_spec) = self.state.spec() else { return };
         let resources_with_actions: BTreeSet<&ResourceId> =
             actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
-        for (name, new) in self.spec.resources.iter().filter(|(name, _)| !resources_with_actions.contains(name)) {
-            let Some(old) = old_spec.resources.get(name) else { continue };
+        for (name, new_resource) in
+            self.spec.resources.iter().filter(|(name, _)| !resources_with_actions.contains(name))
+        {
+            let Some(old_resource) = old_spec.resources.get(name) else { continue };
             // `rank` is the position of the document among the others. A new position is not a change of the resource.
             if old_spec.has_same_extension_settings(self.spec, name)
-                && (Resource { rank: new.rank, ..old.clone() }) == *new
+                && (Resource { rank: new_resource.rank, ..old_resource.clone() }) == *new_resource
             {
                 view.unchanged += 1;
                 continue;
             }
             view.untouched.push(Untouched {
                 resource: name.to_string(),
-                reason: self.reason_change_needs_no_action(name, old, new).to_owned(),
+                reason: self.reason_change_needs_no_action(name, old_resource, new_resource).to_owned(),
                 at: self.location(Kind::Resource, name.as_str()),
             });
         }
     }
 
     /// Why a resource needs no action although its manifest has changed.
-    fn reason_change_needs_no_action(&self, name: &ResourceId, old: &Resource, new: &Resource) -> &'static str {
+    fn reason_change_needs_no_action(
+        &self,
+        name: &ResourceId,
+        old_resource: &Resource,
+        new_resource: &Resource,
+    ) -> &'static str {
         let state = self.state;
         if state.claims_of(name).next().is_none() {
             "it does not run"
-        } else if !new.managed || new.maintenance {
+        } else if !new_resource.managed || new_resource.maintenance {
             "it is left alone: unmanaged or in maintenance"
         } else if state.claims_of(name).any(|(key, _)| state.are_files_unmanaged(self.spec, &name.into(), &key.node)) {
             "it is in maintenance: the change takes effect when that ends"
-        } else if !old.has_same_agent_and_params(new) {
+        } else if !old_resource.has_same_agent_and_params(new_resource) {
             "`hafen why` shows why it is not restarted"
         } else {
             "the change does not concern its agent"

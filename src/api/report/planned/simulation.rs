@@ -14,12 +14,12 @@ use std::fmt::Display;
 pub fn simulation_view(
     spec: &Spec,
     steps: &[Vec<SimulationEvent>],
-    before: &RunningResources,
+    initially_running: &RunningResources,
     result: &SimulationResult,
 ) -> SimulationView {
-    let mut story = Vec::new();
+    let mut event_views = Vec::new();
     for (step, events) in (1..).zip(steps) {
-        story.extend(events.iter().map(|event| simulation_event_view(spec, step, event)));
+        event_views.extend(events.iter().map(|event| simulation_event_view(spec, step, event)));
     }
     let mut placements = Vec::new();
     for (resource, nodes) in &result.running.0 {
@@ -27,11 +27,11 @@ pub fn simulation_view(
             resource: resource.to_string(),
             node: node.to_string(),
             role: *role,
-            stayed: before.nodes_of(resource).contains(&(node.clone(), *role)),
+            stayed: initially_running.nodes_of(resource).contains(&(node.clone(), *role)),
         }));
     }
     SimulationView {
-        story,
+        story: event_views,
         quorum: QuorumView {
             kept: result.connectivity.has_quorum,
             votes: result.connectivity.votes.0 as u32,
@@ -84,24 +84,24 @@ fn simulation_event_view(spec: &Spec, step: u32, event: &SimulationEvent) -> Sto
 /// Describes a simulated event. `step` and `round` of the result are 0; the caller fills them in.
 fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
     match event {
-        SimulationEventKind::Fault(fault) => line(StoryWord::Fault, fault, ""),
-        SimulationEventKind::FaultIgnored(fault, reason) => line(StoryWord::Nothing, fault, reason),
+        SimulationEventKind::Fault(fault) => event_line(StoryWord::Fault, fault, ""),
+        SimulationEventKind::FaultIgnored(fault, reason) => event_line(StoryWord::Nothing, fault, reason),
         SimulationEventKind::CutOff { node } => {
-            line(StoryWord::CutOff, node, "the majority does not hear it; it stops what it runs")
+            event_line(StoryWord::CutOff, node, "the majority does not hear it; it stops what it runs")
         }
-        SimulationEventKind::Reconnected { node } => line(StoryWord::Heard, node, "it is heard again"),
+        SimulationEventKind::Reconnected { node } => event_line(StoryWord::Heard, node, "it is heard again"),
         SimulationEventKind::QuorumLost { votes, voters } => {
             let reason = format!("{votes} of {voters} voters hear each other; it takes {}", voters / 2 + 1);
-            line(StoryWord::QuorumLost, "the cluster", reason)
+            event_line(StoryWord::QuorumLost, "the cluster", reason)
         }
-        SimulationEventKind::QuorumRestored => line(StoryWord::QuorumBack, "the cluster", "a majority is back"),
+        SimulationEventKind::QuorumRestored => event_line(StoryWord::QuorumBack, "the cluster", "a majority is back"),
         SimulationEventKind::Fenced { node, devices, executor, reason } => {
             let devices: Vec<&str> = devices.iter().map(|device| device.as_str()).collect();
             let reason = format!("with {}: {reason}", devices.join(" and "));
-            StoryLine { node: Some(executor.to_string()), ..line(StoryWord::Fence, node, reason) }
+            StoryLine { node: Some(executor.to_string()), ..event_line(StoryWord::Fence, node, reason) }
         }
         SimulationEventKind::WatchdogExpired { node } => {
-            line(StoryWord::RunOut, node, "its watchdog has reset it, and its lease is over")
+            event_line(StoryWord::RunOut, node, "its watchdog has reset it, and its lease is over")
         }
         SimulationEventKind::StepDone { kind, key, reason } => {
             instance_event_view(spec, event_keyword_for_step(kind), key, reason)
@@ -109,11 +109,11 @@ fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
         SimulationEventKind::StepFailed { operation, key } => {
             instance_event_view(spec, StoryWord::Fail, key, format!("its {operation} fails"))
         }
-        SimulationEventKind::NeverSettles => line(StoryWord::NoEnd, "the cluster", "does not come to rest"),
+        SimulationEventKind::NeverSettles => event_line(StoryWord::NoEnd, "the cluster", "does not come to rest"),
     }
 }
 
-fn line(what: StoryWord, object: impl Display, reason: impl Display) -> StoryLine {
+fn event_line(what: StoryWord, object: impl Display, reason: impl Display) -> StoryLine {
     StoryLine { step: 0, round: 0, what, object: object.to_string(), node: None, reason: reason.to_string(), at: None }
 }
 
@@ -122,7 +122,7 @@ fn instance_event_view(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: imp
     StoryLine {
         node: Some(key.node.to_string()),
         at: spec.origin(Kind::Resource, key.instance.resource.as_str()).map(ToString::to_string),
-        ..line(what, &key.instance, reason)
+        ..event_line(what, &key.instance, reason)
     }
 }
 

@@ -87,7 +87,7 @@ struct RootCauseFinder<'a> {
 /// The latest failure of an instance on one node.
 struct RecordedFailure<'a> {
     key: ClaimKey,
-    record: &'a OperationHistory,
+    history: &'a OperationHistory,
 }
 
 impl<'a> RootCauseFinder<'a> {
@@ -167,7 +167,7 @@ impl<'a> RootCauseFinder<'a> {
                 return NodeLoss::NotProvenOff { reason: reason.clone() };
             }
         }
-        if let Some(last_attempt) = self.detector.fencing.iter().find(|attempt| attempt.node == node.name)
+        if let Some(last_attempt) = self.detector.fencing_attempts.iter().find(|attempt| attempt.node == node.name)
             && last_attempt.outcome.is_unsuccessful()
         {
             return NodeLoss::FencingFailed { error: last_attempt.error.clone() };
@@ -179,10 +179,10 @@ impl<'a> RootCauseFinder<'a> {
         let instance = name.to_owned();
         let suggestion = row.verdict.next.clone();
         let failures = self.recorded_failures(row);
-        if let Some(latest) = failures.iter().max_by_key(|failure| failure.record.last_failure_ms) {
-            let failure = summarize_failures(latest, &failures);
-            let kind = ProblemKind::InstanceFailed { instance, key: latest.key.clone(), failure, suggestion };
-            let since_ms = failures.iter().map(|failure| failure.record.last_failure_ms).min();
+        if let Some(latest_failure) = failures.iter().max_by_key(|failure| failure.history.last_failure_ms) {
+            let failure = summarize_failures(latest_failure, &failures);
+            let kind = ProblemKind::InstanceFailed { instance, key: latest_failure.key.clone(), failure, suggestion };
+            let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();
             return Problem { since_ms, ..kind.into() };
         }
         let reason = match &row.verdict.held_up {
@@ -204,11 +204,11 @@ impl<'a> RootCauseFinder<'a> {
         let mut failures = Vec::new();
         for node in state.nodes.keys() {
             let key = ClaimKey { instance: instance.clone(), node: node.clone() };
-            if let Some(record) = state.history.get(&key)
-                && record.fail_count > 0
-                && !record.last_failure.is_empty()
+            if let Some(history) = state.history.get(&key)
+                && history.fail_count > 0
+                && !history.last_failure.is_empty()
             {
-                failures.push(RecordedFailure { key, record });
+                failures.push(RecordedFailure { key, history });
             }
         }
         failures
@@ -217,14 +217,14 @@ impl<'a> RootCauseFinder<'a> {
 
 impl RecordedFailure<'_> {
     fn parse(&self) -> Option<FailureText<'_>> {
-        FailureText::parse(&self.record.last_failure, &self.key)
+        FailureText::parse(&self.history.last_failure, &self.key)
     }
 }
 
 /// The latest failure, with all nodes on which the same action failed.
-fn summarize_failures(latest: &RecordedFailure<'_>, failures: &[RecordedFailure<'_>]) -> InstanceFailure {
-    let Some(FailureText { action, outcome }) = latest.parse() else {
-        return InstanceFailure::Other { message: latest.record.last_failure.clone() };
+fn summarize_failures(latest_failure: &RecordedFailure<'_>, failures: &[RecordedFailure<'_>]) -> InstanceFailure {
+    let Some(FailureText { action, outcome }) = latest_failure.parse() else {
+        return InstanceFailure::Other { message: latest_failure.history.last_failure.clone() };
     };
     let same_action_failures =
         failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));

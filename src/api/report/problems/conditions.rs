@@ -15,8 +15,8 @@ const REPLICA_CATCH_UP_GRACE_MS: u64 = 15_000;
 /// fencing, and reports to the git server. `now_ms` is the current time by the clock in the Raft log.
 pub fn degraded_health_messages(state: &State, now_ms: u64) -> Vec<String> {
     let mut problems = Vec::new();
-    for files in state.out_of_date_file_sets().iter().filter(|files| !files.is_under_way()) {
-        problems.push(ProblemKind::Condition { message: files.to_string() });
+    for file_set in state.out_of_date_file_sets().iter().filter(|file_set| !file_set.is_under_way()) {
+        problems.push(ProblemKind::Condition { message: file_set.to_string() });
     }
     if let Some(spec) = state.spec() {
         problems.extend(replica_problems(spec, state, now_ms));
@@ -51,8 +51,8 @@ fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind>
 fn standby_replica_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
     let standby_claims = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
     let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
-    let wants_replicas = state.limits(resource).is_some_and(|limits| limits.total > 1);
-    if standby_nodes.is_empty() && wants_replicas {
+    let should_have_standby = state.limits(resource).is_some_and(|limits| limits.total > 1);
+    if standby_nodes.is_empty() && should_have_standby {
         return vec![ProblemKind::NoReplica { resource: resource.clone(), primary: primary.clone() }];
     }
     let mut problems = Vec::new();

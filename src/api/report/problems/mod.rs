@@ -33,7 +33,7 @@ pub(crate) struct ProblemDetector<'a> {
     pub nodes: &'a [NodeView],
     pub resources: &'a [ResourceView],
     /// The fencing attempts, the newest first.
-    pub fencing: &'a [FencingView],
+    pub fencing_attempts: &'a [FencingView],
     pub devices: &'a [DeviceView],
     pub disks: &'a [DiskView],
 }
@@ -106,7 +106,7 @@ impl ProblemDetector<'_> {
     }
 
     fn failed_fencing_problem(&self) -> Option<ProblemKind> {
-        let last_attempt = self.fencing.first()?;
+        let last_attempt = self.fencing_attempts.first()?;
         if !last_attempt.outcome.is_unsuccessful() || self.is_lost(&last_attempt.node) {
             return None;
         }
@@ -173,10 +173,10 @@ impl ProblemDetector<'_> {
                 None => ProblemKind::NoGoodTarget { reason: reason.clone() },
             });
         }
-        let tip = state.rollout.git_tip.as_ref()?;
-        let held = state.rollout.held.iter().find(|held| held.revision == *tip);
-        let reason = held.map(|held| held.reason.clone()).unwrap_or_default();
-        Some(ProblemKind::RolledBack { revision: tip.clone(), reason })
+        let git_tip = state.rollout.git_tip.as_ref()?;
+        let rolled_back_commit = state.rollout.held.iter().find(|commit| commit.revision == *git_tip);
+        let reason = rolled_back_commit.map(|commit| commit.reason.clone()).unwrap_or_default();
+        Some(ProblemKind::RolledBack { revision: git_tip.clone(), reason })
     }
 
     fn daemon_warning_problems(&self) -> Vec<ProblemKind> {

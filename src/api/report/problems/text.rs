@@ -13,8 +13,8 @@ use hafen_model::{NodeId, ResourceId, duration};
 /// The line of a problem in `hafen status`, such as "n2 is not heard; db waits for it. Next: `hafen events`".
 pub fn line(problem: &Problem) -> String {
     let ProblemView { what: mut line, next, .. } = view(problem);
-    if let Some(waiting) = join_names_with_verb(&problem.waiting, "waits for it", "wait for it") {
-        line += &format!("; {waiting}");
+    if let Some(waiting_clause) = join_names_with_verb(&problem.waiting, "waits for it", "wait for it") {
+        line += &format!("; {waiting_clause}");
     }
     if let Some(next_step) = next {
         line += &format!(". Next: {next_step}");
@@ -129,13 +129,13 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("no replica of {resource} runs that could take over from {primary}"))
         }
         ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate } => {
-            let newest_data = match newest_data_on {
+            let newest_data_clause = match newest_data_on {
                 Some(node) => format!("the newest data is on {node}"),
                 None => "it is not known which node has the newest data".to_owned(),
             };
             let command = format!("hafen promote {resource} --on {candidate} --accept-loss --dry-run");
             Description::new(format!("{resource} is not promoted"))
-                .detail(format!("{newest_data}; `{command}` shows what would be lost"))
+                .detail(format!("{newest_data_clause}; `{command}` shows what would be lost"))
         }
 
         ProblemKind::FencingFailed { node } => Description::new(format!("the last fencing of {node} did not succeed")),
@@ -203,10 +203,13 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
 }
 
 fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str) -> Description {
-    let advice = ProblemWithFix::parse(probe_text);
-    let detail =
-        if advice.problem.is_empty() { "it lacks what the agent needs" } else { without_full_stop(advice.problem) };
-    let next_step = match advice.command {
+    let probe_message = ProblemWithFix::parse(probe_text);
+    let detail = if probe_message.problem.is_empty() {
+        "it lacks what the agent needs"
+    } else {
+        without_full_stop(probe_message.problem)
+    };
+    let next_step = match probe_message.command {
         Some(command) => format!("`{command}` on {node}"),
         None => cleanup_command_hint(resource),
     };
@@ -232,22 +235,22 @@ mod tests {
 
     #[test]
     fn problems_have_a_line_with_their_next_step() {
-        let lost = |loss| ProblemKind::NodeLost { node: "n2".into(), loss };
-        let failed = |failure| ProblemKind::InstanceFailed {
+        let node_lost_problem = |loss| ProblemKind::NodeLost { node: "n2".into(), loss };
+        let instance_failed_problem = |failure| ProblemKind::InstanceFailed {
             instance: "db:1".into(),
             key: hafen_state::ClaimKey { instance: "db:1".parse().unwrap(), node: "n2".into() },
             failure,
             suggestion: None,
         };
         let kinds = [
-            lost(NodeLoss::LeftBehind { join_grace: None }),
-            lost(NodeLoss::FencingFailed { error: None }),
-            failed(InstanceFailure::Action {
+            node_lost_problem(NodeLoss::LeftBehind { join_grace: None }),
+            node_lost_problem(NodeLoss::FencingFailed { error: None }),
+            instance_failed_problem(InstanceFailure::Action {
                 action: ActionKind::Stop,
                 nodes: vec!["n1".into(), "n2".into()],
                 outcome: "failed: busy.".into(),
             }),
-            failed(InstanceFailure::Other { message: "it has not moved".into() }),
+            instance_failed_problem(InstanceFailure::Other { message: "it has not moved".into() }),
             ProblemKind::InstanceBlocked { instance: "db:1".into(), reason: "no node".into(), suggestion: None },
             ProblemKind::NoCurrentReplica { resource: "db".into(), newest_data_on: None, candidate: "n1".into() },
             ProblemKind::FencingUntested { levels: vec![("n1".into(), 1), ("n2".into(), 2)] },

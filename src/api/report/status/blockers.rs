@@ -66,36 +66,37 @@ pub fn remedies(
     state: &State,
     verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
 ) -> BTreeMap<InstanceId, Remedy> {
-    let mut unplaced = BTreeSet::new();
+    let mut unplaced_instances = BTreeSet::new();
     for (instance, verdict) in verdicts {
         if matches!(verdict, InstanceVerdict::Blocked(Reason::NoNode { .. })) {
-            unplaced.insert(instance);
+            unplaced_instances.insert(instance);
         }
     }
     let mut remedies = BTreeMap::new();
-    if unplaced.is_empty() {
+    if unplaced_instances.is_empty() {
         return remedies;
     }
-    for instance in instances_placeable_after_cleanup(spec, state, &unplaced) {
+    for instance in instances_placeable_after_cleanup(spec, state, &unplaced_instances) {
         remedies.insert(instance.clone(), Remedy::Cleanup);
     }
     for (instance, node) in placements_if_drains_ended(spec, state) {
-        if unplaced.contains(&instance) {
+        if unplaced_instances.contains(&instance) {
             remedies.entry(instance).or_insert(Remedy::Undrain(node));
         }
     }
     remedies
 }
 
-/// The instances in `unplaced` that have failed, and that would get a node if `hafen cleanup` cleared all failures.
+/// The instances in `unplaced_instances` that have failed, and that would get a node if `hafen cleanup` cleared all
+/// failures.
 fn instances_placeable_after_cleanup<'a>(
     spec: &Spec,
     state: &'a State,
-    unplaced: &BTreeSet<&InstanceId>,
+    unplaced_instances: &BTreeSet<&InstanceId>,
 ) -> Vec<&'a InstanceId> {
     let mut failed_instances = Vec::new();
-    for (key, record) in &state.history {
-        if record.fail_count > 0 && unplaced.contains(&key.instance) {
+    for (key, history) in &state.history {
+        if history.fail_count > 0 && unplaced_instances.contains(&key.instance) {
             failed_instances.push(&key.instance);
         }
     }
@@ -112,9 +113,9 @@ fn instances_placeable_after_cleanup<'a>(
 fn placements_if_drains_ended(spec: &Spec, state: &State) -> BTreeMap<InstanceId, NodeId> {
     let drains = state.overrides.values().filter(|override_| override_.kind == OverrideKind::Drain);
     let drained_scopes: Vec<&OverrideScope> = drains.map(|drain| &drain.scope).collect();
-    let mut placements_on_drained = BTreeMap::new();
+    let mut placements_on_drained_nodes = BTreeMap::new();
     if drained_scopes.is_empty() {
-        return placements_on_drained;
+        return placements_on_drained_nodes;
     }
     let mut state_without_drains = state.clone();
     state_without_drains.overrides.retain(|_, override_| override_.kind != OverrideKind::Drain);
@@ -122,8 +123,8 @@ fn placements_if_drains_ended(spec: &Spec, state: &State) -> BTreeMap<InstanceId
         if let Some(placement) = placement
             && drained_scopes.contains(&&OverrideScope::Node(placement.node.clone()))
         {
-            placements_on_drained.insert(instance, placement.node);
+            placements_on_drained_nodes.insert(instance, placement.node);
         }
     }
-    placements_on_drained
+    placements_on_drained_nodes
 }

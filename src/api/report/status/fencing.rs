@@ -77,18 +77,24 @@ fn device_faults(state: &State, device: &DeviceId) -> Vec<DeviceFault> {
 pub(super) fn fencing_level_views(state: &State, name: &NodeId, member: &NodeState) -> Vec<LevelView> {
     let Some(document) = &member.document else { return Vec::new() };
     let mut views = Vec::new();
-    for (level, devices) in (0..).zip(&document.node.fencing) {
+    for (level_index, devices) in (0..).zip(&document.node.fencing) {
         views.push(LevelView {
-            level: level + 1,
+            level: level_index + 1,
             devices: devices.iter().map(ToString::to_string).collect(),
-            trust: fencing_level_verification_view(state, name, member, level),
+            trust: fencing_level_verification_view(state, name, member, level_index),
         });
     }
     views
 }
 
-fn fencing_level_verification_view(state: &State, name: &NodeId, member: &NodeState, level: u32) -> Option<TrustView> {
-    let digest = State::fencing_level_digest(member, level)?;
-    let trust = state.trust.get(&FencingLevelVerificationKey { node: name.clone(), level, digest })?;
-    Some(TrustView { by: trust.by.clone(), reason: trust.reason.clone(), at_ms: trust.at_ms })
+fn fencing_level_verification_view(
+    state: &State,
+    name: &NodeId,
+    member: &NodeState,
+    level_index: u32,
+) -> Option<TrustView> {
+    let digest = State::fencing_level_digest(member, level_index)?;
+    let verification =
+        state.trust.get(&FencingLevelVerificationKey { node: name.clone(), level: level_index, digest })?;
+    Some(TrustView { by: verification.by.clone(), reason: verification.reason.clone(), at_ms: verification.at_ms })
 }

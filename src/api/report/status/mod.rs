@@ -38,7 +38,7 @@ pub struct UnreplicatedLocalState {
     pub uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
 }
 
-/// The data from which a status is made.
+/// The data from which the status of the cluster is built.
 #[derive(Debug, Clone, Copy)]
 pub struct StatusInput<'a> {
     pub state: &'a State,
@@ -89,30 +89,30 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let state = input.state;
     let nodes = nodes::node_views(input);
     let resources = resources::resource_views(input, &nodes);
-    let fencing = fencing::fence_attempt_views(state);
+    let fencing_attempts = fencing::fence_attempt_views(state);
     let devices = fencing::device_views(input);
     let disks = guests::disk_views(state);
     let detector = ProblemDetector {
         input,
         nodes: &nodes,
         resources: &resources,
-        fencing: &fencing,
+        fencing_attempts: &fencing_attempts,
         devices: &devices,
         disks: &disks,
     };
     let problems = detector.detect();
-    let causes =
+    let root_cause_problems =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
-    let pending_files = state.out_of_date_file_sets().into_iter().filter(|files| files.is_behind());
+    let outdated_file_sets = state.out_of_date_file_sets().into_iter().filter(|files| files.is_behind());
     let mut status = StatusView {
         api_version: ApiVersion::default(),
         kind: StatusKind::default(),
         cluster: input.spec().map(|spec| spec.cluster.name.clone()),
         node: input.node.to_string(),
-        health: summary::overall_health(input, &problems, &resources, &fencing),
+        health: summary::overall_health(input, &problems, &resources, &fencing_attempts),
         summary: String::new(),
         problems: problems.iter().map(problems::text::line).collect(),
-        causes: causes.map(problems::text::view).collect(),
+        causes: root_cause_problems.map(problems::text::view).collect(),
         detected_problems: problems,
         target: state.target.as_ref().map(|target| target_view(target, input.signature)),
         last_good: state.last_good.as_ref().map(|target| target_view(target, None)),
@@ -124,8 +124,8 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
         now_ms: input.now_ms(),
         nodes,
         resources,
-        fencing,
-        pending_files: pending_files.map(|files| files.to_string()).collect(),
+        fencing: fencing_attempts,
+        pending_files: outdated_file_sets.map(|files| files.to_string()).collect(),
         guests: guests::guest_views(state),
         disks,
         devices,

@@ -45,16 +45,16 @@ fn unplaced_instances(input: &StatusInput<'_>) -> Vec<InstanceId> {
     let state = input.state;
     let placed_instances: BTreeSet<&InstanceId> =
         state.claims.keys().map(|key| &key.instance).chain(state.assignment.keys()).collect();
-    let mut unplaced: Vec<InstanceId> =
+    let mut instances_without_node: Vec<InstanceId> =
         input.verdicts.keys().filter(|instance| !placed_instances.contains(instance)).cloned().collect();
     if let Some(spec) = input.spec() {
         let resources_with_instances: BTreeSet<&ResourceId> =
             placed_instances.into_iter().chain(input.verdicts.keys()).map(|instance| &instance.resource).collect();
         for name in spec.resources.keys().filter(|name| !resources_with_instances.contains(name)) {
-            unplaced.push(InstanceId::plain(name.clone()));
+            instances_without_node.push(InstanceId::plain(name.clone()));
         }
     }
-    unplaced
+    instances_without_node
 }
 
 fn unplaced_instance_row(input: &StatusInput<'_>, instance: &InstanceId) -> ResourceView {
@@ -80,8 +80,8 @@ fn placed_instance_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView 
     let claim = state.claims.get(key);
     let assignment = state.assignment.get(&key.instance).filter(|assignment| assignment.to.node == key.node);
     let failure = claim.and_then(|claim| claim.failure.as_ref());
-    let failure_record = state.history.get(key).filter(|record| record.fail_count > 0);
-    let last_failure = failure.map(|failure| &failure.text).or(failure_record.map(|record| &record.last_failure));
+    let failure_history = state.history.get(key).filter(|history| history.fail_count > 0);
+    let last_failure = failure.map(|failure| &failure.text).or(failure_history.map(|history| &history.last_failure));
     let mut row = ResourceView {
         instance: key.instance.to_string(),
         agent: agent_of(input, &key.instance, claim).map(ToString::to_string),
@@ -92,18 +92,18 @@ fn placed_instance_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView 
         last_known_ms: None,
         verdict: instance_verdict_from_log(input, key, claim),
         blocked_by: claim.and_then(describe_blocking_failure),
-        fail_count: failure_record.map_or(0, |record| record.fail_count),
+        fail_count: failure_history.map_or(0, |history| history.fail_count),
         last_failure: last_failure.cloned(),
     };
     // Without a quorum the local node cannot record its starts and stops in the log. So for instances on the local
     // node, show the locally known phase instead of the phase in the log.
     if claim.is_some()
         && key.node == *input.node
-        && let Some(&uncommitted) = input.unreplicated_state.uncommitted.get(key)
+        && let Some(&local_phase) = input.unreplicated_state.uncommitted.get(key)
     {
-        row.phase = uncommitted_phase(uncommitted).map(|phase| phase.as_str().to_owned());
+        row.phase = uncommitted_phase(local_phase).map(|phase| phase.as_str().to_owned());
         row.since_ms = None;
-        row.verdict = verdict_for_uncommitted_phase(input, uncommitted);
+        row.verdict = verdict_for_uncommitted_phase(input, local_phase);
     }
     row
 }
@@ -127,13 +127,13 @@ fn describe_blocking_failure(claim: &Claim) -> Option<String> {
 /// The time at which the phase in `row` was last known to be true. None if the phase is current.
 fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView) -> Option<u64> {
     let node = nodes.iter().find(|node| row.is_active_on(&node.name));
-    let mut times_ms = Vec::from_iter(node.and_then(|node| node.last_known_ms));
+    let mut last_contact_times_ms = Vec::from_iter(node.and_then(|node| node.last_known_ms));
     // Without a leader nothing is committed. So even a node that still sends heartbeats may have stopped its services
     // without an entry in the log.
     if !input.has_leader() && !row.is_active_on(input.node.as_str()) {
-        times_ms.extend(input.unreplicated_state.log_stalled_since_ms);
+        last_contact_times_ms.extend(input.unreplicated_state.log_stalled_since_ms);
     }
-    let earliest_ms = times_ms.into_iter().min()?;
+    let earliest_ms = last_contact_times_ms.into_iter().min()?;
     // The instance was certainly in this phase when the log recorded the phase, which may be later than the node's last
     // heartbeat.
     Some(earliest_ms.max(row.since_ms.unwrap_or(0)))

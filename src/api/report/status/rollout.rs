@@ -25,6 +25,6 @@ pub(super) fn rollout_view(state: &State) -> RolloutView {
     }
 }
 
-fn rolled_back_commit_view(held: &RolledBackRevision) -> HeldView {
-    HeldView { revision: held.revision.to_string(), at_ms: held.at_ms, why: held.reason.clone() }
+fn rolled_back_commit_view(commit: &RolledBackRevision) -> HeldView {
+    HeldView { revision: commit.revision.to_string(), at_ms: commit.at_ms, why: commit.reason.clone() }
 }

@@ -9,7 +9,7 @@ pub(super) fn overall_health(
     input: &StatusInput<'_>,
     problems: &[Problem],
     resources: &[ResourceView],
-    fencing: &[FencingView],
+    fencing_attempts: &[FencingView],
 ) -> Health {
     if !input.has_leader() {
         return Health::NoQuorum;
@@ -20,9 +20,9 @@ pub(super) fn overall_health(
     if input.state.target.is_none() {
         return Health::Unconfigured;
     }
-    let is_busy = resources.iter().any(|row| !row.is_settled());
-    let has_open_attempt = fencing.iter().any(|attempt| attempt.outcome == AttemptOutcome::Open);
-    if is_busy || has_open_attempt { Health::Converging } else { Health::Healthy }
+    let has_unsettled_instance = resources.iter().any(|row| !row.is_settled());
+    let has_open_attempt = fencing_attempts.iter().any(|attempt| attempt.outcome == AttemptOutcome::Open);
+    if has_unsettled_instance || has_open_attempt { Health::Converging } else { Health::Healthy }
 }
 
 /// The state of the cluster in one line.

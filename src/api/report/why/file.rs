@@ -12,27 +12,27 @@ use hafen_state::{Membership, OutOfDateFileSet, State};
 ///
 /// No file set contains the path. The hint names a similar path if there is one.
 pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
-    let not_found = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));
-    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Err(not_found) };
-    let mut owners = Vec::new();
-    let mut as_desired = true;
+    let not_found_error = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));
+    let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Err(not_found_error) };
+    let mut owning_file_sets = Vec::new();
+    let mut is_up_to_date_everywhere = true;
     for (id, file_set) in &spec.files.sets {
         let Some((_, source)) = file_set.files().find(|(file_path, _)| *file_path == path) else { continue };
         let kind = if id.resource().is_some() { Kind::Resource } else { Kind::Files };
         let nodes = file_set.eligible_nodes.keys();
-        as_desired &= nodes.clone().all(|node| is_file_set_up_to_date(spec, state, id, node));
-        owners.push(FileOwner {
+        is_up_to_date_everywhere &= nodes.clone().all(|node| is_file_set_up_to_date(spec, state, id, node));
+        owning_file_sets.push(FileOwner {
             of: id.to_string(),
             at: spec.origin(kind, id.name()).map(ToString::to_string),
             template: template_file(&source.template).to_owned(),
             nodes: nodes.map(|node| describe_file_set_status(spec, state, id, node)).collect(),
         });
     }
-    if owners.is_empty() {
+    if owning_file_sets.is_empty() {
         let known_paths = spec.files.sets.values().flat_map(|file_set| file_set.files()).map(|(path, _)| path.as_str());
         return Err(match suggest::closest_match(path, known_paths) {
-            Some(closest_path) => not_found.hint(format!("did you mean {closest_path}?")),
-            None => not_found,
+            Some(closest_path) => not_found_error.hint(format!("did you mean {closest_path}?")),
+            None => not_found_error,
         });
     }
     Ok(FileWhyView {
@@ -40,8 +40,8 @@ pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
         kind: Default::default(),
         path: path.to_owned(),
         revision: target.revision.to_string(),
-        as_desired,
-        owners,
+        as_desired: is_up_to_date_everywhere,
+        owners: owning_file_sets,
     })
 }
 
@@ -67,9 +67,10 @@ fn describe_file_set_status(spec: &Spec, state: &State, id: &FileSetId, node: &N
     if state.are_files_unmanaged(spec, id, node) {
         return format!("a maintenance keeps them as they are on {node}");
     }
-    let files = OutOfDateFileSet { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
+    let file_set_status =
+        OutOfDateFileSet { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
     match state.claim_using_files(id, node) {
-        Some((_, claim)) => format!("{files} (it is {} there)", claim.role),
-        None => files.to_string(),
+        Some((_, claim)) => format!("{file_set_status} (it is {} there)", claim.role),
+        None => file_set_status.to_string(),
     }
 }

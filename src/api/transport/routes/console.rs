@@ -28,15 +28,16 @@ type JsonResult<T> = Result<Json<T>, ApiError>;
 /// The query parameter `at`. It is a log index for `/v1/overview`, and a line number for `/v1/text`.
 #[derive(Deserialize)]
 pub struct LogIndexOrLineQuery {
-    at: Option<u64>,
+    #[serde(rename = "at")]
+    index_or_line: Option<u64>,
 }
 
 pub async fn overview<B: StatusBackend>(
     State(backend): State<Arc<B>>,
-    Query(LogIndexOrLineQuery { at }): Query<LogIndexOrLineQuery>,
+    Query(LogIndexOrLineQuery { index_or_line }): Query<LogIndexOrLineQuery>,
 ) -> JsonResult<OverviewView> {
     let current_overview = cache::present(&backend).await?.overview.clone();
-    match at {
+    match index_or_line {
         Some(index) => backend.events().history().overview_at(index, current_overview.map).map(Json),
         None => Ok(Json(current_overview)),
     }
@@ -62,12 +63,12 @@ pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonRes
 pub async fn file_text<B: DeployBackend + InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,
-    Query(LogIndexOrLineQuery { at }): Query<LogIndexOrLineQuery>,
+    Query(LogIndexOrLineQuery { index_or_line }): Query<LogIndexOrLineQuery>,
 ) -> JsonResult<TextView> {
     let target = backend.state().target.clone().ok_or_else(ApiError::no_manifests)?;
     let view = backend.read_file(target.revision, path).await?;
-    let lines = (at.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_GIT_BLAME_LINES);
-    let locations = lines.map(|line| format!("{}:{line}:1", view.path)).collect();
+    let line_numbers = (index_or_line.unwrap_or(1)..=view.text.lines().count() as u64).take(MAX_GIT_BLAME_LINES);
+    let locations = line_numbers.map(|line| format!("{}:{line}:1", view.path)).collect();
     Ok(Json(TextView { commits: backend.blame_lines(locations).await, ..view }))
 }
 
@@ -101,6 +102,7 @@ pub async fn end_session<B: ClusterBackend>(
 #[derive(Deserialize)]
 pub struct OpenConsoleQuery {
     #[serde(default)]
+    /// Whether to open the graphical screen of the guest instead of its serial line.
     screen: bool,
 }
 

@@ -39,9 +39,9 @@ use std::time::{Duration, Instant};
 
 /// The maximum size of a request body. The largest requests contain all manifests, plus 25 % overhead for the JSON
 /// encoding.
-const BODY_LIMIT: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
+const MAX_BODY_BYTES: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
 /// The largest request from a caller without a token. A join request has about 2 KiB. Webhooks have their own limit.
-const ANONYMOUS_BODY_LIMIT: usize = 64 * 1024;
+const MAX_ANONYMOUS_BODY_BYTES: usize = 64 * 1024;
 /// The largest number of events in one answer. The client requests more with `after`.
 const MAX_EVENTS_PER_RESPONSE: usize = 10_000;
 /// The number of events if the request sets no limit.
@@ -56,11 +56,11 @@ const TOKEN_REVALIDATION_INTERVAL: Duration = Duration::from_secs(1);
 pub fn router<B: Backend>(backend: Arc<B>, listener: ApiListener) -> Router {
     let mut router = Router::new();
     for (route, _, path, access) in Route::TABLE {
-        let guard = AccessGuard { backend: backend.clone(), listener, access };
-        let limit = if access == Access::Anyone { ANONYMOUS_BODY_LIMIT } else { BODY_LIMIT };
+        let access_guard = AccessGuard { backend: backend.clone(), listener, required_access: access };
+        let body_limit_bytes = if access == Access::Anyone { MAX_ANONYMOUS_BODY_BYTES } else { MAX_BODY_BYTES };
         // Check the access before the body is read.
-        let handler = handler::<B>(route).layer(DefaultBodyLimit::max(limit));
-        let handler = handler.layer(middleware::from_fn_with_state(guard, check_access::<B>));
+        let handler = handler::<B>(route).layer(DefaultBodyLimit::max(body_limit_bytes));
+        let handler = handler.layer(middleware::from_fn_with_state(access_guard, check_access::<B>));
         router = router.route(path, handler);
     }
     router.with_state(backend)
@@ -105,12 +105,12 @@ fn handler<B: Backend>(route: Route) -> MethodRouter<Arc<B>> {
 struct AccessGuard<B> {
     backend: Arc<B>,
     listener: ApiListener,
-    access: Access,
+    required_access: Access,
 }
 
 impl<B> Clone for AccessGuard<B> {
     fn clone(&self) -> Self {
-        Self { backend: self.backend.clone(), listener: self.listener, access: self.access }
+        Self { backend: self.backend.clone(), listener: self.listener, required_access: self.required_access }
     }
 }
 
@@ -132,8 +132,8 @@ async fn check_access<B: AuthBackend>(
         (ApiListener::Network, Some(token)) => guard.backend.authenticate_bearer(token).await,
         (ApiListener::Network, None) => Err(AuthError::NoToken),
     };
-    if !is_allowed(guard.listener, caller.as_ref().ok(), guard.access) {
-        return forbidden_error(guard.access, caller.err()).into_response();
+    if !is_allowed(guard.listener, caller.as_ref().ok(), guard.required_access) {
+        return forbidden_error(guard.required_access, caller.err()).into_response();
     }
     let caller = caller.unwrap_or(Caller { name: "unknown".into(), access: Access::Anyone });
     request.extensions_mut().insert(caller);
@@ -141,8 +141,8 @@ async fn check_access<B: AuthBackend>(
     if let Some(token) = token
         && response.extensions().get::<EndlessStreamMarker>().is_some()
     {
-        let token_expired = wait_until_token_invalid(guard.backend, token);
-        return response.map(|body| Body::from_stream(body.into_data_stream().take_until(token_expired)));
+        let token_expiry = wait_until_token_invalid(guard.backend, token);
+        return response.map(|body| Body::from_stream(body.into_data_stream().take_until(token_expiry)));
     }
     response
 }
@@ -185,7 +185,8 @@ async fn status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Json<StatusV
 
 #[derive(Deserialize)]
 struct EventsQuery {
-    after: Option<u64>,
+    #[serde(rename = "after")]
+    after_index: Option<u64>,
     limit: Option<usize>,
 }
 
@@ -194,8 +195,8 @@ async fn events<B: ClusterBackend>(
     Query(query): Query<EventsQuery>,
 ) -> Json<EventsView> {
     let limit = query.limit.unwrap_or(DEFAULT_EVENT_COUNT).min(MAX_EVENTS_PER_RESPONSE);
-    let events = match query.after {
-        Some(after) => backend.events().after(LogIndex(after), limit),
+    let events = match query.after_index {
+        Some(index) => backend.events().after(LogIndex(index), limit),
         None => backend.events().newest(limit),
     };
     let events = events.iter().map(EventView::from).collect();
@@ -204,9 +205,9 @@ async fn events<B: ClusterBackend>(
 
 /// Sends each event as a line of JSON when it happens, until the client disconnects.
 async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Response {
-    let after = LogIndex(query.after.unwrap_or_else(|| backend.state().index.0));
-    let stream = futures_util::stream::unfold((backend, after), |(backend, after)| async move {
-        let events = backend.events().wait_for_events_after(after, DEFAULT_EVENT_COUNT).await;
+    let last_sent_index = LogIndex(query.after_index.unwrap_or_else(|| backend.state().index.0));
+    let stream = futures_util::stream::unfold((backend, last_sent_index), |(backend, last_sent_index)| async move {
+        let events = backend.events().wait_for_events_after(last_sent_index, DEFAULT_EVENT_COUNT).await;
         let last_index = events.last()?.index;
         let lines: String = events
             .iter()
@@ -222,7 +223,9 @@ async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(q
 
 #[derive(Deserialize)]
 struct WhyQuery {
-    not: Option<String>,
+    /// A node for which the answer explains why the resource does not run there.
+    #[serde(rename = "not")]
+    why_not_node: Option<String>,
 }
 
 async fn why<B: InspectBackend>(
@@ -230,7 +233,7 @@ async fn why<B: InspectBackend>(
     Path(resource): Path<String>,
     Query(query): Query<WhyQuery>,
 ) -> Result<Json<WhyView>, ApiError> {
-    backend.why(ResourceId::new(resource), query.not.map(NodeId::new)).await.map(Json)
+    backend.why(ResourceId::new(resource), query.why_not_node.map(NodeId::new)).await.map(Json)
 }
 
 async fn why_file<B: ClusterBackend>(
@@ -268,10 +271,10 @@ async fn plan<B: DeployBackend>(
     Extension(caller): Extension<Caller>,
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
-    let mut check = backend.check(request).await?;
+    let mut check_result = backend.check(request).await?;
     // Hide changed fields and file contents from viewers. They reveal as much as `/v1/diff`, which needs an operator.
     if caller.access < Access::Operator
-        && let Some(plan) = &mut check.plan
+        && let Some(plan) = &mut check_result.plan
     {
         for change in &mut plan.changes {
             change.fields.clear();
@@ -280,7 +283,7 @@ async fn plan<B: DeployBackend>(
             file.lines.clear();
         }
     }
-    Ok(Json(check))
+    Ok(Json(check_result))
 }
 
 async fn diff<B: DeployBackend>(
@@ -319,35 +322,35 @@ pub async fn execute_operation(
     if let Some(duration_ms) = request.lasts_ms {
         request.expires_ms = Some(backend.wall_ms().saturating_add(duration_ms));
     }
-    let prepared = operate::prepare(&state, &request, &caller.name)?;
-    for command in &prepared.commands {
+    let prepared_operation = operate::prepare(&state, &request, &caller.name)?;
+    for command in &prepared_operation.commands {
         if let Command::ConfirmOff { node, boot, .. } = command {
-            let detection = state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection);
+            let failure_detection = state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection);
             let leader = backend.leadership().leader;
-            ensure_node_is_silent(&backend.contacts(), leader.as_ref(), node, boot, detection.suspect_after)?;
+            ensure_node_is_silent(&backend.contacts(), leader.as_ref(), node, boot, failure_detection.suspect_after)?;
         }
     }
     let mut view = OperationView {
         api_version: ApiVersion::default(),
         kind: OperationKind::default(),
         index: None,
-        summary: prepared.summary,
-        wait_for: prepared.wait_for,
-        stops: prepared.stopped_service_warnings,
+        summary: prepared_operation.summary,
+        wait_for: prepared_operation.wait_for,
+        stops: prepared_operation.stopped_service_warnings,
         plan: None,
     };
     if request.dry_run {
-        view.plan = Some(backend.predict(prepared.commands).await?);
+        view.plan = Some(backend.predict(prepared_operation.commands).await?);
         return Ok(view);
     }
-    if prepared.commands.is_empty() {
+    if prepared_operation.commands.is_empty() {
         return Ok(view);
     }
-    let applied = backend.propose(prepared.commands).await?;
-    for result in applied.answers {
+    let applied_entry = backend.propose(prepared_operation.commands).await?;
+    for result in applied_entry.answers {
         result?;
     }
-    view.index = Some(applied.index.0);
+    view.index = Some(applied_entry.index.0);
     Ok(view)
 }
 
@@ -415,9 +418,9 @@ async fn shutdown<B: LocalBackend>(
 /// Handles a webhook. Every message only means "fetch the source". If no webhook secret is configured, the body is not
 /// even read.
 async fn receive_webhook<B: WebhookBackend>(State(backend): State<Arc<B>>, request: Request) -> Response {
-    let outcome = verify_webhook(&*backend, request).await;
-    backend.webhooks().record_outcome(outcome, Instant::now(), backend.wall_ms());
-    match outcome {
+    let verification_result = verify_webhook(&*backend, request).await;
+    backend.webhooks().record_outcome(verification_result, Instant::now(), backend.wall_ms());
+    match verification_result {
         Ok(()) => {
             backend.notify_git_source_changed();
             StatusCode::ACCEPTED.into_response()
@@ -440,11 +443,11 @@ async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Res
     })?;
     let Some(secret) = secret else { return Ok(()) };
     let _permit = backend.webhooks().body_read_permits.try_acquire().map_err(|_| WebhookRefusal::RateLimited)?;
-    let (head, body) = request.into_parts();
-    let body_future = axum::body::to_bytes(body, webhook::BODY_LIMIT);
+    let (request_parts, body) = request.into_parts();
+    let body_future = axum::body::to_bytes(body, webhook::MAX_BODY_BYTES);
     let body =
         tokio::time::timeout(webhook::BODY_TIMEOUT, body_future).await.map_err(|_| WebhookRefusal::BodyTimedOut)?;
-    webhook::verify(&secret, &head.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
+    webhook::verify(&secret, &request_parts.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
 }
 
 async fn join<B: AuthBackend>(State(backend): State<Arc<B>>, body: Bytes) -> Result<Vec<u8>, ApiError> {

@@ -19,6 +19,7 @@ const MAX_CAUSE_CHAIN_LEN: usize = 12;
 /// The earlier event that caused an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct CausingEvent {
+    /// The position of the event in the list of events.
     position: usize,
     /// True if the log does not name this cause, and it is only the latest event that could be the cause.
     is_guess: bool,
@@ -36,26 +37,26 @@ impl CausingEvent {
 
 /// The event at `position` and its causes, the nearest cause first. Empty if there is no such event.
 pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
-    let mut links: Vec<ChainLink> = Vec::new();
+    let mut chain: Vec<ChainLink> = Vec::new();
     let mut next_cause = Some(CausingEvent::recorded(position));
-    while links.len() < MAX_CAUSE_CHAIN_LEN
+    while chain.len() < MAX_CAUSE_CHAIN_LEN
         && let Some(cause) = next_cause
         && let Some(event) = events.get(cause.position)
     {
-        let mut rule = spec.and_then(|spec| manifest_explaining_event(spec, event));
+        let mut manifest_reference = spec.and_then(|spec| manifest_explaining_event(spec, event));
         // Name each document only once in a chain.
-        if links.iter().any(|link| link.rule == rule) {
-            rule = None;
+        if chain.iter().any(|link| link.rule == manifest_reference) {
+            manifest_reference = None;
         }
-        links.push(ChainLink {
+        chain.push(ChainLink {
             event: EventView::from(event),
             likely: cause.is_guess,
-            rule,
+            rule: manifest_reference,
             revision: target_revision(event),
         });
         next_cause = find_cause(&EarlierEvents { events: &events[..cause.position], event });
     }
-    links
+    chain
 }
 
 /// The newest event about an instance, by the instance's name. Overrides by operators do not count.
@@ -147,50 +148,53 @@ impl EarlierEvents<'_> {
 }
 
 /// Finds the earlier event that directly caused an event. None if the log contains no cause.
-fn find_cause(earlier: &EarlierEvents<'_>) -> Option<CausingEvent> {
-    let event = earlier.event;
+fn find_cause(earlier_events: &EarlierEvents<'_>) -> Option<CausingEvent> {
+    let event = earlier_events.event;
     let node = event.node.as_ref();
     match event.kind {
         EventKind::Assigned => match &event.reason {
-            Some(reason) => event_behind_assignment_reason(earlier, reason),
-            None => earlier.last_event_causing_replan(),
+            Some(reason) => event_behind_assignment_reason(earlier_events, reason),
+            None => earlier_events.last_event_causing_replan(),
         },
-        EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => earlier.last_assignment(),
+        EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => earlier_events.last_assignment(),
         EventKind::Started => {
-            let claim = earlier.recorded_cause(|candidate| {
+            let claim_event = earlier_events.recorded_cause(|candidate| {
                 candidate.kind == EventKind::Claimed
                     && candidate.instance == event.instance
                     && candidate.node == event.node
             });
-            claim.or_else(|| earlier.last_assignment())
+            claim_event.or_else(|| earlier_events.last_assignment())
         }
         EventKind::Stopped => {
-            let assignment_or_failure = earlier.recorded_cause(|candidate| {
-                let failed_there = candidate.kind == EventKind::Failed && candidate.node == event.node;
-                candidate.instance == event.instance && (candidate.kind == EventKind::Assigned || failed_there)
+            let assignment_or_failure = earlier_events.recorded_cause(|candidate| {
+                let is_failure_on_same_node = candidate.kind == EventKind::Failed && candidate.node == event.node;
+                candidate.instance == event.instance
+                    && (candidate.kind == EventKind::Assigned || is_failure_on_same_node)
             });
-            assignment_or_failure.or_else(|| earlier.last_event_causing_replan())
+            assignment_or_failure.or_else(|| earlier_events.last_event_causing_replan())
         }
-        EventKind::Reloaded => earlier.recorded_cause(|candidate| candidate.kind == EventKind::Target),
-        EventKind::Cleared => earlier.last_event_about_node(node, &[EventKind::Suspected]).map(CausingEvent::recorded),
+        EventKind::Reloaded => earlier_events.recorded_cause(|candidate| candidate.kind == EventKind::Target),
+        EventKind::Cleared => {
+            earlier_events.last_event_about_node(node, &[EventKind::Suspected]).map(CausingEvent::recorded)
+        }
         EventKind::FenceStarted => {
-            let position =
-                earlier.last_event_about_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed])?;
-            Some(CausingEvent { position, is_guess: earlier.events[position].kind != EventKind::Suspected })
+            let position = earlier_events
+                .last_event_about_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed])?;
+            Some(CausingEvent { position, is_guess: earlier_events.events[position].kind != EventKind::Suspected })
         }
         EventKind::FenceSucceeded | EventKind::FenceFailed => {
-            earlier.last_event_about_node(node, &[EventKind::FenceStarted]).map(CausingEvent::recorded)
+            earlier_events.last_event_about_node(node, &[EventKind::FenceStarted]).map(CausingEvent::recorded)
         }
         EventKind::Evidence => {
             let kinds = [EventKind::FenceSucceeded, EventKind::Joined, EventKind::Override, EventKind::Suspected];
-            earlier.last_event_about_node(node, &kinds).map(CausingEvent::likely)
+            earlier_events.last_event_about_node(node, &kinds).map(CausingEvent::likely)
         }
-        EventKind::Left => {
-            earlier.last_event_about_node(node, &[EventKind::Override, EventKind::Evidence]).map(CausingEvent::likely)
-        }
+        EventKind::Left => earlier_events
+            .last_event_about_node(node, &[EventKind::Override, EventKind::Evidence])
+            .map(CausingEvent::likely),
         EventKind::Joined => {
             let kinds = [EventKind::FenceSucceeded, EventKind::Left, EventKind::Suspected];
-            earlier.last_event_about_node(node, &kinds).map(CausingEvent::likely)
+            earlier_events.last_event_about_node(node, &kinds).map(CausingEvent::likely)
         }
         EventKind::Target
         | EventKind::Failed
@@ -211,42 +215,42 @@ fn find_cause(earlier: &EarlierEvents<'_>) -> Option<CausingEvent> {
 }
 
 /// Finds the earlier event behind the reason that the planner recorded for an assignment, such as the loss of a node.
-fn event_behind_assignment_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<CausingEvent> {
+fn event_behind_assignment_reason(earlier_events: &EarlierEvents<'_>, reason: &Reason) -> Option<CausingEvent> {
     match reason {
         Reason::NodeLost { node }
         | Reason::Fencing { node }
         | Reason::FencingFailed { node, .. }
         | Reason::NotProvenOff { node, .. } => {
             let loss_kinds = [EventKind::Suspected, EventKind::Left, EventKind::FenceStarted];
-            earlier
+            earlier_events
                 .last_event_about_node(Some(node), &loss_kinds)
                 .map(CausingEvent::recorded)
-                .or_else(|| earlier.last_event_causing_replan())
+                .or_else(|| earlier_events.last_event_causing_replan())
         }
-        Reason::Draining { node } => earlier
+        Reason::Draining { node } => earlier_events
             .last_event_about_node(Some(node), &[EventKind::Override])
             .map(CausingEvent::recorded)
-            .or_else(|| earlier.last_event_causing_replan()),
-        Reason::Override { by, .. } => earlier
+            .or_else(|| earlier_events.last_event_causing_replan()),
+        Reason::Override { by, .. } => earlier_events
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Override && compat::is_override_event_by(&candidate.text, by)
             })
-            .or_else(|| earlier.last_event_causing_replan()),
-        Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => earlier
+            .or_else(|| earlier_events.last_event_causing_replan()),
+        Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => earlier_events
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Failed
-                    && earlier.is_about_same_resource(candidate)
+                    && earlier_events.is_about_same_resource(candidate)
                     && candidate.node.as_ref() == Some(node)
             }),
         Reason::Changed | Reason::FilesChanged | Reason::Removed | Reason::TargetRole => {
-            earlier.recorded_cause(|candidate| candidate.kind == EventKind::Target)
+            earlier_events.recorded_cause(|candidate| candidate.kind == EventKind::Target)
         }
-        Reason::Follows { other } => earlier.recorded_cause(|candidate| {
+        Reason::Follows { other } => earlier_events.recorded_cause(|candidate| {
             let is_move = matches!(candidate.kind, EventKind::Assigned | EventKind::Failed | EventKind::Stopped);
             is_move && is_about_resource(candidate, other)
         }),
-        Reason::MultipleActive | Reason::Drift { .. } => earlier.recorded_cause(|candidate| {
-            candidate.kind == EventKind::Found && earlier.is_about_same_resource(candidate)
+        Reason::MultipleActive | Reason::Drift { .. } => earlier_events.recorded_cause(|candidate| {
+            candidate.kind == EventKind::Found && earlier_events.is_about_same_resource(candidate)
         }),
         Reason::Rejoins
         | Reason::InPlace
@@ -261,7 +265,7 @@ fn event_behind_assignment_reason(earlier: &EarlierEvents<'_>, reason: &Reason) 
         | Reason::SameAs { .. }
         | Reason::NoTicket { .. }
         | Reason::NotInThisVersion { .. }
-        | Reason::Told { .. } => earlier.last_event_causing_replan(),
+        | Reason::Told { .. } => earlier_events.last_event_causing_replan(),
     }
 }
 
