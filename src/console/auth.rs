@@ -85,9 +85,8 @@ pub async fn require_operator(Extension(session): CurrentSession, request: Reque
 }
 
 pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) -> Html<String> {
-    Html(
-        layout::document_without_navigation(&auth::sign_in_help_page("Sign in with a link", &console.backend.node())).0,
-    )
+    let page = auth::sign_in_help_page("Sign in with a link", &console.backend.node());
+    Html(layout::document_without_navigation(&page).0)
 }
 
 /// Shows the page of a login link, with a button that signs in. A plain GET must not sign in, because a link preview in
@@ -96,14 +95,15 @@ pub async fn confirm_sign_in<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     Path(link_secret): Path<String>,
 ) -> impl IntoResponse {
-    let (status, page) =
-        match sessions::find(&*console.backend, &link_secret).filter(|session| session.link_ends_ms.is_some()) {
-            Some(session) => (StatusCode::OK, auth::confirm_sign_in_page(&session)),
-            None => (
-                StatusCode::FORBIDDEN,
-                auth::sign_in_help_page("This link was used, or is too old", &console.backend.node()),
-            ),
-        };
+    let offered_session =
+        sessions::find(&*console.backend, &link_secret).filter(|session| session.link_ends_ms.is_some());
+    let (status, page) = match offered_session {
+        Some(session) => (StatusCode::OK, auth::confirm_sign_in_page(&session)),
+        None => (
+            StatusCode::FORBIDDEN,
+            auth::sign_in_help_page("This link was used, or is too old", &console.backend.node()),
+        ),
+    };
     (status, Html(layout::document_without_navigation(&page).0))
 }
 
@@ -137,12 +137,8 @@ pub async fn list_sessions<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> PageResult {
-    console
-        .respond_with_page(
-            &session,
-            &auth::sessions_page(&sessions::list(&*console.backend), &session, console.backend.wall_ms()),
-        )
-        .await
+    let page = auth::sessions_page(&sessions::list(&*console.backend), &session, console.backend.wall_ms());
+    console.respond_with_page(&session, &page).await
 }
 
 pub async fn end_session<B: ClusterBackend>(State(console): ConsoleState<B>, Path(id): Path<String>) -> PageResult {

@@ -4,7 +4,7 @@
 //! result counts only if its check began after the request, because an older result may be outdated, for example after
 //! somebody has corrected the device's password. This module does no I/O.
 
-use super::{resolve_node, target_spec};
+use super::resolve_node;
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{DeviceAnswerState, DeviceAnswerView, FenceCheckRequest};
 use hafen_model::{DeviceId, NodeId};
@@ -36,7 +36,7 @@ pub fn collect_device_check_results(
         return Err(error.hint(format!("on another node: `hafen fence check {this_node}`")));
     }
 
-    let Some(spec) = target_spec(state) else {
+    let Some(spec) = state.spec() else {
         return Err(no_devices_error("there are no fencing devices yet", "push manifests that have some"));
     };
     if !spec.cluster.fencing.enabled {

@@ -25,7 +25,7 @@ use crate::error::ApiError;
 use crate::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{LogIndex, ResourceId};
 use hafen_state::{Command, Entry, OperatorDiskDecision, Refusal, State};
-use names::{member_resources, resolve_node, resolve_override_scope, target_spec};
+use names::{member_resources, resolve_node, resolve_override_scope};
 use overrides::OverrideRequest;
 use preflight::preflight;
 use replicas::ReplicasOnNode;
@@ -107,13 +107,10 @@ fn build_commands(state: &State, request: &OperateRequest, operator: &str) -> Re
         Operation::AdoptDisk { disk } => {
             disks::prepare_disk_decision(state, request, disk, OperatorDiskDecision::Adopt, operator)
         }
-        Operation::AcceptDisk { disk, node } => disks::prepare_disk_decision(
-            state,
-            request,
-            disk,
-            OperatorDiskDecision::Accept(resolve_node(state, node)?),
-            operator,
-        ),
+        Operation::AcceptDisk { disk, node } => {
+            let decision = OperatorDiskDecision::Accept(resolve_node(state, node)?);
+            disks::prepare_disk_decision(state, request, disk, decision, operator)
+        }
     }
 }
 

@@ -4,11 +4,10 @@ use crate::error::{ApiError, ErrorCode};
 use hafen_model::{FileSetId, Kind, NodeId, ResourceId, Spec, TargetRole};
 use hafen_state::{OverrideScope, State};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 /// Looks up a node by name. It must be listed in the manifests, or have joined the cluster.
 pub(super) fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
-    let listed_nodes = target_spec(state).into_iter().flat_map(|spec| spec.nodes.keys());
+    let listed_nodes = state.spec().into_iter().flat_map(|spec| spec.nodes.keys());
     let names: BTreeSet<&str> = listed_nodes.chain(state.nodes.keys()).map(NodeId::as_str).collect();
     if names.contains(name) { Ok(NodeId::new(name)) } else { Err(not_found_error("node", name, names)) }
 }
@@ -16,7 +15,7 @@ pub(super) fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError
 /// Looks up a resource, group or clone by name. It must be in the manifests, or still have a claim or an override.
 pub fn resolve_resource(state: &State, name: &str) -> Result<ResourceId, ApiError> {
     let mut names: BTreeSet<&str> = state.claims.keys().map(|key| key.instance.resource.as_str()).collect();
-    if let Some(spec) = target_spec(state) {
+    if let Some(spec) = state.spec() {
         names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
     }
     // An override outlives the removal of its resource from the manifests. The operator needs the name to end the
@@ -53,14 +52,9 @@ pub(super) fn resolve_override_scope(
     }
 }
 
-/// The manifests of the target. None before the first push.
-pub(super) fn target_spec(state: &State) -> Option<&Arc<Spec>> {
-    state.specs.get(&state.target.as_ref()?.spec)
-}
-
 /// The members of a group or clone, or the resource itself.
 pub(super) fn member_resources(state: &State, name: &ResourceId) -> Vec<ResourceId> {
-    match target_spec(state) {
+    match state.spec() {
         Some(spec) => spec.primitives_of(name).into_iter().cloned().collect(),
         None => vec![name.clone()],
     }

@@ -2,9 +2,7 @@
 //! I/O.
 
 use super::PreparedOperation;
-use super::names::{
-    assigned_instances, find_stopped_by_manifest, member_resources, resolve_node, resolve_resource, target_spec,
-};
+use super::names::{assigned_instances, find_stopped_by_manifest, member_resources, resolve_node, resolve_resource};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
@@ -39,8 +37,7 @@ impl OverrideRequest<'_> {
     pub fn move_to(&self, resource: &str, to: &str) -> Result<PreparedOperation, ApiError> {
         let name = resolve_resource(self.state, resource)?;
         let node = resolve_node(self.state, to)?;
-        let is_online = self.state.nodes.get(&node).is_some_and(|member| member.membership == Membership::Online);
-        if !is_online && !self.request.force {
+        if !self.state.is_online(&node) && !self.request.force {
             return Err(ApiError::new(ErrorCode::Unsafe, format!("{to} is not online"))
                 .hint("`hafen status` shows which nodes are"));
         }
@@ -110,7 +107,7 @@ impl OverrideRequest<'_> {
             return Err(ApiError::refused(format!("{stopped_by} stopped {stopped_resource}, and {resource} with it"))
                 .hint(format!("`hafen start {stopped_resource}`")));
         }
-        if let Some(spec) = target_spec(self.state)
+        if let Some(spec) = self.state.spec()
             && let Some((member, location)) = find_stopped_by_manifest(spec, &members)
         {
             return Err(ApiError::refused(format!("{member} is stopped by its manifest{location}"))
@@ -199,7 +196,7 @@ fn refuse_draining_last_node(state: &State, node: &NodeId) -> Result<(), ApiErro
 
 /// Whether a node is online, may run resources, and is not drained.
 fn can_take_over_services(state: &State, name: &NodeId, member: &NodeState) -> bool {
-    let runs_resources = match target_spec(state) {
+    let runs_resources = match state.spec() {
         Some(spec) => spec.nodes.get(name).is_some_and(|document| document.role.runs_resources()),
         None => member.listed,
     };

@@ -58,12 +58,10 @@ impl<'a> ReplicasOnNode<'a> {
                 .hint(format!("`hafen move {name} --to {node}` changes the roles without a loss once it has")));
         }
         if !accept_loss {
-            return Err(ApiError::new(
-                ErrorCode::Unsafe,
-                format!("{name} is not promoted on {node}: {loss_description}"),
-            )
-            .hint("bring back the node that has the newest data; `hafen status` names it if it is known")
-            .hint(format!("or accept the loss: `hafen promote {name} --on {node} --accept-loss`")));
+            let message = format!("{name} is not promoted on {node}: {loss_description}");
+            return Err(ApiError::new(ErrorCode::Unsafe, message)
+                .hint("bring back the node that has the newest data; `hafen status` names it if it is known")
+                .hint(format!("or accept the loss: `hafen promote {name} --on {node} --accept-loss`")));
         }
 
         let mut commands = Vec::new();

@@ -325,10 +325,10 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
 
 /// The longest outage of a service after the loss of any one node.
 fn outage_after_node_loss(losses: &LossesView, row: &MapRow) -> Option<String> {
-    let node_losses =
-        || losses.losses.iter().filter(|loss| matches!(loss.component(), Some(ClusterComponent::Node(_))));
-    if node_losses().any(|loss| loss.homeless.iter().any(|unplaced| unplaced.resource == row.name)) {
+    let node_losses: Vec<_> =
+        losses.losses.iter().filter(|loss| matches!(loss.component(), Some(ClusterComponent::Node(_)))).collect();
+    if node_losses.iter().any(|loss| loss.homeless.iter().any(|unplaced| unplaced.resource == row.name)) {
         return Some("never".to_owned());
     }
-    node_losses().filter_map(|loss| *loss.outages.get(&row.name)?).max().map(format_estimate)
+    node_losses.iter().filter_map(|loss| *loss.outages.get(&row.name)?).max().map(format_estimate)
 }

@@ -102,13 +102,7 @@ impl FailureDetails {
     pub fn agent_output_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
         let output = match &self.output {
             Ok(output) => output,
-            Err(error) => {
-                return section(
-                    "What it said",
-                    html! {},
-                    html! { p.soft { (render_backticks_as_code(&error.message)) } },
-                );
-            }
+            Err(error) => return error_section("What it said", error),
         };
         let lines: Vec<&str> = output.output.trim().lines().collect();
         let last_lines = lines[lines.len().saturating_sub(MAX_OUTPUT_LINES)..].join("\n");
@@ -125,13 +119,7 @@ impl FailureDetails {
     pub fn manifest_section(&self, ctx: PageContext<'_>, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {
         let excerpt = match &self.excerpt {
             Ok(excerpt) => excerpt,
-            Err(error) => {
-                return section(
-                    "Its lines in git",
-                    html! {},
-                    html! { p.soft { (render_backticks_as_code(&error.message)) } },
-                );
-            }
+            Err(error) => return error_section("Its lines in git", error),
         };
         let table = match likely_cause_word {
             Some(likely_cause_word) => excerpt.render_lines_around_word(likely_cause_word),
@@ -145,6 +133,11 @@ impl FailureDetails {
         };
         section(if likely_cause_word.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
     }
+}
+
+/// A section that says why its content could not be loaded.
+fn error_section(title: &str, error: &ApiError) -> Markup {
+    section(title, html! {}, html! { p.soft { (render_backticks_as_code(&error.message)) } })
 }
 
 fn highlight_word(text: &str, likely_cause_word: Option<LikelyCauseWord<'_>>) -> Markup {

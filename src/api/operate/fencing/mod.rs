@@ -5,14 +5,11 @@
 //! refuses requests that would have no effect or would do harm, such as losing the quorum. This module does no I/O.
 
 use super::confirm_off::ensure_boot_is_current;
-use super::{resolve_node, target_spec};
+use super::resolve_node;
 use crate::error::{ApiError, ErrorCode};
 use crate::types::{FenceKind, FenceRequest};
 use hafen_model::{DeviceId, NodeId};
 use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
-
-/// The fence agent for a node's own watchdog. Other nodes cannot trigger it.
-const WATCHDOG_AGENT: &str = "watchdog";
 
 /// A validated fencing request, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,13 +30,10 @@ pub fn prepare(state: &State, request: &FenceRequest, operator: &str) -> Result<
         .map_err(|error| error.hint("look again: `hafen status`"))?;
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
     match request.what {
-        FenceKind::Trust => prepare_marking_fencing_tested(
-            state,
-            request,
-            &name,
-            requested_fencing_level(request, &name, levels)?,
-            operator,
-        ),
+        FenceKind::Trust => {
+            let level_index = requested_fencing_level(request, &name, levels)?;
+            prepare_marking_fencing_tested(state, request, &name, level_index, operator)
+        }
         FenceKind::Fence => {
             if let Some(summary) = message_if_already_off(node, &name)? {
                 return Ok(PreparedFenceRequest { commands: Vec::new(), attempt: None, summary });
@@ -151,7 +145,7 @@ fn prepare_node_override(
 /// Refuses to fence a node if fencing is disabled or already in progress, if no other node could do it, or if the
 /// quorum would be lost.
 fn refuse_impossible_fencing(state: &State, name: &NodeId) -> Result<(), ApiError> {
-    if target_spec(state).is_some_and(|spec| !spec.cluster.fencing.enabled) {
+    if state.spec().is_some_and(|spec| !spec.cluster.fencing.enabled) {
         return Err(ApiError::new(ErrorCode::Unsafe, "fencing is disabled")
             .hint("set `fencing.enabled: true` in the Cluster document"));
     }
@@ -182,7 +176,8 @@ pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), 
 /// it is complete only when the node comes back.
 fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
-        let message = format!("{name} is {:?}, not Online: a test ends with its return", node.membership);
+        let message =
+            format!("{name} is {}, not Online: a test ends with its return", membership_name(node.membership));
         return Err(ApiError::new(ErrorCode::Unsafe, message).hint("`hafen fence NODE` powers it off all the same"));
     }
     if let Some((key, _)) = state.claims_on(name).next() {
@@ -199,15 +194,25 @@ fn ensure_ready_for_fence_test(state: &State, name: &NodeId, node: &NodeState) -
     Ok(())
 }
 
+fn membership_name(membership: Membership) -> &'static str {
+    match membership {
+        Membership::Joining => "Joining",
+        Membership::Online => "Online",
+        Membership::Suspect => "Suspect",
+        Membership::Fenced => "Fenced",
+        Membership::Left => "Left",
+    }
+}
+
 /// Refuses to test a fencing level that contains the node's own watchdog, which no other node can trigger.
-fn refuse_watchdog_test(node: &NodeState, name: &NodeId, level: u32) -> Result<(), ApiError> {
+fn refuse_watchdog_test(node: &NodeState, name: &NodeId, level_index: u32) -> Result<(), ApiError> {
     let Some(document) = &node.document else { return Ok(()) };
-    let Some(device_names) = document.node.fencing.get(level as usize) else { return Ok(()) };
+    let Some(device_names) = document.node.fencing.get(level_index as usize) else { return Ok(()) };
     let mut devices = device_names.iter().filter_map(|device| document.devices.get(device));
-    if devices.any(|device| device.agent == WATCHDOG_AGENT) {
-        let message = format!("level {} of {name} is its watchdog, which no other node can make fire", level + 1);
+    if devices.any(|device| device.is_watchdog()) {
+        let message = format!("level {} of {name} is its watchdog, which no other node can make fire", level_index + 1);
         return Err(ApiError::new(ErrorCode::Unsafe, message)
-            .hint(format!("try it out there, then say so: hafen fence trust {name} --level {}", level + 1)));
+            .hint(format!("try it out there, then say so: hafen fence trust {name} --level {}", level_index + 1)));
     }
     Ok(())
 }

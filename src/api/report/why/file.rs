@@ -4,7 +4,7 @@ use crate::types::{FileOwner, FileWhyView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::text::suggest;
 use hafen_model::{FileSetId, FileStatus, Kind, NodeId, Spec};
-use hafen_state::{Membership, OutOfDateFileSet, State};
+use hafen_state::{OutOfDateFileSet, State};
 
 /// Explains a rendered file: which file sets contain `path`, and its status on each node.
 ///
@@ -50,18 +50,13 @@ fn template_file(template: &str) -> &str {
     template.rsplit_once('#').map_or(template, |(manifest, _)| manifest)
 }
 
-fn is_online(state: &State, node: &NodeId) -> bool {
-    state.nodes.get(node).is_some_and(|member| member.membership == Membership::Online)
-}
-
 fn is_file_set_up_to_date(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> bool {
-    is_online(state, node)
-        && matches!(state.file_status(spec, id, node), Some(FileStatus::Ready | FileStatus::Deferred))
+    state.is_online(node) && matches!(state.file_status(spec, id, node), Some(FileStatus::Ready | FileStatus::Deferred))
 }
 
 /// The status of a file set on a node, as a sentence.
 fn describe_file_set_status(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> String {
-    if !is_online(state, node) {
+    if !state.is_online(node) {
         return format!("{node} is away");
     }
     if state.are_files_unmanaged(spec, id, node) {

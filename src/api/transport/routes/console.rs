@@ -1,19 +1,17 @@
 //! The routes that offer the web console's data and actions as JSON, for other programs.
 
+use super::json_lines_response;
 use crate::transport::backend::{
     AuthBackend, ClusterBackend, DeployBackend, GuestBackend, GuestConsoleKind, InspectBackend, StatusBackend,
 };
 use crate::transport::guest_console::OpenConsole;
-
 use crate::transport::{cache, sessions};
 use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};
 use crate::{ApiError, Caller};
 use axum::Json;
 use axum::body::{Body, Bytes};
 use axum::extract::{Extension, Path, Query, State};
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
-use hafen_net::EndlessStreamMarker;
+use axum::response::Response;
 use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +49,7 @@ pub async fn stream_status_updates<B: StatusBackend>(State(backend): State<Arc<B
         let line = serde_json::to_string(&cache::present(&backend).await.ok()?.status).map(|line| line + "\n");
         Some((line, (backend, changes)))
     });
-    (Extension(EndlessStreamMarker), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
-        .into_response()
+    json_lines_response(Body::from_stream(stream))
 }
 
 pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonResult<LossesView> {

@@ -216,9 +216,13 @@ async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(q
             .collect();
         Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last_index)))
     });
-    // This stream may send nothing for hours. `EndlessStreamMarker` keeps the listener's time-out from closing it.
-    (Extension(EndlessStreamMarker), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
-        .into_response()
+    json_lines_response(Body::from_stream(stream))
+}
+
+/// A response that streams one JSON document per line, for as long as the client stays connected.
+fn json_lines_response(body: Body) -> Response {
+    // The stream may send nothing for hours. `EndlessStreamMarker` keeps the listener's time-out from closing it.
+    (Extension(EndlessStreamMarker), [(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response()
 }
 
 #[derive(Deserialize)]
