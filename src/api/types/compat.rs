@@ -3,7 +3,7 @@
 //! The command line may talk to an older daemon, and these fields have no typed counterpart in its documents. So their
 //! wording never changes, and only this module writes and parses them. Everything else uses the accessors here.
 
-use super::{GuestView, LossAnswer, OverrideView, ResourceView, RolloutView, StatusView, Verdict, VerdictView};
+use super::{GuestView, LossAnswer, OverrideView, ResourceView, RolloutView, Verdict, VerdictView};
 use hafen_model::ConfirmedBy;
 use hafen_state::{OverrideKind, OverrideScope, Phase};
 pub use hafen_whatif::ClusterComponent;
@@ -40,14 +40,6 @@ impl std::fmt::Display for ConsoleId<'_> {
 /// as such free-text messages. The result is only for display.
 pub fn without_details(message: &str) -> &str {
     message.split_once(": ").map_or(message, |(summary, _)| summary)
-}
-
-impl StatusView {
-    /// The status summary without its first word (`healthy: `, `degraded: `), such as "2 nodes online, 1 resource
-    /// running". The result is only for display.
-    pub fn summary_details(&self) -> &str {
-        self.summary.split_once(": ").map_or("", |(_, details)| details)
-    }
 }
 
 /// The value of [`ResourceView::phase`].

@@ -13,6 +13,7 @@ use super::widgets::{
 use hafen_api::ApiError;
 use hafen_api::report::history::History;
 use hafen_api::report::overview::operation_that_ends_override;
+use hafen_api::report::status::summary_details;
 use hafen_api::report::text::{format_estimate, resource_of};
 use hafen_api::transport::cache::CachedStatus;
 use hafen_api::types::{
@@ -194,7 +195,7 @@ fn headline(ctx: PageContext<'_>) -> Markup {
                 "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
             }
             (_, Some(first_problem)) => (problem_text(ctx, first_problem, next_step)),
-            (_, None) => { (status.summary_details()) "." @if overview.steps.is_empty() { " Nothing to do." } }
+            (_, None) => { (summary_details(status)) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
     page_header_with_icon(icon_name, &overview.verdict, html! { p { (explanation) } })

@@ -13,6 +13,8 @@ mod resources;
 mod rollout;
 mod summary;
 
+pub use summary::summary_details;
+
 use super::guests;
 use super::problems::{self, ProblemDetector};
 use crate::clock::estimate_log_clock_ms;

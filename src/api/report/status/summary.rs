@@ -27,32 +27,40 @@ pub(super) fn overall_health(
 
 /// The state of the cluster in one line.
 pub(super) fn summary_line(status: &StatusView) -> String {
-    let mut line = match status.health {
+    let health_label = match status.health {
+        Health::Healthy => "healthy",
+        Health::Converging => "converging",
+        Health::Unconfigured => "no manifests yet",
+        Health::Degraded => "degraded",
+        Health::NoQuorum => "no quorum",
+    };
+    format!("{health_label}: {}", summary_details(status))
+}
+
+/// What the summary line says after the health of the cluster, such as "2 nodes online, 1 resource running".
+pub fn summary_details(status: &StatusView) -> String {
+    let mut details = match status.health {
         Health::Healthy => {
             let online_count = status.nodes.iter().filter(|node| node.membership == MembershipView::Online).count();
             let running_count = status.resources.iter().filter(|row| row.is_running()).count();
-            format!(
-                "healthy: {} online, {} running",
-                pluralize(online_count, "node"),
-                pluralize(running_count, "resource")
-            )
+            format!("{} online, {} running", pluralize(online_count, "node"), pluralize(running_count, "resource"))
         }
         Health::Converging => {
             let unsettled_count = status.resources.iter().filter(|row| !row.is_settled()).count();
-            format!("converging: {} on the way", pluralize(unsettled_count, "resource"))
+            format!("{} on the way", pluralize(unsettled_count, "resource"))
         }
-        Health::Unconfigured => "no manifests yet: push them to this node's repository".to_owned(),
+        Health::Unconfigured => "push them to this node's repository".to_owned(),
         Health::Degraded => match status.problems.as_slice() {
-            [] => "degraded".to_owned(),
-            [only] => format!("degraded: {only}"),
-            [first, rest @ ..] => format!("degraded: {first} (and {} more)", rest.len()),
+            [] => String::new(),
+            [only] => only.clone(),
+            [first, others @ ..] => format!("{first} (and {} more)", others.len()),
         },
-        Health::NoQuorum => format!("no quorum: {}", no_quorum_reason(&status.nodes)),
+        Health::NoQuorum => no_quorum_reason(&status.nodes),
     };
     if !status.overrides.is_empty() {
-        line += &format!(" [{}]", pluralize(status.overrides.len(), "override"));
+        details += &format!(" [{}]", pluralize(status.overrides.len(), "override"));
     }
-    line
+    details
 }
 
 /// Names the nodes whose silence may explain the loss of the quorum.
