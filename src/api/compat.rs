@@ -6,7 +6,8 @@ use hafen_state::Alarm;
 
 /// Splits the text of an alarm into words, each of which may be the name of a node or a resource.
 ///
-/// An alarm stores only its text. So whoever rewords an alarm must keep the names in it as separate words.
+/// Except for the node in `AlarmCause::Boot`, an alarm stores names only in its text. Whoever rewords an alarm must
+/// therefore keep these names as separate words.
 pub(crate) fn names_in_alarm(alarm: &Alarm) -> impl Iterator<Item = &str> {
     alarm.text.split(|character| !is_name_char(character)).map(|word| word.trim_end_matches('.'))
 }

@@ -5,7 +5,7 @@ use crate::compat::names_in_alarm;
 use crate::error::ApiError;
 use crate::types::WaitFor;
 use hafen_model::LogIndex;
-use hafen_state::{Alarm, Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
+use hafen_state::{Alarm, AlarmCause, Command, STORAGE_FORMAT_3_FEATURE_LEVEL, State};
 use std::collections::BTreeSet;
 
 /// Acknowledges all open alarms, or those that name the node or resource `subject_name`.
@@ -22,7 +22,7 @@ pub(super) fn acknowledge(
     let mut alarms: Vec<&Alarm> = state.alarms.iter().filter(|alarm| state.alarm_end_reason(alarm).is_none()).collect();
     if let Some(subject) = subject_name {
         let names = names_to_match_in_alarms(state, subject)?;
-        alarms.retain(|alarm| names_in_alarm(alarm).any(|name| names.contains(name)));
+        alarms.retain(|alarm| is_alarm_about_any(alarm, &names));
     }
     let summary = match (alarms.len(), subject_name) {
         (0, None) => "nothing to do: there is no open alarm".to_owned(),
@@ -40,6 +40,17 @@ pub(super) fn acknowledge(
         });
     }
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
+}
+
+/// Whether an alarm concerns one of these nodes or resources.
+fn is_alarm_about_any(alarm: &Alarm, names: &BTreeSet<String>) -> bool {
+    if let Some(AlarmCause::Boot { node, .. }) = &alarm.cause
+        && names.contains(node.as_str())
+    {
+        return true;
+    }
+    // Resources, and the nodes of alarms without a cause, are stored only in the text.
+    names_in_alarm(alarm).any(|name| names.contains(name))
 }
 
 /// The names by which the text of an alarm may mention `subject`. For a node or a single resource, that is only its

@@ -8,7 +8,7 @@ use crate::types::{Operation, Verdict, WaitFor};
 use hafen_model::{LogIndex, TargetRole};
 use hafen_plan as plan;
 use hafen_state::testing::TestCluster;
-use hafen_state::{Alarm, Command, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
+use hafen_state::{Alarm, AlarmCause, Command, OverrideKind, OverrideScope, STORAGE_FORMAT_3_FEATURE_LEVEL};
 use std::time::Duration;
 
 fn stop(world: &TestCluster, resource: &str, force: bool) -> Result<PreparedOperation, ApiError> {
@@ -110,6 +110,18 @@ fn alarms_are_acknowledged_by_the_names_in_them() {
     assert_eq!(acknowledged(&world, Some("n2")).unwrap(), [4]);
     assert_eq!(acknowledged(&world, Some("n3")).unwrap(), [0_u64; 0]);
     assert_eq!(acknowledged(&world, Some("n9")).expect_err("unknown").message, "no node or resource `n9`");
+}
+
+#[test]
+fn an_alarm_about_a_boot_is_acknowledged_by_its_node_whatever_its_text() {
+    let mut world = group_on_n1();
+    world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    let cause = AlarmCause::Boot { node: "n2".into(), boot: world.state.nodes["n2"].incarnation.boot.clone() };
+    world.state.alarms = vec![Alarm { cause: Some(cause), ..Alarm::new(LogIndex(3), 0, String::new()) }];
+    for (node, command_count) in [("n2", 1), ("n3", 0)] {
+        let operation = Operation::Acknowledge { about: Some(node.into()) };
+        assert_eq!(prepare_operation(&world, operation, false).unwrap().commands.len(), command_count, "{node}");
+    }
 }
 
 #[test]
