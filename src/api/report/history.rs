@@ -142,6 +142,7 @@ impl History {
         Ok(OverviewView {
             index: delta.index,
             at_ms: delta.at_ms,
+            verdict_without_estimate: headline.clone(),
             verdict: headline,
             map: current_map.with(resource_statuses),
             ..Default::default()

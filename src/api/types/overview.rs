@@ -15,6 +15,10 @@ pub struct OverviewView {
     pub at_ms: u64,
     /// The headline: the state of the cluster in one sentence.
     pub verdict: String,
+    /// The headline without the estimated time until the recovery. It is not serialized, so only the daemon that builds
+    /// the overview has it.
+    #[serde(skip)]
+    pub verdict_without_estimate: String,
     /// The problems of the cluster, the worst first.
     pub problems: Vec<ProblemView>,
     /// What an operator can do about the first problem, the best step first.

@@ -48,11 +48,11 @@ setTimeout(() => said?.matches(':hover, :focus-within') || said?.remove(), 15000
 let stream, waiting, moving, heard = Date.now()
 function show(page) {
   if (moving) return void (waiting = page)
-  const gist = () => one('h1').textContent.replace(/\d+ (s|min)\b/g, '')
-  const before = gist()
+  const previousKey = one('#main').dataset.announcementKey
   take(page, '#main')
-  document.title = document.title.replace(/.*(?= · )/, () => one('h1').textContent)
-  if (gist() !== before) one('#news').textContent = one('h1').textContent
+  const { title, announcementKey } = one('#main').dataset
+  document.title = title + document.body.dataset.titleSuffix
+  if (announcementKey !== previousKey) one('#news').textContent = title
 }
 function listen() {
   stream?.close()

@@ -80,6 +80,7 @@ pub fn cluster_page(
         timeline::event_list(ctx, events.iter().rev()),
     );
     Page {
+        announcement_key: overview.verdict_without_estimate.clone(),
         has_pending_results: losses.is_some_and(|losses| !losses.untried.is_empty()),
         ..Page::new(&overview.verdict, "/", content)
     }

@@ -10,6 +10,9 @@ const MAX_SEARCH_SUGGESTIONS: usize = 300;
 
 pub struct Page {
     pub title: String,
+    /// Identifies what the title says, apart from estimated durations. When the key of an open page changes, the script
+    /// announces the title to screen readers. They would never fall silent if each new estimate were announced.
+    pub announcement_key: String,
     /// The URL of the tab that is highlighted in the navigation bar.
     pub tab_url: &'static str,
     /// The content of the `<main>` element.
@@ -35,12 +38,18 @@ pub enum PageUpdateMode {
 
 impl Page {
     pub fn new(title: &str, tab_url: &'static str, content: Markup) -> Self {
-        Self { title: title.to_owned(), tab_url, content, has_pending_results: false }
+        Self {
+            title: title.to_owned(),
+            announcement_key: title.to_owned(),
+            tab_url,
+            content,
+            has_pending_results: false,
+        }
     }
 }
 
 pub fn main_element(page: &Page) -> Markup {
-    html! { main #main { (page.content) } }
+    html! { main #main data-title=(page.title) data-announcement-key=(page.announcement_key) { (page.content) } }
 }
 
 /// A page without navigation, for somebody who may not be signed in.
@@ -124,18 +133,21 @@ pub fn last_updated_indicator(status: &StatusView, update_mode: PageUpdateMode) 
 }
 
 fn html_document(title: &str, site_name: &str, body: Markup) -> Markup {
+    let title_suffix = format!(" · {site_name}");
     html! {
         (DOCTYPE)
         html lang="en" {
             head {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
-                title { (title) " · " (site_name) }
+                title { (title) (title_suffix) }
                 link rel="icon" href="/icon.svg";
                 link rel="stylesheet" href="/console.css";
                 script src="/console.js" defer {}
             }
-            body { (PreEscaped(include_str!("../assets/marks.svg"))) (body) p #news .vh role="status" {} }
+            body data-title-suffix=(title_suffix) {
+                (PreEscaped(include_str!("../assets/marks.svg"))) (body) p #news .vh role="status" {}
+            }
         }
     }
 }

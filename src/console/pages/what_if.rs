@@ -7,6 +7,7 @@ use super::widgets::{MAX_LIST_ITEMS_SHOWN, PageContext, icon, link, page_header_
 use hafen_api::report::text::format_estimate;
 use hafen_api::types::compat::parse_component;
 use hafen_api::types::{ClusterComponent, EstimateView, LossAnswer, LossesView, MapView};
+use hafen_model::Digest;
 use maud::{Markup, html};
 
 /// One entry in the list of components whose loss can be simulated.
@@ -57,7 +58,18 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
             }
         }
     };
-    Page { has_pending_results: !view.untried.is_empty(), ..Page::new(&title, "/what-if", content) }
+    Page {
+        announcement_key: announcement_key(loss),
+        has_pending_results: !view.untried.is_empty(),
+        ..Page::new(&title, "/what-if", content)
+    }
+}
+
+/// A digest of the lost component and of the effects of its loss, without the durations of the outages.
+fn announcement_key(loss: &LossAnswer) -> String {
+    let unplaced_resources: Vec<_> = loss.homeless.iter().map(|unplaced| (&unplaced.resource, unplaced.lack)).collect();
+    let digest_input = format!("{:?}", (&loss.part, loss.keeps_quorum, unplaced_resources, loss.outages.keys()));
+    Digest::of(digest_input.as_bytes()).short()
 }
 
 /// The components whose loss can be simulated, grouped by kind, each group with its heading.

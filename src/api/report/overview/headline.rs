@@ -2,17 +2,40 @@
 
 use crate::report::problems;
 use crate::report::text::{format_estimate, join_names_with_verb, resource_of, timed_actions_with_impact};
-use crate::types::{Health, Impact, PlanView, Problem, StatusView};
+use crate::types::{EstimateView, Health, Impact, PlanView, Problem, StatusView};
 use hafen_model::ActionKind;
+use std::fmt;
 
 /// The maximum length of a problem's title in the headline, in bytes. A longer title is replaced by a generic one.
 const MAX_PROBLEM_TITLE_LEN: usize = 90;
 
 /// The sentence at the top of the overview. It says what is wrong, and when the cluster will have recovered by itself.
-pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> String {
+pub(super) struct Headline {
+    /// The sentence without its estimate, such as "n1 is lost. db runs".
+    pub statement: String,
+    /// How long it will take until the services that `statement` names run.
+    time_to_recovery: Option<EstimateView>,
+}
+
+impl Headline {
+    fn without_estimate(statement: impl Into<String>) -> Self {
+        Self { statement: statement.into(), time_to_recovery: None }
+    }
+}
+
+impl fmt::Display for Headline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.time_to_recovery {
+            Some(estimate) => write!(f, "{} in {}", self.statement, format_estimate(estimate)),
+            None => f.write_str(&self.statement),
+        }
+    }
+}
+
+pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> Headline {
     match status.health {
-        Health::NoQuorum => return format!("{} has no quorum", status.node),
-        Health::Unconfigured => return "No manifests were pushed yet".to_owned(),
+        Health::NoQuorum => return Headline::without_estimate(format!("{} has no quorum", status.node)),
+        Health::Unconfigured => return Headline::without_estimate("No manifests were pushed yet"),
         Health::Healthy | Health::Converging | Health::Degraded => {}
     }
     if let Some(problem) = worst_problem {
@@ -20,26 +43,26 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
             return lost_node_headline(status, node, problem, plan);
         }
         if let Some(instance) = problem.kind.instance() {
-            return instance_problem_headline(instance, problem);
+            return Headline::without_estimate(instance_problem_headline(instance, problem));
         }
     }
-    if let Some(recovery) = describe_recovery(plan) {
+    if let Some(recovery) = recovery_headline(plan) {
         return recovery;
     }
     match worst_problem {
-        Some(problem) => warning_headline(problem),
-        None if status.health == Health::Healthy => "All is well".to_owned(),
-        None => "A change is under way".to_owned(),
+        Some(problem) => Headline::without_estimate(warning_headline(problem)),
+        None if status.health == Health::Healthy => Headline::without_estimate("All is well"),
+        None => Headline::without_estimate("A change is under way"),
     }
 }
 
-fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: &PlanView) -> String {
-    if let Some(recovery) = describe_recovery(plan) {
-        format!("{node} is lost. {recovery}")
+fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: &PlanView) -> Headline {
+    if let Some(recovery) = recovery_headline(plan) {
+        Headline { statement: format!("{node} is lost. {}", recovery.statement), ..recovery }
     } else if status.resources.iter().all(|row| row.is_settled()) {
-        format!("{node} is lost. No service is down because of it")
+        Headline::without_estimate(format!("{node} is lost. No service is down because of it"))
     } else {
-        format!("{node} is lost{}", describe_waiting_resources(problem))
+        Headline::without_estimate(format!("{node} is lost{}", describe_waiting_resources(problem)))
     }
 }
 
@@ -70,15 +93,46 @@ fn describe_waiting_resources(problem: &Problem) -> String {
 }
 
 /// Which resources will run again and when, such as "db runs in about 9 s". None if the plan starts nothing.
-fn describe_recovery(plan: &PlanView) -> Option<String> {
+fn recovery_headline(plan: &PlanView) -> Option<Headline> {
     let start_actions =
         timed_actions_with_impact(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
-    let ready_in = format_estimate(start_actions.iter().map(|start| start.ends).max()?);
+    let time_to_recovery = start_actions.iter().map(|start| start.ends).max()?;
     let starting_clause =
         join_names_with_verb(start_actions.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
     let unplaced_instances = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
-    Some(match join_names_with_verb(unplaced_instances, "stays off", "stay off") {
-        Some(staying_off) => format!("{staying_off}; {starting_clause} in {ready_in}"),
-        None => format!("{starting_clause} in {ready_in}"),
-    })
+    let statement = match join_names_with_verb(unplaced_instances, "stays off", "stay off") {
+        Some(staying_off) => format!("{staying_off}; {starting_clause}"),
+        None => starting_clause,
+    };
+    Some(Headline { statement, time_to_recovery: Some(time_to_recovery) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{EstimateBasis, PlannedAction};
+
+    fn plan_that_starts_db(duration_ms: u64) -> PlanView {
+        let start = PlannedAction {
+            impact: Impact::Start,
+            object: "db".into(),
+            node: Some("n1".into()),
+            from: None,
+            role: None,
+            reason: String::new(),
+            at: None,
+            takes: Some(EstimateView { ms: duration_ms, basis: EstimateBasis::Measured }),
+            after: Vec::new(),
+        };
+        PlanView { actions: vec![start], ..PlanView::default() }
+    }
+
+    #[test]
+    fn the_statement_of_a_headline_does_not_change_with_its_estimate() {
+        let short_recovery = recovery_headline(&plan_that_starts_db(9_000)).unwrap();
+        let long_recovery = recovery_headline(&plan_that_starts_db(9_000_000)).unwrap();
+        assert_eq!(short_recovery.statement, long_recovery.statement);
+        expect_test::expect!["db runs in about 9 s"].assert_eq(&short_recovery.to_string());
+        expect_test::expect!["db runs in about 3 h"].assert_eq(&long_recovery.to_string());
+    }
 }

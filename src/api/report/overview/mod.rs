@@ -46,10 +46,12 @@ pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationT
         }
         None => Vec::new(),
     };
+    let headline = headline::headline(status, problems.first(), &plan);
     OverviewView {
         index: status.index,
         at_ms: status.now_ms,
-        verdict: headline::headline(status, problems.first(), &plan),
+        verdict: headline.to_string(),
+        verdict_without_estimate: headline.statement,
         problems: problems.iter().map(problems::text::view).collect(),
         steps,
         under_way: actions_with_time_estimates(&plan),
