@@ -1,192 +1,245 @@
-// Every control is a link or a form without this script. It adds live change, dialogs, dragging and keys.
-// The server sends finished pieces of the page; this only puts them in place.
+// Enhances the pages of the console with live updates, dialogs, dragging and keyboard shortcuts. Every control is a
+// link or a form that also works without this script. The server renders all HTML, and the script only inserts it.
 'use strict'
-const one = (query, of = document) => of.querySelector(query)
-const all = (query, of = document) => [...of.querySelectorAll(query)]
-const parse = html => new DOMParser().parseFromString(html, 'text/html')
-const fields = form => new URLSearchParams(new FormData(form))
-const on = (type, query, handle) => addEventListener(type, event => {
-  const target = event.target.closest?.(query)
-  if (target) handle(event, target)
+const findOne = (selector, root = document) => root.querySelector(selector)
+const findAll = (selector, root = document) => [...root.querySelectorAll(selector)]
+const parseHtml = html => new DOMParser().parseFromString(html, 'text/html')
+const formFields = form => new URLSearchParams(new FormData(form))
+// Listens on the window, so that the handler also covers elements that are inserted later.
+const onEvent = (type, selector, handler) => addEventListener(type, event => {
+  const element = event.target.closest?.(selector)
+  if (element) handler(event, element)
 })
 document.documentElement.classList.add('script')
 
-// Changes only what differs, so that focus, selections and open menus stay.
-function patch(old, fresh) {
-  if (old.isEqualNode(fresh)) return
-  if (old.nodeName !== fresh.nodeName || !old.attributes || old.id !== fresh.id) return old.replaceWith(fresh)
-  for (const { name } of [...old.attributes]) if (name !== 'open' && !fresh.hasAttribute(name)) old.removeAttribute(name)
-  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value)
-  const [was, is] = [[...old.childNodes], [...fresh.childNodes]]
-  is.forEach((child, at) => was[at] ? patch(was[at], child) : old.append(child))
-  was.slice(is.length).forEach(child => child.remove())
+// Makes `current` equal to `updated`. Only what differs is changed, which keeps focus, selections and open menus.
+function patchNode(current, updated) {
+  if (current.isEqualNode(updated)) return
+  if (current.nodeName !== updated.nodeName || !current.attributes || current.id !== updated.id) {
+    return current.replaceWith(updated)
+  }
+  for (const { name } of [...current.attributes]) {
+    if (name !== 'open' && !updated.hasAttribute(name)) current.removeAttribute(name)
+  }
+  for (const { name, value } of updated.attributes) {
+    if (current.getAttribute(name) !== value) current.setAttribute(name, value)
+  }
+  const currentChildren = [...current.childNodes]
+  const updatedChildren = [...updated.childNodes]
+  for (const [index, child] of updatedChildren.entries()) {
+    if (currentChildren[index]) patchNode(currentChildren[index], child)
+    else current.append(child)
+  }
+  for (const child of currentChildren.slice(updatedChildren.length)) child.remove()
 }
 
-function take(page, ...ids) {
-  for (const id of ids) if (one(id) && one(id, page)) patch(one(id), one(id, page))
+function updateElementsFrom(page, ...selectors) {
+  for (const selector of selectors) {
+    if (findOne(selector) && findOne(selector, page)) patchNode(findOne(selector), findOne(selector, page))
+  }
 }
 
-// Null if the node does not answer, or if a later request has begun.
-let requests = 0
-async function load(url, options) {
-  const number = ++requests
-  const page = await fetch(url, options).then(answer => answer.text()).then(parse, () => say('The node does not answer'))
-  return number === requests ? page : null
+let latestRequestNumber = 0
+// Returns no page if the node does not answer, or if a later request has begun in the meantime.
+async function fetchPage(url, options) {
+  const requestNumber = ++latestRequestNumber
+  const page = await fetch(url, options)
+    .then(response => response.text())
+    .then(parseHtml, () => showToast('The node does not answer'))
+  return requestNumber === latestRequestNumber ? page : null
 }
 
-function say(text) {
-  one('.said')?.remove()
-  const box = Object.assign(document.createElement('div'), { className: 'said', textContent: text, ariaHidden: true })
-  document.body.append(box)
-  one('#news').textContent = text
-  setTimeout(() => box.remove(), 4000)
+// Shows a message for a few seconds. Screen readers get it through the live region `#news`.
+function showToast(text) {
+  findOne('.said')?.remove()
+  const toast = Object.assign(document.createElement('div'), { className: 'said', textContent: text, ariaHidden: true })
+  document.body.append(toast)
+  findOne('#news').textContent = text
+  setTimeout(() => toast.remove(), 4000)
 }
-const said = one('.said')
-setTimeout(() => said?.matches(':hover, :focus-within') || said?.remove(), 15000)
+const flashMessage = findOne('.said')
+setTimeout(() => {
+  if (!flashMessage?.matches(':hover, :focus-within')) flashMessage?.remove()
+}, 15000)
 
-// ---- Live. A connection carries four requests at a time, so a hidden tab closes its stream.
-let stream, waiting, moving, heard = Date.now()
-function show(page) {
-  if (moving) return void (waiting = page)
-  const previousKey = one('#main').dataset.announcementKey
-  take(page, '#main')
-  const { title, announcementKey } = one('#main').dataset
+// ---- Live updates.
+let eventStream
+let lastEventMs = Date.now()
+// While the user moves a service in the placement table: its row, the cells it may go to, and the selected one.
+let activeMove
+// An update that arrived during a move. It is shown when the move ends.
+let deferredPage
+function showPage(page) {
+  if (activeMove) {
+    deferredPage = page
+    return
+  }
+  const previousKey = findOne('#main').dataset.announcementKey
+  updateElementsFrom(page, '#main')
+  const { title, announcementKey } = findOne('#main').dataset
   document.title = title + document.body.dataset.titleSuffix
-  if (announcementKey !== previousKey) one('#news').textContent = title
+  if (announcementKey !== previousKey) findOne('#news').textContent = title
 }
-function listen() {
-  stream?.close()
-  if (document.hidden || !one('#stamp')) return
-  stream = new EventSource('/live?' + new URLSearchParams({ page: location.pathname + location.search }))
-  stream.addEventListener('main', event => show(parse(event.data)))
-  stream.addEventListener('stamp', event => { heard = Date.now(); take(parse(event.data), '#stamp') })
-  stream.addEventListener('end', () => {
-    stream.close()
-    if (!one('#edit')) return location.assign('/login')
-    one('#apply').disabled = true
-    say('Your session has ended. Sign in again in another tab')
+// A hidden tab closes its stream, because a connection carries only four requests at a time.
+function reconnectEventStream() {
+  eventStream?.close()
+  if (document.hidden || !findOne('#stamp')) return
+  eventStream = new EventSource('/live?' + new URLSearchParams({ page: location.pathname + location.search }))
+  eventStream.addEventListener('main', event => showPage(parseHtml(event.data)))
+  // `#stamp` is the line that says how recent the page is. The server sends it every few seconds.
+  eventStream.addEventListener('stamp', event => {
+    lastEventMs = Date.now()
+    updateElementsFrom(parseHtml(event.data), '#stamp')
+  })
+  eventStream.addEventListener('end', () => {
+    eventStream.close()
+    if (!findOne('#edit')) return location.assign('/login')
+    findOne('#apply').disabled = true
+    showToast('Your session has ended. Sign in again in another tab')
   })
 }
-document.addEventListener('visibilitychange', listen)
-listen()
+document.addEventListener('visibilitychange', reconnectEventStream)
+reconnectEventStream()
 setInterval(() => {
-  const age = Math.round((Date.now() - heard) / 1000)
-  if (age < 5 || !stream) return
-  one('#stamp').classList.add('old')
-  one('#age').textContent = `${age} s old`
-  if (age % 10 === 0 && stream.readyState === EventSource.CLOSED) listen()
+  const ageSeconds = Math.round((Date.now() - lastEventMs) / 1000)
+  if (ageSeconds < 5 || !eventStream) return
+  findOne('#stamp').classList.add('old')
+  findOne('#age').textContent = `${ageSeconds} s old`
+  if (ageSeconds % 10 === 0 && eventStream.readyState === EventSource.CLOSED) reconnectEventStream()
 }, 1000)
 
-// ---- Act: the form opens in a dialog, and its plan follows the choices.
-async function ask(url) {
-  const page = await load(url)
+// ---- Actions. The form opens in a dialog, and its plan is fetched again whenever an option changes.
+async function openActionDialog(url) {
+  const page = await fetchPage(url)
   if (!page) return
-  if (!one('#act', page) || one('main #act')) return location.assign(url)
-  one('.said')?.remove()
-  one('dialog').replaceChildren(one('#act', page))
-  one('dialog').showModal()
-  one('dialog [name=reason]').focus()
+  if (!findOne('#act', page) || findOne('main #act')) return location.assign(url)
+  findOne('.said')?.remove()
+  findOne('dialog').replaceChildren(findOne('#act', page))
+  findOne('dialog').showModal()
+  findOne('dialog [name=reason]').focus()
 }
-on('click', 'a[href^="/act?"]', (event, link) => { event.preventDefault(); ask(link.href) })
-on('click', 'dialog .leave', event => { event.preventDefault(); one('dialog').close() })
-on('change', '#act :is(select, [type=checkbox])', async (_, field) => {
-  const page = await load('/act?' + fields(field.form))
-  if (page) take(page, '#act')
+onEvent('click', 'a[href^="/act?"]', (event, link) => { event.preventDefault(); openActionDialog(link.href) })
+onEvent('click', 'dialog .leave', event => { event.preventDefault(); findOne('dialog').close() })
+onEvent('change', '#act :is(select, [type=checkbox])', async (_, field) => {
+  const page = await fetchPage('/act?' + formFields(field.form))
+  if (page) updateElementsFrom(page, '#act')
 })
 
-// ---- Move: drag a dot, or press M on a name, arrows, and Enter. Both end in the dialog.
-const cells = row => all('.c', row)
-const nodeOf = cell => one('#map').tHead.rows[0].cells[cell.cellIndex].dataset.node
-function lift(row) {
-  const hasRoles = one('.lead', row)
-  const can = cells(row).filter(cell => nodeOf(cell) && cell.matches('.may') && !one(hasRoles ? '.lead' : '.run', cell))
-  if (!can.length) return say(`No other node in the map can run ${row.dataset.moves}`)
-  moving = { row, can }
-  cells(row).forEach(cell => cell.classList.toggle('target-not', !can.includes(cell)))
+// ---- Moving a service. The user drags its icon, or presses M, arrow keys and Enter. Both open the action's dialog.
+const nodeCells = row => findAll('.c', row)
+const nodeOfCell = cell => findOne('#map').tHead.rows[0].cells[cell.cellIndex].dataset.node
+function beginMove(row) {
+  // For a service with a primary only the promoted role moves, and it may go to a node that runs a replica.
+  const movedIcon = findOne('.lead', row) ? '.lead' : '.run'
+  const destinations = nodeCells(row).filter(cell => nodeOfCell(cell) && cell.matches('.may') && !findOne(movedIcon, cell))
+  if (!destinations.length) return showToast(`No other node in the map can run ${row.dataset.moves}`)
+  activeMove = { row, destinations }
+  for (const cell of nodeCells(row)) cell.classList.toggle('target-not', !destinations.includes(cell))
 }
-function aim(cell) {
-  moving.to?.classList.remove('target')
-  moving.to = cell
+function selectDestination(cell) {
+  activeMove.selectedCell?.classList.remove('target')
+  activeMove.selectedCell = cell
   cell?.classList.add('target')
 }
-function release(goes) {
-  if (!moving) return
-  const { row, to } = moving
-  if (goes && to) ask('/act?' + new URLSearchParams({ operation: 'move', resource: row.dataset.moves, to: nodeOf(to) }))
-  cells(row).forEach(cell => cell.classList.remove('target', 'target-not'))
-  moving = null
-  if (waiting) show(waiting)
-  waiting = null
+function endMove(isConfirmed) {
+  if (!activeMove) return
+  const { row, selectedCell } = activeMove
+  if (isConfirmed && selectedCell) {
+    const query = new URLSearchParams({ operation: 'move', resource: row.dataset.moves, to: nodeOfCell(selectedCell) })
+    openActionDialog('/act?' + query)
+  }
+  for (const cell of nodeCells(row)) cell.classList.remove('target', 'target-not')
+  activeMove = null
+  if (deferredPage) showPage(deferredPage)
+  deferredPage = null
 }
-on('dragstart', '[data-moves] .c', (_, cell) => lift(cell.parentNode))
-on('dragover', '#map .c', (event, cell) => {
-  if (moving) aim(moving.can.find(own => own.cellIndex === cell.cellIndex))
-  if (moving?.to) event.preventDefault()
+onEvent('dragstart', '[data-moves] .c', (_, cell) => beginMove(cell.parentNode))
+onEvent('dragover', '#map .c', (event, cell) => {
+  if (activeMove) selectDestination(activeMove.destinations.find(({ cellIndex }) => cellIndex === cell.cellIndex))
+  if (activeMove?.selectedCell) event.preventDefault()
 })
-on('drop', '#map', event => { event.preventDefault(); release(true) })
-on('dragend', '#map', () => release(false))
-on('focusout', '#map th', () => release(false))
-on('keydown', '#map tbody tr', (event, row) => {
+onEvent('drop', '#map', event => { event.preventDefault(); endMove(true) })
+onEvent('dragend', '#map', () => endMove(false))
+onEvent('focusout', '#map th', () => endMove(false))
+onEvent('keydown', '#map tbody tr', (event, row) => {
   if (event.ctrlKey || event.metaKey || event.altKey) return
-  const sideways = { ArrowLeft: -1, ArrowRight: 1 }[event.key], down = { ArrowUp: -1, ArrowDown: 1 }[event.key]
-  if (event.key.toLowerCase() === 'm' && row.dataset.moves || moving && sideways) {
-    if (!moving) lift(row)
-    if (!moving) return
-    aim(moving.can.at((moving.can.indexOf(moving.to) + (sideways ?? 1)) % moving.can.length))
-    say(`Move ${row.dataset.moves} to ${nodeOf(moving.to)}? Arrows choose, Enter shows the plan, Escape ends`)
-  } else if (moving && ['Enter', 'Escape'].includes(event.key)) release(event.key === 'Enter')
-  else if (down) {
-    const names = all('#map tbody th a')
-    names[names.indexOf(one('th a', row)) + down]?.focus()
-  } else return
+  const columnStep = { ArrowLeft: -1, ArrowRight: 1 }[event.key]
+  const rowStep = { ArrowUp: -1, ArrowDown: 1 }[event.key]
+  if (event.key.toLowerCase() === 'm' && row.dataset.moves || activeMove && columnStep) {
+    if (!activeMove) beginMove(row)
+    if (!activeMove) return
+    const { destinations, selectedCell } = activeMove
+    selectDestination(destinations.at((destinations.indexOf(selectedCell) + (columnStep ?? 1)) % destinations.length))
+    const node = nodeOfCell(activeMove.selectedCell)
+    showToast(`Move ${row.dataset.moves} to ${node}? Arrows choose, Enter shows the plan, Escape ends`)
+  } else if (activeMove && ['Enter', 'Escape'].includes(event.key)) {
+    endMove(event.key === 'Enter')
+  } else if (rowStep) {
+    const serviceLinks = findAll('#map tbody th a')
+    serviceLinks[serviceLinks.indexOf(findOne('th a', row)) + rowStep]?.focus()
+  } else {
+    return
+  }
   event.preventDefault()
 })
 
-// ---- Back in time: pull the line, or go from moment to moment with the arrows.
-async function travel(url) {
-  stream?.close()
-  const page = await load(url)
-  if (page) show(page)
+// ---- History. The user drags the slider of the timeline, or steps from event to event with the arrow keys.
+async function previewPointInTime(url) {
+  eventStream?.close()
+  const page = await fetchPage(url)
+  if (page) showPage(page)
   return page
 }
-async function arrive(url) {
-  if (!await travel(url)) return
+async function goToPointInTime(url) {
+  if (!await previewPointInTime(url)) return
   history.replaceState(null, '', url)
-  one('#when').value = one('#when').defaultValue
-  listen()
+  findOne('#when').value = findOne('#when').defaultValue
+  reconnectEventStream()
 }
-const pulled = line => line.value === line.max ? '/' : `/?time=${line.value}`
-on('input', '#when', (_, line) => travel(pulled(line)))
-on('change', '#when', (_, line) => arrive(pulled(line)))
-on('keydown', '#when', event => {
-  const way = { ArrowLeft: 'prev', ArrowDown: 'prev', ArrowRight: 'next', ArrowUp: 'next' }[event.key]
-  if (way) event.preventDefault()
-  if (way && one(`a[rel=${way}]`)) arrive(one(`a[rel=${way}]`).href)
+const urlOfSliderPosition = slider => slider.value === slider.max ? '/' : `/?time=${slider.value}`
+onEvent('input', '#when', (_, slider) => previewPointInTime(urlOfSliderPosition(slider)))
+onEvent('change', '#when', (_, slider) => goToPointInTime(urlOfSliderPosition(slider)))
+onEvent('keydown', '#when', event => {
+  const direction = { ArrowLeft: 'prev', ArrowDown: 'prev', ArrowRight: 'next', ArrowUp: 'next' }[event.key]
+  if (!direction) return
+  event.preventDefault()
+  const link = findOne(`a[rel=${direction}]`)
+  if (link) goToPointInTime(link.href)
 })
 
-// ---- Edit: difference and plan follow the last key. Apply is off until the plan belongs to the text.
-let typing
-addEventListener('beforeunload', event => { if (typing) event.preventDefault() })
-on('submit', '#edit', () => { typing = null })
-on('input', '#edit :is(textarea, input:not([name=message]))', (_, field) => {
-  one('#plan').ariaBusy = one('#apply').disabled = true
-  requests++
-  clearTimeout(typing)
-  typing = setTimeout(async () => {
-    const page = await load(field.form.action, { method: 'POST', body: fields(field.form) })
-    if (page) one('#plan', page) ? take(page, '#difference', '#plan') : say(one('h1', page)?.textContent ?? 'The node refuses this text')
+// ---- Editor. The diff and the plan are fetched when typing pauses. Apply is disabled until the plan fits the text.
+// The timer stays set after it has fired, and thereby also shows that the text has unsaved changes.
+let planRefreshTimer
+addEventListener('beforeunload', event => { if (planRefreshTimer) event.preventDefault() })
+onEvent('submit', '#edit', () => { planRefreshTimer = null })
+onEvent('input', '#edit :is(textarea, input:not([name=message]))', (_, field) => {
+  findOne('#plan').ariaBusy = true
+  findOne('#apply').disabled = true
+  // Discard the answer to a request that is still under way, because it is for an older text.
+  latestRequestNumber++
+  clearTimeout(planRefreshTimer)
+  planRefreshTimer = setTimeout(async () => {
+    const page = await fetchPage(field.form.action, { method: 'POST', body: formFields(field.form) })
+    if (!page) return
+    if (findOne('#plan', page)) updateElementsFrom(page, '#difference', '#plan')
+    else showToast(findOne('h1', page)?.textContent ?? 'The node refuses this text')
   }, 500)
 })
 
-// ---- Menus close, `/` goes to the search field, and a click copies a command.
-const shut = event => all('.menu[open]').forEach(menu => {
-  if (event.key === 'Escape' || event.type === 'click' && !one('summary', menu).contains(event.target)) menu.open = false
-})
-addEventListener('click', shut)
+// ---- Escape or a click closes menus, `/` focuses the search field, and a click on a command copies it.
+function closeMenus(event) {
+  for (const menu of findAll('.menu[open]')) {
+    const isClickElsewhere = event.type === 'click' && !findOne('summary', menu).contains(event.target)
+    if (event.key === 'Escape' || isClickElsewhere) menu.open = false
+  }
+}
+addEventListener('click', closeMenus)
 addEventListener('keydown', event => {
-  shut(event)
+  closeMenus(event)
   if (event.key !== '/' || event.target.matches('input, textarea, select')) return
   event.preventDefault()
-  one('#go')?.focus()
+  findOne('#go')?.focus()
 })
-on('click', '.cmd', (_, code) => navigator.clipboard?.writeText(code.textContent).then(() => say(`Copied: ${code.textContent}`)))
+onEvent('click', '.cmd', (_, command) => {
+  navigator.clipboard?.writeText(command.textContent).then(() => showToast(`Copied: ${command.textContent}`))
+})

@@ -1,57 +1,68 @@
-// A guest's screen or serial line. Its output is one long answer, and each piece of input is a request.
+// Shows the screen or the serial line of a guest. The guest's output arrives as one streaming response, and each piece
+// of input is sent as a request of its own.
 const { guest, screen } = document.body.dataset
-const box = document.querySelector('#screen'), note = document.querySelector('#note')
+const viewerElement = document.querySelector('#screen')
+const statusElement = document.querySelector('#note')
 
-// Looks like the channel that noVNC expects.
-class Line {
+// The connection to the guest's console. It has the interface of a WebSocket, which noVNC expects.
+class ConsoleConnection {
   binaryType = 'arraybuffer'; protocol = ''; readyState = 'connecting'
   onopen = null; onmessage = null; onclose = null; onerror = null
-  #waiting = []; #sending = false; #end = new AbortController(); #id
+  #unsentInput = []; #isSending = false; #abortController = new AbortController(); #consoleId
   async open() {
     try {
-      const answer = await fetch(`/machines/${guest}/console?screen=${screen}`, { method: 'POST', signal: this.#end.signal })
-      this.#id = answer.headers.get('hafen-console')
-      if (!this.#id) throw new Error(new DOMParser().parseFromString(await answer.text(), 'text/html').querySelector('h1').textContent)
+      const url = `/machines/${guest}/console?screen=${screen}`
+      const response = await fetch(url, { method: 'POST', signal: this.#abortController.signal })
+      this.#consoleId = response.headers.get('hafen-console')
+      if (!this.#consoleId) {
+        const errorPage = new DOMParser().parseFromString(await response.text(), 'text/html')
+        throw new Error(errorPage.querySelector('h1').textContent)
+      }
       this.readyState = 'open'
-      note.textContent = ''
+      statusElement.textContent = ''
       this.onopen?.()
-      for (let reader = answer.body.getReader(), piece; !(piece = await reader.read()).done;) this.onmessage({ data: piece.value.slice().buffer })
-      note.textContent = 'The connection has ended.'
-    } catch (error) { note.textContent = error.message }
+      const reader = response.body.getReader()
+      for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+        this.onmessage({ data: chunk.value.slice().buffer })
+      }
+      statusElement.textContent = 'The connection has ended.'
+    } catch (error) { statusElement.textContent = error.message }
     this.readyState = 'closed'
     this.onclose?.({ code: 1000 })
     document.querySelector('#again').hidden = false
   }
-  // One request at a time, so that keys keep their order.
+  // Sends one request at a time, so that the keys arrive in the order in which they were typed.
   async send(bytes) {
-    this.#waiting.push(bytes.slice())
-    if (this.#sending) return
-    this.#sending = true
-    while (this.#waiting.length) {
-      const sent = await fetch(`/keys/${this.#id}`, { method: 'POST', body: new Blob(this.#waiting.splice(0)) }).catch(() => null)
-      if (!sent?.ok) this.close()
+    this.#unsentInput.push(bytes.slice())
+    if (this.#isSending) return
+    this.#isSending = true
+    while (this.#unsentInput.length) {
+      const body = new Blob(this.#unsentInput.splice(0))
+      const response = await fetch(`/keys/${this.#consoleId}`, { method: 'POST', body }).catch(() => null)
+      if (!response?.ok) this.close()
     }
-    this.#sending = false
+    this.#isSending = false
   }
-  close() { this.#end.abort(new Error('The connection has ended.')) }
+  close() { this.#abortController.abort(new Error('The connection has ended.')) }
 }
 
-const line = new Line()
-const press = (id, act) => document.querySelector(id)?.addEventListener('click', act)
-press('#again', () => location.reload())
-press('#full', () => box.requestFullscreen())
+const connection = new ConsoleConnection()
+const onClick = (selector, handler) => document.querySelector(selector)?.addEventListener('click', handler)
+onClick('#again', () => location.reload())
+onClick('#full', () => viewerElement.requestFullscreen())
 if (screen === 'true') {
   const { default: RFB } = await import('/vendor/novnc.js')
-  const viewer = Object.assign(new RFB(box, line), { scaleViewport: true, background: 'transparent' })
-  press('#reset', () => viewer.sendCtrlAltDel())
+  const viewer = Object.assign(new RFB(viewerElement, connection), { scaleViewport: true, background: 'transparent' })
+  onClick('#reset', () => viewer.sendCtrlAltDel())
 } else {
   const terminal = new Terminal({ rows: 25, cols: 80, fontSize: 13, theme: { background: '#0d1013' } })
-  terminal.open(box)
-  terminal.onData(text => line.readyState === 'open' && line.send(new TextEncoder().encode(text)))
-  line.onmessage = ({ data }) => terminal.write(new Uint8Array(data))
+  terminal.open(viewerElement)
+  terminal.onData(text => connection.readyState === 'open' && connection.send(new TextEncoder().encode(text)))
+  connection.onmessage = ({ data }) => terminal.write(new Uint8Array(data))
   terminal.focus()
 }
+// The viewer captures all other keys, so this combination moves the focus out of it.
 addEventListener('keydown', event => {
   if (event.ctrlKey && event.altKey && event.key === 'Escape') document.querySelector('#full').focus()
 }, true)
-line.open()
+connection.open()
