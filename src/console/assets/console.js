@@ -131,7 +131,8 @@ const nodeOfCell = cell => findOne('#map').tHead.rows[0].cells[cell.cellIndex].d
 function beginMove(row) {
   // For a service with a primary only the promoted role moves, and it may go to a node that runs a replica.
   const movedIcon = findOne('.lead', row) ? '.lead' : '.run'
-  const destinations = nodeCells(row).filter(cell => nodeOfCell(cell) && cell.matches('.may') && !findOne(movedIcon, cell))
+  const destinations = nodeCells(row)
+    .filter(cell => nodeOfCell(cell) && cell.matches('.may') && !findOne(movedIcon, cell))
   if (!destinations.length) return showToast(`No other node in the map can run ${row.dataset.moves}`)
   activeMove = { row, destinations }
   for (const cell of nodeCells(row)) cell.classList.toggle('target-not', !destinations.includes(cell))

@@ -217,7 +217,9 @@ pub fn action_page(
                             }
                         }
                         @for (value, duration_label) in OVERRIDE_DURATION_CHOICES {
-                            option value=(value) selected[options.override_duration == value] { "for " (duration_label) }
+                            option value=(value) selected[options.override_duration == value] {
+                                "for " (duration_label)
+                            }
                         }
                     }
                 }

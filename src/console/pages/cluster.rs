@@ -57,7 +57,9 @@ pub fn cluster_page(
                 }
                 @if let Some(details) = shown_failure_details {
                     @let likely_cause_word = details.likely_cause_word();
-                    .stack { (details.agent_output_section(ctx, likely_cause_word)) (details.manifest_section(ctx, likely_cause_word)) }
+                    .stack {
+                        (details.agent_output_section(ctx, likely_cause_word)) (details.manifest_section(ctx, likely_cause_word))
+                    }
                 }
             }
         }

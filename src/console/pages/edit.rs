@@ -95,7 +95,9 @@ pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -
                         td {
                             .row {
                                 @for (line, name) in documents {
-                                    a href=(EditQuery { document_line: Some(*line), ..EditQuery::default() }.link(path)) { (name) }
+                                    a href=(EditQuery { document_line: Some(*line), ..EditQuery::default() }.link(path)) {
+                                        (name)
+                                    }
                                 }
                             }
                         }
@@ -134,7 +136,10 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
             @if query.document_line.is_some() {
                 small {
                     "From line " (excerpt.first_line()) ". "
-                    a href=(EditQuery { document_line: query.document_line, shows_form: Some(!is_form), ..EditQuery::default() }.link(&file.path)) {
+                    @let other_mode_query = EditQuery {
+                        document_line: query.document_line, shows_form: Some(!is_form), ..EditQuery::default()
+                    };
+                    a href=(other_mode_query.link(&file.path)) {
                         @if is_form { "As text" } @else { "As a form" }
                     }
                     " · " a href=(EditQuery::default().link(&file.path)) { "The whole file" }
@@ -220,7 +225,9 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
                 @if has_plan_changed {
                     p.refused { "Nothing was done, because the plan has changed. Here is the new one." }
                 }
-                @if let Some(reason) = refusal_reason { p.refused { b { "Refused: " } (render_backticks_as_code(reason)) } }
+                @if let Some(reason) = refusal_reason {
+                    p.refused { b { "Refused: " } (render_backticks_as_code(reason)) }
+                }
                 @if let Some(plan_view) = &check.plan { (plan_summary(plan_view)) }
                 @for finding in findings.take(MAX_LIST_ITEMS_SHOWN) {
                     p class=(if check.has_errors() { "refused" } else { "hint" }) {
@@ -233,7 +240,8 @@ fn plan_section(draft: &EditDraft<'_>) -> Markup {
             @for waiver in PushCheckWaiver::ALL {
                 @let is_selected = form_fields.contains_key(waiver.option_name());
                 label hidden[!is_selected && offered_waiver != Some(waiver)] {
-                    input type="checkbox" name=(waiver.option_name()) checked[is_selected]; (skip_check_checkbox_label(waiver))
+                    input type="checkbox" name=(waiver.option_name()) checked[is_selected];
+                    (skip_check_checkbox_label(waiver))
                 }
             }
             label { "Say why " input name="message" value=[form_fields.get("message")] required maxlength="200"; }
@@ -284,7 +292,9 @@ pub fn proposed_commit_page(view: &EditView) -> Page {
                     p {
                         "Then run this in your clone."
                         small {
-                            code.cmd { "git am --keep-cr " @if view.needs_signature { "-S " } (patch_file_name) " && git push" }
+                            code.cmd {
+                                "git am --keep-cr " @if view.needs_signature { "-S " } (patch_file_name) " && git push"
+                            }
                         }
                     }
                 }

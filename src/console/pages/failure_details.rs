@@ -50,7 +50,9 @@ impl ManifestExcerpt {
                 @for (line_number, text) in &self.lines {
                     tr {
                         td.by {
-                            @if let Some(commit) = self.commit_unless_same_as_above(*line_number) { (commit_label(ctx, commit)) }
+                            @if let Some(commit) = self.commit_unless_same_as_above(*line_number) {
+                                (commit_label(ctx, commit))
+                            }
                         }
                         td.no { (line_number) }
                         td { (text) }
@@ -109,7 +111,9 @@ impl FailureDetails {
         let subtitle =
             html! { (output.action) " on " (output.node) ", " (ctx.time_element(output.at_ms)) ": " (output.status) };
         let body = html! {
-            @if last_lines.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&last_lines, likely_cause_word)) } }
+            @if last_lines.is_empty() { p.soft { "Nothing." } } @else {
+                pre.words { (highlight_word(&last_lines, likely_cause_word)) }
+            }
         };
         section(&format!("What {} said", output.instance), subtitle, body)
     }

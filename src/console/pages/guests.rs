@@ -60,8 +60,14 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                     }
                 }
                 tbody { @for guest in &status.guests { tr {
-                    th scope="row" { (icon(state_icon(guest))) " " a href={ (GUESTS_PATH) "/" (guest.name) } { (guest.name) } }
-                    td { (guest.node.as_deref().unwrap_or_default()) @if guest.parsed_state() != Some(GuestState::Running) { " " span.soft { (guest.state) } } }
+                    th scope="row" {
+                        (icon(state_icon(guest))) " " a href={ (GUESTS_PATH) "/" (guest.name) } { (guest.name) }
+                    }
+                    td {
+                        (guest.node.as_deref().unwrap_or_default()) @if guest.parsed_state() != Some(GuestState::Running) {
+                            " " span.soft { (guest.state) }
+                        }
+                    }
                     td { (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) }
                     td {
                         @for (name, disk) in guest_disks(ctx, guest) {
@@ -76,7 +82,9 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                     } } }
                 } } }
             } }
-            @if !orphaned_disks.is_empty() { (section("Kept disks", html! { "of removed guests" }, orphaned_disk_table)) }
+            @if !orphaned_disks.is_empty() {
+                (section("Kept disks", html! { "of removed guests" }, orphaned_disk_table))
+            }
         }
     };
     Page::new("Machines", GUESTS_PATH, content)

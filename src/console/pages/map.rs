@@ -116,7 +116,9 @@ impl PlacementTable<'_> {
         html! {
             @if is_expanded {
                 @for (index, row) in collapsible_range.iter().enumerate() {
-                    (self.service_row(row, [collapsible_range.get(index.wrapping_sub(1)), collapsible_range.get(index + 1)], columns))
+                    @let row_above = collapsible_range.get(index.wrapping_sub(1));
+                    @let row_below = collapsible_range.get(index + 1);
+                    (self.service_row(row, [row_above, row_below], columns))
                 }
             } @else {
                 (self.collapsed_summary_row(collapsible_range, columns))
@@ -199,7 +201,8 @@ impl PlacementTable<'_> {
                     summary { @if lost_count > 0 { (icon("fail")) span.vh { "lost:" } " " } (name) }
                     ul {
                         li {
-                            a href=(link("/what-if", &[("lost", component_label(&ClusterComponent::Node(name.as_str().into())))])) {
+                            @let node_label = component_label(&ClusterComponent::Node(name.as_str().into()));
+                            a href=(link("/what-if", &[("lost", node_label)])) {
                                 "What if " (name) " is lost?"
                             }
                         }
@@ -237,7 +240,9 @@ impl PlacementTable<'_> {
             tr {
                 th scope="row" {
                     a href=(link("", &PageQuery { expanded_row: Some(first_row.name.clone()), ..self.query.clone() })) {
-                        "▸ " (first_row.moves_with) @if last_row.moves_with != first_row.moves_with { " … " (last_row.moves_with) }
+                        "▸ " (first_row.moves_with) @if last_row.moves_with != first_row.moves_with {
+                            " … " (last_row.moves_with)
+                        }
                     }
                 }
                 @for column in columns {
@@ -258,7 +263,8 @@ impl PlacementTable<'_> {
         let failover_line_columns = columns_spanned_by_failover(row, &column_statuses);
         let move_href = if self.may_act() { move_form_url(self.view, row) } else { None };
         html! {
-            tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()] data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
+            tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()]
+                data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
                 th scope="row" {
                     a href={ "/s/" (row.name) } { (row.name) }
                     @if let Some(note) = &row.note { " " span.note { (note) } }

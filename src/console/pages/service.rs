@@ -44,7 +44,9 @@ pub fn service_page(
                 @if let Some(failure_details) = failure_details { (failure_details.manifest_section(ctx, None)) }
             }
             .stack {
-                @if let Some(failure_details) = failure_details { (failure_details.agent_output_section(ctx, likely_cause_word)) }
+                @if let Some(failure_details) = failure_details {
+                    (failure_details.agent_output_section(ctx, likely_cause_word))
+                }
                 (timeline::placement_history_chart(ctx, history, name))
                 (timeline::event_list(ctx, events))
             }

@@ -132,7 +132,8 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
     };
     let slider = html! {
         .strip {
-            svg.lanes height="48" role="img" aria-label="Commits as rings and failures as diamonds, in the order of time" {
+            svg.lanes height="48" role="img"
+                aria-label="Commits as rings and failures as diamonds, in the order of time" {
                 line.ran x2="100%" y1="16" y2="16" {}
                 @for x in commit_positions { circle.commit cx=(x) cy="16" r="4" {} }
                 @for x in failure_positions { (failure_symbol(&x, 16)) }
@@ -150,7 +151,8 @@ pub fn placement_history_chart(ctx: PageContext<'_>, history: &History, name: &s
     let axis = TimeAxis::for_history(ctx, history);
     let shapes_by_node = chart_shapes_by_node(history, name, axis);
     let chart = html! {
-        svg.lanes height=(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 22) role="img" aria-label={ "Where " (name) " ran. The events below say the same" } {
+        svg.lanes height=(shapes_by_node.len() * NODE_ROW_HEIGHT_PX + 22) role="img"
+            aria-label={ "Where " (name) " ran. The events below say the same" } {
             @for ((node, shapes), y) in shapes_by_node.iter().zip((24..).step_by(NODE_ROW_HEIGHT_PX)) {
                 text y=(y - 10) { (node) }
                 line.tick x2="100%" y1=(y) y2=(y) {}

@@ -49,8 +49,11 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
                 .notes {
                     @for (unplaced, blocker) in blockers.take(MAX_LIST_ITEMS_SHOWN) {
                         p {
-                            b { (unplaced.resource) @if let Some(node) = &blocker.node { " on " (node) } } ": " (render_backticks_as_code(&blocker.why)) " "
-                            small { (render_backticks_as_code(blocker.hint.as_deref().unwrap_or_default())) " " (ctx.manifest_line_link(blocker.at.as_deref())) }
+                            b { (unplaced.resource) @if let Some(node) = &blocker.node { " on " (node) } }
+                            ": " (render_backticks_as_code(&blocker.why)) " "
+                            small {
+                                (render_backticks_as_code(blocker.hint.as_deref().unwrap_or_default())) " " (ctx.manifest_line_link(blocker.at.as_deref()))
+                            }
                         }
                     }
                 }
@@ -110,7 +113,8 @@ fn simulated_failure_list(view: &LossesView, selected_loss: &LossAnswer) -> Mark
                     h3 { (heading) }
                     ul {
                         @for SimulatedFailureEntry { component_label, name, loss } in entries {
-                            li { a href=(link("/what-if", &[("lost", component_label)])) aria-current=[(*component_label == selected_loss.part).then_some("true")] {
+                            li { a href=(link("/what-if", &[("lost", component_label)]))
+                                aria-current=[(*component_label == selected_loss.part).then_some("true")] {
                                 b { (name) }
                                 span { (simulation_result_text(loss)) }
                             } }

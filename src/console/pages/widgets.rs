@@ -134,7 +134,9 @@ pub fn hidden_item_count_note(item_count: usize, shown_count: usize) -> Markup {
 pub fn error_box(error: &ApiError) -> Markup {
     html! {
         .refused {
-            p { b { (render_backticks_as_code(&error.message)) } } @for hint in &error.hints { p { (render_backticks_as_code(hint)) } }
+            p { b { (render_backticks_as_code(&error.message)) } } @for hint in &error.hints {
+                p { (render_backticks_as_code(hint)) }
+            }
         }
     }
 }
@@ -155,8 +157,12 @@ pub fn plan_summary(plan: &PlanView) -> Markup {
             }
         }
         (hidden_item_count_note(plan.actions.len(), MAX_LIST_ITEMS_SHOWN))
-        @for unplaced in plan.unplaced.iter().take(MAX_LIST_ITEMS_SHOWN) { p.hint { (render_backticks_as_code(&unplaced.words())) } }
-        @for text in plan.dangers.iter().chain(&plan.warnings) { p.hint { (icon("warn")) " " (render_backticks_as_code(text)) } }
+        @for unplaced in plan.unplaced.iter().take(MAX_LIST_ITEMS_SHOWN) {
+            p.hint { (render_backticks_as_code(&unplaced.words())) }
+        }
+        @for text in plan.dangers.iter().chain(&plan.warnings) {
+            p.hint { (icon("warn")) " " (render_backticks_as_code(text)) }
+        }
         @for file in plan.files.iter().take(MAX_LIST_ITEMS_SHOWN) {
             details.hint {
                 summary { (file.path) " changes on " (file.nodes.join(", ")) } pre.words { (file.lines.join("\n")) }
