@@ -23,6 +23,8 @@ pub mod error;
 mod format;
 pub mod operate;
 pub mod report;
+#[cfg(test)]
+mod testing;
 pub mod transport;
 pub mod types;
 

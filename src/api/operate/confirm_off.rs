@@ -123,72 +123,27 @@ fn last_heard<'a>(contacts: &'a HeartbeatContacts, node: &NodeId, boot: &BootId)
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-    use hafen_model::Incarnation;
-    use hafen_net::contacts::HeartbeatTable;
-    use hafen_net::datagram::{Heartbeat, LastHeardEntry};
+    use crate::testing::{LISTENING_TIME_MS as NOW_MS, ReceivedHeartbeat, contacts_of_n1, refusal_text};
+    use expect_test::expect;
 
     const REQUIRED_SILENCE: Duration = Duration::from_millis(1500);
-    /// The present time in these tests, in ms. The daemon began to listen at 0.
-    const NOW_MS: u64 = 10_000;
 
-    fn incarnation(boot: &str) -> Incarnation {
-        Incarnation { boot: boot.into(), counter: 1 }
-    }
-
-    /// A heartbeat: its sender, the sender's boot, its arrival time, and optionally which boot of n2 the sender heard
-    /// and how long ago.
-    type Arrival<'a> = (&'a str, &'a str, u64, Option<(&'a str, u32)>);
-
-    /// The contacts of n1 with n2 and n3 at [`NOW_MS`].
-    pub(crate) fn contacts(arrivals: &[Arrival]) -> HeartbeatContacts {
-        let interval = Duration::from_millis(100);
-        let thread_stall_threshold = Duration::from_secs(60);
-        let mut table =
-            HeartbeatTable::new("n1".into(), incarnation("b1"), interval, thread_stall_threshold, Duration::ZERO);
-        table.set_peers(&[("n2".into(), 1), ("n3".into(), 1)].into(), Duration::ZERO);
-        for (seq, (from, boot, arrival_ms, heard)) in (1..).zip(arrivals) {
-            let report_about_n2 = |(boot, age_ms): &(&str, u32)| LastHeardEntry {
-                node: "n2".into(),
-                incarnation: Some(incarnation(boot)),
-                seq: 1,
-                age_ms: *age_ms,
-                acknowledged: None,
-            };
-            let heartbeat = Heartbeat {
-                from: (*from).into(),
-                incarnation: incarnation(boot),
-                seq,
-                link: 0,
-                log_progress: None,
-                heard: heard.iter().map(report_about_n2).collect(),
-            };
-            table.accept(&heartbeat, Duration::from_millis(*arrival_ms)).unwrap();
-        }
-        table.finish_receive_batch(Duration::from_millis(NOW_MS));
-        table.contacts().clone()
-    }
-
-    /// Whether an operator may state that n2's boot `b2` is off.
-    fn confirm_off(arrivals: &[Arrival], leader: &str) -> Result<(), String> {
-        let result = ensure_node_is_silent(
-            &contacts(arrivals),
-            Some(&leader.into()),
-            &"n2".into(),
-            &"b2".into(),
-            REQUIRED_SILENCE,
-        );
-        result.map_err(|error| {
-            assert_eq!(error.code, ErrorCode::Unsafe);
-            error.message
-        })
+    /// Checks the statement that n2's boot `b2` is off.
+    fn confirm_off(arrivals: &[ReceivedHeartbeat], leader: &str) -> Result<(), ApiError> {
+        let contacts = contacts_of_n1(arrivals);
+        ensure_node_is_silent(&contacts, Some(&leader.into()), &"n2".into(), &"b2".into(), REQUIRED_SILENCE)
+            .inspect_err(|error| assert_eq!(error.code, ErrorCode::Unsafe))
     }
 
     #[test]
     fn a_boot_that_this_node_hears_is_not_off() {
-        let heard = confirm_off(&[("n2", "b2", NOW_MS - 40, None)], "n1");
-        assert_eq!(heard, Err("n2 is heard: n1 heard it 40ms ago, so it is not off".into()));
+        let result = confirm_off(&[("n2", "b2", NOW_MS - 40, None)], "n1");
+        expect![[r#"
+            Unsafe: n2 is heard: n1 heard it 40ms ago, so it is not off
+            hint: switch it off first; `hafen fence n2` does that where it has devices"#]]
+        .assert_eq(&refusal_text(result));
         assert!(confirm_off(&[("n2", "b2", NOW_MS - 1499, None)], "n1").is_err());
         assert_eq!(confirm_off(&[("n2", "b2", NOW_MS - 1500, None)], "n1"), Ok(()));
         assert_eq!(confirm_off(&[], "n1"), Ok(()), "never heard, though listened for long enough");
@@ -197,33 +152,42 @@ pub(crate) mod tests {
 
     #[test]
     fn a_boot_that_another_node_hears_is_not_off() {
-        let heard_by_n3 = |age| [("n3", "b3", NOW_MS - 100, Some(("b2", age)))];
-        let heard = confirm_off(&heard_by_n3(200), "n1");
-        assert_eq!(heard, Err("n2 is heard: n3 heard it 300ms ago, so it is not off".into()));
+        let heard_by_n3 = |age_ms| [("n3", "b3", NOW_MS - 100, Some(("b2", age_ms)))];
+        let result = confirm_off(&heard_by_n3(200), "n1");
+        expect![[r#"
+            Unsafe: n2 is heard: n3 heard it 300ms ago, so it is not off
+            hint: switch it off first; `hafen fence n2` does that where it has devices"#]]
+        .assert_eq(&refusal_text(result));
         assert_eq!(confirm_off(&heard_by_n3(1400), "n1"), Ok(()));
         assert_eq!(confirm_off(&[("n3", "b3", NOW_MS, Some(("a newer one", 0)))], "n1"), Ok(()));
     }
 
     #[test]
     fn confirming_off_needs_a_recent_report_of_the_leader() {
-        let leader_report = |arrival_ms| [("n3", "b3", arrival_ms, Some(("b2", 5000)))];
-        assert_eq!(confirm_off(&leader_report(NOW_MS - 100), "n3"), Ok(()));
-        for arrivals in [&leader_report(NOW_MS - 1500)[..], &[], &[("n3", "b3", NOW_MS, None)]] {
-            assert_eq!(confirm_off(arrivals, "n3"), Err("n1 does not know whether n3, which leads, hears n2".into()));
-        }
+        let heartbeat_of_leader = |arrival_ms| [("n3", "b3", arrival_ms, Some(("b2", 5000)))];
+        assert_eq!(confirm_off(&heartbeat_of_leader(NOW_MS - 100), "n3"), Ok(()));
+        let result_with_old_report = confirm_off(&heartbeat_of_leader(NOW_MS - 1500), "n3");
+        assert_eq!(confirm_off(&[], "n3"), result_with_old_report);
+        assert_eq!(confirm_off(&[("n3", "b3", NOW_MS, None)], "n3"), result_with_old_report);
+        expect![[r#"
+            Unsafe: n1 does not know whether n3, which leads, hears n2
+            hint: try again in a moment"#]]
+        .assert_eq(&refusal_text(result_with_old_report));
         assert!(confirm_off(&[], "n2").is_err(), "it leads, as far as anybody knows");
     }
 
     #[test]
     fn a_node_that_has_just_begun_to_listen_refuses() {
-        let mut just_started = contacts(&[]);
-        just_started.listening_since = Duration::from_millis(NOW_MS - 1000);
-        let refuse = |contacts: &HeartbeatContacts, node: &str| {
-            ensure_node_is_silent(contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE)
-                .map_err(|error| error.message)
-        };
-        assert!(refuse(&just_started, "n2").unwrap_err().contains("has just begun to listen"));
-        assert!(refuse(&just_started, "n1").unwrap_err().contains("itself was asked"));
-        assert_eq!(refuse(&just_started, "n9"), Ok(()), "nobody listens for it");
+        let mut contacts = contacts_of_n1(&[]);
+        contacts.listening_since = Duration::from_millis(NOW_MS - 1000);
+        let confirm_node_off =
+            |node: &str| ensure_node_is_silent(&contacts, None, &node.into(), &"b2".into(), REQUIRED_SILENCE);
+        expect![[r#"
+            Unsafe: n1 has just begun to listen, and cannot say yet whether n2 is silent
+            hint: try again in a moment"#]]
+        .assert_eq(&refusal_text(confirm_node_off("n2")));
+        expect!["Unsafe: n1 itself was asked, and answers: it is not off"]
+            .assert_eq(&refusal_text(confirm_node_off("n1")));
+        assert_eq!(confirm_node_off("n9"), Ok(()), "nobody listens for it");
     }
 }

@@ -105,76 +105,94 @@ fn no_devices_error(message: &str, hint: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hafen_model::{Digest, Revision};
-    use hafen_state::Target;
+    use crate::testing::{refusal_text, state_with_target};
+    use expect_test::expect;
     use hafen_state::node_local::PowerQueryResult;
     use hafen_state::testing::TestCluster;
-    use std::sync::Arc;
     use std::time::Duration;
 
-    fn collect(
-        world: &TestCluster,
+    fn collect_on_n1(
+        cluster: &TestCluster,
         node: Option<&str>,
-        answers: &PowerQueryResults,
+        query_results: &PowerQueryResults,
     ) -> Result<FenceCheckProgress, ApiError> {
-        let mut state = world.state.clone();
-        state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
-        let (revision, by) = (Revision::new("a".repeat(40)), "anna".to_owned());
-        state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
         collect_device_check_results(
-            &state,
+            &state_with_target(cluster),
             &"n1".into(),
             &FenceCheckRequest { node: node.map(Into::into) },
-            answers,
+            query_results,
             100,
         )
     }
 
-    fn rows(progress: &FenceCheckProgress) -> Vec<String> {
-        let row = |row: &DeviceAnswerView| {
-            format!("{} {} {:?} {}", row.device, row.node, row.answer, row.why.as_deref().unwrap_or("-"))
-        };
-        progress.devices.iter().map(row).collect()
+    /// For each checked device: its name, the node that it fences, its answer and the reason.
+    fn rows(progress: &FenceCheckProgress) -> Vec<(&str, &str, DeviceAnswerState, Option<&str>)> {
+        progress
+            .devices
+            .iter()
+            .map(|row| (row.device.as_str(), row.node.as_str(), row.answer, row.why.as_deref()))
+            .collect()
     }
 
-    fn answer(device: &str, node: &str, began_ms: u64, verdict: FenceDeviceCheckVerdict) -> PowerQueryResults {
+    fn query_result(device: &str, node: &str, began_ms: u64, verdict: FenceDeviceCheckVerdict) -> PowerQueryResults {
         PowerQueryResults::from([((device.into(), node.into()), PowerQueryResult { began_ms, verdict })])
     }
 
     #[test]
     fn only_answers_to_this_request_count() {
-        let world = TestCluster::new(&["n1", "n2", "n3"]);
-        let mut answers = answer("pdu-n2", "n2", 99, FenceDeviceCheckVerdict::Usable);
-        let progress = collect(&world, None, &answers).unwrap();
+        let cluster = TestCluster::new(&["n1", "n2", "n3"]);
+        let mut query_results = query_result("pdu-n2", "n2", 99, FenceDeviceCheckVerdict::Usable);
+        let progress = collect_on_n1(&cluster, None, &query_results).unwrap();
         assert!(progress.is_pending);
-        assert_eq!(rows(&progress)[0], "pdu-n2 n2 Unknown it has not answered yet", "that was before the request");
-        answers = answer("pdu-n2", "n2", 100, FenceDeviceCheckVerdict::Usable);
-        answers.extend(answer("pdu-n3", "n3", 101, FenceDeviceCheckVerdict::Unusable("login failed".into())));
-        let progress = collect(&world, None, &answers).unwrap();
+        assert!(matches!(rows(&progress)[0], ("pdu-n2", "n2", DeviceAnswerState::Unknown, _)), "the answer is too old");
+        expect!["it has not answered yet"].assert_eq(progress.devices[0].why.as_ref().unwrap());
+        query_results = query_result("pdu-n2", "n2", 100, FenceDeviceCheckVerdict::Usable);
+        query_results.extend(query_result(
+            "pdu-n3",
+            "n3",
+            101,
+            FenceDeviceCheckVerdict::Unusable("login failed".into()),
+        ));
+        let progress = collect_on_n1(&cluster, None, &query_results).unwrap();
         assert!(!progress.is_pending);
-        assert_eq!(rows(&progress), ["pdu-n2 n2 Usable -", "pdu-n3 n3 Unusable login failed"]);
-        assert_eq!(rows(&collect(&world, Some("n3"), &answers).unwrap()), ["pdu-n3 n3 Unusable login failed"]);
+        let unusable_row = ("pdu-n3", "n3", DeviceAnswerState::Unusable, Some("login failed"));
+        assert_eq!(rows(&progress), [("pdu-n2", "n2", DeviceAnswerState::Usable, None), unusable_row]);
+        assert_eq!(rows(&collect_on_n1(&cluster, Some("n3"), &query_results).unwrap()), [unusable_row]);
     }
 
     #[test]
     fn a_device_with_checks_switched_off_is_unknown_and_not_waited_for() {
-        let mut world = TestCluster::new(&["n1", "n2"]);
-        world.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
-        let progress = collect(&world, None, &PowerQueryResults::new()).unwrap();
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
+        let progress = collect_on_n1(&cluster, None, &PowerQueryResults::new()).unwrap();
         assert!(!progress.is_pending);
-        assert_eq!(rows(&progress), ["pdu-n2 n2 Unknown its checks are switched off (`check: 0s`)"]);
+        assert!(matches!(rows(&progress)[..], [("pdu-n2", "n2", DeviceAnswerState::Unknown, _)]));
+        expect!["its checks are switched off (`check: 0s`)"].assert_eq(progress.devices[0].why.as_ref().unwrap());
     }
 
     #[test]
     fn a_request_without_devices_is_refused() {
-        let world = TestCluster::new(&["n1", "n2"]);
-        let refusal = |world: &TestCluster, node| collect(world, node, &PowerQueryResults::new()).unwrap_err();
-        assert!(refusal(&world, Some("n1")).hints[0].contains("on another node"));
-        assert!(refusal(&world, Some("n7")).message.contains("no node `n7`"));
-        let mut without_devices = world.clone();
-        without_devices.spec.nodes.values_mut().for_each(|node| node.fencing.clear());
-        assert_eq!(refusal(&without_devices, None).message, "no other node has a fencing device that n1 could ask");
-        without_devices.spec.cluster.fencing.enabled = false;
-        assert_eq!(refusal(&without_devices, None).message, "fencing is disabled");
+        let cluster = TestCluster::new(&["n1", "n2"]);
+        let refusal_for =
+            |cluster: &TestCluster, node| refusal_text(collect_on_n1(cluster, node, &PowerQueryResults::new()));
+        expect![[r#"
+            Refused: the fencing devices of n1 are for the other nodes
+            hint: on another node: `hafen fence check n1`"#]]
+        .assert_eq(&refusal_for(&cluster, Some("n1")));
+        expect![[r#"
+            NoSuchObject: no node `n7`
+            hint: did you mean `n1`?"#]]
+        .assert_eq(&refusal_for(&cluster, Some("n7")));
+        let mut cluster_without_devices = cluster.clone();
+        cluster_without_devices.spec.nodes.values_mut().for_each(|node| node.fencing.clear());
+        expect![[r#"
+            NoSuchObject: no other node has a fencing device that n1 could ask
+            hint: add `fencing:` to its Node document"#]]
+        .assert_eq(&refusal_for(&cluster_without_devices, None));
+        cluster_without_devices.spec.cluster.fencing.enabled = false;
+        expect![[r#"
+            NoSuchObject: fencing is disabled
+            hint: set `fencing.enabled: true` in the Cluster document"#]]
+        .assert_eq(&refusal_for(&cluster_without_devices, None));
     }
 }

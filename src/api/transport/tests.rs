@@ -7,19 +7,17 @@ use super::events::EventStore;
 use super::secrets::{GitServerSecretError, SecretFileProblem};
 use super::socket;
 use crate::client::{Client, ClientError};
-use crate::error::{ApiError, ErrorCode};
+use crate::error::{ApiError, ErrorCode, ErrorView};
+use crate::testing::{MEMBER_BOOT, contacts_of_n1, db_on_n1, drain_override, member, operate_request, refusal_text};
 use crate::types::*;
 use crate::{Access, ApiListener, Caller, router};
 use axum::http::{Request, StatusCode};
-use hafen_model::{
-    BootId, Digest, Epoch, Incarnation, InstanceId, LogIndex, NodeId, OverrideId, ResourceId, Revision, Role,
-};
+use expect_test::expect;
+use hafen_model::{Digest, InstanceId, LogIndex, NodeId, OverrideId, ResourceId, Revision};
 use hafen_state::port::{Applied, Leadership, ProposeError};
-use hafen_state::{
-    Claim, ClaimKey, Command, Event, EventKind, Membership, NodeState, Override, OverrideKind, OverrideScope, Phase,
-    Refusal, State, Target,
-};
+use hafen_state::{Command, Event, EventKind, Membership, OverrideKind, OverrideScope, Refusal, State};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use tower::ServiceExt;
 
@@ -27,13 +25,16 @@ use tower::ServiceExt;
 struct FakeBackend {
     state: State,
     events: EventStore,
-    proposed: Mutex<Vec<Command>>,
+    proposed_commands: Mutex<Vec<Command>>,
+    /// If set, every proposed command is refused with this.
     refusal: Option<Refusal>,
-    hint_count: std::sync::atomic::AtomicU64,
+    /// How often a webhook has asked the daemon to fetch the git source.
+    fetch_request_count: AtomicU64,
+    is_single_use_token_spent: AtomicBool,
     contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
     cache: ApiCache,
-    secret: Result<Option<Vec<u8>>, GitServerSecretError>,
+    webhook_secret: Result<Option<Vec<u8>>, GitServerSecretError>,
 }
 
 impl FakeBackend {
@@ -41,16 +42,14 @@ impl FakeBackend {
         Self {
             state,
             events: EventStore::default(),
-            proposed: Mutex::default(),
+            proposed_commands: Mutex::default(),
             refusal: None,
-            hint_count: Default::default(),
-            contacts: hafen_net::HeartbeatContacts {
-                incarnation: Incarnation { boot: BootId::new("b"), counter: 1 },
-                ..crate::operate::confirm_off::tests::contacts(&[])
-            },
+            fetch_request_count: Default::default(),
+            is_single_use_token_spent: Default::default(),
+            contacts: contacts_of_n1(&[]),
             webhooks: Default::default(),
             cache: Default::default(),
-            secret: Ok(None),
+            webhook_secret: Ok(None),
         }
     }
 }
@@ -86,7 +85,7 @@ impl ClusterBackend for FakeBackend {
     }
     async fn propose(&self, commands: Vec<Command>) -> Result<Applied, ProposeError> {
         let answers = commands.iter().map(|_| self.refusal.clone().map_or(Ok(()), Err)).collect();
-        self.proposed.lock().unwrap().extend(commands);
+        self.proposed_commands.lock().unwrap().extend(commands);
         Ok(Applied { index: LogIndex(7), answers })
     }
 }
@@ -113,8 +112,8 @@ impl StatusBackend for FakeBackend {
 }
 
 impl InspectBackend for FakeBackend {
-    async fn why(&self, resource: ResourceId, not: Option<NodeId>) -> Result<WhyView, ApiError> {
-        let resource = format!("{resource} not on {}", not.map(|node| node.to_string()).unwrap_or_default());
+    async fn why(&self, resource: ResourceId, why_not_node: Option<NodeId>) -> Result<WhyView, ApiError> {
+        let resource = format!("{resource} not on {}", why_not_node.map(|node| node.to_string()).unwrap_or_default());
         Ok(WhyView {
             api_version: Default::default(),
             kind: Default::default(),
@@ -184,8 +183,8 @@ impl AuthBackend for FakeBackend {
         let access = match token {
             "viewer" => Access::Viewer,
             "operator" => Access::Operator,
-            // It is good for one request.
-            "brief" if self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0 => Access::Viewer,
+            // This token is valid only for its first check.
+            "single-use" if !self.is_single_use_token_spent.swap(true, Ordering::SeqCst) => Access::Viewer,
             _ => return Err(hafen_net::TokenError::Unknown.into()),
         };
         Ok(Caller { name: token.to_owned(), access })
@@ -200,13 +199,13 @@ impl AuthBackend for FakeBackend {
 
 impl WebhookBackend for FakeBackend {
     fn notify_git_source_changed(&self) {
-        self.hint_count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+        self.fetch_request_count.fetch_add(1, Ordering::SeqCst);
     }
     fn webhooks(&self) -> &crate::Webhooks {
         &self.webhooks
     }
     async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, GitServerSecretError> {
-        self.secret.clone()
+        self.webhook_secret.clone()
     }
 }
 
@@ -233,79 +232,35 @@ impl LocalBackend for FakeBackend {
     }
 }
 
-fn member(membership: Membership) -> NodeState {
-    NodeState {
-        membership,
-        joined_at: LogIndex(1),
-        port: 7443,
-        version: "0.1.0".into(),
-        feature_level: 1,
-        listed: true,
-        ..NodeState::new(&Incarnation { boot: BootId::new("b"), counter: 1 })
-    }
-}
-
-/// n1 runs db. n2 has the given membership.
-fn state(other: Membership) -> State {
-    let claim = Claim {
-        incarnation: Incarnation::default(),
-        epoch: Epoch(1),
-        definition: Digest::default(),
-        phase: Phase::Running,
-        role: Role::Started,
-        granted_at: LogIndex(1),
-        changed_at: LogIndex(1),
-        since_ms: 0,
-        after: Vec::new(),
-        found_by_probe: false,
-        failure: None,
-    };
-    let target = Target {
-        revision: Revision::new("a".repeat(40)),
-        spec: Digest::default(),
-        accepted_at: LogIndex(1),
-        accepted_ms: 0,
-        by: "anna".into(),
-    };
-    State {
-        index: LogIndex(7),
-        target: Some(target),
-        nodes: BTreeMap::from([("n1".into(), member(Membership::Online)), ("n2".into(), member(other))]),
-        claims: BTreeMap::from([(ClaimKey { instance: InstanceId::plain("db"), node: "n1".into() }, claim)]),
-        ..State::default()
-    }
-}
-
-/// Serves the socket. Returns its folder, a client and the simulated daemon.
-async fn start_server(fake: FakeBackend) -> (tempfile::TempDir, Client, Arc<FakeBackend>) {
+/// Serves the socket. Returns its directory, a client and the simulated daemon.
+async fn start_server(fake_backend: FakeBackend) -> (tempfile::TempDir, Client, Arc<FakeBackend>) {
     let dir = tempfile::tempdir().unwrap();
-    let backend = Arc::new(fake);
+    let backend = Arc::new(fake_backend);
     let listener = socket::bind(dir.path()).unwrap();
     tokio::spawn(socket::serve(listener, backend.clone(), std::future::pending()));
     let client = Client::new(dir.path()).unwrap();
     (dir, client, backend)
 }
 
-fn drain(node: &str) -> OperateRequest {
-    OperateRequest {
-        operation: Operation::Drain { node: node.into() },
-        reason: "disk".into(),
-        expires_ms: None,
-        lasts_ms: None,
-        dry_run: false,
-        force: false,
-    }
+/// A request body that never delivers a byte and never ends.
+fn endless_body() -> axum::body::Body {
+    axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>())
+}
+
+fn drain_request(node: &str) -> OperateRequest {
+    operate_request(Operation::Drain { node: node.into() })
 }
 
 #[tokio::test]
 async fn a_status_travels_over_the_socket() {
-    let (_dir, client, _) = start_server(FakeBackend::new(state(Membership::Online))).await;
+    let (_dir, client, _) = start_server(FakeBackend::new(db_on_n1(Membership::Online))).await;
     let status: StatusView = client.get("/v1/status", &[]).await.unwrap();
-    assert_eq!(status.summary, "healthy: 2 nodes online, 1 resource running");
+    assert_eq!(status.health, Health::Healthy);
+    expect!["healthy: 2 nodes online, 1 resource running"].assert_eq(&status.summary);
     assert_eq!((status.resources[0].instance.as_str(), status.resources[0].node.as_deref()), ("db", Some("n1")));
     assert_eq!(client.bytes("/v1/export").await.unwrap(), [0, 255]);
-    let why: WhyView = client.get("/v1/why/db", &[("not", "n 2&x".into())]).await.unwrap();
-    assert_eq!(why.resource, "db not on n 2&x");
+    let explanation: WhyView = client.get("/v1/why/db", &[("not", "n 2&x".into())]).await.unwrap();
+    assert_eq!(explanation.resource, "db not on n 2&x");
 }
 
 #[tokio::test]
@@ -315,8 +270,8 @@ async fn a_missing_or_stale_socket_is_unreachable() {
     let error = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     drop(socket::bind(dir.path()).unwrap());
-    // Another test may have just forked a process, which holds a copy of every socket until it executes its program. So
-    // try again.
+    // Another test may have just forked a process, which holds a copy of every socket until it executes its program.
+    // The socket accepts connections until then, so retry for a moment.
     let mut error = client.get::<StatusView>("/v1/status", &[]).await.unwrap_err();
     for _ in 0..10 {
         if matches!(error, ClientError::Unreachable { .. }) {
@@ -340,12 +295,14 @@ async fn the_socket_is_closed_to_others() {
 
 #[tokio::test]
 async fn a_drain_is_proposed_in_the_name_of_the_caller() {
-    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Online))).await;
-    let view: OperationView = client.post("/v1/operate", &drain("n1")).await.unwrap();
+    let (_dir, client, backend) = start_server(FakeBackend::new(db_on_n1(Membership::Online))).await;
+    let view: OperationView = client.post("/v1/operate", &drain_request("n1")).await.unwrap();
     assert_eq!(view.index, Some(7));
     assert_eq!(view.wait_for, WaitFor::NodeEmpty { node: "n1".into() });
-    let proposed = backend.proposed.lock().unwrap().clone();
-    let [Command::SetOverride { scope, kind, by, .. }] = proposed.as_slice() else { panic!("{proposed:?}") };
+    let proposed_commands = backend.proposed_commands.lock().unwrap().clone();
+    let [Command::SetOverride { scope, kind, by, .. }] = proposed_commands.as_slice() else {
+        panic!("{proposed_commands:?}")
+    };
     assert_eq!((scope, kind), (&OverrideScope::Node("n1".into()), &OverrideKind::Drain));
     let user_name = nix::unistd::User::from_uid(nix::unistd::getuid()).unwrap().unwrap().name;
     assert_eq!(*by, std::env::var("SUDO_USER").unwrap_or(user_name));
@@ -353,15 +310,16 @@ async fn a_drain_is_proposed_in_the_name_of_the_caller() {
 
 #[tokio::test]
 async fn a_dry_run_proposes_nothing() {
-    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Online))).await;
-    let request = OperateRequest { dry_run: true, ..drain("n1") };
+    let (_dir, client, backend) = start_server(FakeBackend::new(db_on_n1(Membership::Online))).await;
+    let request = OperateRequest { dry_run: true, ..drain_request("n1") };
     let view: OperationView = client.post("/v1/operate", &request).await.unwrap();
     assert!(view.plan.is_some() && view.index.is_none());
-    assert!(backend.proposed.lock().unwrap().is_empty());
+    assert!(backend.proposed_commands.lock().unwrap().is_empty());
 }
 
-async fn refusal(fake: FakeBackend, request: &OperateRequest) -> ApiError {
-    let (_dir, client, _) = start_server(fake).await;
+/// Sends an operation over the socket, and returns the error with which the daemon refuses it.
+async fn refusal_over_socket(fake_backend: FakeBackend, request: &OperateRequest) -> ApiError {
+    let (_dir, client, _) = start_server(fake_backend).await;
     match client.post::<OperationView>("/v1/operate", request).await {
         Err(ClientError::Refused(error)) => error,
         other => panic!("{other:?}"),
@@ -370,50 +328,56 @@ async fn refusal(fake: FakeBackend, request: &OperateRequest) -> ApiError {
 
 #[tokio::test]
 async fn draining_the_last_node_is_unsafe_unless_forced() {
-    let error = refusal(FakeBackend::new(state(Membership::Fenced)), &drain("n1")).await;
-    assert_eq!(error.code, ErrorCode::Unsafe);
-    assert!(error.hints[0].contains("--force"));
+    let error = refusal_over_socket(FakeBackend::new(db_on_n1(Membership::Fenced)), &drain_request("n1")).await;
+    expect![[r#"
+        Unsafe: no other online node could run what runs on n1
+        hint: bring another node up or undrain it first, or add `--force` to stop the services"#]]
+    .assert_eq(&refusal_text::<()>(Err(error)));
     // A drained node cannot take over services either.
-    let mut both_drained = state(Membership::Online);
-    let other = Override {
-        scope: OverrideScope::Node("n2".into()),
-        kind: OverrideKind::Drain,
-        by: "a".into(),
-        reason: String::new(),
-        since_ms: 0,
-        expires_ms: None,
-    };
-    both_drained.overrides.insert(OverrideId(1), other);
-    assert_eq!(refusal(FakeBackend::new(both_drained), &drain("n1")).await.code, ErrorCode::Unsafe);
-    let forced = OperateRequest { force: true, ..drain("n1") };
-    assert!(crate::operate::prepare(&state(Membership::Fenced), &forced, "a").is_ok());
+    let mut state_with_drained_n2 = db_on_n1(Membership::Online);
+    state_with_drained_n2.overrides.insert(OverrideId(1), drain_override("n2", None));
+    assert_eq!(
+        refusal_over_socket(FakeBackend::new(state_with_drained_n2), &drain_request("n1")).await.code,
+        ErrorCode::Unsafe
+    );
+    let forced_request = OperateRequest { force: true, ..drain_request("n1") };
+    assert!(crate::operate::prepare(&db_on_n1(Membership::Fenced), &forced_request, "a").is_ok());
 }
 
 #[tokio::test]
 async fn a_node_that_is_heard_or_has_booted_since_is_not_confirmed_off() {
-    let confirm = |boot: Option<&str>| {
-        let operation = Operation::ConfirmOff { node: "n2".into(), boot: boot.map(str::to_owned) };
-        OperateRequest { operation, ..drain("n1") }
+    let confirm_off_request = |boot: Option<&str>| {
+        operate_request(Operation::ConfirmOff { node: "n2".into(), boot: boot.map(str::to_owned) })
     };
     // A failed stop makes the node suspect, although it still sends heartbeats.
-    let mut heard = FakeBackend::new(state(Membership::Suspect));
-    heard.contacts = crate::operate::confirm_off::tests::contacts(&[("n2", "b", 9_950, None)]);
-    let error = refusal(heard, &confirm(Some("b"))).await;
-    assert_eq!(error.code, ErrorCode::Unsafe);
-    assert_eq!(error.message, "n2 is heard: n1 heard it 50ms ago, so it is not off");
-    let error = refusal(FakeBackend::new(state(Membership::Suspect)), &confirm(Some("an older one"))).await;
-    assert_eq!((error.code, error.message.contains("has booted since")), (ErrorCode::Refused, true));
-    // An older client names no boot.
-    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Suspect))).await;
-    for request in [serde_json::to_value(confirm(Some("b"))).unwrap(), {
-        let mut old = serde_json::to_value(confirm(None)).unwrap();
-        old["operation"].as_object_mut().unwrap().remove("boot").unwrap();
-        old
-    }] {
+    let mut backend_hearing_n2 = FakeBackend::new(db_on_n1(Membership::Suspect));
+    backend_hearing_n2.contacts = contacts_of_n1(&[("n2", MEMBER_BOOT, 9_950, None)]);
+    let error = refusal_over_socket(backend_hearing_n2, &confirm_off_request(Some(MEMBER_BOOT))).await;
+    expect![[r#"
+        Unsafe: n2 is heard: n1 heard it 50ms ago, so it is not off
+        hint: switch it off first; `hafen fence n2` does that where it has devices"#]]
+    .assert_eq(&refusal_text::<()>(Err(error)));
+    let error = refusal_over_socket(
+        FakeBackend::new(db_on_n1(Membership::Suspect)),
+        &confirm_off_request(Some("an older one")),
+    )
+    .await;
+    expect![[r#"
+        Refused: n2 has booted since you looked: its boot is boot-1, not an older one
+        hint: look again, then say it of this boot"#]]
+    .assert_eq(&refusal_text::<()>(Err(error)));
+    // The request of an older client has no field `boot`. It is accepted for the current boot.
+    let (_dir, client, backend) = start_server(FakeBackend::new(db_on_n1(Membership::Suspect))).await;
+    let mut request_without_boot = serde_json::to_value(confirm_off_request(None)).unwrap();
+    request_without_boot["operation"].as_object_mut().unwrap().remove("boot").unwrap();
+    for request in [serde_json::to_value(confirm_off_request(Some(MEMBER_BOOT))).unwrap(), request_without_boot] {
         let _: OperationView = client.post("/v1/operate", &request).await.unwrap();
     }
-    let proposed = backend.proposed.lock().unwrap().clone();
-    assert!(matches!(&proposed[..], [Command::ConfirmOff { boot, .. }, _] if boot.as_str() == "b"), "{proposed:?}");
+    let proposed_commands = backend.proposed_commands.lock().unwrap().clone();
+    assert!(
+        matches!(&proposed_commands[..], [Command::ConfirmOff { boot, .. }, _] if boot.as_str() == MEMBER_BOOT),
+        "{proposed_commands:?}"
+    );
 }
 
 #[test]
@@ -425,9 +389,9 @@ fn a_node_is_not_switched_off_when_too_few_voters_would_be_up_to_record_it() {
         format!("apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: c }}\nspec: {{}}\n{}", nodes.concat());
     let file = hafen_manifest::SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() };
     let spec = hafen_manifest::load(&[file], &Default::default()).spec.expect("valid");
-    let state_with_n3 = |third| {
-        let mut state = state(Membership::Online);
-        state.nodes.insert("n3".into(), member(third));
+    let state_with_n3 = |n3_membership| {
+        let mut state = db_on_n1(Membership::Online);
+        state.nodes.insert("n3".into(), member(n3_membership));
         state.specs.insert(Digest::default(), Arc::new(spec.clone()));
         state
     };
@@ -440,21 +404,25 @@ fn a_node_is_not_switched_off_when_too_few_voters_would_be_up_to_record_it() {
 
 #[tokio::test]
 async fn an_unknown_node_is_no_such_object_with_the_nearest_name() {
-    let error = refusal(FakeBackend::new(state(Membership::Online)), &drain("n1x")).await;
-    assert_eq!((error.code, error.hints[0].as_str()), (ErrorCode::NoSuchObject, "did you mean `n1`?"));
+    let error = refusal_over_socket(FakeBackend::new(db_on_n1(Membership::Online)), &drain_request("n1x")).await;
+    expect![[r#"
+        NoSuchObject: no node `n1x`
+        hint: did you mean `n1`?"#]]
+    .assert_eq(&refusal_text::<()>(Err(error)));
 }
 
 #[tokio::test]
 async fn a_refusal_of_the_state_machine_keeps_its_message() {
-    let mut fake = FakeBackend::new(state(Membership::Online));
-    fake.refusal = Some(Refusal::NotAllowed { reason: "n1 is still heard".into() });
-    let error = refusal(fake, &drain("n1")).await;
-    assert_eq!((error.code, error.message.as_str()), (ErrorCode::Unsafe, "n1 is still heard"));
+    let mut fake_backend = FakeBackend::new(db_on_n1(Membership::Online));
+    let state_refusal = Refusal::NotAllowed { reason: "n1 is still heard".into() };
+    fake_backend.refusal = Some(state_refusal.clone());
+    let error = refusal_over_socket(fake_backend, &drain_request("n1")).await;
+    assert_eq!((error.code, error.message), (ErrorCode::Unsafe, state_refusal.to_string()));
 }
 
 #[tokio::test]
 async fn followed_events_come_as_they_happen() {
-    let (_dir, client, backend) = start_server(FakeBackend::new(state(Membership::Online))).await;
+    let (_dir, client, backend) = start_server(FakeBackend::new(db_on_n1(Membership::Online))).await;
     let mut stream = client.stream("/v1/events/follow", &[("after", "0".into())]).await.unwrap();
     for index in [1, 2] {
         let event = Event {
@@ -475,42 +443,56 @@ async fn followed_events_come_as_they_happen() {
 
 #[tokio::test]
 async fn on_the_network_the_token_decides_and_a_refusal_has_a_reason() {
-    let backend = Arc::new(FakeBackend::new(state(Membership::Online)));
-    let app = router(backend.clone(), ApiListener::Network);
+    let backend = Arc::new(FakeBackend::new(db_on_n1(Membership::Online)));
+    let network_router = router(backend.clone(), ApiListener::Network);
     let send_request = |method: &'static str, path: &'static str, token: Option<&'static str>| {
         let mut request = Request::builder().method(method).uri(path).header("content-type", "application/json");
         if let Some(token) = token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
-        let body = serde_json::to_vec(&drain("n1")).unwrap();
-        let call = app.clone().oneshot(request.body(axum::body::Body::from(body)).unwrap());
+        let body = serde_json::to_vec(&drain_request("n1")).unwrap();
+        let response_future = network_router.clone().oneshot(request.body(axum::body::Body::from(body)).unwrap());
         async move {
-            let response = call.await.unwrap();
+            let response = response_future.await.unwrap();
             let status = response.status();
             let body = axum::body::to_bytes(response.into_body(), 1 << 20).await.unwrap();
             (status, String::from_utf8_lossy(&body).into_owned())
         }
     };
-    let assert_forbidden = async |method, path, token, reason: &str| {
+    let mut refusals = String::new();
+    for (method, path, token) in [
+        ("GET", "/v1/status", None),
+        ("GET", "/v1/status", Some("wrong")),
+        ("POST", "/v1/operate", Some("viewer")),
+        ("POST", "/v1/fence", Some("viewer")),
+        ("GET", "/v1/export", Some("viewer")),
+        ("POST", "/v1/shutdown", Some("operator")),
+        ("POST", "/v1/push", Some("operator")),
+        ("POST", "/v1/token", Some("operator")),
+        ("POST", "/v1/shim", Some("operator")),
+    ] {
         let (status, body) = send_request(method, path, token).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{method} {path} {token:?}");
-        assert!(body.contains(reason), "{method} {path} {token:?}: {body}");
-    };
-    assert_forbidden("GET", "/v1/status", None, "no token was shown").await;
-    assert_forbidden("GET", "/v1/status", Some("wrong"), "the token is unknown").await;
-    for path in ["/v1/operate", "/v1/fence"] {
-        assert_forbidden("POST", path, Some("viewer"), "a viewer's token reads, and this changes something").await;
+        let error: ErrorView = serde_json::from_str(&body).unwrap();
+        refusals += &format!("{path} {token:?}: {}\n", error.message);
     }
-    assert_forbidden("GET", "/v1/export", Some("viewer"), "shows all there is").await;
-    for path in ["/v1/shutdown", "/v1/push", "/v1/token", "/v1/shim"] {
-        assert_forbidden("POST", path, Some("operator"), "on the machine itself only").await;
-    }
-    assert!(backend.proposed.lock().unwrap().is_empty());
+    expect![[r#"
+        /v1/status None: not allowed: no token was shown
+        /v1/status Some("wrong"): not allowed: the token is unknown
+        /v1/operate Some("viewer"): not allowed: a viewer's token reads, and this changes something or shows all there is
+        /v1/fence Some("viewer"): not allowed: a viewer's token reads, and this changes something or shows all there is
+        /v1/export Some("viewer"): not allowed: a viewer's token reads, and this changes something or shows all there is
+        /v1/shutdown Some("operator"): not allowed: this is answered on the machine itself only
+        /v1/push Some("operator"): not allowed: this is answered on the machine itself only
+        /v1/token Some("operator"): not allowed: this is answered on the machine itself only
+        /v1/shim Some("operator"): not allowed: this is answered on the machine itself only
+    "#]].assert_eq(&refusals);
+    assert!(backend.proposed_commands.lock().unwrap().is_empty());
     assert_eq!(send_request("GET", "/v1/status", Some("viewer")).await.0, StatusCode::OK);
     assert_eq!(send_request("POST", "/v1/operate", Some("operator")).await.0, StatusCode::OK);
     assert_eq!(send_request("POST", "/v1/join", None).await.0, StatusCode::OK);
     assert_eq!(
-        send_request("GET", "/v1/events/follow", Some("brief")).await.0,
+        send_request("GET", "/v1/events/follow", Some("single-use")).await.0,
         StatusCode::OK,
         "a stream ends with its token"
     );
@@ -518,30 +500,29 @@ async fn on_the_network_the_token_decides_and_a_refusal_has_a_reason() {
 
 #[tokio::test]
 async fn anonymous_bodies_are_limited_and_access_is_checked_before_the_body_is_read() {
-    let app = router(Arc::new(FakeBackend::new(state(Membership::Online))), ApiListener::Network);
-    let post = |path: &'static str, token: &'static str, bytes: usize| {
+    let network_router = router(Arc::new(FakeBackend::new(db_on_n1(Membership::Online))), ApiListener::Network);
+    let send_post = |path: &'static str, token: &'static str, bytes: usize| {
         let request = Request::post(path).header("content-type", "application/json").header("authorization", token);
-        app.clone().oneshot(request.body(axum::body::Body::from(vec![b' '; bytes])).unwrap())
+        network_router.clone().oneshot(request.body(axum::body::Body::from(vec![b' '; bytes])).unwrap())
     };
-    assert_eq!(post("/v1/join", "", 60_000).await.unwrap().status(), StatusCode::OK);
-    assert_eq!(post("/v1/join", "", 70_000).await.unwrap().status(), StatusCode::PAYLOAD_TOO_LARGE);
-    assert_eq!(post("/v1/plan", "Bearer viewer", 81 << 20).await.unwrap().status(), StatusCode::PAYLOAD_TOO_LARGE);
+    assert_eq!(send_post("/v1/join", "", 60_000).await.unwrap().status(), StatusCode::OK);
+    assert_eq!(send_post("/v1/join", "", 70_000).await.unwrap().status(), StatusCode::PAYLOAD_TOO_LARGE);
+    assert_eq!(send_post("/v1/plan", "Bearer viewer", 81 << 20).await.unwrap().status(), StatusCode::PAYLOAD_TOO_LARGE);
     // The server answers before it reads the body, so an endless body does not matter.
-    let endless = axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
-    let request = Request::post("/v1/operate").header("content-type", "application/json").body(endless).unwrap();
-    assert_eq!(app.oneshot(request).await.unwrap().status(), StatusCode::FORBIDDEN);
+    let request = Request::post("/v1/operate").header("content-type", "application/json").body(endless_body()).unwrap();
+    assert_eq!(network_router.oneshot(request).await.unwrap().status(), StatusCode::FORBIDDEN);
 }
 
 #[tokio::test]
 async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
     let secret = Ok(Some(b"It's a Secret to Everybody".to_vec()));
-    let backend = Arc::new(FakeBackend { secret, ..FakeBackend::new(state(Membership::Online)) });
-    let hint_count = || backend.hint_count.load(std::sync::atomic::Ordering::SeqCst);
-    let app = router(backend.clone(), ApiListener::Network);
-    let post = |header: (&'static str, &'static str), body: axum::body::Body| {
-        app.clone().oneshot(Request::post("/v1/webhook").header(header.0, header.1).body(body).unwrap())
+    let backend = Arc::new(FakeBackend { webhook_secret: secret, ..FakeBackend::new(db_on_n1(Membership::Online)) });
+    let fetch_request_count = || backend.fetch_request_count.load(Ordering::SeqCst);
+    let network_router = router(backend.clone(), ApiListener::Network);
+    let send_post = |header: (&'static str, &'static str), body: axum::body::Body| {
+        network_router.clone().oneshot(Request::post("/v1/webhook").header(header.0, header.1).body(body).unwrap())
     };
-    // The example of GitHub's documentation.
+    // The secret, the body and the signature are the example in GitHub's documentation.
     let signature = ("x-hub-signature-256", "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17");
     for (header, body, expected) in [
         (signature, b"Hello, World!".to_vec(), StatusCode::ACCEPTED),
@@ -554,29 +535,29 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
         (("x-gitlab-token", "It's a Secret to Everybody"), vec![b' '; 1 << 20], StatusCode::ACCEPTED),
         (signature, vec![b' '; (1 << 20) + 1], StatusCode::PAYLOAD_TOO_LARGE),
     ] {
-        let response = post(header, body.into()).await.unwrap();
+        let response = send_post(header, body.into()).await.unwrap();
         assert_eq!(response.status(), expected, "{header:?}");
         let text = axum::body::to_bytes(response.into_body(), 1 << 10).await.unwrap();
         assert!(!String::from_utf8_lossy(&text).contains("Secret to"), "an answer never holds the secret");
     }
-    assert_eq!(hint_count(), 3, "what was refused hinted at nothing");
+    assert_eq!(fetch_request_count(), 3, "what was refused hinted at nothing");
     let view = super::routes::current_status_view(&*backend).webhook.expect("some came");
     assert_eq!((view.accepted, view.refused), (3, 4));
-    // Bodies that never arrive only fill the limited number of places, and further messages are refused.
-    let endless = || axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
-    let waiting: Vec<_> = (0..4).map(|_| tokio::spawn(post(signature, endless()))).collect();
+    // Only four bodies are read at a time. While four stalled requests hold these permits, further webhooks are
+    // refused.
+    let stalled_requests: Vec<_> = (0..4).map(|_| tokio::spawn(send_post(signature, endless_body()))).collect();
     while backend.webhooks.body_read_permits.available_permits() > 0 {
         tokio::task::yield_now().await;
     }
-    let response = post(signature, endless()).await.unwrap();
+    let response = send_post(signature, endless_body()).await.unwrap();
     assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(response.headers()["retry-after"], "1");
-    waiting.iter().for_each(tokio::task::JoinHandle::abort);
+    stalled_requests.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
 #[tokio::test]
 async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_is_set() {
-    for (secret, expected, hint_count) in [
+    for (secret, expected, fetch_request_count) in [
         (
             Err(GitServerSecretError { path: "gone".into(), problem: SecretFileProblem::Empty }),
             StatusCode::SERVICE_UNAVAILABLE,
@@ -584,12 +565,13 @@ async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_i
         ),
         (Ok(None), StatusCode::ACCEPTED, 1),
     ] {
-        let backend = Arc::new(FakeBackend { secret, ..FakeBackend::new(state(Membership::Online)) });
-        let app = router(backend.clone(), ApiListener::Network);
+        let backend =
+            Arc::new(FakeBackend { webhook_secret: secret, ..FakeBackend::new(db_on_n1(Membership::Online)) });
+        let network_router = router(backend.clone(), ApiListener::Network);
         // Without a secret the server does not wait for the body.
-        let body = axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
-        let response = app.oneshot(Request::post("/v1/webhook").body(body).unwrap()).await.unwrap();
+        let response =
+            network_router.oneshot(Request::post("/v1/webhook").body(endless_body()).unwrap()).await.unwrap();
         assert_eq!(response.status(), expected);
-        assert_eq!(backend.hint_count.load(std::sync::atomic::Ordering::SeqCst), hint_count);
+        assert_eq!(backend.fetch_request_count.load(Ordering::SeqCst), fetch_request_count);
     }
 }

@@ -1,176 +1,203 @@
 //! Tests what `hafen fence` accepts, and the text of each refusal.
 
 use super::*;
-use hafen_model::{Digest, Revision};
-use hafen_state::Target;
+use crate::testing::{refusal_text, state_with_target};
+use expect_test::expect;
+use hafen_state::StoredNodeManifest;
 use hafen_state::testing::TestCluster;
 use std::sync::Arc;
 
-fn three_node_world() -> TestCluster {
-    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-    for node in ["n1", "n2", "n3"] {
-        world.sync_node_manifest(node);
-    }
-    world.add_resources(&["db"]).add_running(&["db@n1"]);
-    world
+fn three_node_cluster() -> TestCluster {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db"]).add_running(&["db@n1"]);
+    cluster
+}
+
+fn node_manifest_mut<'a>(cluster: &'a mut TestCluster, node: &str) -> &'a mut StoredNodeManifest {
+    Arc::make_mut(cluster.state.nodes.get_mut(node).unwrap().document.as_mut().unwrap())
 }
 
 fn prepare_fence(
-    world: &TestCluster,
+    cluster: &TestCluster,
     node: &str,
     kind: FenceKind,
     level: Option<u32>,
 ) -> Result<PreparedFenceRequest, ApiError> {
-    let mut state = world.state.clone();
-    state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
-    let (revision, by) = (Revision::new("a".repeat(40)), "anna".to_owned());
-    state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
-    prepare(&state, &FenceRequest { node: node.into(), what: kind, reason: "seen".into(), level, boot: None }, "anna")
-}
-
-/// The message and the hints of a refusal.
-fn refusal_text(result: Result<PreparedFenceRequest, ApiError>) -> String {
-    let error = result.expect_err("accepted");
-    format!("{} | {}", error.message, error.hints.join(" | "))
+    let request = FenceRequest { node: node.into(), what: kind, reason: "seen".into(), level, boot: None };
+    prepare(&state_with_target(cluster), &request, "anna")
 }
 
 #[test]
 fn a_test_needs_a_drained_node_that_is_up() {
-    let mut world = three_node_world();
-    let text = refusal_text(prepare_fence(&world, "n1", FenceKind::Test, None));
-    assert_eq!(text, "n1 still runs db | drain it first: hafen drain n1");
-    let text = refusal_text(prepare_fence(&world, "n2", FenceKind::Test, None));
-    assert!(text.starts_with("n2 is not drained"), "{text}");
-    world.drain("n2");
-    let prepared = prepare_fence(&world, "n2", FenceKind::Test, None).expect("is drained");
-    assert_eq!(prepared.summary, "n2 is powered off to test level 1 of its fencing (pdu-n2)");
+    let mut cluster = three_node_cluster();
+    expect![[r#"
+        Unsafe: n1 still runs db
+        hint: drain it first: hafen drain n1"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Test, None)));
+    expect![[r#"
+        Unsafe: n2 is not drained: something may start there meanwhile
+        hint: drain it first: hafen drain n2"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
+    cluster.drain("n2");
+    let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Test, None).expect("is drained");
+    expect!["n2 is powered off to test level 1 of its fencing (pdu-n2)"].assert_eq(&prepared_request.summary);
     let kind = OverrideKind::TestFence { level: 0 };
-    assert!(matches!(&prepared.commands[..], [Command::SetOverride { kind: actual, .. }] if *actual == kind));
-    assert_eq!(prepared.attempt, Some(world.state.last_attempt.0 + 1));
-    let text = refusal_text(prepare_fence(&world, "n2", FenceKind::Test, Some(2)));
-    assert!(text.contains("n2 has one fencing level, not a level 2"), "{text}");
-    world.suspect("n2");
-    let text = refusal_text(prepare_fence(&world, "n2", FenceKind::Test, None));
-    assert!(text.contains("n2 is Suspect, not Online"), "{text}");
+    assert!(
+        matches!(&prepared_request.commands[..], [Command::SetOverride { kind: actual_kind, .. }] if *actual_kind == kind)
+    );
+    assert_eq!(prepared_request.attempt, Some(cluster.state.last_attempt.0 + 1));
+    expect!["NoSuchObject: n2 has one fencing level, not a level 2"].assert_eq(&refusal_text(prepare_fence(
+        &cluster,
+        "n2",
+        FenceKind::Test,
+        Some(2),
+    )));
+    cluster.suspect("n2");
+    expect![[r#"
+        Unsafe: n2 is Suspect, not Online: a test ends with its return
+        hint: `hafen fence NODE` powers it off all the same"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
 }
 
 #[test]
 fn a_fence_that_could_not_be_attempted_is_refused() {
-    let mut world = three_node_world();
-    assert!(prepare_fence(&world, "n1", FenceKind::Fence, None).is_ok());
-    assert!(refusal_text(prepare_fence(&world, "n9", FenceKind::Fence, None)).contains("no node `n9`"));
-    let mut disabled = world.clone();
-    disabled.spec.cluster.fencing.enabled = false;
-    assert!(refusal_text(prepare_fence(&disabled, "n1", FenceKind::Fence, None)).starts_with("fencing is disabled"));
-    let mut without_devices = world.clone();
-    without_devices
-        .state
-        .nodes
-        .get_mut("n1")
-        .unwrap()
-        .document
-        .as_mut()
-        .map(Arc::make_mut)
-        .unwrap()
-        .node
-        .fencing
-        .clear();
-    assert!(
-        refusal_text(prepare_fence(&without_devices, "n1", FenceKind::Fence, None))
-            .starts_with("n1 has no fencing devices")
-    );
-    let mut under_way = world.clone();
-    under_way.add_fence_attempt("n1", 0, "n2");
-    assert!(refusal_text(prepare_fence(&under_way, "n1", FenceKind::Fence, None)).contains("against n1 is going on"));
-    world.suspect("n2").suspect("n3");
-    assert!(refusal_text(prepare_fence(&world, "n1", FenceKind::Fence, None)).starts_with("no other node is online"));
+    let mut cluster = three_node_cluster();
+    assert!(prepare_fence(&cluster, "n1", FenceKind::Fence, None).is_ok());
+    expect![[r#"
+        NoSuchObject: no node `n9`
+        hint: did you mean `n1`?"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n9", FenceKind::Fence, None)));
+    let mut cluster_without_fencing = cluster.clone();
+    cluster_without_fencing.spec.cluster.fencing.enabled = false;
+    expect![[r#"
+        Unsafe: fencing is disabled
+        hint: set `fencing.enabled: true` in the Cluster document"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster_without_fencing, "n1", FenceKind::Fence, None)));
+    let mut cluster_without_devices = cluster.clone();
+    node_manifest_mut(&mut cluster_without_devices, "n1").node.fencing.clear();
+    expect![[r#"
+        Unsafe: n1 has no fencing devices
+        hint: add `fencing:` to its Node document"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster_without_devices, "n1", FenceKind::Fence, None)));
+    let mut cluster_with_open_attempt = cluster.clone();
+    cluster_with_open_attempt.add_fence_attempt("n1", 0, "n2");
+    expect![[r#"
+        Unsafe: attempt 1 against n1 is going on
+        hint: wait for it: `hafen status`"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster_with_open_attempt, "n1", FenceKind::Fence, None)));
+    cluster.suspect("n2").suspect("n3");
+    expect![[r#"
+        Unsafe: no other node is online to switch n1 off
+        hint: bring one up: `hafen status`"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Fence, None)));
 }
 
 #[test]
 fn a_fence_command_names_the_current_boot() {
-    let mut world = three_node_world();
-    world.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
-    let current_boot = world.state.nodes["n1"].incarnation.boot.clone();
-    let prepared = prepare_fence(&world, "n1", FenceKind::Fence, None).expect("is online");
+    let mut cluster = three_node_cluster();
+    cluster.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    let current_boot = cluster.state.nodes["n1"].incarnation.boot.clone();
+    let prepared_request = prepare_fence(&cluster, "n1", FenceKind::Fence, None).expect("is online");
     assert!(
-        matches!(&prepared.commands[..], [Command::FenceBoot { boot, test_level: None, .. }] if *boot == current_boot)
+        matches!(&prepared_request.commands[..], [Command::FenceBoot { boot, test_level: None, .. }] if *boot == current_boot)
     );
-    world.drain("n2");
-    let prepared = prepare_fence(&world, "n2", FenceKind::Test, None).expect("is drained");
-    assert!(matches!(&prepared.commands[..], [Command::FenceBoot { test_level: Some(0), .. }]));
-    // Members with an older version do not know the command.
-    world.state.feature_level = 2;
-    let prepared = prepare_fence(&world, "n1", FenceKind::Fence, None).expect("is online");
-    assert!(matches!(&prepared.commands[..], [Command::SetOverride { kind: OverrideKind::Fence, .. }]));
+    cluster.drain("n2");
+    let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Test, None).expect("is drained");
+    assert!(matches!(&prepared_request.commands[..], [Command::FenceBoot { test_level: Some(0), .. }]));
+    // At this feature level some nodes do not know `FenceBoot`, so an override is used instead.
+    cluster.state.feature_level = 2;
+    let prepared_request = prepare_fence(&cluster, "n1", FenceKind::Fence, None).expect("is online");
+    assert!(matches!(&prepared_request.commands[..], [Command::SetOverride { kind: OverrideKind::Fence, .. }]));
 }
 
 #[test]
 fn a_node_that_is_off_is_not_fenced_again() {
-    let mut world = three_node_world();
-    world.state.nodes.get_mut("n1").unwrap().membership = Membership::Fenced;
-    let prepared = prepare_fence(&world, "n1", FenceKind::Fence, None).expect("there is nothing to refuse");
-    assert!(prepared.commands.is_empty() && prepared.attempt.is_none(), "its next boot would be hit");
-    assert!(prepared.summary.starts_with("n1 is off already"), "{}", prepared.summary);
-    world.state.nodes.get_mut("n1").unwrap().membership = Membership::Left;
-    assert!(refusal_text(prepare_fence(&world, "n1", FenceKind::Fence, None)).contains("has left the cluster"));
+    let mut cluster = three_node_cluster();
+    cluster.state.nodes.get_mut("n1").unwrap().membership = Membership::Fenced;
+    let prepared_request = prepare_fence(&cluster, "n1", FenceKind::Fence, None).expect("there is nothing to refuse");
+    assert!(prepared_request.commands.is_empty() && prepared_request.attempt.is_none(), "its next boot would be hit");
+    expect!["n1 is off already (boot boot-n1): nothing was done"].assert_eq(&prepared_request.summary);
+    cluster.state.nodes.get_mut("n1").unwrap().membership = Membership::Left;
+    expect![[r#"
+        Unsafe: n1 has left the cluster, so the cluster does not fence it
+        hint: switch it off yourself"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Fence, None)));
 }
 
 #[test]
 fn a_watchdog_cannot_be_tested_from_outside() {
-    let mut world = three_node_world();
-    world.drain("n2");
-    let document = world.state.nodes.get_mut("n2").unwrap().document.as_mut().map(Arc::make_mut).unwrap();
+    let mut cluster = three_node_cluster();
+    cluster.drain("n2");
+    let document = node_manifest_mut(&mut cluster, "n2");
     document.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
-    let text = refusal_text(prepare_fence(&world, "n2", FenceKind::Test, None));
-    assert!(text.contains("is its watchdog") && text.contains("hafen fence trust n2 --level 1"), "{text}");
+    expect![[r#"
+        Unsafe: level 1 of n2 is its watchdog, which no other node can make fire
+        hint: try it out there, then say so: hafen fence trust n2 --level 1"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Test, None)));
 }
 
 #[test]
 fn trust_is_given_to_one_level_or_all_and_never_without_a_reason() {
-    let mut world = three_node_world();
-    let document = world.state.nodes.get_mut("n2").unwrap().document.as_mut().map(Arc::make_mut).unwrap();
+    let mut cluster = three_node_cluster();
+    let document = node_manifest_mut(&mut cluster, "n2");
     document.node.fencing.push(vec!["pdu-n2".into()]);
-    let levels = |prepared: PreparedFenceRequest| -> Vec<u32> {
-        let level = |command: &Command| match command {
+    let trusted_levels = |prepared_request: PreparedFenceRequest| -> Vec<u32> {
+        let trusted_level = |command: &Command| match command {
             Command::Trust { level, reason, .. } if reason == "seen" => *level,
             other => panic!("{other:?}"),
         };
-        prepared.commands.iter().map(level).collect()
+        prepared_request.commands.iter().map(trusted_level).collect()
     };
-    assert_eq!(levels(prepare_fence(&world, "n2", FenceKind::Trust, None).unwrap()), [0, 1]);
-    assert_eq!(levels(prepare_fence(&world, "n2", FenceKind::Trust, Some(2)).unwrap()), [1]);
-    assert!(refusal_text(prepare_fence(&world, "n2", FenceKind::Trust, Some(0))).contains("2 fencing levels"));
+    assert_eq!(trusted_levels(prepare_fence(&cluster, "n2", FenceKind::Trust, None).unwrap()), [0, 1]);
+    assert_eq!(trusted_levels(prepare_fence(&cluster, "n2", FenceKind::Trust, Some(2)).unwrap()), [1]);
+    expect!["NoSuchObject: n2 has 2 fencing levels, not a level 0"].assert_eq(&refusal_text(prepare_fence(
+        &cluster,
+        "n2",
+        FenceKind::Trust,
+        Some(0),
+    )));
     let request =
         FenceRequest { node: "n2".into(), what: FenceKind::Trust, reason: " ".into(), level: None, boot: None };
-    assert_eq!(prepare(&world.state, &request, "anna").unwrap_err().code, ErrorCode::Usage);
+    assert_eq!(prepare(&cluster.state, &request, "anna").unwrap_err().code, ErrorCode::Usage);
 }
 
 #[test]
 fn a_fence_request_can_be_cancelled() {
-    let mut world = three_node_world();
-    assert!(refusal_text(prepare_fence(&world, "n1", FenceKind::Cancel, None)).contains("nobody asked to fence n1"));
-    world.add_override(OverrideScope::Node("n1".into()), OverrideKind::Fence);
-    let prepared = prepare_fence(&world, "n1", FenceKind::Cancel, None).expect("was asked for");
-    assert!(matches!(prepared.commands[..], [Command::ClearOverride { .. }]));
+    let mut cluster = three_node_cluster();
+    expect!["NoSuchObject: nobody asked to fence n1"].assert_eq(&refusal_text(prepare_fence(
+        &cluster,
+        "n1",
+        FenceKind::Cancel,
+        None,
+    )));
+    cluster.add_override(OverrideScope::Node("n1".into()), OverrideKind::Fence);
+    let prepared_request = prepare_fence(&cluster, "n1", FenceKind::Cancel, None).expect("was asked for");
+    assert!(matches!(prepared_request.commands[..], [Command::ClearOverride { .. }]));
 }
 
 #[test]
 fn a_watchdog_is_disarmed_where_nothing_runs_and_armed_again() {
-    let mut world = three_node_world();
-    assert!(
-        refusal_text(prepare_fence(&world, "n2", FenceKind::Disarm, None))
-            .contains("has no level of fencing that is its watchdog")
-    );
-    for node in world.state.nodes.values_mut() {
+    let mut cluster = three_node_cluster();
+    expect!["NoSuchObject: n2 has no level of fencing that is its watchdog alone"]
+        .assert_eq(&refusal_text(prepare_fence(&cluster, "n2", FenceKind::Disarm, None)));
+    for node in cluster.state.nodes.values_mut() {
         let mut document = (**node.document.as_ref().unwrap()).clone();
         document.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
         node.document = Some(Arc::new(document));
     }
-    assert!(refusal_text(prepare_fence(&world, "n1", FenceKind::Disarm, None)).contains("`hafen drain n1` first"));
-    let prepared = prepare_fence(&world, "n2", FenceKind::Disarm, None).expect("runs nothing");
-    assert!(matches!(prepared.commands[..], [Command::SetOverride { kind: OverrideKind::Disarm, .. }]));
-    assert!(refusal_text(prepare_fence(&world, "n2", FenceKind::Arm, None)).contains("nobody disarmed"));
-    world.add_override(OverrideScope::Node("n2".into()), OverrideKind::Disarm);
-    let prepared = prepare_fence(&world, "n2", FenceKind::Arm, None).expect("is disarmed");
-    assert!(matches!(prepared.commands[..], [Command::ClearOverride { .. }]));
+    expect![[r#"
+        Unsafe: n1 runs something, which only its watchdog would end
+        hint: `hafen drain n1` first"#]]
+    .assert_eq(&refusal_text(prepare_fence(&cluster, "n1", FenceKind::Disarm, None)));
+    let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Disarm, None).expect("runs nothing");
+    assert!(matches!(prepared_request.commands[..], [Command::SetOverride { kind: OverrideKind::Disarm, .. }]));
+    expect!["NoSuchObject: nobody disarmed the watchdog of n2"].assert_eq(&refusal_text(prepare_fence(
+        &cluster,
+        "n2",
+        FenceKind::Arm,
+        None,
+    )));
+    cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Disarm);
+    let prepared_request = prepare_fence(&cluster, "n2", FenceKind::Arm, None).expect("is disarmed");
+    assert!(matches!(prepared_request.commands[..], [Command::ClearOverride { .. }]));
 }

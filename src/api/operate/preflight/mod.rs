@@ -495,4 +495,4 @@ fn unsafe_operation_error(message: String) -> ApiError {
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;

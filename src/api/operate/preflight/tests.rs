@@ -1,238 +1,242 @@
 //! Tests which operations are refused at once, and which only report their consequences.
 
-use crate::error::ErrorCode;
+use crate::ApiError;
 use crate::operate::{PreparedOperation, prepare};
+use crate::testing::{
+    group_on_n1, operate_request, prepare_forced_operation, prepare_operation, refusal_text, state_with_target,
+};
 use crate::types::{OperateRequest, Operation, WaitFor};
-use crate::*;
-use hafen_model::{Digest, FileSet, FileSetId, FileSets, FileStatus, MonitorResult, Revision, Strength};
+use expect_test::expect;
+use hafen_model::{Digest, FileSet, FileSetId, FileSets, FileStatus, MonitorResult, Strength};
 use hafen_state::testing::TestCluster;
-use hafen_state::{FileReport, Membership, OverrideKind, OverrideScope, State, Target};
+use hafen_state::{FileReport, Membership, OverrideKind, OverrideScope};
 use std::sync::Arc;
 
-/// A state in which the spec of this world is the target.
-pub fn state(world: &TestCluster) -> State {
-    let mut state = world.state.clone();
-    state.last_override = hafen_model::OverrideId(100);
-    state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
-    let revision = Revision::new("a".repeat(40));
-    let by = "anna".to_owned();
-    state.target = Some(Target { revision, spec: Digest::default(), accepted_at: state.index, accepted_ms: 0, by });
-    state
-}
-
-pub fn prepare_operation(
-    world: &TestCluster,
-    operation: Operation,
-    force: bool,
-) -> Result<PreparedOperation, ApiError> {
-    let request =
-        OperateRequest { operation, reason: String::new(), expires_ms: None, lasts_ms: None, dry_run: false, force };
-    prepare(&state(world), &request, "anna")
-}
-
-fn move_to(world: &TestCluster, resource: &str, to: &str) -> Result<PreparedOperation, ApiError> {
-    prepare_operation(world, Operation::Move { resource: resource.into(), to: to.into() }, false)
-}
-
-/// Message and hints of a refusal.
-pub fn refusal_text(result: Result<PreparedOperation, ApiError>) -> String {
-    let error = result.expect_err("accepted");
-    assert_eq!(error.code, ErrorCode::Unsafe);
-    format!("{} | {}", error.message, error.hints.join(" | "))
-}
-
-pub fn group_on_n1() -> TestCluster {
-    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-    world.add_resources(&["ip", "db"]).add_group("g", &["ip", "db"]).add_running(&["ip@n1", "db@n1"]);
-    world
+fn move_to(cluster: &TestCluster, resource: &str, to: &str) -> Result<PreparedOperation, ApiError> {
+    prepare_operation(cluster, Operation::Move { resource: resource.into(), to: to.into() })
 }
 
 #[test]
 fn a_move_to_a_node_that_may_run_it_is_accepted_and_waits_for_all_members() {
-    let prepared = move_to(&group_on_n1(), "g", "n2").expect("nothing is in the way");
-    assert_eq!(prepared.wait_for, WaitFor::RunsOn { instances: vec!["ip".into(), "db".into()], node: "n2".into() });
+    let prepared_operation = move_to(&group_on_n1(), "g", "n2").expect("nothing is in the way");
+    assert_eq!(
+        prepared_operation.wait_for,
+        WaitFor::RunsOn { instances: vec!["ip".into(), "db".into()], node: "n2".into() }
+    );
 }
 
 #[test]
 fn a_move_to_a_node_that_cannot_use_the_files_is_refused() {
-    let (mut world, id) = (group_on_n1(), FileSetId::Resource("db".into()));
+    let mut cluster = group_on_n1();
+    let id = FileSetId::Resource("db".into());
     let file_set = FileSet {
-        eligible_nodes: world.spec.nodes.keys().map(|node| (node.clone(), Vec::new())).collect(),
+        eligible_nodes: cluster.spec.nodes.keys().map(|node| (node.clone(), Vec::new())).collect(),
         ..FileSet::default()
     };
-    world.spec.files = Arc::new(FileSets { sets: [(id.clone(), file_set)].into(), ..FileSets::default() });
+    cluster.spec.files = Arc::new(FileSets { sets: [(id.clone(), file_set)].into(), ..FileSets::default() });
     let report = FileReport {
         stamp: Digest::default(),
         epoch: None,
         status: FileStatus::Unfit("no key".into()),
         note: String::new(),
     };
-    world.state.store_file_report(&id, &"n2".into(), report, world.state.index);
-    assert!(
-        refusal_text(move_to(&world, "g", "n2"))
-            .starts_with("db would go to n2, where its files cannot be used: no key")
-    );
-    assert!(move_to(&world, "g", "n3").is_ok());
+    cluster.state.store_file_report(&id, &"n2".into(), report, cluster.state.index);
+    expect![[r#"
+        Unsafe: db would go to n2, where its files cannot be used: no key
+        hint: `--force` sends it there"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    assert!(move_to(&cluster, "g", "n3").is_ok());
 }
 
 #[test]
 fn a_move_to_a_node_banned_by_failures_names_them_and_cleanup() {
-    let mut world = group_on_n1();
-    world.add_history("db@n2", 3);
-    let text = refusal_text(move_to(&world, "g", "n2"));
-    assert_eq!(text, "g cannot go to n2: db failed 3 times on n2 | `hafen cleanup db` forgets its failures");
-    world.add_history("db@n2", 1).start_failed = true;
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("a start of db failed on n2"));
+    let mut cluster = group_on_n1();
+    cluster.add_history("db@n2", 3);
+    expect![[r#"
+        Unsafe: g cannot go to n2: db failed 3 times on n2
+        hint: `hafen cleanup db` forgets its failures"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    cluster.add_history("db@n2", 1).start_failed = true;
+    expect![[r#"
+        Unsafe: g cannot go to n2: a start of db failed on n2
+        hint: `hafen cleanup db` forgets its failures"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     assert!(
-        prepare_operation(&world, Operation::Move { resource: "g".into(), to: "n2".into() }, true).is_ok(),
+        prepare_forced_operation(&cluster, Operation::Move { resource: "g".into(), to: "n2".into() }).is_ok(),
         "forced"
     );
-    assert!(move_to(&world, "g", "n3").is_ok(), "only n2 is banned");
+    assert!(move_to(&cluster, "g", "n3").is_ok(), "only n2 is banned");
 }
 
 #[test]
 fn a_move_against_a_location_names_its_line() {
-    let mut world = group_on_n1();
-    world.add_location("g", "n2", Strength::Forbidden, 0);
+    let mut cluster = group_on_n1();
+    cluster.add_location("g", "n2", Strength::Forbidden, 0);
     let origin = hafen_model::Origin { file: "rules.yaml".into(), line: 4, column: 1 };
-    let object = hafen_model::DocumentRef { kind: hafen_model::Kind::Location, name: "g-n2-0".into() };
-    world.spec.origins.insert(object, origin);
-    let text = refusal_text(move_to(&world, "g", "n2"));
-    assert!(text.contains("Location g-n2-0 keeps ip off n2 (rules.yaml:4:1)"), "{text}");
-    assert!(text.contains("change rules.yaml:4:1, and push"), "{text}");
+    let location_ref = hafen_model::DocumentRef { kind: hafen_model::Kind::Location, name: "g-n2-0".into() };
+    cluster.spec.origins.insert(location_ref, origin);
+    expect![[r#"
+        Unsafe: g cannot go to n2: Location g-n2-0 keeps ip off n2 (rules.yaml:4:1)
+        hint: change rules.yaml:4:1, and push"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
 #[test]
 fn a_move_to_a_node_without_the_agent_or_capacity_is_refused() {
-    let mut world = group_on_n1();
-    world.set_probe("db", "n2", MonitorResult::NotInstalled);
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("n2 lacks what the agent of db needs"));
-    let mut world = group_on_n1();
-    world.resource_mut("db").utilization.insert("memory".into(), 8);
+    let mut cluster = group_on_n1();
+    cluster.set_probe("db", "n2", MonitorResult::NotInstalled);
+    expect![[r#"
+        Unsafe: g cannot go to n2: n2 lacks what the agent of db needs
+        hint: install it there, then `hafen cleanup db`"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    let mut cluster = group_on_n1();
+    cluster.resource_mut("db").utilization.insert("memory".into(), 8);
     for (node, memory) in [("n1", 8), ("n2", 4)] {
-        world.spec.nodes.get_mut(node).unwrap().capacity.insert("memory".into(), memory);
+        cluster.spec.nodes.get_mut(node).unwrap().capacity.insert("memory".into(), memory);
     }
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("n2 has no room"));
+    expect![[r#"
+        Unsafe: g cannot go to n2: n2 has no room for ip; n2 has no room for db
+        hint: change the manifests, and push"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
 #[test]
 fn a_move_to_an_unavailable_node_is_refused_with_reason_and_hint() {
-    let mut world = group_on_n1();
-    world.drain("n2");
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("`hafen undrain n2`"));
-    let mut world = group_on_n1();
-    world.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("n2 is in maintenance | `hafen maintenance off`"));
-    let mut world = group_on_n1();
-    world.state.nodes.get_mut("n2").unwrap().membership = Membership::Fenced;
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("n2 is not online"));
-    let mut world = group_on_n1();
-    world.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("maintenance off"));
+    let mut cluster = group_on_n1();
+    cluster.drain("n2");
+    expect![[r#"
+        Unsafe: g cannot go to n2: n2 is drained by root: a test
+        hint: `hafen undrain n2` lets it run resources again"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    let mut cluster = group_on_n1();
+    cluster.add_override(OverrideScope::Node("n2".into()), OverrideKind::Maintenance);
+    expect![[r#"
+        Unsafe: g cannot go to n2: n2 is in maintenance
+        hint: `hafen maintenance off` ends it (`--node` and `--resource` as it was begun)"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    let mut cluster = group_on_n1();
+    cluster.state.nodes.get_mut("n2").unwrap().membership = Membership::Fenced;
+    expect![[r#"
+        Unsafe: n2 is not online
+        hint: `hafen status` shows which nodes are"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
+    let mut cluster = group_on_n1();
+    cluster.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
+    expect![[r#"
+        Unsafe: g cannot go to n2: n2 is in maintenance
+        hint: `hafen maintenance off` ends it (`--node` and `--resource` as it was begun)"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
 #[test]
 fn a_resource_with_target_role_stopped_cannot_be_moved() {
-    let mut world = group_on_n1();
+    let mut cluster = group_on_n1();
     for name in ["ip", "db"] {
-        world.resource_mut(name).target_role = hafen_model::TargetRole::Stopped;
+        cluster.resource_mut(name).target_role = hafen_model::TargetRole::Stopped;
     }
-    assert!(refusal_text(move_to(&world, "g", "n2")).contains("it is to be stopped"));
+    expect![[r#"
+        Unsafe: g would not go to n2: ip: it is to be stopped
+        hint: `hafen why ip`"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
 }
 
 #[test]
 fn one_instance_of_a_clone_goes_to_the_node_and_is_waited_for() {
-    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-    world.add_resources(&["a"]).add_clone("a-clone", "a").max = Some(2);
-    world.add_running(&["a:0@n1", "a:1@n2"]);
-    let prepared = move_to(&world, "a-clone", "n3").expect("n3 is free");
-    let WaitFor::RunsOn { instances, .. } = prepared.wait_for else { panic!("{prepared:?}") };
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["a"]).add_clone("a-clone", "a").max = Some(2);
+    cluster.add_running(&["a:0@n1", "a:1@n2"]);
+    let prepared_operation = move_to(&cluster, "a-clone", "n3").expect("n3 is free");
+    let WaitFor::RunsOn { instances, .. } = prepared_operation.wait_for else { panic!("{prepared_operation:?}") };
     assert_eq!(instances.len(), 1, "one copy: {instances:?}");
 }
 
 #[test]
 fn a_drain_that_would_stop_a_movable_resource_is_refused_with_the_reasons() {
-    let mut world = group_on_n1();
-    for node in ["db@n2", "db@n3"] {
-        world.add_history(node, 3);
+    let mut cluster = group_on_n1();
+    for key in ["db@n2", "db@n3"] {
+        cluster.add_history(key, 3);
     }
-    let drain = || Operation::Drain { node: "n1".into() };
-    let text = refusal_text(prepare_operation(&world, drain(), false));
-    assert!(text.starts_with("n1 cannot be emptied: db would run nowhere: db failed 3 times on n2;"), "{text}");
-    assert!(text.ends_with("`hafen cleanup db` forgets its failures | `--force` stops it"), "{text}");
-    let prepared = prepare_operation(&world, drain(), true).expect("forced");
-    assert!(
-        prepared.stopped_service_warnings.iter().any(|stop| stop.contains("db failed 3 times on n2")),
-        "{:?}",
-        prepared.stopped_service_warnings
-    );
-    world.state.history.clear();
-    assert_eq!(
-        prepare_operation(&world, drain(), false).expect("n2 and n3 take over").stopped_service_warnings,
-        [""; 0]
-    );
+    let drain_n1 = || Operation::Drain { node: "n1".into() };
+    expect![[r#"
+        Unsafe: n1 cannot be emptied: db would run nowhere: db failed 3 times on n2; db failed 3 times on n3
+        hint: `hafen cleanup db` forgets its failures
+        hint: `--force` stops it"#]]
+    .assert_eq(&refusal_text(prepare_operation(&cluster, drain_n1())));
+    let prepared_operation = prepare_forced_operation(&cluster, drain_n1()).expect("forced");
+    expect!["db stops: db failed 3 times on n2; db failed 3 times on n3"]
+        .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
+    cluster.state.history.clear();
+    assert_eq!(prepare_operation(&cluster, drain_n1()).expect("n2 and n3 take over").stopped_service_warnings, [""; 0]);
 }
 
 #[test]
-fn a_drain_reports_and_stops_resources_pinned_to_the_node() {
-    let mut world = group_on_n1();
-    world.add_resources(&["local"]).add_running(&["local@n1"]).add_location("local", "n1", Strength::Required, 0);
-    let prepared = prepare_operation(&world, Operation::Drain { node: "n1".into() }, false).expect("not refused");
-    assert_eq!(prepared.stopped_service_warnings, ["local stops: no node but n1 may run it"]);
+fn a_drain_reports_and_stops_resources_that_only_this_node_may_run() {
+    let mut cluster = group_on_n1();
+    cluster.add_resources(&["local"]).add_running(&["local@n1"]).add_location("local", "n1", Strength::Required, 0);
+    let prepared_operation = prepare_operation(&cluster, Operation::Drain { node: "n1".into() }).expect("not refused");
+    expect!["local stops: no node but n1 may run it"]
+        .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
 }
 
-/// A Location of a group counts for its first member. The others follow that one.
+/// The planner applies a group's Location only to the first member. The other members are restricted indirectly,
+/// because they must run on the same node.
 #[test]
 fn a_group_that_only_this_node_may_run_is_stopped_like_a_single_resource() {
-    let mut world = group_on_n1();
-    world.add_location("g", "n1", Strength::Required, 0);
-    world.add_resources(&["beside"]).add_running(&["beside@n1"]).colocate("beside", "g", Strength::Required, 0);
-    let prepared = prepare_operation(&world, Operation::Drain { node: "n1".into() }, false).expect("not refused");
-    let stops = |name: &str| format!("{name} stops: no node but n1 may run it");
-    assert_eq!(prepared.stopped_service_warnings, ["beside", "db", "ip"].map(stops));
-    let prepared = prepare_operation(&world, Operation::Ban { resource: "g".into(), node: "n1".into() }, false)
-        .expect("not refused");
-    assert_eq!(prepared.stopped_service_warnings, ["db", "ip"].map(stops));
+    let mut cluster = group_on_n1();
+    cluster.add_location("g", "n1", Strength::Required, 0);
+    cluster.add_resources(&["beside"]).add_running(&["beside@n1"]).colocate("beside", "g", Strength::Required, 0);
+    let prepared_operation = prepare_operation(&cluster, Operation::Drain { node: "n1".into() }).expect("not refused");
+    expect![[r#"
+        beside stops: no node but n1 may run it
+        db stops: no node but n1 may run it
+        ip stops: no node but n1 may run it"#]]
+    .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
+    let prepared_operation =
+        prepare_operation(&cluster, Operation::Ban { resource: "g".into(), node: "n1".into() }).expect("not refused");
+    expect![[r#"
+        db stops: no node but n1 may run it
+        ip stops: no node but n1 may run it"#]]
+    .assert_eq(&prepared_operation.stopped_service_warnings.join("\n"));
 }
 
 #[test]
 fn a_drain_that_an_unmanaged_resource_would_ignore_is_refused() {
-    let mut world = group_on_n1();
-    world.add_resources(&["by-hand"]).add_running(&["by-hand@n1"]).resource_mut("by-hand").managed = false;
-    let text = refusal_text(prepare_operation(&world, Operation::Drain { node: "n1".into() }, false));
-    assert!(text.contains("by-hand stays there: unmanaged or in maintenance"), "{text}");
+    let mut cluster = group_on_n1();
+    cluster.add_resources(&["by-hand"]).add_running(&["by-hand@n1"]).resource_mut("by-hand").managed = false;
+    expect![[r#"
+        Unsafe: n1 cannot be emptied: by-hand stays there: unmanaged or in maintenance
+        hint: `hafen why by-hand`; `--force` goes on with the rest"#]]
+    .assert_eq(&refusal_text(prepare_operation(&cluster, Operation::Drain { node: "n1".into() })));
 }
 
 #[test]
 fn a_ban_that_would_leave_a_resource_unplaced_is_refused() {
-    let mut world = group_on_n1();
-    for node in ["ip@n2", "ip@n3"] {
-        world.add_history(node, 3);
+    let mut cluster = group_on_n1();
+    for key in ["ip@n2", "ip@n3"] {
+        cluster.add_history(key, 3);
     }
-    let ban = || Operation::Ban { resource: "g".into(), node: "n1".into() };
-    let text = refusal_text(prepare_operation(&world, ban(), false));
-    assert!(text.contains("would run nowhere: ip failed 3 times on n2; ip failed 3 times on n3"), "{text}");
-    world.state.history.clear();
-    assert!(prepare_operation(&world, ban(), false).is_ok());
+    let ban_from_n1 = || Operation::Ban { resource: "g".into(), node: "n1".into() };
+    expect![[r#"
+        Unsafe: g cannot leave n1: db, ip would run nowhere: ip failed 3 times on n2; ip failed 3 times on n3
+        hint: `hafen cleanup ip` forgets its failures
+        hint: `--force` stops it"#]]
+    .assert_eq(&refusal_text(prepare_operation(&cluster, ban_from_n1())));
+    cluster.state.history.clear();
+    assert!(prepare_operation(&cluster, ban_from_n1()).is_ok());
 }
 
 /// Without this refusal `hafen move` would report success, and the manifests would move the resource back at once.
 #[test]
 fn a_move_that_the_manifests_would_reverse_is_refused_unless_it_expires() {
-    let mut world = group_on_n1();
-    world.add_location("g", "n1", Strength::Preferred, 100);
-    let text = refusal_text(move_to(&world, "g", "n2"));
-    assert!(text.starts_with("g would not stay on n2: the manifests prefer n1 for ip"), "{text}");
-    assert!(text.contains("`hafen move g --to n2 --until 2h`"), "{text}");
+    let mut cluster = group_on_n1();
+    cluster.add_location("g", "n1", Strength::Preferred, 100);
+    expect![[r#"
+        Unsafe: g would not stay on n2: the manifests prefer n1 for ip
+        hint: `hafen move g --to n2 --until 2h` keeps it there for that time
+        hint: `hafen why ip` shows what prefers n1"#]]
+    .assert_eq(&refusal_text(move_to(&cluster, "g", "n2")));
     let operation = Operation::Move { resource: "g".into(), to: "n2".into() };
-    assert!(prepare_operation(&world, operation.clone(), true).is_ok(), "forced");
-    let request = OperateRequest {
-        operation,
-        reason: String::new(),
-        expires_ms: Some(u64::MAX),
-        lasts_ms: None,
-        dry_run: false,
-        force: false,
-    };
-    assert!(prepare(&state(&world), &request, "anna").is_ok(), "kept there as long as it was asked for");
+    assert!(prepare_forced_operation(&cluster, operation.clone()).is_ok(), "forced");
+    let request = OperateRequest { expires_ms: Some(u64::MAX), ..operate_request(operation) };
+    assert!(prepare(&state_with_target(&cluster), &request, "anna").is_ok(), "kept there as long as it was asked for");
 }

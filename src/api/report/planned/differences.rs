@@ -110,6 +110,7 @@ fn field_changes(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_manifest::{SourceFile, listing};
 
     fn listing_of(text: &str) -> ManifestListing {
@@ -122,21 +123,25 @@ mod tests {
 
     fn diff_lines(old: &ManifestListing, new: &ManifestListing) -> Vec<String> {
         let view = differences(old, new);
-        let fields = |change: &Change| {
-            let describe =
-                |f: &FieldChange| format!("{}: {:?} {:?} -> {:?} {:?}", f.path, f.was_at, f.from, f.to, f.at);
-            change.fields.iter().map(describe).collect::<Vec<_>>().join("; ")
+        let describe_fields = |change: &Change| {
+            let describe_field = |field: &FieldChange| {
+                format!("{}: {:?} {:?} -> {:?} {:?}", field.path, field.was_at, field.from, field.to, field.at)
+            };
+            change.fields.iter().map(describe_field).collect::<Vec<_>>().join("; ")
         };
-        let changes = view.changes.iter().map(|c| format!("{:?} {} {}", c.change, c.object, fields(c)));
+        let changes = view
+            .changes
+            .iter()
+            .map(|change| format!("{:?} {} {}", change.change, change.object, describe_fields(change)));
         changes.chain(view.not_compared.iter().map(|field| format!("? {field}"))).collect()
     }
 
     #[test]
     fn added_changed_and_removed_fields_are_reported_with_both_locations() {
-        let old = listing_of(&(resource("a", "x: y") + &resource("b", "ip: one, gone: z")));
-        let new = listing_of(&(resource("b", "ip: two") + &resource("c", "x: y")));
+        let old_listing = listing_of(&(resource("a", "x: y") + &resource("b", "ip: one, gone: z")));
+        let new_listing = listing_of(&(resource("b", "ip: two") + &resource("c", "x: y")));
         assert_eq!(
-            diff_lines(&old, &new),
+            diff_lines(&old_listing, &new_listing),
             [
                 "Removed Resource/a params.x: Some(\"a.yaml:5:16\") Some(\"y\") -> None None",
                 "Changed Resource/b params.gone: Some(\"a.yaml:10:28\") Some(\"z\") -> None None; \
@@ -144,17 +149,17 @@ mod tests {
                 "Added Resource/c params.x: None None -> Some(\"y\") Some(\"a.yaml:10:16\")",
             ]
         );
-        assert_eq!(diff_lines(&new, &new), Vec::<String>::new());
+        assert_eq!(diff_lines(&new_listing, &new_listing), Vec::<String>::new());
     }
 
     #[test]
     fn a_secret_is_compared_but_never_shown() {
-        let (old, new) =
-            (listing_of(&resource("a", "password: s3cret1")), listing_of(&resource("a", "password: s3cret2")));
-        let lines = diff_lines(&old, &new);
+        let old_listing = listing_of(&resource("a", "password: s3cret1"));
+        let new_listing = listing_of(&resource("a", "password: s3cret2"));
+        let lines = diff_lines(&old_listing, &new_listing);
         assert_eq!(lines.len(), 1, "it differs");
         assert!(
-            lines[0].contains("Some(\"(hidden)\") -> Some(\"(hidden)\")") && !lines[0].contains("s3cret"),
+            lines[0].contains(&format!("Some({REDACTED:?}) -> Some({REDACTED:?})")) && !lines[0].contains("s3cret"),
             "{lines:?}"
         );
     }
@@ -162,12 +167,14 @@ mod tests {
     #[test]
     fn fields_redacted_on_the_old_side_are_listed_as_not_compared() {
         let text = "password: s3cret, options: \"user=a,password=s3cret\", ip: one";
-        let old = listing_of(&resource("a", text)).redacted();
+        let old_listing = listing_of(&resource("a", text)).redacted();
         assert_eq!(
-            diff_lines(&old, &listing_of(&resource("a", text))),
+            diff_lines(&old_listing, &listing_of(&resource("a", text))),
             ["? Resource/a params.options", "? Resource/a params.password"]
         );
-        let other = diff_lines(&old, &listing_of(&resource("a", &text.replace("user=a", "user=b"))));
-        assert!(other[0].contains("password=(hidden)\") -> Some(\"user=b,password=(hidden)"), "{other:?}");
+        let lines = diff_lines(&old_listing, &listing_of(&resource("a", &text.replace("user=a", "user=b"))));
+        expect![[r#"
+            Changed Resource/a params.options: Some("a.yaml:5:40") Some("user=a,password=(hidden)") -> Some("user=b,password=(hidden)") Some("a.yaml:5:40")
+            ? Resource/a params.password"#]].assert_eq(&lines.join("\n"));
     }
 }
