@@ -1,7 +1,7 @@
 //! Renders all file sets of a commit without a cluster, to find their errors and to compute the digests of their
 //! inputs.
 //!
-//! The `stamp` of a file set is a digest of everything in the commit that its files depend on. It changes when a commit
+//! The `inputs_digest` of a file set is a digest of everything in the commit that its files depend on. It changes when a commit
 //! changes the files.
 
 use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, secret_placeholders};
@@ -53,7 +53,7 @@ pub fn placements_for_test_rendering(sets: &FileSets, mut placements: ServicePla
     Arc::new(placements)
 }
 
-/// Renders and analyzes each file set. Stores two results in the file set: a digest of its inputs (`stamp`), and the
+/// Renders and analyzes each file set. Stores two results in the file set: a digest of its inputs (`inputs_digest`), and the
 /// digests of its rendered files for each eligible node.
 pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result<FileSetAnalysis, TemplateError>> {
     let shared_file_sets = Arc::new(file_sets.clone());
@@ -120,11 +120,11 @@ impl FileSetAnalyzer<'_> {
             services.extend(reads.services);
         }
         analysis.templates = set.parts.iter().map(|part| self.used_template_names(part)).collect();
-        // The digest in `set.stamp` covers the texts of the templates but not their names. The names depend on the
+        // The digest in `set.inputs_digest` covers the texts of the templates but not their names. The names depend on the
         // directory from which the manifests were read.
         let template_texts: BTreeSet<_> =
             analysis.templates.iter().flatten().map(|name| &self.file_sets.templates[name]).collect();
-        let mut set_without_template_names = FileSet { stamp: Digest::default(), ..set.clone() };
+        let mut set_without_template_names = FileSet { inputs_digest: Digest::default(), ..set.clone() };
         for part in &mut set_without_template_names.parts {
             part.secrets.clear();
             for source in part.files.values_mut() {
@@ -132,7 +132,8 @@ impl FileSetAnalyzer<'_> {
             }
         }
         let services: Vec<_> = services.iter().map(|name| self.file_sets.services.get(name)).collect();
-        set.stamp = digest_of(&(set_without_template_names, template_texts, secrets, services, self.nodes_digest));
+        set.inputs_digest =
+            digest_of(&(set_without_template_names, template_texts, secrets, services, self.nodes_digest));
         Ok(analysis)
     }
 

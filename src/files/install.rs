@@ -189,7 +189,7 @@ impl<M: FileHost> Installer<'_, M> {
     fn write_all_temp_files(&mut self, changes: &PathChanges, durability: Durability) -> FileResult {
         for (path, entry) in changes {
             if let Some(entry) = entry
-                && let Err(error) = self.host.stage(path, entry, durability)
+                && let Err(error) = self.host.write_temp_file(path, entry, durability)
             {
                 self.discard_all_temp_files(changes)?;
                 return Err(error);
@@ -237,7 +237,8 @@ impl<M: FileHost> Installer<'_, M> {
         if !changes.is_empty() {
             self.update_progress(|progress| {
                 progress.installed_digest = None;
-                progress.loaded_digest = if planted(Planted::TakenTooEarly) { Some(digest_of(files)) } else { None };
+                progress.loaded_digest =
+                    if planted(Planted::FilesCountAsLoadedEarly) { Some(digest_of(files)) } else { None };
                 progress.on_trial = false;
                 progress.units_changed |= changes.keys().any(|path| path.contains("/systemd/"));
             })?;

@@ -166,7 +166,7 @@ impl<M: FileHost> Installer<'_, M> {
     /// The service that prevents removing this file set: it has a claim on this node, and would lose files that it
     /// uses.
     fn service_blocking_removal(&self, job: &Job) -> Option<ResourceId> {
-        if job.kind == JobKind::Abandon || planted(Planted::FilesLeaveEarly) {
+        if job.kind == JobKind::Abandon || planted(Planted::FilesRemovedBeforeStop) {
             return None;
         }
         let service = match &self.ledger.service {
@@ -319,7 +319,7 @@ impl<M: FileHost> Installer<'_, M> {
         let service = service_of_file_set(&self.id, set).cloned();
         self.update_ledger(|ledger| {
             ledger.last_nodes = last_nodes.collect();
-            ledger.store_newest_version(version, set.stamp, installed_version);
+            ledger.store_newest_version(version, set.inputs_digest, installed_version);
             ledger.refused_elsewhere |= job.refused_elsewhere;
             ledger.service = service;
         })?;

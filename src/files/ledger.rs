@@ -46,7 +46,8 @@ pub struct FileLedger {
     #[serde(rename = "doubted")]
     pub(super) refused_elsewhere: bool,
     /// The digest of the templates and other inputs in the commit from which `newest` was rendered.
-    stamp: Digest,
+    #[serde(rename = "stamp")]
+    inputs_digest: Digest,
     /// The newest rendered files differ from the previous ones only because a service has moved to another node.
     #[serde(rename = "only_moved")]
     only_placement_changed: bool,
@@ -151,10 +152,10 @@ impl FileLedger {
     pub(super) fn store_newest_version(
         &mut self,
         version: FileSetVersion,
-        stamp: Digest,
+        inputs_digest: Digest,
         installed_version: Option<Digest>,
     ) {
-        let is_same_commit = std::mem::replace(&mut self.stamp, stamp) == stamp;
+        let is_same_commit = std::mem::replace(&mut self.inputs_digest, inputs_digest) == inputs_digest;
         if self.newest.as_ref() == Some(&version) {
             return;
         }

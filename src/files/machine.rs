@@ -40,10 +40,10 @@ pub trait FileHost {
     }
     fn has_dir(&self, path: &str) -> FileResult<bool>;
     /// Writes `entry` to a temporary file next to `path`, and creates missing parent directories.
-    fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult;
-    /// Renames the temporary file that [`Self::stage`] wrote to `path`.
+    fn write_temp_file(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult;
+    /// Renames the temporary file that [`Self::write_temp_file`] wrote to `path`.
     fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult;
-    /// Removes the temporary file that [`Self::stage`] wrote for `path`, if there is one.
+    /// Removes the temporary file that [`Self::write_temp_file`] wrote for `path`, if there is one.
     fn discard_temp_file(&mut self, path: &str) -> FileResult;
     fn remove(&mut self, path: &str) -> FileResult;
     /// Removes a directory if it is empty.

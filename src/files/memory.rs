@@ -41,14 +41,14 @@ impl From<SimulatedFileHostError> for FileError {
 #[derive(Debug, Clone, Default)]
 pub struct InMemoryFileHost {
     pub files: BTreeMap<String, FileEntry>,
-    pub staged: BTreeMap<String, FileEntry>,
+    pub temp_files: BTreeMap<String, FileEntry>,
     pub dirs: BTreeSet<String>,
     pub records: BTreeMap<FileSetId, FileSetRecords>,
     /// The copies of edited files.
     pub backups: Vec<FileEntry>,
     /// For each file set, the file content that its `onChange` command read in its last run.
     pub last_on_change_input: BTreeMap<FileSetId, String>,
-    pub is_full: bool,
+    pub is_disk_full: bool,
     /// A countdown to a simulated crash of the daemon. Each write or command decrements it, and fails once it is 0.
     /// With None, the daemon never crashes.
     pub steps_until_crash: Option<u32>,
@@ -83,7 +83,7 @@ impl InMemoryFileHost {
     }
 
     fn require_disk_space(&self) -> FileResult {
-        if self.is_full {
+        if self.is_disk_full {
             return Err(SimulatedFileHostError::DiskFull.into());
         }
         Ok(())
@@ -128,17 +128,17 @@ impl FileHost for InMemoryFileHost {
         Ok(self.dirs.contains(path))
     }
 
-    fn stage(&mut self, path: &str, entry: &FileEntry, _: Durability) -> FileResult {
+    fn write_temp_file(&mut self, path: &str, entry: &FileEntry, _: Durability) -> FileResult {
         self.count_down_to_crash()?;
         self.require_disk_space()?;
         self.dirs.extend(parent_dirs(path).map(str::to_owned));
-        self.staged.insert(path.to_owned(), entry.clone());
+        self.temp_files.insert(path.to_owned(), entry.clone());
         Ok(())
     }
 
     fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult {
         self.count_down_to_crash()?;
-        let entry = self.staged.remove(path).ok_or(SimulatedFileHostError::NoTempFile)?;
+        let entry = self.temp_files.remove(path).ok_or(SimulatedFileHostError::NoTempFile)?;
         self.files.insert(path.to_owned(), entry);
         match durability {
             Durability::Synced => self.unsynced_paths.remove(path),
@@ -149,7 +149,7 @@ impl FileHost for InMemoryFileHost {
 
     fn discard_temp_file(&mut self, path: &str) -> FileResult {
         self.count_down_to_crash()?;
-        self.staged.remove(path);
+        self.temp_files.remove(path);
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl FileHost for InMemoryFileHost {
 
     fn remove_empty_dir(&mut self, path: &str) -> FileResult {
         self.count_down_to_crash()?;
-        let mut paths = self.files.keys().chain(self.staged.keys()).chain(&self.dirs);
+        let mut paths = self.files.keys().chain(self.temp_files.keys()).chain(&self.dirs);
         if !paths.any(|descendant| parent_dirs(descendant).any(|parent| parent == path)) {
             self.dirs.remove(path);
         }

@@ -27,7 +27,7 @@ fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
         sets: [(
             id.clone(),
             FileSet {
-                stamp: analysis::digest_of(&files),
+                inputs_digest: analysis::digest_of(&files),
                 parts: vec![part],
                 eligible_nodes,
                 on_change,
@@ -375,14 +375,14 @@ proptest! {
         let commit = |files: &[_]| Job { activity, ..job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
         let mut host = host_with_admin_files();
         for (files, steps, fault_kind) in &interrupted_commits {
-            (host.steps_until_crash, host.is_full) = (Some(*steps), *fault_kind == 0);
+            (host.steps_until_crash, host.is_disk_full) = (Some(*steps), *fault_kind == 0);
             let _interrupted = converge(&mut host, &commit(files));
             if *fault_kind == 1 {
                 host.lose_power();
             }
             prop_assert!(!host.read_files_with_prefix("/").contains(MARKER_THAT_FAILS_CHECK));
         }
-        (host.steps_until_crash, host.is_full) = (None, false);
+        (host.steps_until_crash, host.is_disk_full) = (None, false);
 
         let mut newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
         if let Some(last_good) = newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
@@ -391,11 +391,11 @@ proptest! {
             expected.files.extend(last_good.iter().map(|(path, text)| ((*path).into(), file(text))));
             prop_assert_eq!(host.read_files_with_prefix("/"), expected.read_files_with_prefix("/"));
             prop_assert_eq!(host.last_on_change_input[&id].clone(), expected.read_files_with_prefix("/"));
-            prop_assert!(host.staged.is_empty());
+            prop_assert!(host.temp_files.is_empty());
         }
         prop_assert_eq!(commit(&[]).run(&mut host).status, FileStatus::Removed);
         host.lose_power();
         prop_assert_eq!((host.files, host.dirs), (host_with_admin_files().files, host_with_admin_files().dirs));
-        prop_assert!(host.staged.is_empty() && host.records.is_empty() && host.backups.is_empty());
+        prop_assert!(host.temp_files.is_empty() && host.records.is_empty() && host.backups.is_empty());
     }
 }

@@ -44,7 +44,8 @@ pub struct Heartbeat {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ReportedLogProgress {
     /// The last log entry that the node has applied.
-    pub applied: u64,
+    #[serde(rename = "applied")]
+    pub applied_index: u64,
     /// How long the node has known no leader, or has been a leader without answers from a majority.
     #[serde(rename = "unled_ms")]
     pub leaderless_ms: u32,
@@ -52,7 +53,8 @@ pub struct ReportedLogProgress {
     #[serde(rename = "unheard_ms")]
     pub proposals_stalled_ms: u32,
     /// Whether the node is the leader.
-    pub leads: bool,
+    #[serde(rename = "leads")]
+    pub is_leader: bool,
     /// The node's wall clock, in ms since 1970.
     pub wall_ms: u64,
 }
@@ -287,10 +289,10 @@ mod tests {
 
     fn beat_with_progress() -> Heartbeat {
         let log_progress = ReportedLogProgress {
-            applied: 300,
+            applied_index: 300,
             leaderless_ms: 0,
             proposals_stalled_ms: 8_000,
-            leads: true,
+            is_leader: true,
             wall_ms: 1_790_000_000_000,
         };
         Heartbeat { log_progress: Some(log_progress), ..beat() }

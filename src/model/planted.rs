@@ -4,7 +4,7 @@
 //! the feature [`planted`] is the constant false and costs nothing. `sim::mutants` lists which checker must find which
 //! fault. For a fault in code that the simulator does not run, [`found_by`](crate::found_by) names the test.
 
-macro_rules! faults {
+macro_rules! planted_faults {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// The faults that can be switched on.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,35 +21,35 @@ macro_rules! faults {
     };
 }
 
-faults! {
+planted_faults! {
     /// A claim is granted although the limit is reached.
     GrantedPastLimit,
     /// A promotion is granted although another replica is promoted.
     PromotedPastLimit,
     /// Commands on a claim are accepted with any epoch.
-    KeyWithoutEpoch,
+    ClaimCommandIgnoresEpoch,
     /// The same epoch is granted twice.
     EpochRepeats,
     /// A monitor that reads "not running" releases the claim.
     ReleasedByMonitor,
     /// A claim is released without a probe after the stop.
-    ReleasedUnseen,
+    ReleasedWithoutProbe,
     /// A lease runs from the time when the acknowledgement arrived, not from when the heartbeat was sent.
     LeaseFromReceipt,
     /// A boot that was proven off may join again.
-    OldBootAccepted,
+    FencedBootRejoins,
     /// A leader's command is accepted in another term than the one that it names.
     OtherTermAccepted,
     /// A suspect node that is heard again is cleared although a fencing attempt against it is open.
-    ClearedInFence,
+    SuspicionClearedDuringFencing,
     /// The leader alone decides that a node is suspect, without a majority of voters.
-    SuspectedByOne,
+    SuspectedByLeaderAlone,
     /// Any answer of a device to the power check of a node that has just fallen silent counts as "off".
-    EarlyLookAlwaysOff,
+    PowerCheckAlwaysReadsOff,
     /// A fencing attempt that passed its deadline counts as a success.
-    OverdueIsOff,
+    OverdueFencingSucceeds,
     /// A fencing attempt succeeds with the first device of its fencing level.
-    OneDeviceOfLevel,
+    FirstDeviceCompletesLevel,
     /// A node continues to act under a claim after it proposed to release that claim.
     ActsAfterRelease,
     /// A daemon runs agents before its own `Join` command is applied.
@@ -57,11 +57,11 @@ faults! {
     /// When a daemon restarts, the claims of the previous daemon process are deleted.
     JoinDropsClaims,
     /// A restarted daemon does not end the operations that the previous daemon process left running.
-    AdoptsWithoutJournal,
+    RestartLeavesOperationsRunning,
     /// A stop uses the parameters from git instead of those that the start used.
     StopsWithNewParams,
     /// Before a start, only the starting node must report that the resource does not run there.
-    ProbedByOne,
+    ProbedOnlyOnStartingNode,
     /// A claim is granted for an assignment that a newer one has replaced.
     StaleAssignment,
     /// An instance starts although a resource that must run before it does not run.
@@ -69,73 +69,73 @@ faults! {
     /// A node acknowledges a log entry before the entry is on disk.
     AcknowledgedBeforeSync,
     /// A node votes although its disk was restored to an older state.
-    OldDiskVotes,
+    VotesWithRestoredDisk,
     /// The cluster's agreed time follows every jump of the wall clock.
-    WallClockBelieved,
+    TimeFollowsClockJumps,
     /// A refused command still changes the state.
-    RefusalLeavesTrace,
+    RefusedCommandChangesState,
     /// A snapshot loses a part of the state.
-    SnapshotForgets,
+    SnapshotLosesState,
     /// A boot that was proven off keeps its claims.
-    BurntKeepsClaims,
+    FencedBootKeepsClaims,
     /// A refused proposal is repeated at once, without a pause and without end.
-    RefusedSpins,
+    RefusedProposalRepeatsForever,
     /// A start does not wait until the other replicas of the clone are notified.
-    StartsUntold,
+    StartsBeforeNotifications,
     /// A node without a quorum keeps resources running that require one.
-    KeepsWithoutQuorum,
+    RunsWithoutQuorum,
     /// After a failed migration, the claim on the other node is forgotten.
-    OtherEndForgotten,
+    MigrationPeerClaimForgotten,
     /// The leader never orders fencing.
     FencesNoSilentNode,
     /// An operation that could not be run counts as a failed operation.
-    NotRunFails,
+    NotRunCountsAsFailure,
     /// A claim is released although processes of an interrupted operation are still alive.
-    LeftoversReleased,
+    ReleasedWithLingeringProcesses,
     /// A node keeps running services after it has learned that `hafen recover` continued the cluster without it.
-    OldGenerationGoesOn,
+    ExcludedNodeRunsAfterRecover,
     /// Files are put in place without their check.
     FilesUnchecked,
     /// New configuration files count as loaded by their service before they are renamed into place.
-    TakenTooEarly,
+    FilesCountAsLoadedEarly,
     /// Reports that a node made before its disk was restored to an older state still count.
-    OldReadingsCount,
+    ReportsBeforeDiskRestoreCount,
     /// A node whose heartbeats arrive counts as online, however far it is behind the log.
-    HeardIsOnline,
+    LaggingNodeCountsAsOnline,
     /// A device that once reported "off" for a running node can still prove nodes off.
-    DistrustedProves,
+    DistrustedDeviceGivesEvidence,
     /// A fencing request for one boot of a node hits its next boot.
     FenceHitsNextBoot,
     /// A failed migration stops the instance that still runs on the source node.
-    FailedMoveStops,
+    FailedMigrationStopsSource,
     /// A node is fenced because the clean-up after an optional migration failed.
-    WishFences,
+    OptionalMigrationCausesFencing,
     /// Time that passes during maintenance counts towards the proof that a node is off.
-    MaintenanceElapses,
+    MaintenanceTimeCountsAsEvidence,
     /// The cluster's agreed time follows the leader's clock alone, instead of the clocks of a majority.
-    OneClockCounts,
+    TimeFollowsLeaderClock,
     /// A clone keeps the limits that it had when its replicas were started, even after git changed them.
-    OldLimitsCount,
+    CloneKeepsOldLimits,
     /// Failures under an earlier definition of a resource still count after the definition changed.
     FailuresOutliveChange,
     /// A migrating guest resumes on the destination node as soon as it has arrived, which is too early.
-    ResumedEarly,
+    GuestResumedEarly,
     /// A guest counts as migrated because its process is gone from the source node, even if `virsh` failed.
     MigratedByMissingProcess,
     /// DRBD still allows two primaries after a live migration has ended.
     TwoPrimariesLeft,
     /// Writes continue without a record that the other disk replica is behind.
-    BehindForgotten,
+    OutdatedDiskNotRecorded,
     /// A disk that has gone missing is created again.
-    MissingDiskMadeAnew,
+    MissingDiskRecreated,
     /// A replica still counts as in sync although its `promoteIf` fails while the primary is healthy.
-    DoubtIgnored,
+    FailedPromoteIfIgnored,
     /// A replica still counts as in sync while its node is suspect.
     SuspectStaysInSync,
     /// The previous primary rejoins automatically after an operator has accepted the loss of its data.
     RejoinAfterLoss,
     /// Replicas still count as in sync while a commit has removed their `promoteIf`.
-    OldRecordReturns,
+    InSyncWithoutPromoteIf,
     /// A renamed resource does not know which of its replicas has the data.
     RenameForgetsReplicas,
     /// A maintenance or stop override keeps the old name of a renamed resource or group, and so loses its effect.
@@ -143,9 +143,9 @@ faults! {
     /// The automatic rollback skips the checks that a push must pass.
     RollbackUnchecked,
     /// A commit counts as good although a maintenance kept it from running.
-    UntriedIsGood,
+    UntriedCommitCountsAsGood,
     /// The files of a Files document are removed from a node before their service has stopped there.
-    FilesLeaveEarly,
+    FilesRemovedBeforeStop,
     /// An existing disk that hafen has adopted is created again, because a marker from an earlier try to create it is
     /// left.
     AdoptedDiskRemade,
@@ -154,13 +154,13 @@ faults! {
     /// A node is fenced after a failed stop, although the other nodes have no quorum without it.
     FailedStopLosesQuorum,
     /// A newly added node stands for election while it still replays Raft memberships from before it was added.
-    StandsBeforeJoin,
+    RaftCandidateBeforeJoin,
     /// A service that must move gets a node's capacity first, and so displaces services that already run there.
     MovedServiceEvicts,
     /// A service is allowed to use the IP address of a node.
     NodeAddressAccepted,
     /// A live migration begins before the destination node has applied its own claim.
-    MovesBeforeClaimIsRead,
+    MigratesBeforeClaimIsApplied,
 }
 
 /// Whether this fault is switched on in this thread.
@@ -192,10 +192,10 @@ macro_rules! found_by {
 }
 
 #[cfg(feature = "mutants")]
-pub use switched::{plant, planted};
+pub use thread_switch::{plant, planted};
 
 #[cfg(feature = "mutants")]
-mod switched {
+mod thread_switch {
     use super::Planted;
     use std::cell::Cell;
 

@@ -64,7 +64,8 @@ pub enum Reason {
     /// The resource uses a feature, named in `what`, that this version of hafen can plan but cannot run.
     NotInThisVersion { what: String },
     /// The action waits until this replica of the clone has been notified (`notify: true`).
-    Told { instance: InstanceId },
+    #[serde(rename = "Told")]
+    AwaitsNotification { instance: InstanceId },
     /// The instance runs on a node where the cluster did not start it, and `driftPolicy: Report` leaves it there.
     Drift { node: NodeId },
     /// The instance's files changed.
@@ -145,7 +146,7 @@ impl fmt::Display for Reason {
             }
             Self::FilesChanged => f.write_str("its files changed"),
             Self::Rejoins => f.write_str("another copy was promoted, so its `rejoin` must run"),
-            Self::Told { instance } => write!(f, "{instance} is notified first"),
+            Self::AwaitsNotification { instance } => write!(f, "{instance} is notified first"),
         }
     }
 }

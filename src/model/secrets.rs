@@ -42,7 +42,8 @@ pub struct SecretFile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgeSecret {
     /// Where the manifest contains the value.
-    pub at: Origin,
+    #[serde(rename = "at")]
+    pub origin: Origin,
     /// A digest of the encrypted text, to notice changes.
     #[serde(rename = "seal")]
     pub ciphertext_digest: Digest,
@@ -57,7 +58,8 @@ pub struct AgeSecret {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SopsSecret {
     /// Where the manifest refers to the value.
-    pub at: Origin,
+    #[serde(rename = "at")]
+    pub origin: Origin,
     /// A digest of this value's encrypted text, to notice changes. Changes of other values in the file do not matter.
     /// Neither do new recipients: `sops updatekeys` restarts nothing.
     #[serde(rename = "seal")]

@@ -27,7 +27,7 @@ pub struct FileEdit {
     pub author: String,
     pub committer: String,
     /// The time of the commit, in seconds since 1970.
-    pub time: u64,
+    pub unix_seconds: u64,
     pub message: String,
 }
 
@@ -44,11 +44,11 @@ impl FileEdit {
 
     /// The input for git-fast-import(1) that makes the commit and prints its id.
     fn fast_import_script(&self, mode: i32) -> String {
-        let Self { parent, path, text, author, committer, time, message, is_new: _ } = self;
+        let Self { parent, path, text, author, committer, unix_seconds, message, is_new: _ } = self;
         let quoted_path: String = path.bytes().map(|byte| format!("\\{byte:03o}")).collect();
         [
             format!("commit {LAST_EDIT_REF}\nmark :1\n"),
-            format!("author {author} {time} +0000\ncommitter {committer} {time} +0000\n"),
+            format!("author {author} {unix_seconds} +0000\ncommitter {committer} {unix_seconds} +0000\n"),
             fast_import_data_command(&format!("{}\n", message.trim())),
             format!("from {parent}\nM {mode:o} inline \"{quoted_path}\"\n"),
             fast_import_data_command(text),

@@ -55,7 +55,7 @@ pub struct CommitInfo {
     /// The first line of the message, cut to 200 characters, without control characters.
     pub subject: String,
     /// The time of the commit in seconds since 1970, by the committer's clock.
-    pub time: i64,
+    pub unix_seconds: i64,
 }
 
 type FileContentResult = Result<Option<Vec<u8>>, SourceError>;
@@ -195,7 +195,7 @@ fn commit_info_of(commit: &git2::Commit<'_>) -> CommitInfo {
             sanitize_commit_field(author.email_bytes())
         ),
         subject: sanitize_commit_field(subject.unwrap_or_default()),
-        time: commit.time().seconds(),
+        unix_seconds: commit.time().seconds(),
     }
 }
 

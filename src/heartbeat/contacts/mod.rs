@@ -179,12 +179,12 @@ impl LocalLogProgress {
     /// Converts the progress into the report for a heartbeat that is sent at `now`.
     pub fn to_report(self, now: Duration, wall_ms: u64) -> ReportedLogProgress {
         ReportedLogProgress {
-            applied: self.applied_index,
+            applied_index: self.applied_index,
             leaderless_ms: self.leaderless_since.map_or(0, |since| saturating_ms(now.saturating_sub(since))),
             proposals_stalled_ms: self
                 .proposals_stalled_since
                 .map_or(0, |since| saturating_ms(now.saturating_sub(since))),
-            leads: self.is_leader,
+            is_leader: self.is_leader,
             wall_ms,
         }
     }

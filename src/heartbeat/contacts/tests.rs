@@ -242,8 +242,9 @@ fn silent_peers_are_reported_first_and_the_others_in_rotation() {
 #[test]
 fn log_progress_comes_from_the_newest_beat() {
     let mut table = table();
-    let progress = |applied| Some(ReportedLogProgress { applied, ..ReportedLogProgress::default() });
-    let make_beat = |seq, link, applied| Heartbeat { log_progress: progress(applied), ..beat("n2", "b", seq, link) };
+    let progress = |applied_index| Some(ReportedLogProgress { applied_index, ..ReportedLogProgress::default() });
+    let make_beat =
+        |seq, link, applied_index| Heartbeat { log_progress: progress(applied_index), ..beat("n2", "b", seq, link) };
     for (at_ms, beat) in [(1010, make_beat(5, 0, 70)), (1020, make_beat(6, 0, 71)), (1030, make_beat(5, 1, 70))] {
         assert_eq!(deliver(&mut table, at_ms, &beat), Ok(()));
     }
@@ -268,6 +269,11 @@ fn a_node_reports_how_long_it_has_had_no_leader() {
     }));
     assert_eq!(
         table.log_progress_at(ms(2000), 7),
-        Some(ReportedLogProgress { applied: 9, leaderless_ms: 500, wall_ms: 7, ..ReportedLogProgress::default() })
+        Some(ReportedLogProgress {
+            applied_index: 9,
+            leaderless_ms: 500,
+            wall_ms: 7,
+            ..ReportedLogProgress::default()
+        })
     );
 }

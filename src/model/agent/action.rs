@@ -111,7 +111,7 @@ pub struct AgentRequest {
     pub peer: Option<NodeId>,
     /// The notification data for the agent. It is set only for clones with `notify: true`, in the action `notify` and
     /// in the operations that are announced with it.
-    pub notice: Option<Arc<NotifyData>>,
+    pub notify_data: Option<Arc<NotifyData>>,
     /// Whether a reload calls the OCF 1.0 action `reload` instead of `reload-agent`.
     pub legacy_reload: bool,
     /// What this action must do with the resource's configuration files. None: the resource has no files, or this

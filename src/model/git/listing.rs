@@ -18,7 +18,8 @@ pub struct ManifestListing {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ListedDocument {
     /// The file and line of the document's name.
-    pub at: Origin,
+    #[serde(rename = "at")]
+    pub origin: Origin,
     /// The fields by their path. Paths are relative to `spec` (`params.ip`), except for those in `metadata`
     /// (`metadata.labels.rack`).
     pub fields: BTreeMap<String, ListedField>,
@@ -31,7 +32,8 @@ pub struct ListedField {
     pub value: String,
     /// The last part of the field's path. It decides whether the value is secret.
     pub name: String,
-    pub at: Origin,
+    #[serde(rename = "at")]
+    pub origin: Origin,
 }
 
 impl ManifestListing {

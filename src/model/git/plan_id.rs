@@ -48,7 +48,7 @@ impl PlanId {
         if !spec.depths.is_empty() {
             manifests = postcard::to_extend(&spec.depths, manifests).expect("plain data always serialises");
         }
-        manifests.extend(spec.files.sets.values().flat_map(|file_set| file_set.stamp.0));
+        manifests.extend(spec.files.sets.values().flat_map(|file_set| file_set.inputs_digest.0));
         if !spec.guests.all.is_empty() {
             manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
         }

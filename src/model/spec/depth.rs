@@ -15,7 +15,8 @@ pub const OCF_CHECK_LEVELS: [u32; 4] = [0, 10, 20, 30];
 pub struct MonitorDepths {
     pub monitor: Option<u32>,
     pub monitor_promoted: Option<u32>,
-    pub deep: Option<DeepMonitor>,
+    #[serde(rename = "deep")]
+    pub deep_monitor: Option<DeepMonitor>,
 }
 
 /// A second monitor that checks more thoroughly and runs less often. Its failure is handled like a failure of the

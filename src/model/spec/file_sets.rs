@@ -141,7 +141,8 @@ pub struct FileSet {
     #[serde(rename = "homes")]
     pub eligible_nodes: BTreeMap<NodeId, Vec<Digest>>,
     /// The digest of everything in the commit that this file set depends on. It identifies the version of the file set.
-    pub stamp: Digest,
+    #[serde(rename = "stamp")]
+    pub inputs_digest: Digest,
 }
 
 impl FileSet {

@@ -80,7 +80,8 @@ pub struct Guest {
     pub has_custom_domain: bool,
     pub shutdown_timeout: Duration,
     /// The digest of the libvirt domain XML. A running guest keeps the XML that it was started with.
-    pub domain: Digest,
+    #[serde(rename = "domain")]
+    pub domain_digest: Digest,
 }
 
 impl Guest {
@@ -102,7 +103,7 @@ impl Guest {
         if !self.disks.keys().eq(running.disks.keys()) {
             changes.push("other disks".into());
         }
-        if changes.is_empty() && self.domain != running.domain {
+        if changes.is_empty() && self.domain_digest != running.domain_digest {
             changes.push("a changed domain".into());
         }
         if changes.is_empty() { None } else { Some(changes.join(", ")) }

@@ -192,8 +192,8 @@ impl Spec {
     /// of [`Resource`].
     pub fn has_same_extension_settings(&self, other: &Self, resource: &ResourceId) -> bool {
         self.depths.get(resource) == other.depths.get(resource)
-            && self.files.of_resource(resource).map(|file_set| file_set.stamp)
-                == other.files.of_resource(resource).map(|file_set| file_set.stamp)
+            && self.files.of_resource(resource).map(|file_set| file_set.inputs_digest)
+                == other.files.of_resource(resource).map(|file_set| file_set.inputs_digest)
             && self.guests.all.get(resource) == other.guests.all.get(resource)
     }
 

@@ -84,7 +84,8 @@ pub struct CommitConfirmation {
     /// How long the trial may take, counted from when the commit was accepted.
     pub deadline: Duration,
     /// How long everything must be healthy without a break before the commit counts as good.
-    pub stable: Duration,
+    #[serde(rename = "stable")]
+    pub healthy_duration: Duration,
     pub by: ConfirmedBy,
 }
 
@@ -287,7 +288,8 @@ pub struct FencingDevice {
     /// How often a failed try is repeated, within the time-out.
     pub retries: u32,
     /// How often hafen checks that the device answers.
-    pub check: Duration,
+    #[serde(rename = "check")]
+    pub check_interval: Duration,
 }
 
 impl FencingDevice {
@@ -304,7 +306,7 @@ impl FencingDevice {
             timeout: Duration::from_secs(60),
             delay: Duration::ZERO,
             retries: 2,
-            check: Duration::from_secs(600),
+            check_interval: Duration::from_secs(600),
         }
     }
 

@@ -44,7 +44,7 @@ pub struct ChangeWindow {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoChangeWindowOpen {
     /// When the next window opens. None: no window opens in the next days, or its time zone is unknown.
-    pub until: Option<Zoned>,
+    pub next_opening: Option<Zoned>,
 }
 
 /// Reads `22:00` as minutes since midnight.
@@ -81,7 +81,7 @@ impl ChangeWindow {
             return Ok(());
         }
         Err(NoChangeWindowOpen {
-            until: windows.iter().filter_map(|window| window.next_opening(now)).min_by_key(Zoned::timestamp),
+            next_opening: windows.iter().filter_map(|window| window.next_opening(now)).min_by_key(Zoned::timestamp),
         })
     }
 
@@ -160,7 +160,7 @@ mod tests {
             assert_eq!(ChangeWindow::check_any_open(&saturday, timestamp(time)).is_ok(), expected_open, "{time}");
         }
         let closed = ChangeWindow::check_any_open(&saturday, timestamp("2026-11-22T04:00:00Z")).unwrap_err();
-        assert_eq!(closed.until.unwrap().timestamp(), timestamp("2026-11-28T22:00:00Z"));
+        assert_eq!(closed.next_opening.unwrap().timestamp(), timestamp("2026-11-28T22:00:00Z"));
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
         // 02:00 to 03:00 does not exist in that night, so the window has no length. It must not open, and the search
         // must not fail.
         let in_dst_gap = ChangeWindow::check_any_open(&night, timestamp("2026-03-29T01:30:00Z"));
-        assert!(in_dst_gap.is_err_and(|closed| closed.until.is_some()));
+        assert!(in_dst_gap.is_err_and(|closed| closed.next_opening.is_some()));
     }
 
     #[test]
@@ -182,6 +182,6 @@ mod tests {
         assert!(ChangeWindow::check_any_open(&[window(&[Weekday::Sat], 0, 0, "UTC")], now).is_ok());
         assert!(ChangeWindow::check_any_open(&[window(&[Weekday::Sun], 0, 0, "UTC")], now).is_err());
         let unknown_zone = [window(&[], 0, 0, "Atlantis/Main")];
-        assert_eq!(ChangeWindow::check_any_open(&unknown_zone, now), Err(NoChangeWindowOpen { until: None }));
+        assert_eq!(ChangeWindow::check_any_open(&unknown_zone, now), Err(NoChangeWindowOpen { next_opening: None }));
     }
 }

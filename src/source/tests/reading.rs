@@ -132,7 +132,7 @@ fn ancestry_history_and_changed_paths_are_reported() {
     assert_eq!(repo.log(&second, 1).unwrap().len(), 1);
     let info = repo.commit_info(&first).unwrap();
     assert_eq!((info.author.as_str(), info.subject.as_str()), ("Ada Admin <ada@example.org>", "first"));
-    assert!(info.time > 1_700_000_000);
+    assert!(info.unix_seconds > 1_700_000_000);
 }
 
 #[test]
