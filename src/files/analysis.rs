@@ -160,8 +160,8 @@ impl FileSetAnalyzer<'_> {
     ) -> Result<(), TemplateError> {
         let mut placements = ServicePlacements::clone(context.placements);
         placements.insert(own_resource.clone(), ServicePlacement { nodes: vec![context.node.clone()], node: None });
-        let rendered = self.renderer.render(id, RenderContext { placements: &Arc::new(placements), ..context });
+        let render_result = self.renderer.render(id, RenderContext { placements: &Arc::new(placements), ..context });
         let help = "at the first start no copy is promoted: use `.homes` or `.address`, or ask `if service().node`";
-        rendered.map(drop).map_err(|error| TemplateError { help: Some(help.to_owned()), ..error })
+        render_result.map(drop).map_err(|error| TemplateError { help: Some(help.to_owned()), ..error })
     }
 }

@@ -80,7 +80,7 @@ fn escape_filter(escape: fn(&str) -> String) -> impl Fn(String) -> Value {
 /// The engine's own filters would write an undefined item as nothing, or as `null`.
 fn reject_undefined_values(value: &Value) -> Result<&Value, Error> {
     let mut pending_values = vec![value.clone()];
-    let mut steps = 0;
+    let mut visited_count = 0;
     while let Some(item) = pending_values.pop() {
         let previous_len = pending_values.len();
         match item.kind() {
@@ -91,8 +91,8 @@ fn reject_undefined_values(value: &Value) -> Result<&Value, Error> {
             ValueKind::Map => pending_values.extend(item.try_iter()?.filter_map(|key| item.get_item(&key).ok())),
             _ => {}
         }
-        steps += (pending_values.len() - previous_len) as u64;
-        if steps >= MAX_TEMPLATE_INSTRUCTIONS {
+        visited_count += (pending_values.len() - previous_len) as u64;
+        if visited_count >= MAX_TEMPLATE_INSTRUCTIONS {
             return Err(ErrorKind::OutOfFuel.into());
         }
     }

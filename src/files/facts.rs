@@ -66,7 +66,7 @@ impl<'a> GroupMembershipIndex<'a> {
 /// node, because the rule's result can change. A Location of another group member excludes no node either, because this
 /// resource may run without that member.
 fn eligible_nodes(spec: &Spec, resource: &ResourceId, locations: &[&Location]) -> Vec<NodeId> {
-    let mut eligible = Vec::new();
+    let mut eligible_nodes = Vec::new();
     for (name, node) in &spec.nodes {
         if !node.role.runs_resources() || node.role == NodeRole::Remote {
             continue;
@@ -79,10 +79,10 @@ fn eligible_nodes(spec: &Spec, resource: &ResourceId, locations: &[&Location]) -
             !is_about_other_member && location_bans_node(location, name, node)
         });
         if is_allowed && !is_banned {
-            eligible.push(name.clone());
+            eligible_nodes.push(name.clone());
         }
     }
-    eligible
+    eligible_nodes
 }
 
 /// Whether a Location selects a node. None if the Location uses a rule, whose result can change at run time.

@@ -50,8 +50,8 @@ impl<M: FileHost> Installer<'_, M> {
         let mut managed_paths =
             records_of_other_file_sets.iter().flat_map(|ledger| &ledger.managed_paths).chain(other_paths_of_this_set);
         managed_paths
-            .find(|(managed_record, _)| self.is_same_file(managed_record, path))
-            .map(|(_, managed_record)| managed_record.clone())
+            .find(|(managed_path, _)| self.is_same_file(managed_path, path))
+            .map(|(_, path_record)| path_record.clone())
     }
 
     /// Hands over the paths that a commit has moved from this file set to another one. The new owner records each path
@@ -59,7 +59,7 @@ impl<M: FileHost> Installer<'_, M> {
     pub(super) fn transfer_paths_to_other_sets(&mut self, sets: &FileSets, node: &NodeId) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
         let own_set = sets.sets.get(&self.id);
-        for (path, managed_record) in &ledger.managed_paths {
+        for (path, path_record) in &ledger.managed_paths {
             if own_set.is_some_and(|set| has_file_on_node(set, path, node)) {
                 continue;
             }
@@ -68,7 +68,7 @@ impl<M: FileHost> Installer<'_, M> {
             };
             let created_dirs = parent_dirs(path).filter(|dir| ledger.created_dirs.contains(*dir)).map(str::to_owned);
             Installer::open(self.host, new_owner.clone())?.update_ledger(|new_ledger| {
-                new_ledger.managed_paths.entry(path.clone()).or_insert_with(|| managed_record.clone());
+                new_ledger.managed_paths.entry(path.clone()).or_insert_with(|| path_record.clone());
                 new_ledger.created_dirs.extend(created_dirs);
             })?;
         }
@@ -78,7 +78,7 @@ impl<M: FileHost> Installer<'_, M> {
     /// The first path of `version` that is occupied by a file which hafen does not manage and which has other content.
     pub(super) fn find_path_conflict(&self, version: &FileSetVersion) -> FileResult<Option<String>> {
         for path in version.start_files.keys() {
-            if self.ledger.managed_paths.contains_key(path) || version.adopted.contains(path) {
+            if self.ledger.managed_paths.contains_key(path) || version.adopted_paths.contains(path) {
                 continue;
             }
             let Some(file_on_disk) = self.host.read_entry(path)? else { continue };
@@ -98,25 +98,26 @@ impl<M: FileHost> Installer<'_, M> {
         let mut created_dirs = self.ledger.created_dirs.clone();
         for path in version.start_files.keys() {
             let new_digests: BTreeSet<_> = version.files_by_role().map(|files| digest_of(&files[path])).collect();
-            if managed_paths.get(path).is_some_and(|managed_record| managed_record.written.is_superset(&new_digests)) {
+            if managed_paths.get(path).is_some_and(|path_record| path_record.written_digests.is_superset(&new_digests))
+            {
                 continue;
             }
             let file_on_disk = self.host.read_entry(path)?;
             if !managed_paths.contains_key(path) {
                 created_dirs.extend(self.parent_dirs_created_by_hafen(path)?);
             }
-            let managed_record = managed_paths.entry(path.clone()).or_insert_with(|| {
+            let path_record = managed_paths.entry(path.clone()).or_insert_with(|| {
                 self.find_other_record_of_file(path).unwrap_or_else(|| ManagedPath {
                     original: file_on_disk.clone(),
-                    below_mount: version.below_mount.contains(path),
-                    written: BTreeSet::new(),
+                    is_below_mount: version.paths_below_mount.contains(path),
+                    written_digests: BTreeSet::new(),
                 })
             });
             let stored_entries =
                 self.ledger.versions().flat_map(FileSetVersion::files_by_role).filter_map(|files| files.get(path));
             let digests_in_use: Vec<_> = stored_entries.chain(&file_on_disk).map(digest_of).collect();
-            managed_record.written.retain(|digest| digests_in_use.contains(digest));
-            managed_record.written.extend(new_digests);
+            path_record.written_digests.retain(|digest| digests_in_use.contains(digest));
+            path_record.written_digests.extend(new_digests);
         }
         self.update_ledger(|ledger| {
             ledger.managed_paths = managed_paths;
@@ -148,10 +149,10 @@ impl<M: FileHost> Installer<'_, M> {
                 changes.insert(path.clone(), Some(entry.clone()));
             }
         }
-        for (path, managed_record) in &self.ledger.managed_paths {
+        for (path, path_record) in &self.ledger.managed_paths {
             // Restore the original only at a path that the file set no longer uses. Also skip a path on a file system
             // that the cluster mounts, because that file system may be mounted on another node by now.
-            if managed_record.below_mount || files.contains_key(path) {
+            if path_record.is_below_mount || files.contains_key(path) {
                 continue;
             }
             let mut used_paths =
@@ -159,8 +160,8 @@ impl<M: FileHost> Installer<'_, M> {
             if used_paths.any(|used_path| self.is_same_file(used_path, path)) {
                 continue;
             }
-            if self.host.read_entry(path)? != managed_record.original {
-                changes.insert(path.clone(), managed_record.original.clone());
+            if self.host.read_entry(path)? != path_record.original {
+                changes.insert(path.clone(), path_record.original.clone());
             }
         }
         Ok(changes)
@@ -174,9 +175,9 @@ impl<M: FileHost> Installer<'_, M> {
         }
         for command in &version.checks {
             for files in version.files_by_role() {
-                let mut overlay = other_changes.clone();
-                overlay.extend(self.changes_needed_to_install(files)?);
-                self.host.run_check(command, &overlay).map_err(|error| FileError::CheckFailed {
+                let mut pending_changes = other_changes.clone();
+                pending_changes.extend(self.changes_needed_to_install(files)?);
+                self.host.run_check(command, &pending_changes).map_err(|error| FileError::CheckFailed {
                     program: version.redact(command[0].clone()),
                     output: version.redact(error.to_string()),
                 })?;
@@ -239,8 +240,8 @@ impl<M: FileHost> Installer<'_, M> {
                 progress.installed_digest = None;
                 progress.loaded_digest =
                     if planted(Planted::FilesCountAsLoadedEarly) { Some(digest_of(files)) } else { None };
-                progress.on_trial = false;
-                progress.units_changed |= changes.keys().any(|path| path.contains("/systemd/"));
+                progress.is_on_trial = false;
+                progress.needs_daemon_reload |= changes.keys().any(|path| path.contains("/systemd/"));
             })?;
         }
         for (path, entry) in &changes {
@@ -249,14 +250,14 @@ impl<M: FileHost> Installer<'_, M> {
                 None => self.host.remove(path)?,
             }
         }
-        if self.progress.units_changed {
+        if self.progress.needs_daemon_reload {
             self.host.reload_units()?;
         }
         self.stop_managing_paths(&released_paths, files)?;
         self.update_progress(|progress| {
             progress.installed_digest = Some(digest_of(files));
-            progress.version = Some(digest_of(version));
-            progress.units_changed = false;
+            progress.version_digest = Some(digest_of(version));
+            progress.needs_daemon_reload = false;
         })
     }
 
@@ -269,7 +270,7 @@ impl<M: FileHost> Installer<'_, M> {
                 .ledger
                 .managed_paths
                 .get(path)
-                .is_some_and(|managed_record| managed_record.can_overwrite_without_backup(&file_on_disk))
+                .is_some_and(|path_record| path_record.can_overwrite_without_backup(&file_on_disk))
             {
                 continue;
             }
@@ -283,10 +284,10 @@ impl<M: FileHost> Installer<'_, M> {
     /// not restored, because the file system may be on another node.
     fn back_up_originals_on_mounts(&mut self, paths: &[String]) -> FileResult {
         let mut notes = Vec::new();
-        for (path, managed_record) in &self.ledger.managed_paths {
-            if managed_record.below_mount
+        for (path, path_record) in &self.ledger.managed_paths {
+            if path_record.is_below_mount
                 && paths.contains(path)
-                && let Some(original) = &managed_record.original
+                && let Some(original) = &path_record.original
             {
                 let backup_path = self.host.back_up(path, original)?;
                 notes.push(format!("{path} stays; what it replaced is kept as {backup_path}"));

@@ -45,7 +45,7 @@ impl<'a, M: FileHost> Installer<'a, M> {
         let is_start = kind == ActionKind::Start;
         if is_start
             && action_files.has_service_just_failed
-            && self.progress.on_trial
+            && self.progress.is_on_trial
             && self.progress.start_epoch != epoch
             && self.can_revert_installed_files()
         {
@@ -83,10 +83,10 @@ impl<'a, M: FileHost> Installer<'a, M> {
     /// installed, so that a failover does not depend on untested files.
     fn file_version_for_action<'l>(&self, ledger: &'l FileLedger, kind: ActionKind) -> Option<&'l FileSetVersion> {
         if matches!(kind, ActionKind::Promote | ActionKind::Demote)
-            && let Some(previous) = &ledger.previous
-            && self.progress.version == Some(digest_of(previous))
+            && let Some(previous_version) = &ledger.previous
+            && self.progress.version_digest == Some(digest_of(previous_version))
         {
-            return Some(previous);
+            return Some(previous_version);
         }
         ledger.installable_version()
     }
@@ -94,16 +94,16 @@ impl<'a, M: FileHost> Installer<'a, M> {
     /// Records that the action has succeeded, so the service has read its files.
     pub fn mark_files_as_loaded(&mut self, installed_files: LoadedFilesDigest, role: Role) -> FileResult {
         let promoted_invocation = if role == Role::Promoted { self.unit_invocation_id()? } else { None };
-        let on_trial = self.can_revert_installed_files();
+        let is_on_trial = self.can_revert_installed_files();
         self.update_progress(|progress| {
             progress.loaded_digest = installed_files.0;
             progress.promoted_invocation = promoted_invocation;
-            progress.on_trial = on_trial;
+            progress.is_on_trial = is_on_trial;
         })
     }
 
     fn can_revert_installed_files(&self) -> bool {
-        self.ledger.is_on_trial() && self.progress.version == self.ledger.newest.as_ref().map(digest_of)
+        self.ledger.is_on_trial() && self.progress.version_digest == self.ledger.newest.as_ref().map(digest_of)
     }
 
     /// Records that the action has failed. After a failed start, the caller must have stopped the service.
@@ -113,11 +113,11 @@ impl<'a, M: FileHost> Installer<'a, M> {
         if !self.can_revert_installed_files() {
             // No new files were being tried. If the service had failed with newer files before, it now fails with the
             // previous ones too. So the newer files were not the cause, and may be used again.
-            self.update_ledger(|ledger| ledger.refused = None)?;
+            self.update_ledger(|ledger| ledger.failure_with_newest = None)?;
             return Ok(false);
         }
         self.update_progress(|progress| progress.start_epoch = None)?;
-        self.update_ledger(|ledger| ledger.refused = Some(ledger.redact(reason.to_owned())))?;
+        self.update_ledger(|ledger| ledger.failure_with_newest = Some(ledger.redact(reason.to_owned())))?;
         Ok(true)
     }
 

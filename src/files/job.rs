@@ -216,10 +216,10 @@ impl<M: FileHost> Installer<'_, M> {
         template_reads: &mut TemplateVariableReads,
     ) -> FileResult<FileStatus> {
         if matches!(job.kind, JobKind::DropPreviousFiles | JobKind::Cleanup) {
-            self.update_progress(|progress| progress.on_trial = false)?;
+            self.update_progress(|progress| progress.is_on_trial = false)?;
         }
         if job.kind == JobKind::Cleanup {
-            self.update_ledger(|ledger| ledger.refused = None)?;
+            self.update_ledger(|ledger| ledger.failure_with_newest = None)?;
         }
         let newest_version_problem = self
             .prepare_newest_version(job, set, template_reads)
@@ -230,8 +230,8 @@ impl<M: FileHost> Installer<'_, M> {
         if matches!(status, FileStatus::Outdated | FileStatus::OnTrial) {
             return Ok(status);
         }
-        let refused = self.ledger.refused.clone().map(FileStatus::Refused);
-        Ok(newest_version_problem.or(refused).unwrap_or(status))
+        let refused_status = self.ledger.failure_with_newest.clone().map(FileStatus::Refused);
+        Ok(newest_version_problem.or(refused_status).unwrap_or(status))
     }
 
     fn reconcile_installable_files(&mut self, job: &Job, set: &FileSet) -> FileResult<FileStatus> {
@@ -249,7 +249,7 @@ impl<M: FileHost> Installer<'_, M> {
         if self.id.resource().is_none() {
             return self.reconcile_files_without_resource(version, edit_policy);
         }
-        if !version.below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
+        if !version.paths_below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
         }
         // If the service already runs here, a probe may find it only with the files that it was started with.
@@ -310,9 +310,9 @@ impl<M: FileHost> Installer<'_, M> {
             .iter()
             .filter_map(|name| Some((name.clone(), placements.get(name)?.node.clone()?)));
         let version = version?;
-        let installed_version = self.progress.version;
+        let installed_version = self.progress.version_digest;
         let is_idle = matches!(job.activity, ServiceActivity::Idle | ServiceActivity::Unknown);
-        let awaits_mount = is_idle && !version.below_mount.is_empty();
+        let awaits_mount = is_idle && !version.paths_below_mount.is_empty();
         if self.ledger.newest.is_none() && !awaits_mount {
             self.adopt_matching_files(&version)?;
         }
@@ -350,16 +350,16 @@ impl<M: FileHost> Installer<'_, M> {
             checks: set.parts.iter().filter_map(|part| part.check.clone()).collect(),
             on_change: set.on_change.clone(),
             unit: set.unit.clone(),
-            adopted: set.files().filter(|(_, file)| file.adopt).map(|(path, _)| path.clone()).collect(),
-            below_mount: set.files().filter(|(_, file)| file.below_mount).map(|(path, _)| path.clone()).collect(),
+            adopted_paths: set.files().filter(|(_, file)| file.adopt).map(|(path, _)| path.clone()).collect(),
+            paths_below_mount: set.files().filter(|(_, file)| file.below_mount).map(|(path, _)| path.clone()).collect(),
             secrets: secret_lines.filter(|line| line.len() >= MIN_REDACTED_LINE_LEN).map(str::to_owned).collect(),
             ..FileSetVersion::default()
         };
         version.secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         for &role in set.roles() {
-            let rendered = renderer.render(&self.id, RenderContext { node, role, placements, secrets: &secrets });
+            let render_result = renderer.render(&self.id, RenderContext { node, role, placements, secrets: &secrets });
             let mut files = FileEntries::new();
-            for (path, file) in rendered.map_err(|error| FileError::Render(version.redact(error.to_string())))? {
+            for (path, file) in render_result.map_err(|error| FileError::Render(version.redact(error.to_string())))? {
                 let owner = self.host.resolve_owner(file.owner.as_deref(), file.group.as_deref())?;
                 let entry = FileEntry {
                     bytes: file.text.into(),
@@ -370,7 +370,7 @@ impl<M: FileHost> Installer<'_, M> {
                 };
                 files.insert(path, entry);
             }
-            if role == Role::Promoted { version.promoted = Some(files) } else { version.start_files = files }
+            if role == Role::Promoted { version.promoted_files = Some(files) } else { version.start_files = files }
         }
         Ok(version)
     }
@@ -398,7 +398,7 @@ impl<M: FileHost> Installer<'_, M> {
     pub(super) fn check_newest_file_version(&mut self) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = &ledger.newest else { return Ok(()) };
-        if ledger.checked {
+        if ledger.is_newest_checked {
             return Ok(());
         }
         if let Some(path) = self.find_path_conflict(version)? {
@@ -449,13 +449,13 @@ impl<M: FileHost> Installer<'_, M> {
         if has_loaded_files {
             // Restoring an edited or deleted file needs no restart: the service has loaded this content.
             self.update_progress(|progress| progress.loaded_digest = desired_digest)?;
-            if self.progress.on_trial {
+            if self.progress.is_on_trial {
                 return Ok(FileStatus::OnTrial);
             }
             // An unpromoted replica has not tried the files of the promoted role. If those files have changed, keep the
             // previous version as a fallback.
             let has_same_promoted_files =
-                self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted == version.promoted);
+                self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted_files == version.promoted_files);
             if role != Role::Unpromoted || has_same_promoted_files {
                 self.update_ledger(FileLedger::end_trial)?;
             }
@@ -502,8 +502,8 @@ impl<M: FileHost> Installer<'_, M> {
     /// Stops managing the file set, and leaves its files in place.
     fn abandon(&mut self) -> FileResult<FileStatus> {
         let mut notes = vec!["the files stay, because their service runs on".to_owned()];
-        for (path, managed_record) in &self.ledger.managed_paths {
-            if let Some(original) = &managed_record.original {
+        for (path, path_record) in &self.ledger.managed_paths {
+            if let Some(original) = &path_record.original {
                 let backup_path = self.host.back_up(path, original)?;
                 notes.push(format!("what {path} replaced is kept as {backup_path}"));
             }

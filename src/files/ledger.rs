@@ -39,9 +39,11 @@ pub struct FileLedger {
     /// The version of the files that was rendered last.
     pub(super) newest: Option<FileSetVersion>,
     /// Whether the files in `newest` have passed the file set's check commands.
-    pub(super) checked: bool,
+    #[serde(rename = "checked")]
+    pub(super) is_newest_checked: bool,
     /// The error with which the service failed after loading `newest`. While it is set, `newest` is not used.
-    pub(super) refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub(super) failure_with_newest: Option<String>,
     /// The service failed with `newest` on another node, so it must not become the version to fall back to.
     #[serde(rename = "doubted")]
     pub(super) refused_elsewhere: bool,
@@ -50,7 +52,7 @@ pub struct FileLedger {
     inputs_digest: Digest,
     /// The newest rendered files differ from the previous ones only because a service has moved to another node.
     #[serde(rename = "only_moved")]
-    only_placement_changed: bool,
+    has_only_placement_changed: bool,
     /// The version to fall back to, until the service has run successfully with `newest`.
     #[serde(rename = "former")]
     pub(super) previous: Option<FileSetVersion>,
@@ -77,14 +79,17 @@ pub(super) struct FileSetVersion {
     #[serde(rename = "first_role")]
     pub start_files: FileEntries,
     /// The files of the promoted role. None if the service cannot be promoted.
-    pub promoted: Option<FileEntries>,
+    #[serde(rename = "promoted")]
+    pub promoted_files: Option<FileEntries>,
     pub checks: Vec<CommandLine>,
     pub on_change: OnChange,
     pub unit: Option<String>,
     /// The paths with `adopt: true`, where hafen may replace an existing file that it does not manage.
-    pub adopted: BTreeSet<String>,
+    #[serde(rename = "adopted")]
+    pub adopted_paths: BTreeSet<String>,
     /// The paths that lie on a file system that the cluster mounts.
-    pub below_mount: BTreeSet<String>,
+    #[serde(rename = "below_mount")]
+    pub paths_below_mount: BTreeSet<String>,
     /// The secrets in the files, longest first. No output may show them.
     pub secrets: Vec<String>,
 }
@@ -96,9 +101,11 @@ pub(super) struct ManagedPath {
     /// The file that was there before hafen managed the path.
     pub original: Option<FileEntry>,
     /// The digests of the files that hafen may have written to this path. Other content means an edit by hand.
-    pub written: BTreeSet<Digest>,
+    #[serde(rename = "written")]
+    pub written_digests: BTreeSet<Digest>,
     /// The path lies on a file system that the cluster mounts.
-    pub below_mount: bool,
+    #[serde(rename = "below_mount")]
+    pub is_below_mount: bool,
 }
 
 /// Records which files of a file set are installed, and which ones its service has loaded. For the file set of a
@@ -110,7 +117,8 @@ pub struct InstallProgress {
     #[serde(rename = "laid")]
     pub(super) installed_digest: Option<Digest>,
     /// The digest of the [`FileSetVersion`] to which the installed files belong.
-    pub(super) version: Option<Digest>,
+    #[serde(rename = "version")]
+    pub(super) version_digest: Option<Digest>,
     /// The digest of the files that the service has loaded. None if that is unknown.
     #[serde(rename = "taken")]
     pub(super) loaded_digest: Option<Digest>,
@@ -119,9 +127,10 @@ pub struct InstallProgress {
     pub(super) start_epoch: Option<Epoch>,
     /// The service has just loaded new files. If it fails now, they are taken to be the cause.
     #[serde(rename = "trying")]
-    pub(super) on_trial: bool,
+    pub(super) is_on_trial: bool,
     /// Unit files have changed, and `systemctl daemon-reload` has not run since.
-    pub(super) units_changed: bool,
+    #[serde(rename = "units_changed")]
+    pub(super) needs_daemon_reload: bool,
     /// The `InvocationID` that the systemd unit had when it was promoted.
     #[serde(rename = "promoted")]
     pub promoted_invocation: Option<String>,
@@ -132,14 +141,14 @@ impl FileLedger {
     /// failed with it, otherwise the previous one.
     pub(super) fn installable_version(&self) -> Option<&FileSetVersion> {
         match &self.newest {
-            Some(newest) if self.checked && self.refused.is_none() => Some(newest),
+            Some(newest) if self.is_newest_checked && self.failure_with_newest.is_none() => Some(newest),
             Some(_) | None => self.previous.as_ref(),
         }
     }
 
     /// Whether there is a previous version to fall back to if the service fails with the newest.
     pub fn is_on_trial(&self) -> bool {
-        self.checked && self.refused.is_none() && self.previous.is_some()
+        self.is_newest_checked && self.failure_with_newest.is_none() && self.previous.is_some()
     }
 
     pub(super) fn end_trial(&mut self) {
@@ -160,8 +169,8 @@ impl FileLedger {
             return;
         }
         let has_same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
-        self.only_placement_changed =
-            is_same_commit && has_same_secrets && (self.previous.is_none() || self.only_placement_changed);
+        self.has_only_placement_changed =
+            is_same_commit && has_same_secrets && (self.previous.is_none() || self.has_only_placement_changed);
         // Keep the fallback version if it is still installed, or if the version that would replace it has failed on
         // another node.
         let keeps_previous = self
@@ -172,18 +181,18 @@ impl FileLedger {
             self.previous = self.installable_version().cloned();
         }
         // If the new version equals the previous one, it has passed its checks already.
-        self.checked = self.previous.take_if(|previous| *previous == version).is_some();
+        self.is_newest_checked = self.previous.take_if(|previous| *previous == version).is_some();
         self.newest = Some(version);
-        self.refused = None;
+        self.failure_with_newest = None;
         self.refused_elsewhere = false;
     }
 
     /// Records that the newest version has passed its checks.
     pub(super) fn mark_newest_version_checked(&mut self) {
-        self.checked = true;
+        self.is_newest_checked = true;
         // The files changed only because a service moved. The previous files name its old node, so falling back to them
         // would not help.
-        if self.only_placement_changed {
+        if self.has_only_placement_changed {
             self.previous = None;
         }
     }
@@ -206,15 +215,17 @@ impl FileLedger {
 
 impl FileSetVersion {
     pub fn files_for(&self, role: Role) -> &FileEntries {
-        match &self.promoted {
-            Some(promoted) if role == Role::Promoted => promoted,
+        match &self.promoted_files {
+            Some(promoted_files) if role == Role::Promoted => promoted_files,
             Some(_) | None => &self.start_files,
         }
     }
 
     /// The files of each role, without duplicates.
     pub fn files_by_role(&self) -> impl Iterator<Item = &FileEntries> {
-        [&self.start_files].into_iter().chain(self.promoted.as_ref().filter(|promoted| **promoted != self.start_files))
+        [&self.start_files]
+            .into_iter()
+            .chain(self.promoted_files.as_ref().filter(|promoted_files| **promoted_files != self.start_files))
     }
 
     pub fn redact(&self, output: String) -> String {
@@ -226,7 +237,9 @@ impl ManagedPath {
     /// Whether `entry` can be overwritten without a backup: it is the saved original, hafen wrote it, or it is empty. A
     /// power cut can leave a file empty.
     pub fn can_overwrite_without_backup(&self, entry: &FileEntry) -> bool {
-        entry.bytes.is_empty() || self.original.as_ref() == Some(entry) || self.written.contains(&digest_of(entry))
+        entry.bytes.is_empty()
+            || self.original.as_ref() == Some(entry)
+            || self.written_digests.contains(&digest_of(entry))
     }
 }
 

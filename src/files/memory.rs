@@ -183,13 +183,13 @@ impl FileHost for InMemoryFileHost {
         Ok(secrets.iter().map(|(name, secret)| (name.clone(), secret.comparison_key())).collect())
     }
 
-    fn run_check(&mut self, command: &[String], overlay: &PathChanges) -> FileResult {
+    fn run_check(&mut self, command: &[String], pending_changes: &PathChanges) -> FileResult {
         self.count_down_to_crash()?;
-        let mut overlaid_host = Self { files: self.files.clone(), ..Self::default() };
-        overlaid_host
+        let mut host_with_changes = Self { files: self.files.clone(), ..Self::default() };
+        host_with_changes
             .files
-            .extend(overlay.iter().map(|(path, entry)| (path.clone(), entry.clone().unwrap_or_default())));
-        let text = overlaid_host.read_files_with_prefix(&command[0]);
+            .extend(pending_changes.iter().map(|(path, entry)| (path.clone(), entry.clone().unwrap_or_default())));
+        let text = host_with_changes.read_files_with_prefix(&command[0]);
         match text.lines().find(|line| line.contains(MARKER_THAT_FAILS_CHECK)) {
             Some(line) => Err(SimulatedFileHostError::CommandFailed(line.to_owned()).into()),
             None => Ok(()),

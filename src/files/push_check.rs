@@ -25,7 +25,7 @@ pub fn check_file_sets(
     placements: &Arc<ServicePlacements>,
     is_past_deadline: impl Fn() -> bool,
 ) -> Vec<FileSetProblem> {
-    let mut check = FileSetChecker {
+    let mut checker = FileSetChecker {
         renderer: Renderer::new(sets),
         node,
         placements,
@@ -39,7 +39,7 @@ pub fn check_file_sets(
         if is_past_deadline() {
             break;
         }
-        if let Err(error) = check.check_file_set(host, id, set)
+        if let Err(error) = checker.check_file_set(host, id, set)
             && !is_service_address_bind_error(sets, id, &error)
         {
             let is_path_conflict = matches!(error, FileError::PathConflict { .. });
@@ -63,15 +63,15 @@ impl FileSetChecker<'_> {
         let mut installer = Installer::open(host, id.clone())?;
         let version = installer.render(&self.renderer, set, self.node, self.placements)?;
         let changes = installer.changes_needed_to_install(&version.start_files)?;
-        let conflict = installer.find_path_conflict(&version)?;
-        let is_checked = installer.ledger.checked && installer.ledger.newest.as_ref() == Some(&version);
-        if conflict.is_none() && !is_checked {
+        let conflicting_path = installer.find_path_conflict(&version)?;
+        let is_checked = installer.ledger.is_newest_checked && installer.ledger.newest.as_ref() == Some(&version);
+        if conflicting_path.is_none() && !is_checked {
             installer.run_checks(&version, &self.changes_without_resource)?;
         }
         if id.resource().is_none() {
             self.changes_without_resource.extend(changes);
         }
-        match conflict {
+        match conflicting_path {
             Some(path) => Err(FileError::PathConflict { path }),
             None => Ok(()),
         }

@@ -165,7 +165,7 @@ impl Renderer {
         let mut rendered_files = RenderedFiles::new();
         let mut total_bytes = 0;
         let Some(set) = values.sets.sets.get(id) else { return Ok(rendered_files) };
-        let service = self.build_service_template_function(id, set, context);
+        let service_function = self.build_service_template_function(id, set, context);
         for (part, secrets) in set.parts.iter().zip(context.secrets) {
             let variables = [
                 ("node", values.nodes.get(context.node).cloned()),
@@ -173,7 +173,7 @@ impl Renderer {
                 ("params", Some(values.string_map(&part.params))),
                 ("secrets", Some(values.string_map(secrets))),
                 ("promoted", id.resource().map(|_| (context.role == Role::Promoted).into())),
-                ("service", Some(service.clone())),
+                ("service", Some(service_function.clone())),
             ];
             let variables = values.read_recording_map(ReadRecordingMapKind::Template, variables);
             for (path, source) in &part.files {
@@ -243,8 +243,8 @@ impl Renderer {
         let error_span = text.get(range).unwrap_or_default().lines().next().unwrap_or_default();
         let detail = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
         let (message, help) = match (error.kind(), lock(&self.values.reads).undefined_name.take()) {
-            (ErrorKind::UndefinedError, Some(undefined)) => {
-                (format!("`{}` is not defined", undefined.name), Some(undefined.help()))
+            (ErrorKind::UndefinedError, Some(undefined_name)) => {
+                (format!("`{}` is not defined", undefined_name.name), Some(undefined_name.help()))
             }
             (ErrorKind::OutOfFuel, _) => {
                 (format!("the template takes more than {MAX_TEMPLATE_INSTRUCTIONS} steps"), None)

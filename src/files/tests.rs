@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 /// A set on n1 whose templates are named like their paths.
 fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
-    let source = |path: &str| FileSource { template: path.into(), adopt: true, ..FileSource::default() };
+    let file_source = |path: &str| FileSource { template: path.into(), adopt: true, ..FileSource::default() };
     let part = FileSetPart {
         params: [("suffix", "it's <a>"), ("lines", "a\nb")].map(|(name, text)| (name.into(), text.into())).into(),
         secrets: [("admin".into(), SecretRef::File { file: "/hush".into() })].into(),
-        files: files.iter().map(|(path, _)| ((*path).into(), source(path))).collect(),
+        files: files.iter().map(|(path, _)| ((*path).into(), file_source(path))).collect(),
         check: Some(vec!["/etc/".into()]),
     };
     let (eligible_nodes, on_change) = ([("n1".into(), Vec::new())].into(), OnChange::Command(vec!["/etc/".into()]));
-    let db = TemplateService {
+    let db_service = TemplateService {
         resource: "db".into(),
         address: Some("192.0.2.9".into()),
         eligible_nodes: vec!["n1".into()],
@@ -38,7 +38,7 @@ fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
         .into(),
         templates: files.iter().map(|(path, text)| ((*path).into(), (*text).into())).collect(),
         nodes: [("n1".into(), TemplateNode { addresses: vec!["10.0.0.1".into()], labels: BTreeMap::new() })].into(),
-        services: [("db".into(), db)].into(),
+        services: [("db".into(), db_service)].into(),
     }
 }
 
@@ -109,20 +109,21 @@ fn a_template_error_is_reported_with_its_line() {
 
 #[test]
 fn the_manual_lists_every_template_variable() {
-    let rows =
+    let templates_section =
         include_str!("../../docs/services.md").split("## Templates").nth(1).unwrap().split("\n## ").next().unwrap();
-    let mut documented: Vec<&str> = rows.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
+    let mut documented_variables: Vec<&str> =
+        templates_section.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
     let variables_below = |prefix: &str| {
         let help = render(&format!("{{{{ {prefix}zzzzzzzzzz }}}}")).unwrap_err().help.unwrap();
         help.strip_prefix("there are: ").unwrap().split(", ").map(|name| format!("{prefix}{name}")).collect::<Vec<_>>()
     };
-    let mut actual = ["", "node.", "service()."].map(variables_below).concat();
-    documented.sort_unstable();
-    actual.sort();
-    assert_eq!(documented, actual);
+    let mut actual_variables = ["", "node.", "service()."].map(variables_below).concat();
+    documented_variables.sort_unstable();
+    actual_variables.sort();
+    assert_eq!(documented_variables, actual_variables);
 }
 
-fn file(text: &str) -> FileEntry {
+fn file_entry(text: &str) -> FileEntry {
     FileEntry { bytes: text.into(), is_link: false, owner: 7, group: 8, mode: 0o640 }
 }
 
@@ -130,11 +131,14 @@ fn file(text: &str) -> FileEntry {
 fn host_with_admin_files() -> InMemoryFileHost {
     let mut host = InMemoryFileHost::default();
     host.dirs.insert("/etc".into());
-    host.files.extend([("/etc/a".into(), file("mine")), ("/etc/b".into(), FileEntry { is_link: true, ..file("a") })]);
+    host.files.extend([
+        ("/etc/a".into(), file_entry("mine")),
+        ("/etc/b".into(), FileEntry { is_link: true, ..file_entry("a") }),
+    ]);
     host
 }
 
-fn job(id: &FileSetId, sets: FileSets) -> Job {
+fn reconcile_job(id: &FileSetId, sets: FileSets) -> Job {
     Job {
         set: id.clone(),
         sets: Arc::new(sets),
@@ -149,16 +153,16 @@ fn job(id: &FileSetId, sets: FileSets) -> Job {
 
 #[test]
 fn files_of_an_admin_are_never_overwritten_silently() {
-    let (mut host, mut without_adopt) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
-    let adopting_job = job(&db_set_id(), without_adopt.clone());
-    without_adopt.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
+    let (mut host, mut sets_without_adopt) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    let adopting_job = reconcile_job(&db_set_id(), sets_without_adopt.clone());
+    sets_without_adopt.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
     assert!(
-        matches!(job(&db_set_id(), without_adopt).run(&mut host).status, FileStatus::Unfit(error) if error.contains("`adopt: true`"))
+        matches!(reconcile_job(&db_set_id(), sets_without_adopt).run(&mut host).status, FileStatus::Unfit(error) if error.contains("`adopt: true`"))
     );
     assert_eq!(host.files, host_with_admin_files().files);
 
     assert_eq!(adopting_job.run(&mut host).status, FileStatus::Ready);
-    host.files.insert("/etc/a".into(), file("edit"));
+    host.files.insert("/etc/a".into(), file_entry("edit"));
     assert_eq!(
         (adopting_job.run(&mut host).status, host.read_files_with_prefix("/etc/a")),
         (FileStatus::Edited("/etc/a".into()), "edit".into())
@@ -166,23 +170,23 @@ fn files_of_an_admin_are_never_overwritten_silently() {
     let result = Job { kind: JobKind::Cleanup, ..adopting_job }.run(&mut host);
     assert_eq!(
         (result.status, host.read_files_with_prefix("/etc/a"), host.backups),
-        (FileStatus::Ready, "ours".into(), vec![file("edit")])
+        (FileStatus::Ready, "ours".into(), vec![file_entry("edit")])
     );
     assert!(result.note.contains("kept as"));
 }
 
 #[test]
 fn a_path_that_changes_its_owner_keeps_its_original() {
-    let (mut host, other) = (host_with_admin_files(), FileSetId::Files("other".into()));
-    for (id, text) in [(&db_set_id(), "one"), (&other, "two")] {
+    let (mut host, other_id) = (host_with_admin_files(), FileSetId::Files("other".into()));
+    for (id, text) in [(&db_set_id(), "one"), (&other_id, "two")] {
         assert_eq!(
-            job(id, file_sets(id, &[("/etc/a", text), ("/etc/new/c", text)])).run(&mut host).status,
+            reconcile_job(id, file_sets(id, &[("/etc/a", text), ("/etc/new/c", text)])).run(&mut host).status,
             FileStatus::Ready
         );
     }
-    job(&db_set_id(), FileSets::default()).run(&mut host);
+    reconcile_job(&db_set_id(), FileSets::default()).run(&mut host);
     assert_eq!(host.read_files_with_prefix("/etc/a"), "two");
-    job(&other, FileSets::default()).run(&mut host);
+    reconcile_job(&other_id, FileSets::default()).run(&mut host);
     assert_eq!(
         (host.files, host.dirs, host.backups),
         (host_with_admin_files().files, host_with_admin_files().dirs, Vec::new())
@@ -191,39 +195,41 @@ fn a_path_that_changes_its_owner_keeps_its_original() {
 
 #[test]
 fn a_path_never_vanishes_between_two_owners() {
-    let (mut host, other) = (host_with_admin_files(), FileSetId::Files("other".into()));
-    job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
-    job(&db_set_id(), file_sets(&other, &[("/etc/a", "one")])).run(&mut host);
+    let (mut host, other_id) = (host_with_admin_files(), FileSetId::Files("other".into()));
+    reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
+    reconcile_job(&db_set_id(), file_sets(&other_id, &[("/etc/a", "one")])).run(&mut host);
     assert_eq!(host.read_files_with_prefix("/etc/a"), "one");
-    job(&other, FileSets::default()).run(&mut host);
+    reconcile_job(&other_id, FileSets::default()).run(&mut host);
     assert_eq!(host.files, host_with_admin_files().files);
 }
 
 #[test]
 fn files_stay_until_their_service_has_stopped() {
-    let (mut host, id, other) =
+    let (mut host, id, other_id) =
         (host_with_admin_files(), FileSetId::Files("conf".into()), FileSetId::Resource("web".into()));
-    job(&id, file_sets(&id, &[("/etc/a", "one")])).run(&mut host);
+    reconcile_job(&id, file_sets(&id, &[("/etc/a", "one")])).run(&mut host);
     let claimed: std::collections::BTreeSet<ResourceId> = ["db".into()].into();
-    for next in [job(&id, FileSets::default()), job(&other, file_sets(&other, &[("/etc/a", "two")]))] {
-        let result = Job { claimed: claimed.clone(), ..next }.run(&mut host);
+    for next_job in
+        [reconcile_job(&id, FileSets::default()), reconcile_job(&other_id, file_sets(&other_id, &[("/etc/a", "two")]))]
+    {
+        let result = Job { claimed: claimed.clone(), ..next_job }.run(&mut host);
         assert_eq!(
             (result.resource_to_stop_first, host.read_files_with_prefix("/etc/a")),
             (Some("db".into()), "one".into())
         );
     }
-    job(&id, FileSets::default()).run(&mut host);
+    reconcile_job(&id, FileSets::default()).run(&mut host);
     assert_eq!(host.files, host_with_admin_files().files);
 }
 
 #[test]
 fn no_file_is_replaced_before_the_first_probe() {
     let mut host = host_with_admin_files();
-    let takeover = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
-    let result = Job { activity: ServiceActivity::Unknown, ..takeover.clone() }.run(&mut host);
+    let adopting_job = reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    let result = Job { activity: ServiceActivity::Unknown, ..adopting_job.clone() }.run(&mut host);
     assert_eq!((result.status, host.read_files_with_prefix("/etc/a")), (FileStatus::Deferred, "mine".into()));
     assert_eq!(
-        (takeover.run(&mut host).status, host.read_files_with_prefix("/etc/a")),
+        (adopting_job.run(&mut host).status, host.read_files_with_prefix("/etc/a")),
         (FileStatus::Ready, "ours".into())
     );
 }
@@ -232,53 +238,53 @@ fn no_file_is_replaced_before_the_first_probe() {
 #[test]
 fn a_manual_edit_is_reported_and_cleaned_up_while_a_probe_is_repeated() {
     let mut host = host_with_admin_files();
-    let install = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
-    install.run(&mut host);
-    host.files.insert("/etc/a".into(), file("edit"));
+    let install_job = reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    install_job.run(&mut host);
+    host.files.insert("/etc/a".into(), file_entry("edit"));
 
-    let while_probing = Job { activity: ServiceActivity::Unknown, ..install };
-    assert_eq!(while_probing.run(&mut host).status, FileStatus::Edited("/etc/a".into()));
+    let job_during_probe = Job { activity: ServiceActivity::Unknown, ..install_job };
+    assert_eq!(job_during_probe.run(&mut host).status, FileStatus::Edited("/etc/a".into()));
     assert_eq!(host.read_files_with_prefix("/etc/a"), "edit");
 
-    let cleanup = Job { kind: JobKind::Cleanup, ..while_probing };
-    assert_eq!(cleanup.run(&mut host).status, FileStatus::Ready);
+    let cleanup_job = Job { kind: JobKind::Cleanup, ..job_during_probe };
+    assert_eq!(cleanup_job.run(&mut host).status, FileStatus::Ready);
     assert_eq!(host.read_files_with_prefix("/etc/a"), "ours");
 }
 
 #[test]
 fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
     let (mut host, id) = (host_with_admin_files(), FileSetId::Files("conf".into()));
-    job(&id, file_sets(&id, &[("/etc/db", "one")])).run(&mut host);
-    let mut renamed = file_sets(&id, &[("/etc/orders", "one")]);
-    renamed.services = renamed.services.into_values().map(|facts| ("orders".into(), facts)).collect();
-    renamed.sets.get_mut(&id).unwrap().service = Some("orders".into());
-    Job { claimed: ["db".into()].into(), ..job(&id, renamed) }.run(&mut host);
+    reconcile_job(&id, file_sets(&id, &[("/etc/db", "one")])).run(&mut host);
+    let mut renamed_sets = file_sets(&id, &[("/etc/orders", "one")]);
+    renamed_sets.services = renamed_sets.services.into_values().map(|facts| ("orders".into(), facts)).collect();
+    renamed_sets.sets.get_mut(&id).unwrap().service = Some("orders".into());
+    Job { claimed: ["db".into()].into(), ..reconcile_job(&id, renamed_sets) }.run(&mut host);
     assert_eq!(host.read_files_with_prefix("/etc/db"), "one");
 }
 
 #[test]
 fn the_original_of_a_file_below_a_mount_is_kept() {
-    let (mut host, mut mounted) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
-    mounted.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
-    job(&db_set_id(), mounted).run(&mut host);
+    let (mut host, mut sets_below_mount) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    sets_below_mount.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
+    reconcile_job(&db_set_id(), sets_below_mount).run(&mut host);
     let action_files =
         ActionFileHandling { role: Role::Started, on_change: None, rejoin: None, has_service_just_failed: false };
     Installer::open(&mut host, db_set_id())
         .unwrap()
         .install_files_for_action(ActionKind::Start, Some(Epoch(1)), &action_files)
         .unwrap();
-    job(&db_set_id(), FileSets::default()).run(&mut host);
-    assert_eq!(host.backups, [file("mine")]);
+    reconcile_job(&db_set_id(), FileSets::default()).run(&mut host);
+    assert_eq!(host.backups, [file_entry("mine")]);
 }
 
 #[test]
 fn a_service_that_runs_on_without_hafen_keeps_its_files() {
     let mut host = host_with_admin_files();
-    job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
-    Job { kind: JobKind::Abandon, ..job(&db_set_id(), FileSets::default()) }.run(&mut host);
+    reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
+    Job { kind: JobKind::Abandon, ..reconcile_job(&db_set_id(), FileSets::default()) }.run(&mut host);
     assert_eq!(
         (host.read_files_with_prefix("/etc/a"), host.records.len(), host.backups),
-        ("one".into(), 0, vec![file("mine")])
+        ("one".into(), 0, vec![file_entry("mine")])
     );
 }
 
@@ -286,15 +292,16 @@ fn a_service_that_runs_on_without_hafen_keeps_its_files() {
 fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
     let mut host = host_with_admin_files();
     for (text, refused_elsewhere) in [("good", false), ("bad", true), ("worse", false)] {
-        Job { refused_elsewhere, ..job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", text)])) }.run(&mut host);
+        Job { refused_elsewhere, ..reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", text)])) }
+            .run(&mut host);
     }
     for (epoch, has_service_just_failed, text) in [(1, false, "worse"), (2, true, "good")] {
         let mut installer = Installer::open(&mut host, db_set_id()).unwrap();
         let action_files =
             ActionFileHandling { role: Role::Started, on_change: None, rejoin: None, has_service_just_failed };
-        let installed =
+        let loaded_digest =
             installer.install_files_for_action(ActionKind::Start, Some(Epoch(epoch)), &action_files).unwrap();
-        installer.mark_files_as_loaded(installed, Role::Started).unwrap();
+        installer.mark_files_as_loaded(loaded_digest, Role::Started).unwrap();
         assert_eq!(host.read_files_with_prefix("/etc/a"), text);
     }
 }
@@ -307,14 +314,14 @@ fn a_failing_command_does_not_restore_files_that_name_a_lost_primary() {
     for node in ["n1", MARKER_THAT_FAILS_SERVICE] {
         let placements =
             Arc::new([("db".into(), ServicePlacement { nodes: Vec::new(), node: Some(node.into()) })].into());
-        Job { placements, ..job(&id, host_sets.clone()) }.run(&mut host);
+        Job { placements, ..reconcile_job(&id, host_sets.clone()) }.run(&mut host);
         assert_eq!(host.read_files_with_prefix("/etc/a"), node);
     }
 }
 
 #[test]
 fn secrets_are_redacted_in_check_output() {
-    let result = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")]))
+    let result = reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")]))
         .run(&mut host_with_admin_files());
     assert_eq!(result.status, FileStatus::Unfit("the check `/etc/` fails: misspelt (hidden)".into()));
 }
@@ -329,13 +336,13 @@ fn converge(host: &mut InMemoryFileHost, job: &Job) -> FileResult<FileStatus> {
             has_service_just_failed: false,
         };
         for _ in 0..2 {
-            let installed = Installer::open(host, db_set_id())?.install_files_for_action(
+            let loaded_digest = Installer::open(host, db_set_id())?.install_files_for_action(
                 ActionKind::Reload,
                 None,
                 &action_files,
             )?;
             match host.run_on_change(&db_set_id(), &["/etc/".into()]) {
-                Ok(()) => Installer::open(host, db_set_id())?.mark_files_as_loaded(installed, Role::Started)?,
+                Ok(()) => Installer::open(host, db_set_id())?.mark_files_as_loaded(loaded_digest, Role::Started)?,
                 Err(error) if Installer::open(host, db_set_id())?.revert_to_previous_files(&error.to_string())? => {
                     continue;
                 }
@@ -347,7 +354,7 @@ fn converge(host: &mut InMemoryFileHost, job: &Job) -> FileResult<FileStatus> {
     Ok(Job { kind: JobKind::DropPreviousFiles, ..job.clone() }.run(host).status)
 }
 
-fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
+fn commit_strategy() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
     let path = prop::sample::select(vec!["/etc/a", "/etc/b", "/etc/c", "/etc/new/d", "/etc/new/systemd/e"]);
     let text = prop::sample::select(vec![
         "1",
@@ -369,14 +376,14 @@ proptest! {
     /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. An empty one removes the
     /// set.
     #[test]
-    fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commits(), 1..30_u32, 0..4), 1..6)) {
+    fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commit_strategy(), 1..30_u32, 0..4), 1..6)) {
         let id = if is_service_set { db_set_id() } else { FileSetId::Files("hosts".into()) };
         let activity = if is_service_set { ServiceActivity::Runs(Role::Started) } else { ServiceActivity::Idle };
-        let commit = |files: &[_]| Job { activity, ..job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
+        let job_for_commit = |files: &[_]| Job { activity, ..reconcile_job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
         let mut host = host_with_admin_files();
         for (files, steps, fault_kind) in &interrupted_commits {
             (host.steps_until_crash, host.is_disk_full) = (Some(*steps), *fault_kind == 0);
-            let _interrupted = converge(&mut host, &commit(files));
+            let _interrupted_result = converge(&mut host, &job_for_commit(files));
             if *fault_kind == 1 {
                 host.lose_power();
             }
@@ -384,16 +391,16 @@ proptest! {
         }
         (host.steps_until_crash, host.is_disk_full) = (None, false);
 
-        let mut newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
-        if let Some(last_good) = newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
-            prop_assert_eq!(converge(&mut host, &commit(last_good)).unwrap(), FileStatus::Ready);
+        let mut commits_newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
+        if let Some(last_good_files) = commits_newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
+            prop_assert_eq!(converge(&mut host, &job_for_commit(last_good_files)).unwrap(), FileStatus::Ready);
             let mut expected = host_with_admin_files();
-            expected.files.extend(last_good.iter().map(|(path, text)| ((*path).into(), file(text))));
+            expected.files.extend(last_good_files.iter().map(|(path, text)| ((*path).into(), file_entry(text))));
             prop_assert_eq!(host.read_files_with_prefix("/"), expected.read_files_with_prefix("/"));
             prop_assert_eq!(host.last_on_change_input[&id].clone(), expected.read_files_with_prefix("/"));
             prop_assert!(host.temp_files.is_empty());
         }
-        prop_assert_eq!(commit(&[]).run(&mut host).status, FileStatus::Removed);
+        prop_assert_eq!(job_for_commit(&[]).run(&mut host).status, FileStatus::Removed);
         host.lose_power();
         prop_assert_eq!((host.files, host.dirs), (host_with_admin_files().files, host_with_admin_files().dirs));
         prop_assert!(host.temp_files.is_empty() && host.records.is_empty() && host.backups.is_empty());

@@ -43,16 +43,18 @@ impl ForgeClient {
         let marker = comment_marker(context);
         let body = format!("{marker}\n{}", truncate_comment(text));
         let path = dialect::comment_list_api_path(self.provider, &self.project, merge_request);
-        let content = json!({ "body": body });
+        let request_body = json!({ "body": body });
         match self.find_comment_by_marker(&path, &marker).await? {
             Some((_, old_body)) if is_same_comment_text(&old_body, &body) => Ok(ForgeCommentResult::Unchanged),
             Some((id, _)) => {
                 let path = dialect::single_comment_api_path(self.provider, &self.project, merge_request, id);
-                self.http.request_json(dialect::update_comment_method(self.provider), &path, Some(&content)).await?;
+                self.http
+                    .request_json(dialect::update_comment_method(self.provider), &path, Some(&request_body))
+                    .await?;
                 Ok(ForgeCommentResult::Updated)
             }
             None => {
-                self.http.request_json(Method::POST, &path, Some(&content)).await?;
+                self.http.request_json(Method::POST, &path, Some(&request_body)).await?;
                 Ok(ForgeCommentResult::Created)
             }
         }
@@ -65,7 +67,7 @@ impl ForgeClient {
             let page_path = format!("{path}{}", query.as_deref().unwrap_or_default());
             let response = self.http.request_json(Method::GET, &page_path, None).await?;
             let Value::Array(comments) = response else {
-                return Err(ForgeError::InvalidResponse { why: "comments are no list".into() });
+                return Err(ForgeError::InvalidResponse { reason: "comments are no list".into() });
             };
             for comment in &comments {
                 let text = comment.get("body").and_then(Value::as_str).unwrap_or_default();
@@ -92,8 +94,8 @@ pub(super) fn comment_marker(context: &str) -> String {
 
 /// Whether two comment bodies are equal, ignoring trailing whitespace. Forges may change line endings or drop the last
 /// one.
-fn is_same_comment_text(old: &str, new: &str) -> bool {
-    old.lines().map(str::trim_end).eq(new.trim_end().lines().map(str::trim_end))
+fn is_same_comment_text(old_body: &str, new_body: &str) -> bool {
+    old_body.lines().map(str::trim_end).eq(new_body.trim_end().lines().map(str::trim_end))
 }
 
 /// Truncates a comment's Markdown text that exceeds the size limit, and closes any code block or `<details>` element
@@ -106,14 +108,14 @@ pub(super) fn truncate_comment(text: &str) -> String {
     while !text.is_char_boundary(end) {
         end -= 1;
     }
-    let truncated = &text[..end];
-    let truncated = truncated.rfind('\n').map_or(truncated, |line_end| &truncated[..line_end]);
-    let mut text = truncated.to_owned();
-    if truncated.lines().filter(|line| line.trim_start().starts_with("```")).count() % 2 == 1 {
+    let kept_text = &text[..end];
+    let kept_text = kept_text.rfind('\n').map_or(kept_text, |line_end| &kept_text[..line_end]);
+    let mut text = kept_text.to_owned();
+    if kept_text.lines().filter(|line| line.trim_start().starts_with("```")).count() % 2 == 1 {
         text += "\n```";
     }
-    let unclosed_details =
-        truncated.matches("<details").count().saturating_sub(truncated.matches("</details>").count());
-    text += &"\n</details>".repeat(unclosed_details);
+    let unclosed_details_count =
+        kept_text.matches("<details").count().saturating_sub(kept_text.matches("</details>").count());
+    text += &"\n</details>".repeat(unclosed_details_count);
     text + "\n\n(cut here: the rest is in the log of the job)\n"
 }

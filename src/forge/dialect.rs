@@ -14,19 +14,19 @@ const MAX_STATUS_DESCRIPTION_CHARS: usize = 140;
 
 /// The base URL of the REST API, derived from the web URL of the forge.
 pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeError> {
-    let invalid_url = || ForgeError::BadUrl { url: hafen_model::text::redact::redact(url) };
-    let mut base = Url::parse(url.trim_end_matches('/')).map_err(|_| invalid_url())?;
-    if !matches!(base.scheme(), "http" | "https") || base.host_str().is_none() || base.query().is_some() {
-        return Err(invalid_url());
+    let invalid_url_error = || ForgeError::BadUrl { url: hafen_model::text::redact::redact(url) };
+    let mut api_url = Url::parse(url.trim_end_matches('/')).map_err(|_| invalid_url_error())?;
+    if !matches!(api_url.scheme(), "http" | "https") || api_url.host_str().is_none() || api_url.query().is_some() {
+        return Err(invalid_url_error());
     }
     // `SUBDOMAIN.ghe.com` is GitHub Enterprise Cloud with data residency.
-    let cloud_host = base.host_str().filter(|host| *host == "github.com" || host.ends_with(".ghe.com"));
+    let cloud_host = api_url.host_str().filter(|host| *host == "github.com" || host.ends_with(".ghe.com"));
     if provider == Provider::GitHub
         && let Some(host) = cloud_host
     {
         let api_host = format!("api.{host}");
-        base.set_host(Some(&api_host)).map_err(|_| invalid_url())?;
-        return Ok(base);
+        api_url.set_host(Some(&api_host)).map_err(|_| invalid_url_error())?;
+        return Ok(api_url);
     }
     let api_path = match provider {
         // For GitHub Enterprise Server.
@@ -34,9 +34,9 @@ pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeEr
         Provider::GitLab => "api/v4",
         Provider::Gitea => "api/v1",
     };
-    let path = format!("{}/{api_path}", base.path().trim_end_matches('/'));
-    base.set_path(&path);
-    Ok(base)
+    let path = format!("{}/{api_path}", api_url.path().trim_end_matches('/'));
+    api_url.set_path(&path);
+    Ok(api_url)
 }
 
 /// The header that carries the token.

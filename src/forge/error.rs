@@ -12,8 +12,8 @@ pub enum ForgeError {
     BadUrl { url: String },
     #[error("`{project}` is no project on {provider}")]
     BadProject { provider: Provider, project: String },
-    #[error("failed to prepare the connection: {why}")]
-    ClientSetupFailed { why: String },
+    #[error("failed to prepare the connection: {reason}")]
+    ClientSetupFailed { reason: String },
     /// HTTP 401.
     #[error("the forge rejected the token{}", prefix_with_colon(message))]
     Unauthorized { message: String },
@@ -30,20 +30,20 @@ pub enum ForgeError {
     Refused { status: u16, message: String },
     /// An HTTP redirect. It is not followed, because that would send the access token to the new address.
     #[error(
-        "the forge redirects to {to}, which hafen does not follow; write the present address of the forge and name of the project"
+        "the forge redirects to {host}, which hafen does not follow; write the present address of the forge and name of the project"
     )]
-    Redirected { to: String },
+    Redirected { host: String },
     /// HTTP 5xx: the forge itself has a problem.
     #[error("the forge reported an error of its own ({status})")]
     ServerError { status: u16, retry_after: Option<Duration> },
     #[error("it did not answer in time")]
     TimedOut,
-    #[error("it cannot be reached: {why}")]
-    Unreachable { why: String },
+    #[error("it cannot be reached: {reason}")]
+    Unreachable { reason: String },
     #[error("its answer is longer than {limit} bytes")]
     ResponseTooLarge { limit: usize },
-    #[error("its answer is not understood: {why}")]
-    InvalidResponse { why: String },
+    #[error("its answer is not understood: {reason}")]
+    InvalidResponse { reason: String },
     #[error("the merge request has more than {limit} comments")]
     TooManyComments { limit: usize },
 }

@@ -49,7 +49,7 @@ impl ForgeHttpClient {
             builder = builder.tls_certs_merge(read_certificates(path)?);
         }
         let client =
-            builder.build().map_err(|error| ForgeError::ClientSetupFailed { why: root_cause_message(&error) })?;
+            builder.build().map_err(|error| ForgeError::ClientSetupFailed { reason: root_cause_message(&error) })?;
         Ok(Self { client, provider, base_url, token, timeout: REQUEST_TIMEOUT })
     }
 
@@ -69,7 +69,7 @@ impl ForgeHttpClient {
         if bytes.is_empty() {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&bytes).map_err(|error| ForgeError::InvalidResponse { why: error.to_string() })
+        serde_json::from_slice(&bytes).map_err(|error| ForgeError::InvalidResponse { reason: error.to_string() })
     }
 
     async fn send(
@@ -79,10 +79,10 @@ impl ForgeHttpClient {
         body: Option<&Value>,
     ) -> Result<(StatusCode, HeaderMap, Vec<u8>), ForgeError> {
         let url = format!("{}/{path}", self.base_url.as_str().trim_end_matches('/'));
-        let (name, secret) = dialect::auth_header(self.provider, &self.token.0);
-        let mut secret = HeaderValue::try_from(secret).map_err(|_| ForgeError::BadToken)?;
-        secret.set_sensitive(true);
-        let mut request = self.client.request(method, url).header(name, secret);
+        let (name, auth_value) = dialect::auth_header(self.provider, &self.token.0);
+        let mut auth_value = HeaderValue::try_from(auth_value).map_err(|_| ForgeError::BadToken)?;
+        auth_value.set_sensitive(true);
+        let mut request = self.client.request(method, url).header(name, auth_value);
         for (name, value) in dialect::api_request_headers(self.provider) {
             request = request.header(*name, *value);
         }
@@ -116,7 +116,7 @@ impl ForgeHttpClient {
             }
             401 => ForgeError::Unauthorized { message: self.error_message(bytes) },
             403 | 404 => ForgeError::Forbidden { status: status_code, message: self.error_message(bytes) },
-            300..=399 => ForgeError::Redirected { to: self.redirect_host(headers) },
+            300..=399 => ForgeError::Redirected { host: self.redirect_host(headers) },
             500.. => ForgeError::ServerError { status: status_code, retry_after: retry_delay },
             _ => ForgeError::Refused { status: status_code, message: self.error_message(bytes) },
         }
@@ -154,7 +154,7 @@ impl ForgeHttpClient {
             return ForgeError::TimedOut;
         }
         ForgeError::Unreachable {
-            why: truncate(&self.redact_token(&root_cause_message(error)), MAX_ERROR_MESSAGE_CHARS),
+            reason: truncate(&self.redact_token(&root_cause_message(error)), MAX_ERROR_MESSAGE_CHARS),
         }
     }
 }
@@ -170,7 +170,7 @@ fn read_certificates(path: &str) -> Result<Vec<Certificate>, ForgeError> {
 }
 
 fn ca_file_error(path: &str, reason: impl std::fmt::Display) -> ForgeError {
-    ForgeError::ClientSetupFailed { why: format!("the certificates in `{path}` (`ca`): {reason}") }
+    ForgeError::ClientSetupFailed { reason: format!("the certificates in `{path}` (`ca`): {reason}") }
 }
 
 /// Parses the `Retry-After` header as seconds. The date form of the header is ignored, because no forge sends it.

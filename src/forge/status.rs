@@ -64,19 +64,19 @@ impl ForgeClient {
             .as_array()
             .into_iter()
             .flatten()
-            .filter(|existing| existing["status"] == "pending")
+            .filter(|existing_status| existing_status["status"] == "pending")
             .collect();
         if pending_statuses.is_empty() {
             return self.post_status(revision, status.state, &body).await;
         }
-        for existing in pending_statuses {
+        for existing_status in pending_statuses {
             let mut body = body.clone();
-            for key in ["pipeline_id", "ref"].into_iter().filter(|key| !existing[key].is_null()) {
-                body[key] = existing[key].clone();
+            for key in ["pipeline_id", "ref"].into_iter().filter(|key| !existing_status[key].is_null()) {
+                body[key] = existing_status[key].clone();
             }
             // GitLab cannot change the description of a pending status. So cancel the old status before posting the new
             // one.
-            if status.state == CommitState::Pending && existing["description"] != body["description"] {
+            if status.state == CommitState::Pending && existing_status["description"] != body["description"] {
                 let mut canceled_body = body.clone();
                 canceled_body["state"] = "canceled".into();
                 self.post_status(revision, CommitState::Superseded, &canceled_body).await?;

@@ -17,34 +17,34 @@ const REVISION: &str = "4fd2c1b9a7e04c6e8d3f5a6b7c8d9e0f1a2b3c4d";
 
 #[derive(Debug, Default)]
 struct RecordedExchange {
-    request: String,
+    request_line: String,
     headers: Vec<(String, String)>,
     body: Option<Value>,
     status: u16,
     response_headers: Vec<String>,
-    response: String,
+    response_body: String,
 }
 
-fn parse_exchanges(file: &str) -> Vec<RecordedExchange> {
+fn parse_exchanges(recording: &str) -> Vec<RecordedExchange> {
     let mut exchanges: Vec<RecordedExchange> = Vec::new();
-    let mut in_response = true;
-    for line in file.lines().filter(|line| !line.starts_with('#')) {
+    let mut is_in_response = true;
+    for line in recording.lines().filter(|line| !line.starts_with('#')) {
         let (direction, text) = line.split_at_checked(2).expect("`> ` or `< `");
-        if direction == "> " && in_response {
-            exchanges.push(RecordedExchange { request: text.to_owned(), ..RecordedExchange::default() });
-            in_response = false;
+        if direction == "> " && is_in_response {
+            exchanges.push(RecordedExchange { request_line: text.to_owned(), ..RecordedExchange::default() });
+            is_in_response = false;
             continue;
         }
         let exchange = exchanges.last_mut().expect("a file begins with a request");
         match (direction, text.split_once(": ")) {
             ("> ", _) if text.starts_with('{') => exchange.body = Some(serde_json::from_str(text).expect("JSON")),
             ("> ", Some((name, value))) => exchange.headers.push((name.to_owned(), value.to_owned())),
-            ("< ", _) if !in_response => {
+            ("< ", _) if !is_in_response => {
                 exchange.status = text.parse().expect("a status");
-                in_response = true;
+                is_in_response = true;
             }
             ("< ", Some(_)) if !text.starts_with(['{', '[', '<']) => exchange.response_headers.push(text.to_owned()),
-            ("< ", _) => exchange.response = text.to_owned(),
+            ("< ", _) => exchange.response_body = text.to_owned(),
             _ => panic!("not understood: {line}"),
         }
     }
@@ -52,18 +52,18 @@ fn parse_exchanges(file: &str) -> Vec<RecordedExchange> {
 }
 
 /// Starts a server that answers as recorded. Its task returns the differences from the expected requests.
-async fn serve(file: &'static str) -> (String, JoinHandle<Vec<String>>) {
+async fn serve_recording(recording: &'static str) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let task = tokio::spawn(async move {
         let mut mismatches = Vec::new();
-        for expected in parse_exchanges(file) {
+        for expected in parse_exchanges(recording) {
             let (mut stream, _) = listener.accept().await.unwrap();
             let (head, body) = read_request(&mut stream).await;
             let mut lines = head.lines();
             let request = lines.next().unwrap_or_default().trim_end_matches(" HTTP/1.1").to_owned();
-            if request != expected.request {
-                mismatches.push(format!("asked {request}, expected {}", expected.request));
+            if request != expected.request_line {
+                mismatches.push(format!("asked {request}, expected {}", expected.request_line));
             }
             let headers: Vec<(&str, &str)> = lines.filter_map(|line| line.split_once(": ")).collect();
             for (name, value) in &expected.headers {
@@ -89,7 +89,7 @@ async fn serve(file: &'static str) -> (String, JoinHandle<Vec<String>>) {
             for header in &expected.response_headers {
                 response += &format!("{header}\r\n");
             }
-            response += &format!("content-length: {}\r\n\r\n{}", expected.response.len(), expected.response);
+            response += &format!("content-length: {}\r\n\r\n{}", expected.response_body.len(), expected.response_body);
             stream.write_all(response.as_bytes()).await.unwrap();
         }
         mismatches
@@ -105,36 +105,37 @@ async fn read_request(stream: &mut TcpStream) -> (String, Vec<u8>) {
         }
         assert_ne!(stream.read_buf(&mut bytes).await.unwrap(), 0, "the client hung up");
     };
-    let text = String::from_utf8_lossy(&bytes[..head_len]).into_owned();
-    let length = text.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
+    let head = String::from_utf8_lossy(&bytes[..head_len]).into_owned();
+    let content_length =
+        head.lines().find_map(|line| line.to_ascii_lowercase().strip_prefix("content-length: ")?.parse().ok());
     let mut body = bytes.split_off(head_len + 4);
-    while body.len() < length.unwrap_or(0) {
+    while body.len() < content_length.unwrap_or(0) {
         assert_ne!(stream.read_buf(&mut body).await.unwrap(), 0, "the client hung up");
     }
-    (text, body)
+    (head, body)
 }
 
-fn forge(provider: Provider, url: &str, project: &str) -> ForgeClient {
+fn forge_client(provider: Provider, url: &str, project: &str) -> ForgeClient {
     ForgeClient::new(provider, url, project, ForgeToken::new(TOKEN).unwrap(), None).unwrap()
 }
 
-fn status(state: CommitState, text: &str) -> CommitStatus {
+fn commit_status(state: CommitState, text: &str) -> CommitStatus {
     CommitStatus { revision: Revision::from(REVISION), state, description: text.to_owned() }
 }
 
-async fn check_status(provider: Provider, project: &str, url_suffix: &str, file: &'static str) {
-    let (url, server) = serve(file).await;
-    let forge = forge(provider, &format!("{url}{url_suffix}"), project);
-    let page = Some("https://status.example.com/prod");
-    let pending = status(CommitState::Pending, "the cluster is on its way there");
-    forge.set_status(&pending, "hafen/prod", page).await.unwrap();
-    let superseded = status(CommitState::Superseded, "0123456 came before the cluster was healthy");
-    forge.set_status(&superseded, "hafen/prod", None).await.unwrap();
+async fn check_status(provider: Provider, project: &str, url_suffix: &str, recording: &'static str) {
+    let (url, server) = serve_recording(recording).await;
+    let forge = forge_client(provider, &format!("{url}{url_suffix}"), project);
+    let target_url = Some("https://status.example.com/prod");
+    let pending_status = commit_status(CommitState::Pending, "the cluster is on its way there");
+    forge.set_status(&pending_status, "hafen/prod", target_url).await.unwrap();
+    let superseded_status = commit_status(CommitState::Superseded, "0123456 came before the cluster was healthy");
+    forge.set_status(&superseded_status, "hafen/prod", None).await.unwrap();
     if provider == Provider::GitLab {
-        let again = status(CommitState::Pending, "again");
-        assert_eq!(forge.set_status(&again, "hafen/prod", None).await, Ok(()));
-        let refused = forge.set_status(&again, "hafen/prod", None).await;
-        assert!(matches!(refused, Err(ForgeError::Refused { status: 400, .. })), "{refused:?}");
+        let repeated_status = commit_status(CommitState::Pending, "again");
+        assert_eq!(forge.set_status(&repeated_status, "hafen/prod", None).await, Ok(()));
+        let refusal = forge.set_status(&repeated_status, "hafen/prod", None).await;
+        assert!(matches!(refusal, Err(ForgeError::Refused { status: 400, .. })), "{refusal:?}");
     }
     assert_eq!(server.await.unwrap(), Vec::<String>::new());
 }
@@ -146,13 +147,13 @@ async fn a_status_is_set_through_the_api_of_each_forge() {
     check_status(Provider::Gitea, "ops/cluster", "/git/", include_str!("recorded/gitea-status.txt")).await;
 }
 
-async fn check_comment(provider: Provider, project: &str, url_suffix: &str, file: &'static str) {
-    let (url, server) = serve(file).await;
-    let forge = forge(provider, &format!("{url}{url_suffix}"), project);
-    let comment = async |text| forge.upsert_comment(12, "hafen/prod", text).await;
-    assert_eq!(comment("## Plan\n1 to start\n").await, Ok(ForgeCommentResult::Created));
-    assert_eq!(comment("## Plan\n2 to start\n").await, Ok(ForgeCommentResult::Updated));
-    assert_eq!(comment("## Plan\n2 to start\n").await, Ok(ForgeCommentResult::Unchanged));
+async fn check_comment(provider: Provider, project: &str, url_suffix: &str, recording: &'static str) {
+    let (url, server) = serve_recording(recording).await;
+    let forge = forge_client(provider, &format!("{url}{url_suffix}"), project);
+    let upsert_comment = async |text| forge.upsert_comment(12, "hafen/prod", text).await;
+    assert_eq!(upsert_comment("## Plan\n1 to start\n").await, Ok(ForgeCommentResult::Created));
+    assert_eq!(upsert_comment("## Plan\n2 to start\n").await, Ok(ForgeCommentResult::Updated));
+    assert_eq!(upsert_comment("## Plan\n2 to start\n").await, Ok(ForgeCommentResult::Unchanged));
     assert_eq!(server.await.unwrap(), Vec::<String>::new());
 }
 
@@ -165,35 +166,35 @@ async fn a_merge_request_has_one_comment_that_is_kept_up_to_date() {
 
 #[tokio::test]
 async fn every_refusal_is_classified_and_never_shows_the_token() {
-    let (url, server) = serve(include_str!("recorded/refusals.txt")).await;
-    let forge = forge(Provider::GitHub, &url, "ops/cluster");
-    let hour = Some(Duration::from_secs(3600));
-    let owned = |text: &str| text.to_owned();
+    let (url, server) = serve_recording(include_str!("recorded/refusals.txt")).await;
+    let forge = forge_client(Provider::GitHub, &url, "ops/cluster");
+    let one_hour = Some(Duration::from_secs(3600));
     for expected in [
-        ForgeError::Unauthorized { message: owned("Bad credentials") },
-        ForgeError::Forbidden { status: 404, message: owned("Not Found") },
+        ForgeError::Unauthorized { message: "Bad credentials".into() },
+        ForgeError::Forbidden { status: 404, message: "Not Found".into() },
         ForgeError::Forbidden {
             status: 403,
-            message: owned("Resource not accessible by personal access token (hidden)"),
+            message: "Resource not accessible by personal access token (hidden)".into(),
         },
         ForgeError::Throttled { status: 403, retry_after: None },
         ForgeError::UnknownCommit { revision: Revision::from(REVISION) },
-        ForgeError::Refused { status: 422, message: owned("Validation Failed") },
+        ForgeError::Refused { status: 422, message: "Validation Failed".into() },
         ForgeError::Throttled { status: 429, retry_after: Some(Duration::from_secs(37)) },
-        ForgeError::Throttled { status: 429, retry_after: hour },
+        ForgeError::Throttled { status: 429, retry_after: one_hour },
         ForgeError::Throttled { status: 429, retry_after: None },
         ForgeError::ServerError { status: 503, retry_after: Some(Duration::from_secs(120)) },
-        ForgeError::Redirected { to: owned("elsewhere.example.com") },
-        ForgeError::Redirected { to: owned("127.0.0.1") },
+        ForgeError::Redirected { host: "elsewhere.example.com".into() },
+        ForgeError::Redirected { host: "127.0.0.1".into() },
     ] {
-        let error = forge.set_status(&status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err();
+        let error =
+            forge.set_status(&commit_status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err();
         assert_eq!(error, expected);
         assert!(!format!("{error} {error:?} {forge:?}").contains(TOKEN));
     }
-    let page = forge.set_status(&status(CommitState::Success, "healthy"), "hafen/prod", None).await;
+    let html_page_result = forge.set_status(&commit_status(CommitState::Success, "healthy"), "hafen/prod", None).await;
     assert!(
-        matches!(page, Err(ForgeError::InvalidResponse { .. })),
-        "a page to log in is no acknowledgement: {page:?}"
+        matches!(html_page_result, Err(ForgeError::InvalidResponse { .. })),
+        "a page to log in is no acknowledgement: {html_page_result:?}"
     );
     assert_eq!(server.await.unwrap(), Vec::<String>::new());
 }
@@ -214,49 +215,50 @@ where
 }
 
 async fn set_status_error(url: &str) -> ForgeError {
-    let mut forge = forge(Provider::Gitea, url, "ops/cluster");
+    let mut forge = forge_client(Provider::Gitea, url, "ops/cluster");
     forge.http.set_timeout(Duration::from_millis(300));
-    forge.set_status(&status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err()
+    forge.set_status(&commit_status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err()
 }
 
 #[tokio::test]
 async fn silent_slow_and_endless_responses_end_in_an_error() {
-    let silent = serve_once(|stream| async move {
+    let silent_server = serve_once(|stream| async move {
         std::future::pending::<()>().await;
         drop(stream);
     });
-    let (url, server) = silent.await;
+    let (url, server) = silent_server.await;
     assert_eq!(set_status_error(&url).await, ForgeError::TimedOut);
     server.abort();
 
     // The timeout is for the whole request, so single bytes do not prolong it.
-    let slow = serve_once(|mut stream| async move {
+    let slow_server = serve_once(|mut stream| async move {
         let _ = stream.write_all(b"HTTP/1.1 201 Created\r\ncontent-length: 1000\r\n\r\n{").await;
         while stream.write_all(b" ").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    let (url, server) = slow.await;
+    let (url, server) = slow_server.await;
     assert_eq!(set_status_error(&url).await, ForgeError::TimedOut);
     server.abort();
 
-    let cut_off = serve_once(|mut stream| async move {
+    let disconnecting_server = serve_once(|mut stream| async move {
         let _ = stream.write_all(b"HTTP/1.1 201 Created\r\ncontent-length: 1000\r\n\r\n{").await;
     });
-    let (url, _server) = cut_off.await;
+    let (url, _server) = disconnecting_server.await;
     assert!(
         matches!(set_status_error(&url).await, ForgeError::Unreachable { .. }),
         "what was cut off is no acknowledgement"
     );
 
-    let endless = serve_once(|mut stream| async move {
+    let endless_server = serve_once(|mut stream| async move {
         let _ = stream.write_all(b"HTTP/1.1 201 Created\r\n\r\n[").await;
         while stream.write_all(&[b' '; 1 << 16]).await.is_ok() {}
     });
-    let (url, _server) = endless.await;
-    let mut forge = forge(Provider::Gitea, &url, "ops/cluster");
+    let (url, _server) = endless_server.await;
+    let mut forge = forge_client(Provider::Gitea, &url, "ops/cluster");
     forge.http.set_timeout(Duration::from_secs(20));
-    let error = forge.set_status(&status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err();
+    let error =
+        forge.set_status(&commit_status(CommitState::Success, "healthy"), "hafen/prod", None).await.unwrap_err();
     assert_eq!(error, ForgeError::ResponseTooLarge { limit: 8 * 1024 * 1024 });
 
     // Nothing listens on this port.
@@ -269,19 +271,20 @@ async fn silent_slow_and_endless_responses_end_in_an_error() {
 
 #[tokio::test]
 async fn the_token_is_not_sent_to_where_a_redirect_leads() {
-    let elsewhere = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let to = elsewhere.local_addr().unwrap();
-    let redirecting = serve_once(move |mut stream| async move {
-        let response =
-            format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: http://{to}/api/v1/x\r\ncontent-length: 0\r\n\r\n");
+    let redirect_target = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target_address = redirect_target.local_addr().unwrap();
+    let redirecting_server = serve_once(move |mut stream| async move {
+        let response = format!(
+            "HTTP/1.1 307 Temporary Redirect\r\nlocation: http://{target_address}/api/v1/x\r\ncontent-length: 0\r\n\r\n"
+        );
         let _ = stream.write_all(response.as_bytes()).await;
     });
-    let (url, server) = redirecting.await;
-    assert_eq!(set_status_error(&url).await, ForgeError::Redirected { to: "127.0.0.1".into() });
+    let (url, server) = redirecting_server.await;
+    assert_eq!(set_status_error(&url).await, ForgeError::Redirected { host: "127.0.0.1".into() });
     server.await.unwrap();
     // If the client had followed the redirect, its connection would be waiting here.
-    let accepted = tokio::time::timeout(Duration::from_millis(1), elsewhere.accept()).await;
-    assert!(accepted.is_err(), "somebody came");
+    let accept_result = tokio::time::timeout(Duration::from_millis(1), redirect_target.accept()).await;
+    assert!(accept_result.is_err(), "somebody came");
 }
 
 #[tokio::test]
@@ -305,7 +308,7 @@ async fn the_comment_is_found_on_a_later_page() {
         }
         request_lines
     });
-    let forge = forge(Provider::GitHub, &url, "o/r");
+    let forge = forge_client(Provider::GitHub, &url, "o/r");
     assert_eq!(forge.upsert_comment(1, "c", "new").await, Ok(ForgeCommentResult::Updated));
     let request_lines = server.await.unwrap();
     assert!(
@@ -336,20 +339,21 @@ fn api_urls_are_derived_from_forge_urls() {
 #[test]
 fn a_token_is_one_word_and_is_never_shown() {
     assert!(ForgeToken::new(" abc\n").is_ok_and(|token| !format!("{token:?}").contains("abc")));
-    for bad in ["", "\n", "a b", "a\nb", "ä"] {
-        assert_eq!(ForgeToken::new(bad).map(|_| ()), Err(ForgeError::BadToken), "{bad:?}");
+    for invalid_token in ["", "\n", "a b", "a\nb", "ä"] {
+        assert_eq!(ForgeToken::new(invalid_token).map(|_| ()), Err(ForgeError::BadToken), "{invalid_token:?}");
     }
 }
 
 #[test]
 fn a_long_comment_is_cut_at_a_line_and_open_blocks_are_closed() {
     assert_eq!(comment::truncate_comment("short"), "short");
-    let long = format!("<details>\n```diff\n{}```\n</details>\n", "+ ä line\n".repeat(10_000));
-    let truncated = comment::truncate_comment(&long);
+    let long_comment = format!("<details>\n```diff\n{}```\n</details>\n", "+ ä line\n".repeat(10_000));
+    let truncated_comment = comment::truncate_comment(&long_comment);
     assert!(
-        truncated.len() < MAX_COMMENT_BYTES + 100 && truncated.contains("+ ä line\n```\n</details>\n\n(cut here"),
+        truncated_comment.len() < MAX_COMMENT_BYTES + 100
+            && truncated_comment.contains("+ ä line\n```\n</details>\n\n(cut here"),
         "{}",
-        &truncated[truncated.len() - 99..]
+        &truncated_comment[truncated_comment.len() - 99..]
     );
     // The name of a context must not end the hidden line.
     assert_eq!(comment::comment_marker("a --> b").matches("-->").count(), 1);
@@ -357,17 +361,18 @@ fn a_long_comment_is_cut_at_a_line_and_open_blocks_are_closed() {
 
 #[tokio::test]
 async fn no_status_stays_pending_in_a_pipeline_of_gitlab() {
-    let (url, server) = serve(include_str!("recorded/gitlab-pipelines.txt")).await;
-    for status in [status(CommitState::Pending, "on its way"), status(CommitState::Success, "healthy")] {
-        forge(Provider::GitLab, &url, "7").set_status(&status, "hafen", None).await.unwrap();
+    let (url, server) = serve_recording(include_str!("recorded/gitlab-pipelines.txt")).await;
+    for status in [commit_status(CommitState::Pending, "on its way"), commit_status(CommitState::Success, "healthy")] {
+        forge_client(Provider::GitLab, &url, "7").set_status(&status, "hafen", None).await.unwrap();
     }
     assert_eq!(server.await.unwrap(), Vec::<String>::new());
 }
 
 #[tokio::test]
 async fn gitea_is_asked_whether_it_has_the_commit_that_it_failed_on() {
-    let (url, server) = serve(include_str!("recorded/gitea-unknown.txt")).await;
-    let (forge, status) = (forge(Provider::Gitea, &url, "ops/cluster"), status(CommitState::Success, "healthy"));
+    let (url, server) = serve_recording(include_str!("recorded/gitea-unknown.txt")).await;
+    let (forge, status) =
+        (forge_client(Provider::Gitea, &url, "ops/cluster"), commit_status(CommitState::Success, "healthy"));
     for expected in [
         ForgeError::UnknownCommit { revision: REVISION.into() },
         ForgeError::ServerError { status: 500, retry_after: None },

@@ -145,22 +145,25 @@ impl HeartbeatCodec {
 
     /// Encodes and signs a heartbeat. Truncates the list `heard` when the datagram is full. Returns the datagram and
     /// the number of list entries in it.
-    pub fn encode(&self, beat: &Heartbeat) -> (Vec<u8>, usize) {
+    pub fn encode(&self, heartbeat: &Heartbeat) -> (Vec<u8>, usize) {
         let header = WireHeader {
             cluster_id: self.cluster_id.clone(),
-            from: beat.from.clone(),
-            incarnation: to_wire(&beat.incarnation),
-            seq: beat.seq,
-            link: beat.link,
+            from: heartbeat.from.clone(),
+            incarnation: to_wire(&heartbeat.incarnation),
+            seq: heartbeat.seq,
+            link: heartbeat.link,
         };
-        let mut bytes =
-            vec![if beat.log_progress.is_some() { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS }];
-        append(&mut bytes, &header);
-        if let Some(log_progress) = &beat.log_progress {
-            append(&mut bytes, log_progress);
+        let mut bytes = vec![if heartbeat.log_progress.is_some() {
+            VERSION_WITH_LOG_PROGRESS
+        } else {
+            VERSION_WITHOUT_LOG_PROGRESS
+        }];
+        append_encoded(&mut bytes, &header);
+        if let Some(log_progress) = &heartbeat.log_progress {
+            append_encoded(&mut bytes, log_progress);
         }
         let mut entries_written = 0;
-        for last_heard_entry in &beat.heard {
+        for last_heard_entry in &heartbeat.heard {
             let previous_len = bytes.len();
             let wire_entry = WireLastHeardEntry {
                 node: last_heard_entry.node.clone(),
@@ -169,7 +172,7 @@ impl HeartbeatCodec {
                 age_ms: last_heard_entry.age_ms,
                 acknowledged: last_heard_entry.acknowledged,
             };
-            append(&mut bytes, &wire_entry);
+            append_encoded(&mut bytes, &wire_entry);
             if bytes.len() + MAC_BYTES > MAX_DATAGRAM_BYTES {
                 bytes.truncate(previous_len);
                 break;
@@ -204,15 +207,16 @@ impl HeartbeatCodec {
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
         hmac::verify(&self.key, signed_bytes, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
-        let mut rest = payload;
-        let header: WireHeader = take(&mut rest)?;
+        let mut remaining_bytes = payload;
+        let header: WireHeader = decode_next(&mut remaining_bytes)?;
         if header.cluster_id != self.cluster_id {
             return Err(HeartbeatRefusal::OtherCluster);
         }
-        let log_progress = if has_progress { Some(take(&mut rest)?) } else { None };
+        let log_progress = if has_progress { Some(decode_next(&mut remaining_bytes)?) } else { None };
         let mut heard = Vec::new();
-        while !rest.is_empty() {
-            let WireLastHeardEntry { node, incarnation, seq, age_ms, acknowledged } = take(&mut rest)?;
+        while !remaining_bytes.is_empty() {
+            let WireLastHeardEntry { node, incarnation, seq, age_ms, acknowledged } =
+                decode_next(&mut remaining_bytes)?;
             heard.push(LastHeardEntry { node, incarnation: incarnation.map(from_wire), seq, age_ms, acknowledged });
         }
         let incarnation = from_wire(header.incarnation);
@@ -221,13 +225,13 @@ impl HeartbeatCodec {
 }
 
 /// Decodes one value from the beginning of `bytes`, and advances them past it.
-fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, HeartbeatRefusal> {
-    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|_| HeartbeatRefusal::Malformed)?;
-    *bytes = rest;
+fn decode_next<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, HeartbeatRefusal> {
+    let (value, remaining_bytes) = postcard::take_from_bytes(bytes).map_err(|_| HeartbeatRefusal::Malformed)?;
+    *bytes = remaining_bytes;
     Ok(value)
 }
 
-fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
+fn append_encoded(bytes: &mut Vec<u8>, value: &impl Serialize) {
     let previous_len = bytes.len();
     match postcard::to_extend(value, std::mem::take(bytes)) {
         Ok(extended) => *bytes = extended,
@@ -272,12 +276,12 @@ mod tests {
         Incarnation { boot: BootId::new(boot), counter: 3 }
     }
 
-    fn beat() -> Heartbeat {
-        let uuid = incarnation("0f9d6f4e-7f3a-4a3e-9d7e-0123456789ab");
+    fn sample_heartbeat() -> Heartbeat {
+        let incarnation_with_uuid = incarnation("0f9d6f4e-7f3a-4a3e-9d7e-0123456789ab");
         let heard = vec![
             LastHeardEntry {
                 node: "n2".into(),
-                incarnation: Some(uuid.clone()),
+                incarnation: Some(incarnation_with_uuid),
                 seq: 7,
                 age_ms: 12,
                 acknowledged: Some(6),
@@ -287,7 +291,7 @@ mod tests {
         Heartbeat { from: "n1".into(), incarnation: incarnation("a boot"), seq: 9, link: 1, log_progress: None, heard }
     }
 
-    fn beat_with_progress() -> Heartbeat {
+    fn heartbeat_with_progress() -> Heartbeat {
         let log_progress = ReportedLogProgress {
             applied_index: 300,
             leaderless_ms: 0,
@@ -295,68 +299,70 @@ mod tests {
             is_leader: true,
             wall_ms: 1_790_000_000_000,
         };
-        Heartbeat { log_progress: Some(log_progress), ..beat() }
+        Heartbeat { log_progress: Some(log_progress), ..sample_heartbeat() }
     }
 
     #[test]
-    fn a_beat_round_trips_through_a_datagram() {
+    fn a_heartbeat_round_trips_through_a_datagram() {
         let codec = HeartbeatCodec::new("c", &[1; 32]);
-        for beat in [beat(), beat_with_progress()] {
-            let (bytes, entries_written) = codec.encode(&beat);
+        for heartbeat in [sample_heartbeat(), heartbeat_with_progress()] {
+            let (bytes, entries_written) = codec.encode(&heartbeat);
             assert_eq!(entries_written, 2);
-            assert_eq!(codec.decode(&bytes), Ok(beat));
+            assert_eq!(codec.decode(&bytes), Ok(heartbeat));
         }
     }
 
     #[test]
     fn forged_foreign_and_damaged_datagrams_are_refused() {
         let codec = HeartbeatCodec::new("c", &[1; 32]);
-        let (bytes, _) = codec.encode(&beat());
+        let (bytes, _) = codec.encode(&sample_heartbeat());
         assert_eq!(HeartbeatCodec::new("c", &[2; 32]).decode(&bytes), Err(HeartbeatRefusal::BadSignature));
         assert_eq!(HeartbeatCodec::new("d", &[1; 32]).decode(&bytes), Err(HeartbeatRefusal::OtherCluster));
         for index in 1..bytes.len() {
-            let mut damaged = bytes.clone();
-            damaged[index] ^= 1;
-            assert_eq!(codec.decode(&damaged), Err(HeartbeatRefusal::BadSignature), "byte {index}");
+            let mut damaged_datagram = bytes.clone();
+            damaged_datagram[index] ^= 1;
+            assert_eq!(codec.decode(&damaged_datagram), Err(HeartbeatRefusal::BadSignature), "byte {index}");
         }
         for length in 0..bytes.len() {
             assert!(codec.decode(&bytes[..length]).is_err(), "{length} bytes");
         }
-        let mut future_version = bytes;
-        future_version[0] = 4;
-        assert_eq!(codec.decode(&future_version), Err(HeartbeatRefusal::UnknownVersion));
+        let mut datagram_of_future_version = bytes;
+        datagram_of_future_version[0] = 4;
+        assert_eq!(codec.decode(&datagram_of_future_version), Err(HeartbeatRefusal::UnknownVersion));
     }
 
     #[test]
     fn recorded_bytes_are_still_read() {
-        let recorded = concat!(
+        let recorded_hex = concat!(
             "020163026e3101066120626f6f74030901026e320100ab939eabb4a480bf9dfda8d2f3cfd3b79d1",
             "f03070c0106026e33000088270014bc5bbe441a1d42af61042a586f0f0b6c13ca98820447c33ab1",
             "76d99c8e41a2"
         );
-        let recorded_v3 = concat!(
+        let recorded_v3_hex = concat!(
             "030163026e3101066120626f6f74030901ac0200c03e0180d8c1a28c34026e320100ab939eabb4a",
             "480bf9dfda8d2f3cfd3b79d1f03070c0106026e330000882700fa2a2225731a7ef03190ccb4b386",
             "968fc5ff4597107dec45e8b004a04a1ac309"
         );
-        for (recorded, beat) in [(recorded, beat()), (recorded_v3, beat_with_progress())] {
-            let byte = |offset| u8::from_str_radix(&recorded[offset..offset + 2], 16).unwrap();
-            let bytes: Vec<u8> = (0..recorded.len()).step_by(2).map(byte).collect();
-            let encoded = HeartbeatCodec::new("c", &[1; 32]).encode(&beat).0;
+        for (recorded_hex, heartbeat) in
+            [(recorded_hex, sample_heartbeat()), (recorded_v3_hex, heartbeat_with_progress())]
+        {
+            let byte_at = |offset| u8::from_str_radix(&recorded_hex[offset..offset + 2], 16).unwrap();
+            let bytes: Vec<u8> = (0..recorded_hex.len()).step_by(2).map(byte_at).collect();
+            let encoded = HeartbeatCodec::new("c", &[1; 32]).encode(&heartbeat).0;
             assert_eq!(encoded, bytes, "a new format needs a new version");
-            assert_eq!(HeartbeatCodec::new("c", &[1; 32]).decode(&bytes), Ok(beat));
+            assert_eq!(HeartbeatCodec::new("c", &[1; 32]).decode(&bytes), Ok(heartbeat));
         }
     }
 
     #[test]
     fn a_long_list_is_cut_to_one_datagram() {
-        let mut beat = beat();
-        let template = beat.heard[0].clone();
-        beat.heard = (0..64)
-            .map(|number| LastHeardEntry { node: format!("node-{number}").into(), ..template.clone() })
+        let mut heartbeat = sample_heartbeat();
+        let sample_entry = heartbeat.heard[0].clone();
+        heartbeat.heard = (0..64)
+            .map(|number| LastHeardEntry { node: format!("node-{number}").into(), ..sample_entry.clone() })
             .collect();
         let codec = HeartbeatCodec::new(&"0".repeat(32), &[1; 32]);
-        let (bytes, entries_written) = codec.encode(&beat);
+        let (bytes, entries_written) = codec.encode(&heartbeat);
         assert!(
             bytes.len() <= MAX_DATAGRAM_BYTES && (30..64).contains(&entries_written),
             "{} bytes, {entries_written}",
@@ -372,7 +378,7 @@ mod tests {
             let mut bytes = vec![VERSION_WITH_LOG_PROGRESS];
             // Half of the payloads begin with a valid beat.
             if payload.len() % 2 == 0 {
-                bytes = codec.encode(&if payload.len() % 4 == 0 { beat() } else { beat_with_progress() }).0;
+                bytes = codec.encode(&if payload.len() % 4 == 0 { sample_heartbeat() } else { heartbeat_with_progress() }).0;
                 bytes.truncate(bytes.len() - MAC_BYTES);
             }
             bytes.extend(payload);

@@ -40,8 +40,8 @@ impl<'a> ProblemWithFix<'a> {
     /// Splits a probe's message into the problem and the command. Any other string, such as an agent's output, becomes
     /// a problem without a command.
     pub fn parse(text: &'a str) -> Self {
-        if let Some(rest) = text.strip_suffix(Self::COMMAND_SUFFIX)
-            && let Some((problem, command)) = rest.rsplit_once(Self::COMMAND_PREFIX)
+        if let Some(without_suffix) = text.strip_suffix(Self::COMMAND_SUFFIX)
+            && let Some((problem, command)) = without_suffix.rsplit_once(Self::COMMAND_PREFIX)
             && !command.contains('`')
         {
             return Self { problem, command: Some(command) };
@@ -222,21 +222,21 @@ mod tests {
             ("it must run with fs, which runs nowhere", ColocationPartnerState::RunsNowhere),
             ("it must run with fs, which does not run there", ColocationPartnerState::NotOnNode),
         ] {
-            let missing = MissingColocationPartner { partner: "fs".into(), state };
-            assert_eq!(missing.to_string(), text);
-            assert_eq!(MissingColocationPartner::parse(text), Some(missing));
+            let missing_partner = MissingColocationPartner { partner: "fs".into(), state };
+            assert_eq!(missing_partner.to_string(), text);
+            assert_eq!(MissingColocationPartner::parse(text), Some(missing_partner));
         }
         assert_eq!(MissingColocationPartner::parse("n1 cannot run it: it must run with root, which it is not"), None);
     }
 
     #[test]
     fn suspicions_of_released_versions_are_read() {
-        let time = Duration::from_millis(1500);
+        let duration = Duration::from_millis(1500);
         for (text, cause) in [
-            ("not heard for 1500 ms", Some(SuspicionCause::NotHeard { silence: time })),
+            ("not heard for 1500 ms", Some(SuspicionCause::NotHeard { silence: duration })),
             ("not heard since this leader started", Some(SuspicionCause::NeverHeard)),
-            ("its power reads off after 1500 ms of silence", Some(SuspicionCause::PowerReadsOff { silence: time })),
-            ("it hears too few of the voters for 1500 ms", Some(SuspicionCause::HearsTooFewVoters { duration: time })),
+            ("its power reads off after 1500 ms of silence", Some(SuspicionCause::PowerReadsOff { silence: duration })),
+            ("it hears too few of the voters for 1500 ms", Some(SuspicionCause::HearsTooFewVoters { duration })),
             ("its stop failed", None),
         ] {
             assert_eq!(SuspicionCause::parse(text), cause);

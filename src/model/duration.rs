@@ -24,11 +24,12 @@ fn parse_millis(text: &str) -> Result<u64, DurationError> {
     if text.bytes().all(|b| b.is_ascii_digit()) {
         return Err(DurationError::MissingUnit);
     }
-    let mut rest = text;
+    let mut remaining_text = text;
     let mut total_ms: u64 = 0;
     let mut previous_unit_ms = u64::MAX;
-    while !rest.is_empty() {
-        let (digits, after_digits) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
+    while !remaining_text.is_empty() {
+        let (digits, after_digits) =
+            remaining_text.split_at(remaining_text.bytes().take_while(u8::is_ascii_digit).count());
         let (unit, after_unit) = after_digits.split_at(after_digits.bytes().take_while(u8::is_ascii_lowercase).count());
         let Some((_, unit_ms)) = UNITS.into_iter().find(|(name, _)| *name == unit) else {
             return Err(DurationError::UnknownUnit);
@@ -44,7 +45,7 @@ fn parse_millis(text: &str) -> Result<u64, DurationError> {
         if Duration::from_millis(total_ms) > MAX_DURATION {
             return Err(DurationError::TooLong);
         }
-        rest = after_unit;
+        remaining_text = after_unit;
     }
     Ok(total_ms)
 }

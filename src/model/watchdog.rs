@@ -148,11 +148,11 @@ impl fmt::Display for LeaseInequality {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let timing = &self.timing;
 
-        let percent = f64::from(timing.drift_ppm) / 10_000.0;
+        let drift_percent = f64::from(timing.drift_ppm) / 10_000.0;
         write!(
             f,
-            "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) x (1 + {percent}%) + {} \
-             margin = {}, {} {} leaseTtl x (1 - {percent}%) = {}",
+            "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) x (1 + {drift_percent}%) + {} \
+             margin = {}, {} {} leaseTtl x (1 - {drift_percent}%) = {}",
             format_rounded_up(timing.self_stop_after),
             format_rounded_up(timing.stop_budget),
             format_rounded_up(self.timeout),
@@ -193,15 +193,15 @@ mod tests {
     #[test]
     fn every_addend_counts() {
         let is_safe = |timing: LeaseTiming| timing.inequality(timing.timeout).holds();
-        let extra = Duration::from_millis(500);
+        let extra_time = Duration::from_millis(500);
         let defaults = LeaseTiming::DEFAULT;
-        assert!(!is_safe(LeaseTiming { self_stop_after: defaults.self_stop_after + extra, ..defaults }));
-        assert!(!is_safe(LeaseTiming { stop_budget: defaults.stop_budget + extra, ..defaults }));
-        assert!(!is_safe(LeaseTiming { timeout: defaults.timeout + extra, ..defaults }), "twice the time-out");
+        assert!(!is_safe(LeaseTiming { self_stop_after: defaults.self_stop_after + extra_time, ..defaults }));
+        assert!(!is_safe(LeaseTiming { stop_budget: defaults.stop_budget + extra_time, ..defaults }));
+        assert!(!is_safe(LeaseTiming { timeout: defaults.timeout + extra_time, ..defaults }), "twice the time-out");
         assert!(is_safe(LeaseTiming { timeout: defaults.timeout + Duration::from_millis(200), ..defaults }));
-        assert!(!is_safe(LeaseTiming { reset_latency: defaults.reset_latency + extra, ..defaults }));
-        assert!(!is_safe(LeaseTiming { margin: defaults.margin + extra, ..defaults }));
-        assert!(!is_safe(LeaseTiming { lease_ttl: defaults.lease_ttl - extra, ..defaults }));
+        assert!(!is_safe(LeaseTiming { reset_latency: defaults.reset_latency + extra_time, ..defaults }));
+        assert!(!is_safe(LeaseTiming { margin: defaults.margin + extra_time, ..defaults }));
+        assert!(!is_safe(LeaseTiming { lease_ttl: defaults.lease_ttl - extra_time, ..defaults }));
         assert!(!is_safe(LeaseTiming { drift_ppm: 50_000, ..defaults }));
     }
 
@@ -226,11 +226,11 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_timing_values_cause_a_panic(times in proptest::array::uniform6(0u64..=duration::MAX_DURATION.as_millis() as u64), drift: u32) {
-            let [a, b, c, d, e, f] = times.map(Duration::from_millis);
-            let timing = LeaseTiming {
-                lease_ttl: a, self_stop_after: b, stop_budget: c, timeout: d, reset_latency: e, margin: f, drift_ppm: drift,
-            };
+        fn no_timing_values_cause_a_panic(times in proptest::array::uniform6(0u64..=duration::MAX_DURATION.as_millis() as u64), drift_ppm: u32) {
+            let [lease_ttl, self_stop_after, stop_budget, timeout, reset_latency, margin] =
+                times.map(Duration::from_millis);
+            let timing =
+                LeaseTiming { lease_ttl, self_stop_after, stop_budget, timeout, reset_latency, margin, drift_ppm };
             let _ = timing.inequality(timing.timeout_in_whole_seconds()).to_string();
         }
     }

@@ -53,7 +53,8 @@ pub fn effective_boot_id(data_dir: &Path) -> Result<BootId, NetError> {
 /// Chooses between the kernel's boot id and a container boot id. Until the kernel reboots, a node keeps the form that
 /// `previous_id` has.
 fn choose_boot_id(kernel_boot_id: BootId, indicators: Option<ContainerIndicators>, previous_id: &str) -> BootId {
-    let had_container_id = previous_id.strip_prefix(kernel_boot_id.as_str()).is_some_and(|rest| rest.starts_with('.'));
+    let had_container_id =
+        previous_id.strip_prefix(kernel_boot_id.as_str()).is_some_and(|suffix| suffix.starts_with('.'));
 
     match indicators {
         Some(indicators) if had_container_id => indicators.container_boot_id(&kernel_boot_id),
@@ -100,7 +101,7 @@ mod tests {
 
     const KERNEL_ID: &str = "6f2c8f0e-5f0a-4c55-9d0c-2f1f0e0c7b11";
 
-    fn container() -> ContainerIndicators {
+    fn container_indicators() -> ContainerIndicators {
         ContainerIndicators {
             pid_namespace: 4_026_532_567,
             init_process_start_ticks: 8_812_345,
@@ -109,65 +110,82 @@ mod tests {
         }
     }
 
-    fn id(indicators: ContainerIndicators, previous_id: &str) -> String {
+    fn chosen_boot_id(indicators: ContainerIndicators, previous_id: &str) -> String {
         choose_boot_id(BootId::new(KERNEL_ID), Some(indicators), previous_id).to_string()
     }
 
     #[test]
     fn every_container_and_every_start_of_it_has_its_own_boot_id() {
-        let first = id(container(), "");
-        let again = id(ContainerIndicators { init_process_start_ticks: 9_000_000, ..container() }, &first);
-        let other = id(ContainerIndicators { pid_namespace: 4_026_532_600, ..container() }, "");
-        assert!(first != again && first != other && again != other);
-        assert_eq!(id(container(), &first), first, "a daemon that is restarted is in the same boot");
-        let longest = ContainerIndicators {
+        let first_id = chosen_boot_id(container_indicators(), "");
+        let restarted_id = chosen_boot_id(
+            ContainerIndicators { init_process_start_ticks: 9_000_000, ..container_indicators() },
+            &first_id,
+        );
+        let other_id =
+            chosen_boot_id(ContainerIndicators { pid_namespace: 4_026_532_600, ..container_indicators() }, "");
+        assert!(first_id != restarted_id && first_id != other_id && restarted_id != other_id);
+        assert_eq!(
+            chosen_boot_id(container_indicators(), &first_id),
+            first_id,
+            "a daemon that is restarted is in the same boot"
+        );
+        let largest_indicators = ContainerIndicators {
             init_process_start_ticks: u64::from(u32::MAX) * 8,
             pid_namespace: u64::from(u32::MAX),
-            ..container()
+            ..container_indicators()
         };
-        assert!(id(longest, "").len() <= 64, "no id may be longer");
+        assert!(chosen_boot_id(largest_indicators, "").len() <= 64, "no id may be longer");
     }
 
     #[test]
     fn a_machine_with_its_own_kernel_uses_the_kernel_boot_id() {
         let non_containers = [
-            ContainerIndicators { pid_namespace: INITIAL_PID_NAMESPACE, ..container() },
-            ContainerIndicators { has_container_marker_file: false, ..container() },
-            ContainerIndicators { has_physical_nic: true, ..container() },
+            ContainerIndicators { pid_namespace: INITIAL_PID_NAMESPACE, ..container_indicators() },
+            ContainerIndicators { has_container_marker_file: false, ..container_indicators() },
+            ContainerIndicators { has_physical_nic: true, ..container_indicators() },
         ];
-        assert!(non_containers.into_iter().all(|indicators| id(indicators, "") == KERNEL_ID));
+        assert!(non_containers.into_iter().all(|indicators| chosen_boot_id(indicators, "") == KERNEL_ID));
         assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, "").as_str(), KERNEL_ID);
     }
 
     #[test]
     fn a_node_keeps_the_kernel_boot_id_until_its_host_reboots() {
-        assert_eq!(id(container(), KERNEL_ID), KERNEL_ID, "an upgrade is no reboot");
-        assert_ne!(id(container(), "c7a1e7f2-0000-4000-8000-000000000000"), KERNEL_ID);
+        assert_eq!(chosen_boot_id(container_indicators(), KERNEL_ID), KERNEL_ID, "an upgrade is no reboot");
+        assert_ne!(chosen_boot_id(container_indicators(), "c7a1e7f2-0000-4000-8000-000000000000"), KERNEL_ID);
     }
 
     #[test]
-    fn a_changed_container_sign_does_not_change_the_boot_id() {
-        let first = id(container(), "");
-        assert_eq!(id(ContainerIndicators { has_physical_nic: true, ..container() }, &first), first);
-        assert_eq!(id(ContainerIndicators { has_container_marker_file: false, ..container() }, &first), first);
-        assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, &first).as_str(), first);
+    fn a_changed_container_indicator_does_not_change_the_boot_id() {
+        let first_id = chosen_boot_id(container_indicators(), "");
+        assert_eq!(
+            chosen_boot_id(ContainerIndicators { has_physical_nic: true, ..container_indicators() }, &first_id),
+            first_id
+        );
+        assert_eq!(
+            chosen_boot_id(
+                ContainerIndicators { has_container_marker_file: false, ..container_indicators() },
+                &first_id
+            ),
+            first_id
+        );
+        assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, &first_id).as_str(), first_id);
     }
 
     #[test]
-    fn the_signs_are_read_from_the_files_of_the_kernel() {
+    fn the_indicators_are_read_from_the_files_of_the_kernel() {
         let root = tempfile::tempdir().unwrap();
-        let write = |name: &str, text: &str| {
+        let write_file = |name: &str, text: &str| {
             fs::create_dir_all(root.path().join(name).parent().unwrap()).unwrap();
             fs::write(root.path().join(name), text).unwrap();
         };
         assert_eq!(ContainerIndicators::read(root.path()), None);
         let stat = "1 (odd ) name) S 0 0 0 0 -1 4194560 1 2 0 3 4 5 6 7 20 0 1 0 8812345 6667 45 18446744073709551615";
-        write("proc/1/stat", stat);
+        write_file("proc/1/stat", stat);
         fs::create_dir_all(root.path().join("proc/self/ns")).unwrap();
         std::os::unix::fs::symlink("pid:[4026532567]", root.path().join("proc/self/ns/pid")).unwrap();
-        write(".dockerenv", "");
+        write_file(".dockerenv", "");
         fs::create_dir_all(root.path().join("sys/class/net/eth0")).unwrap();
-        assert_eq!(ContainerIndicators::read(root.path()), Some(container()));
+        assert_eq!(ContainerIndicators::read(root.path()), Some(container_indicators()));
         fs::create_dir_all(root.path().join("sys/class/net/eth1/device")).unwrap();
         assert!(ContainerIndicators::read(root.path()).unwrap().has_physical_nic);
     }

@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn any_name_a_manifest_allows_has_a_name_in_tls() {
-        let long = "N_1.".repeat(32);
-        for name in ["n1", "N1", "a_b.c-d", long.as_str()] {
+        let longest_name = "N_1.".repeat(32);
+        for name in ["n1", "N1", "a_b.c-d", longest_name.as_str()] {
             let name = server_name(&NodeId::new(name));
             assert!(rustls::pki_types::ServerName::try_from(name.clone()).is_ok(), "{name}");
         }
@@ -156,8 +156,9 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let params_with_other_name = CertificateParams::new(vec![server_name(&NodeId::new("n1"))]).unwrap();
         let request = params_with_other_name.serialize_request(&key).unwrap().pem().unwrap();
-        let signed = sign_certificate_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &request, 0).unwrap();
-        let names = dns_names(&CertificateDer::from_pem_slice(signed.as_bytes()).unwrap());
+        let certificate_pem =
+            sign_certificate_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &request, 0).unwrap();
+        let names = dns_names(&CertificateDer::from_pem_slice(certificate_pem.as_bytes()).unwrap());
         assert_eq!(names, [server_name(&NodeId::new("n2"))]);
     }
 

@@ -52,8 +52,9 @@ pub fn next_incarnation(data_dir: &Path, boot: BootId) -> Result<Incarnation, Ne
     let file_error = |source| NetError::File { path: path.clone(), source };
     let counter = match fs::read_to_string(&path) {
         Ok(text) => {
-            let parsed = text.trim().split_once(' ').and_then(|(boot, count)| Some((boot, count.parse::<u64>().ok()?)));
-            let Some((last_boot, count)) = parsed else {
+            let boot_and_count =
+                text.trim().split_once(' ').and_then(|(boot, count)| Some((boot, count.parse::<u64>().ok()?)));
+            let Some((last_boot, count)) = boot_and_count else {
                 let reason = "expected `BOOT COUNTER` (after a reboot the file may be removed)".into();
                 return Err(NetError::Damaged { path, reason });
             };
@@ -73,8 +74,11 @@ mod tests {
     #[test]
     fn every_daemon_start_is_another_incarnation_and_a_new_boot_counts_from_one() {
         let dir = tempfile::tempdir().unwrap();
-        let next = |boot: &str| next_incarnation(dir.path(), BootId::new(boot)).unwrap().counter;
-        assert_eq!([next("a"), next("a"), next("b"), next("b"), next("a")], [1, 2, 1, 2, 1]);
+        let next_counter = |boot: &str| next_incarnation(dir.path(), BootId::new(boot)).unwrap().counter;
+        assert_eq!(
+            [next_counter("a"), next_counter("a"), next_counter("b"), next_counter("b"), next_counter("a")],
+            [1, 2, 1, 2, 1]
+        );
     }
 
     #[test]
@@ -98,8 +102,8 @@ mod tests {
 
     #[test]
     fn boot_time_advances() {
-        let before = time_since_boot();
-        assert!(before > Duration::ZERO);
-        assert!(time_since_boot() >= before);
+        let first_reading = time_since_boot();
+        assert!(first_reading > Duration::ZERO);
+        assert!(time_since_boot() >= first_reading);
     }
 }

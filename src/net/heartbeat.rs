@@ -180,7 +180,7 @@ impl Drop for HeartbeatService {
         self.shared.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // The thread ends when it next wakes up. If it panicked, the panic hook has reported that.
-            let _ended = thread.join();
+            let _join_result = thread.join();
         }
     }
 }
@@ -218,13 +218,13 @@ impl HeartbeatWorker {
         let mut next_send_time = clock::time_since_boot();
         while !self.shared.should_stop.load(Ordering::Relaxed) {
             self.adopt_new_link_sockets();
-            let (interval, changes) = self.receive_pending_heartbeats();
+            let (interval, change_count) = self.receive_pending_heartbeats();
             let now = clock::time_since_boot();
             if now >= next_send_time {
                 self.send();
                 next_send_time = (next_send_time + interval).max(now);
             }
-            self.changes.send_if_modified(|published| std::mem::replace(published, changes) != changes);
+            self.changes.send_if_modified(|published| std::mem::replace(published, change_count) != change_count);
             std::thread::sleep(
                 next_send_time.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_HEARTBEAT_THREAD_SLEEP),
             );
@@ -306,7 +306,7 @@ impl HeartbeatWorker {
                     peer.link_addresses().into_iter().filter(|(address_link, _)| *address_link == usize::from(link))
                 {
                     // Ignore send errors. The peer misses the heartbeat, and so detects the broken link by itself.
-                    let _lost = socket.send_to(&datagram, SocketAddr::new(address, peer.port));
+                    let _send_result = socket.send_to(&datagram, SocketAddr::new(address, peer.port));
                 }
             }
         }
@@ -320,16 +320,16 @@ fn socket_addresses(links: &[IpAddr], port: u16) -> Vec<SocketAddr> {
 
 /// Receives one datagram. Returns its length, and how long ago it arrived.
 fn receive(socket: &UdpSocket, buffer: &mut [u8], control_buffer: &mut [u8]) -> nix::Result<(usize, Duration)> {
-    let mut parts = [IoSliceMut::new(buffer)];
-    let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(control_buffer), MsgFlags::MSG_DONTWAIT)?;
-    let timestamp = message.cmsgs()?.find_map(|part| match part {
+    let mut io_slices = [IoSliceMut::new(buffer)];
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut io_slices, Some(control_buffer), MsgFlags::MSG_DONTWAIT)?;
+    let kernel_timestamp = message.cmsgs()?.find_map(|control_message| match control_message {
         ControlMessageOwned::ScmTimestampns(received_at) => Some(received_at),
         _ => None,
     });
-    let age = match timestamp {
+    let age = match kernel_timestamp {
         Some(received_at) => {
-            let nanoseconds = (clock_gettime(ClockId::CLOCK_REALTIME)? - received_at).num_nanoseconds();
-            Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
+            let age_ns = (clock_gettime(ClockId::CLOCK_REALTIME)? - received_at).num_nanoseconds();
+            Duration::from_nanos(u64::try_from(age_ns).unwrap_or(0))
         }
         None => Duration::ZERO,
     };

@@ -115,7 +115,7 @@ impl CaPinnedClient {
         body: &B,
         timeout: Duration,
     ) -> Result<R, NetError> {
-        let mut reasons = Vec::new();
+        let mut connect_failures = Vec::new();
         for address in &self.addresses {
             let node = NodeId::new(address.to_string());
             let request = self.client.post(format!("https://{address}{path}")).json(body);
@@ -126,10 +126,10 @@ impl CaPinnedClient {
                         reason: format!("unreadable answer: {error}"),
                     });
                 }
-                Err(NetError::NotSent { reason, .. }) => reasons.push(format!("{address}: {reason}")),
+                Err(NetError::NotSent { reason, .. }) => connect_failures.push(format!("{address}: {reason}")),
                 Err(error) => return Err(error),
             }
         }
-        Err(NetError::Join { reason: reasons.join("; ") })
+        Err(NetError::Join { reason: connect_failures.join("; ") })
     }
 }

@@ -116,28 +116,28 @@ pub(super) async fn serve_with_limits(
     let connections = TaskTracker::new();
     // One cancellation token for each running TLS handshake, the oldest first. A cancelled token means that the
     // handshake has ended or was displaced.
-    let mut handshakes: VecDeque<CancellationToken> = VecDeque::new();
+    let mut handshake_tokens: VecDeque<CancellationToken> = VecDeque::new();
     loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+        let accept_result = tokio::select! {
+            accept_result = listener.accept() => accept_result,
             () = shutdown.cancelled() => break,
         };
-        let (stream, address) = match accepted {
-            Ok(accepted) => accepted,
+        let (stream, address) = match accept_result {
+            Ok(accept_result) => accept_result,
             Err(error) => {
                 warn!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             }
         };
-        handshakes.retain(|handshake| !handshake.is_cancelled());
-        if handshakes.len() >= limits.max_handshakes
-            && let Some(oldest) = handshakes.pop_front()
+        handshake_tokens.retain(|handshake_token| !handshake_token.is_cancelled());
+        if handshake_tokens.len() >= limits.max_handshakes
+            && let Some(oldest_token) = handshake_tokens.pop_front()
         {
-            oldest.cancel();
+            oldest_token.cancel();
         }
-        let handshake = CancellationToken::new();
-        handshakes.push_back(handshake.clone());
+        let handshake_token = CancellationToken::new();
+        handshake_tokens.push_back(handshake_token.clone());
         let slots = slots.clone();
         let acceptor = acceptor.clone();
         let router = router.clone();
@@ -145,12 +145,12 @@ pub(super) async fn serve_with_limits(
         connections.spawn(async move {
             let tls_connection = tokio::select! {
                 tls_connection = accept_tls(stream, address, &acceptor, &slots) => tls_connection,
-                () = handshake.cancelled() => {
+                () = handshake_token.cancelled() => {
                     debug!(%address, "cut off a TLS handshake: too many are open");
                     None
                 }
             };
-            handshake.cancel();
+            handshake_token.cancel();
             if let Some((stream, peer, slot)) = tls_connection {
                 serve_connection(stream, address, peer, router, shutdown, limits).await;
                 drop(slot);
@@ -214,10 +214,10 @@ async fn serve_connection(
     limits: ListenerLimits,
 ) {
     let is_anonymous = peer.0.is_none();
-    let load = Arc::new(watch::Sender::new(OpenRequestCounts::default()));
-    let load_receiver = load.subscribe();
+    let open_requests = Arc::new(watch::Sender::new(OpenRequestCounts::default()));
+    let open_requests_receiver = open_requests.subscribe();
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let mut request_guard = OpenRequestGuard::begin(&load);
+        let mut request_guard = OpenRequestGuard::begin(&open_requests);
         let mut request: Request = request.map(Body::new);
         request.extensions_mut().insert(peer.clone());
         let response = router.clone().oneshot(request);
@@ -244,15 +244,15 @@ async fn serve_connection(
             .max_send_buf_size(ANONYMOUS_BUFFER_BYTES as usize);
     }
     let mut connection = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let should_close = async {
+    let close_signal = async {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = wait_until_connection_inactive(load_receiver, limits), if is_anonymous => {}
+            () = wait_until_connection_inactive(open_requests_receiver, limits), if is_anonymous => {}
         }
     };
     let result = tokio::select! {
         result = connection.as_mut() => result,
-        () = should_close => {
+        () = close_signal => {
             connection.as_mut().graceful_shutdown();
             tokio::time::timeout(SHUTDOWN_GRACE, connection).await.unwrap_or(Ok(()))
         }
@@ -272,9 +272,9 @@ struct OpenRequestCounts {
 
 /// Returns when a connection has been idle for `idle_timeout`, or when none of its open requests has finished and none
 /// has begun for `response_timeout`.
-async fn wait_until_connection_inactive(mut load: watch::Receiver<OpenRequestCounts>, limits: ListenerLimits) {
+async fn wait_until_connection_inactive(mut open_requests: watch::Receiver<OpenRequestCounts>, limits: ListenerLimits) {
     loop {
-        let OpenRequestCounts { requests, endless_stream_requests } = *load.borrow_and_update();
+        let OpenRequestCounts { requests, endless_stream_requests } = *open_requests.borrow_and_update();
         let timeout = if endless_stream_requests > 0 {
             Duration::MAX
         } else if requests > 0 {
@@ -283,7 +283,7 @@ async fn wait_until_connection_inactive(mut load: watch::Receiver<OpenRequestCou
             limits.idle_timeout
         };
         // An error means that the connection has ended.
-        if !matches!(tokio::time::timeout(timeout, load.changed()).await, Ok(Ok(()))) {
+        if !matches!(tokio::time::timeout(timeout, open_requests.changed()).await, Ok(Ok(()))) {
             return;
         }
     }
@@ -291,28 +291,28 @@ async fn wait_until_connection_inactive(mut load: watch::Receiver<OpenRequestCou
 
 /// Counts one request as in progress until it is dropped.
 struct OpenRequestGuard {
-    load: Arc<watch::Sender<OpenRequestCounts>>,
+    open_requests: Arc<watch::Sender<OpenRequestCounts>>,
     is_endless_stream: bool,
 }
 
 impl OpenRequestGuard {
-    fn begin(load: &Arc<watch::Sender<OpenRequestCounts>>) -> Self {
-        load.send_modify(|load| load.requests += 1);
-        Self { load: load.clone(), is_endless_stream: false }
+    fn begin(open_requests: &Arc<watch::Sender<OpenRequestCounts>>) -> Self {
+        open_requests.send_modify(|open_requests| open_requests.requests += 1);
+        Self { open_requests: open_requests.clone(), is_endless_stream: false }
     }
 
     fn mark_as_endless_stream(&mut self) {
         if !std::mem::replace(&mut self.is_endless_stream, true) {
-            self.load.send_modify(|load| load.endless_stream_requests += 1);
+            self.open_requests.send_modify(|open_requests| open_requests.endless_stream_requests += 1);
         }
     }
 }
 
 impl Drop for OpenRequestGuard {
     fn drop(&mut self) {
-        self.load.send_modify(|load| {
-            load.requests -= 1;
-            load.endless_stream_requests -= usize::from(self.is_endless_stream);
+        self.open_requests.send_modify(|open_requests| {
+            open_requests.requests -= 1;
+            open_requests.endless_stream_requests -= usize::from(self.is_endless_stream);
         });
     }
 }

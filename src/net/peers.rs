@@ -87,7 +87,7 @@ pub struct PeerClients(Arc<PeerClientsInner>);
 struct PeerClientsInner {
     tls: rustls::ClientConfig,
     local_addresses: RwLock<Vec<IpAddr>>,
-    table: RwLock<BTreeMap<NodeId, PeerLinks>>,
+    links_by_peer: RwLock<BTreeMap<NodeId, PeerLinks>>,
 }
 
 struct PeerLinks {
@@ -116,7 +116,7 @@ impl PeerClients {
         Ok(Self(Arc::new(PeerClientsInner {
             tls,
             local_addresses: RwLock::new(local_addresses),
-            table: RwLock::default(),
+            links_by_peer: RwLock::default(),
         })))
     }
 
@@ -142,9 +142,9 @@ impl PeerClients {
             }
             new_peers.insert(node.clone(), PeerLinks { address: address.clone(), links });
         }
-        let mut table = self.write_table();
-        table.retain(|node, _| peers.contains_key(node));
-        table.extend(new_peers);
+        let mut links_by_peer = self.write_table();
+        links_by_peer.retain(|node, _| peers.contains_key(node));
+        links_by_peer.extend(new_peers);
         Ok(())
     }
 
@@ -164,8 +164,8 @@ impl PeerClients {
 
     /// Sets the state of a link. A link that comes up again gets new connections, because the old ones may be dead.
     pub fn set_link_state(&self, node: &NodeId, link: usize, state: LinkState) {
-        let mut table = self.write_table();
-        let Some(peer) = table.get_mut(node) else { return };
+        let mut links_by_peer = self.write_table();
+        let Some(peer) = links_by_peer.get_mut(node) else { return };
         let Some(peer_link) = peer.links.get_mut(link).filter(|peer_link| peer_link.state != state) else { return };
         peer_link.state = state;
         if state == LinkState::Up {
@@ -224,8 +224,8 @@ impl PeerClients {
         let (port, links) =
             self.links_by_preference(node).ok_or_else(|| not_sent_error(node, "it is not a known peer"))?;
         let url = format!("https://{}:{port}{path}", certificate::server_name(node));
-        let mut worst_error = not_sent_error(node, "it has no addresses");
-        let mut stale_connection = None;
+        let mut error_to_report = not_sent_error(node, "it has no addresses");
+        let mut client_to_retry = None;
         for (attempts_made, (index, client)) in links.iter().enumerate() {
             let time_left = deadline.saturating_duration_since(Instant::now());
             let link_timeout = match retry {
@@ -247,31 +247,31 @@ impl PeerClients {
                 if retry == RequestRetryPolicy::Never {
                     return Err(error);
                 }
-                stale_connection.get_or_insert(client);
-                worst_error = error;
-            } else if matches!(worst_error, NetError::NotSent { .. }) {
-                worst_error = error;
+                client_to_retry.get_or_insert(client);
+                error_to_report = error;
+            } else if matches!(error_to_report, NetError::NotSent { .. }) {
+                error_to_report = error;
             }
         }
         // After a peer restarts, the pooled connections of all links fail at their first use, so retry once.
-        if let Some(client) = stale_connection {
+        if let Some(client) = client_to_retry {
             let time_left = deadline.saturating_duration_since(Instant::now());
             if !time_left.is_zero() {
                 return match send_once(node, client.request(method, &url).body(body), time_left).await {
-                    Err(NetError::NotSent { .. } | NetError::OutcomeUnknown { .. }) => Err(worst_error),
+                    Err(NetError::NotSent { .. } | NetError::OutcomeUnknown { .. }) => Err(error_to_report),
                     result => result,
                 };
             }
         }
-        Err(worst_error)
+        Err(error_to_report)
     }
 
     /// The port of a peer, and its links in the order in which to try them. Links that are up come first. Ties go to
     /// links without a recent failure, and then to the lower link number.
     fn links_by_preference(&self, node: &NodeId) -> Option<(u16, Vec<(usize, reqwest::Client)>)> {
         let now = clock::time_since_boot();
-        let table = self.read_table();
-        let peer = table.get(node)?;
+        let links_by_peer = self.read_table();
+        let peer = links_by_peer.get(node)?;
         let mut sorted_links: Vec<_> = peer.links.iter().enumerate().collect();
 
         sorted_links.sort_by_key(|(index, link)| (link.state, link.has_failed_recently(now), *index));
@@ -286,10 +286,10 @@ impl PeerClients {
 
     // Ignore a poisoned lock: every single write leaves the table of peers consistent, so a panic cannot corrupt it.
     fn read_table(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, PeerLinks>> {
-        self.0.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.links_by_peer.read().unwrap_or_else(PoisonError::into_inner)
     }
     fn write_table(&self) -> RwLockWriteGuard<'_, BTreeMap<NodeId, PeerLinks>> {
-        self.0.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.links_by_peer.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -335,10 +335,10 @@ pub(super) async fn send_once(
 async fn send_and_read(node: &NodeId, request: reqwest::RequestBuilder) -> Result<Bytes, NetError> {
     let mut response = request.send().await.map_err(|error| classify_delivery_error(node, &error))?;
     let status = response.status();
-    let limit = if status.is_success() { MAX_RESPONSE_BYTES } else { MAX_ERROR_BODY_BYTES };
+    let max_body_bytes = if status.is_success() { MAX_RESPONSE_BYTES } else { MAX_ERROR_BODY_BYTES };
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(|error| classify_delivery_error(node, &error))? {
-        let remaining_bytes = limit - body.len();
+        let remaining_bytes = max_body_bytes - body.len();
         body.extend_from_slice(&chunk[..chunk.len().min(remaining_bytes)]);
         if chunk.len() > remaining_bytes {
             if status.is_success() {

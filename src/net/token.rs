@@ -155,16 +155,19 @@ impl FromStr for JoinToken {
     type Err = NetError;
     fn from_str(text: &str) -> Result<Self, NetError> {
         // The error shows only the beginning, because the rest may contain a secret.
-        let invalid = |reason| NetError::Token { text: text.chars().take(12).collect::<String>() + "…", reason };
+        let invalid_token_error =
+            |reason| NetError::Token { text: text.chars().take(12).collect::<String>() + "…", reason };
         let text = text.trim();
-        let encoded = text.strip_prefix(TOKEN_PREFIX).ok_or_else(|| invalid("it does not start with `hafen1.`"))?;
-        if encoded.len() > MAX_TOKEN_CHARS {
-            return Err(invalid("it is too long"));
+        let base64_text =
+            text.strip_prefix(TOKEN_PREFIX).ok_or_else(|| invalid_token_error("it does not start with `hafen1.`"))?;
+        if base64_text.len() > MAX_TOKEN_CHARS {
+            return Err(invalid_token_error("it is too long"));
         }
-        let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| invalid("it is not complete"))?;
-        let (token, rest) = postcard::take_from_bytes::<Self>(&bytes).map_err(|_| invalid("it is not complete"))?;
-        if !rest.is_empty() || token.addresses.is_empty() {
-            return Err(invalid("it is not complete"));
+        let bytes = URL_SAFE_NO_PAD.decode(base64_text).map_err(|_| invalid_token_error("it is not complete"))?;
+        let (token, trailing_bytes) =
+            postcard::take_from_bytes::<Self>(&bytes).map_err(|_| invalid_token_error("it is not complete"))?;
+        if !trailing_bytes.is_empty() || token.addresses.is_empty() {
+            return Err(invalid_token_error("it is not complete"));
         }
         Ok(token)
     }
@@ -190,9 +193,9 @@ mod tests {
     #[test]
     fn damaged_tokens_are_refused_without_showing_the_secret() {
         let text = sample_token().0.to_text().unwrap();
-        let truncated = &text[..text.len() - 8];
-        for damaged in ["", "hafen1.", "hafen2.abc", "hafen1.???", truncated] {
-            let error = damaged.parse::<JoinToken>().unwrap_err().to_string();
+        let truncated_text = &text[..text.len() - 8];
+        for damaged_text in ["", "hafen1.", "hafen2.abc", "hafen1.???", truncated_text] {
+            let error = damaged_text.parse::<JoinToken>().unwrap_err().to_string();
             assert!(!error.contains(&text[40..60]), "{error}");
         }
     }
@@ -203,19 +206,19 @@ mod tests {
         let check_token = |record: &TokenRecord, role, now| check(Some(record), &token.secret, role, now);
         assert_eq!(check_token(&record, TokenRole::Node, 999), Ok(()));
         assert_eq!(check_token(&record, TokenRole::Node, 1_000), Err(TokenError::Expired));
-        let used = TokenRecord { used: true, ..record.clone() };
-        assert_eq!(check_token(&used, TokenRole::Node, 0), Err(TokenError::Used));
-        let (found, wanted) = (TokenRole::Node, TokenRole::Operator);
-        assert_eq!(check_token(&record, TokenRole::Operator, 0), Err(TokenError::WrongRole { found, wanted }));
+        let used_record = TokenRecord { used: true, ..record.clone() };
+        assert_eq!(check_token(&used_record, TokenRole::Node, 0), Err(TokenError::Used));
+        let wrong_role = TokenError::WrongRole { found: TokenRole::Node, wanted: TokenRole::Operator };
+        assert_eq!(check_token(&record, TokenRole::Operator, 0), Err(wrong_role));
     }
 
     #[test]
     fn a_wrong_secret_reveals_nothing_about_the_token() {
         let (_, record) = sample_token();
-        let wrong = TokenSecret([7; 32]);
-        let used = TokenRecord { used: true, ..record.clone() };
-        for record in [None, Some(&record), Some(&used)] {
-            assert_eq!(check(record, &wrong, TokenRole::Viewer, 5_000), Err(TokenError::Unknown));
+        let wrong_secret = TokenSecret([7; 32]);
+        let used_record = TokenRecord { used: true, ..record.clone() };
+        for record in [None, Some(&record), Some(&used_record)] {
+            assert_eq!(check(record, &wrong_secret, TokenRole::Viewer, 5_000), Err(TokenError::Unknown));
         }
     }
 }

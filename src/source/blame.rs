@@ -37,18 +37,18 @@ impl Repo {
     ) -> Result<BTreeMap<u32, CommitInfo>, SourceError> {
         parse_oid(revision)?;
         let line_count = self.count_lines(revision, path)?;
-        let ranges: Vec<String> = lines
+        let range_args: Vec<String> = lines
             .iter()
             // If one line does not exist, git refuses the whole call.
             .filter(|line| (1..=line_count).contains(*line))
             .take(MAX_BLAMED_LINES)
             .map(|line| format!("-L{line},{line}"))
             .collect();
-        if ranges.is_empty() {
+        if range_args.is_empty() {
             return Ok(BTreeMap::new());
         }
         let mut args = vec!["blame", "--incremental"];
-        args.extend(ranges.iter().map(String::as_str));
+        args.extend(range_args.iter().map(String::as_str));
         args.extend([revision.as_str(), "--", path]);
         let git_dir = self.path();
         let call = GitCall {
@@ -63,14 +63,14 @@ impl Repo {
         let mut commits_by_line = BTreeMap::new();
         let mut commits: BTreeMap<Revision, CommitInfo> = BTreeMap::new();
         for (commit, first_line, count) in String::from_utf8_lossy(&stdout).lines().filter_map(parse_blame_entry) {
-            let info = match commits.get(&commit) {
-                Some(info) => info.clone(),
+            let commit_info = match commits.get(&commit) {
+                Some(commit_info) => commit_info.clone(),
                 None => self.commit_info(&commit)?,
             };
-            commits.insert(commit, info.clone());
+            commits.insert(commit, commit_info.clone());
             let last_line = first_line.saturating_add(count).saturating_sub(1);
             commits_by_line
-                .extend(lines.range(first_line..=last_line.max(first_line)).map(|line| (*line, info.clone())));
+                .extend(lines.range(first_line..=last_line.max(first_line)).map(|line| (*line, commit_info.clone())));
         }
         Ok(commits_by_line)
     }
@@ -100,8 +100,8 @@ impl Repo {
         let blob = git.find_blob(entry.id()).map_err(to_error)?;
         let text = blob.content();
         let newline_count = text.iter().filter(|byte| **byte == b'\n').count();
-        let unterminated_lines = usize::from(!text.is_empty() && !text.ends_with(b"\n"));
-        Ok(u32::try_from(newline_count + unterminated_lines).unwrap_or(u32::MAX))
+        let unterminated_line_count = usize::from(!text.is_empty() && !text.ends_with(b"\n"));
+        Ok(u32::try_from(newline_count + unterminated_line_count).unwrap_or(u32::MAX))
     }
 }
 

@@ -19,35 +19,35 @@ pub(super) fn check_all_objects_present(
     path: &Path,
 ) -> Result<(), SourceError> {
     let to_error = |id: Oid, error: git2::Error| match error.code() {
-        ErrorCode::NotFound => SourceError::Incomplete { revision: revision.clone(), missing: id.to_string() },
+        ErrorCode::NotFound => SourceError::Incomplete { revision: revision.clone(), missing_object: id.to_string() },
         _ => SourceError::git("checking that a revision is complete", path, error),
     };
-    let start = parse_oid(revision)?;
-    let odb = git.odb().map_err(|error| to_error(start, error))?;
+    let tip_id = parse_oid(revision)?;
+    let odb = git.odb().map_err(|error| to_error(tip_id, error))?;
     let mut visited_ids: BTreeSet<Oid> = ref_target_commits.iter().copied().collect();
-    let mut commits = vec![start];
-    let mut trees = Vec::new();
-    while let Some(id) = commits.pop() {
+    let mut pending_commits = vec![tip_id];
+    let mut pending_trees = Vec::new();
+    while let Some(id) = pending_commits.pop() {
         if !visited_ids.insert(id) {
             continue;
         }
         let commit = git.find_commit(id).map_err(|error| to_error(id, error))?;
-        commits.extend(commit.parent_ids());
-        trees.push(commit.tree_id());
-        while let Some(id) = trees.pop() {
+        pending_commits.extend(commit.parent_ids());
+        pending_trees.push(commit.tree_id());
+        while let Some(id) = pending_trees.pop() {
             if !visited_ids.insert(id) {
                 continue;
             }
             let tree = git.find_tree(id).map_err(|error| to_error(id, error))?;
             for entry in &tree {
                 match entry.kind() {
-                    Some(ObjectType::Tree) => trees.push(entry.id()),
+                    Some(ObjectType::Tree) => pending_trees.push(entry.id()),
                     // The commit of a submodule is in another repository.
                     Some(ObjectType::Commit) => {}
                     Some(ObjectType::Blob | ObjectType::Tag | ObjectType::Any) | None => {
                         if visited_ids.insert(entry.id()) && !odb.exists(entry.id()) {
-                            let missing = entry.id().to_string();
-                            return Err(SourceError::Incomplete { revision: revision.clone(), missing });
+                            let missing_object = entry.id().to_string();
+                            return Err(SourceError::Incomplete { revision: revision.clone(), missing_object });
                         }
                     }
                 }

@@ -117,8 +117,9 @@ impl Repo {
     /// Formats a commit as a patch mail, which `git am` can apply.
     pub fn format_patch(&self, revision: &Revision) -> Result<String, SourceError> {
         let git = self.open_libgit2()?;
-        let mail = git2::Email::from_commit(&self.find_commit(&git, revision)?, &mut git2::EmailCreateOptions::new());
-        Ok(String::from_utf8_lossy(mail.map_err(|error| self.git_error("making a patch", error))?.as_slice())
+        let patch_mail =
+            git2::Email::from_commit(&self.find_commit(&git, revision)?, &mut git2::EmailCreateOptions::new());
+        Ok(String::from_utf8_lossy(patch_mail.map_err(|error| self.git_error("making a patch", error))?.as_slice())
             .into_owned())
     }
 }

@@ -14,18 +14,18 @@ use std::time::Duration;
 /// machine (disk, missing program), so that a local failure never causes a commit to be rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    #[error("no space left on device while {doing} (`{}`)", path.display())]
-    DiskFull { doing: &'static str, path: PathBuf },
-    #[error("failed at {doing} (`{}`)", path.display())]
+    #[error("no space left on device while {operation} (`{}`)", path.display())]
+    DiskFull { operation: &'static str, path: PathBuf },
+    #[error("failed at {operation} (`{}`)", path.display())]
     Io {
-        doing: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    #[error("git failed at {doing}")]
+    #[error("git failed at {operation}")]
     Git {
-        doing: &'static str,
+        operation: &'static str,
         #[source]
         source: git2::Error,
     },
@@ -37,32 +37,32 @@ pub enum SourceError {
     GitTooOld { found: String, needed: &'static str },
     #[error("`git {command}` failed: {stderr}")]
     Command { command: &'static str, stderr: String },
-    #[error("`git {command}` did not finish within {} and was killed", hafen_model::duration::format(*after))]
-    TimedOut { command: &'static str, after: Duration },
+    #[error("`git {command}` did not finish within {} and was killed", hafen_model::duration::format(*timeout))]
+    TimedOut { command: &'static str, timeout: Duration },
     #[error("`{text}` is not a revision (40 lower-case hex digits)")]
     BadRevision { text: String },
     #[error("revision {revision} is not in this repository")]
     NotFound { revision: Revision },
-    #[error("revision {revision} is incomplete: object {missing} is missing")]
-    Incomplete { revision: Revision, missing: String },
+    #[error("revision {revision} is incomplete: object {missing_object} is missing")]
+    Incomplete { revision: Revision, missing_object: String },
     #[error("the pack is damaged: {reason}")]
     Corrupt { reason: String },
-    #[error("{what} is larger than the limit of {limit} bytes")]
-    TooLarge { what: &'static str, limit: u64 },
+    #[error("{subject} is larger than the limit of {limit} bytes")]
+    TooLarge { subject: &'static str, limit: u64 },
     #[error("revision {revision} has no directory `{directory}`")]
     NoSuchDirectory { revision: Revision, directory: String },
-    #[error("revision {revision} holds more than {limit} {what}")]
-    TooMany { revision: Revision, what: &'static str, limit: usize },
+    #[error("revision {revision} holds more than {limit} {subject}")]
+    TooMany { revision: Revision, subject: &'static str, limit: usize },
     #[error("revision {revision} cannot be used: {}", join_problems(problems))]
     Unusable { revision: Revision, problems: Vec<FileProblem> },
     #[error("`{}` is in no git repository", path.display())]
     NoRepository { path: PathBuf },
-    #[error("the repository at `{repository}` cannot be read: {}", why.description())]
-    Unreadable { repository: String, why: UnreadableRepoCause },
+    #[error("the repository at `{repository}` cannot be read: {}", reason.description())]
+    Unreadable { repository: String, reason: UnreadableRepoCause },
     #[error("`{name}` names no commit of this repository")]
     UnknownCommitName { name: String },
-    #[error("the file of signers `{file}` cannot be used: {why}")]
-    InvalidSignersFile { file: String, why: String },
+    #[error("the file of signers `{file}` cannot be used: {reason}")]
+    InvalidSignersFile { file: String, reason: String },
     #[error("`{branch}` is not a valid name of a branch")]
     BadBranch { branch: String },
     #[error(
@@ -112,19 +112,19 @@ impl SourceError {
     pub(super) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-                Self::DiskFull { doing: operation, path: path.to_owned() }
+                Self::DiskFull { operation, path: path.to_owned() }
             }
-            _ => Self::Io { doing: operation, path: path.to_owned(), source },
+            _ => Self::Io { operation, path: path.to_owned(), source },
         }
     }
 
     pub(super) fn git(operation: &'static str, path: &Path, source: git2::Error) -> Self {
         if is_disk_full_message(source.message()) {
-            return Self::DiskFull { doing: operation, path: path.to_owned() };
+            return Self::DiskFull { operation, path: path.to_owned() };
         }
         match UnreadableRepoCause::from_git_message(source.message()) {
             Some(cause) => cause.into_error(path.display()),
-            None => Self::Git { doing: operation, source },
+            None => Self::Git { operation, source },
         }
     }
 }

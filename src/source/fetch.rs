@@ -91,8 +91,8 @@ impl Repo {
 /// Whether a url contains a password, as in `https://user:secret@host/…`. The scp-like form `user@host:path` never
 /// does.
 fn has_password(url: &str) -> bool {
-    let Some((_, rest)) = url.split_once("://") else { return false };
-    let authority = rest.split('/').next().unwrap_or_default();
+    let Some((_, after_scheme)) = url.split_once("://") else { return false };
+    let authority = after_scheme.split('/').next().unwrap_or_default();
     authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))
 }
 

@@ -84,10 +84,10 @@ mod tests {
         let (binary, socket) = (Path::new("/bin/hafen"), Path::new("/run/hafen.sock"));
         install_hooks(directory.path(), binary, socket).unwrap();
         let hook = directory.path().join("hooks/proc-receive");
-        let inode = |path: &Path| std::os::unix::fs::MetadataExt::ino(&fs::metadata(path).unwrap());
-        let first = inode(&hook);
+        let inode_of = |path: &Path| std::os::unix::fs::MetadataExt::ino(&fs::metadata(path).unwrap());
+        let first_inode = inode_of(&hook);
         install_hooks(directory.path(), binary, socket).unwrap();
-        assert_eq!(inode(&hook), first);
+        assert_eq!(inode_of(&hook), first_inode);
         fs::write(&hook, "#!/bin/sh\nexit 0\n").unwrap();
         install_hooks(directory.path(), binary, socket).unwrap();
         assert_eq!(fs::read(&hook).unwrap(), hook_script("proc-receive", binary, socket));

@@ -22,22 +22,22 @@ const INDEX_PACK_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const MIN_PACK_BYTES: usize = 12 + 20;
 
 impl Repo {
-    /// Packs everything that is reachable from `want` but not from `have`. Ignores revisions in `have` that are not in
+    /// Packs everything that is reachable from `wanted_revision` but not from `known_revisions`. Ignores revisions in `known_revisions` that are not in
     /// this repository.
     ///
-    /// Empty if there is nothing to send. Fails if `want` is not in this repository, or if the pack exceeds
+    /// Empty if there is nothing to send. Fails if `wanted_revision` is not in this repository, or if the pack exceeds
     /// [`MAX_PACK_BYTES`].
-    pub fn pack(&self, want: &Revision, have: &[Revision]) -> Result<Vec<u8>, SourceError> {
+    pub fn pack(&self, wanted_revision: &Revision, known_revisions: &[Revision]) -> Result<Vec<u8>, SourceError> {
         let to_error = |error| self.git_error("packing objects", error);
         let git = self.open_libgit2()?;
-        let mut walk = git.revwalk().map_err(to_error)?;
-        walk.push(self.find_commit(&git, want)?.id()).map_err(to_error)?;
-        for id in commits_present_in_repo(&git, have) {
-            walk.hide(id).map_err(to_error)?;
+        let mut revwalk = git.revwalk().map_err(to_error)?;
+        revwalk.push(self.find_commit(&git, wanted_revision)?.id()).map_err(to_error)?;
+        for id in commits_present_in_repo(&git, known_revisions) {
+            revwalk.hide(id).map_err(to_error)?;
         }
         let mut builder = git.packbuilder().map_err(to_error)?;
         builder.set_threads(1);
-        builder.insert_walk(&mut walk).map_err(to_error)?;
+        builder.insert_walk(&mut revwalk).map_err(to_error)?;
         if builder.object_count() == 0 {
             return Ok(Vec::new());
         }
@@ -51,7 +51,7 @@ impl Repo {
             is_within_limit
         });
         if !is_within_limit {
-            return Err(SourceError::TooLarge { what: "the pack", limit: MAX_PACK_BYTES });
+            return Err(SourceError::TooLarge { subject: "the pack", limit: MAX_PACK_BYTES });
         }
         write_result.map_err(to_error)?;
         Ok(bytes)
@@ -67,10 +67,10 @@ impl Repo {
             return self.protect_from_gc(expected_tip);
         }
         if bytes.len() as u64 > MAX_PACK_BYTES {
-            return Err(SourceError::TooLarge { what: "the pack", limit: MAX_PACK_BYTES });
+            return Err(SourceError::TooLarge { subject: "the pack", limit: MAX_PACK_BYTES });
         }
         let incoming_pack_dir = IncomingPackDir::new(self)?;
-        let pack_path = incoming_pack_dir.directory.join("arrived");
+        let pack_path = incoming_pack_dir.root_dir.join("arrived");
         fs::write(&pack_path, bytes).map_err(|error| SourceError::io("writing a pack", &pack_path, error))?;
         self.verify_and_install_pack(&incoming_pack_dir, &pack_path, expected_tip)
     }
@@ -88,7 +88,7 @@ impl Repo {
         expected_tip: &Revision,
     ) -> Result<(), SourceError> {
         let name = incoming_pack_dir.index_pack(self, pack)?;
-        let repo_with_incoming = self.with_quarantine(&incoming_pack_dir.objects);
+        let repo_with_incoming = self.with_quarantine(&incoming_pack_dir.objects_dir);
         let git = repo_with_incoming.open_libgit2()?;
         connectivity::check_all_objects_present(
             &git,
@@ -122,20 +122,20 @@ pub(super) fn read_pack_checksum(pack: &mut fs::File, path: &Path) -> Result<git
 /// A temporary directory for objects that are not checked yet, on the same file system. It is removed when this is
 /// dropped.
 struct IncomingPackDir {
-    directory: PathBuf,
-    objects: PathBuf,
-    packs: PathBuf,
+    root_dir: PathBuf,
+    objects_dir: PathBuf,
+    packs_dir: PathBuf,
 }
 
 impl IncomingPackDir {
     fn new(repo: &Repo) -> Result<Self, SourceError> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
-        let directory = repo.incoming_packs_dir().join(name);
-        let objects = directory.join("objects");
-        let incoming_pack_dir = Self { packs: objects.join("pack"), objects, directory };
-        fs::create_dir_all(&incoming_pack_dir.packs)
-            .map_err(|error| SourceError::io("making room for a pack", &incoming_pack_dir.packs, error))?;
+        let root_dir = repo.incoming_packs_dir().join(name);
+        let objects_dir = root_dir.join("objects");
+        let incoming_pack_dir = Self { packs_dir: objects_dir.join("pack"), objects_dir, root_dir };
+        fs::create_dir_all(&incoming_pack_dir.packs_dir)
+            .map_err(|error| SourceError::io("making room for a pack", &incoming_pack_dir.packs_dir, error))?;
         Ok(incoming_pack_dir)
     }
 
@@ -144,15 +144,15 @@ impl IncomingPackDir {
         let to_error = |error| SourceError::io("writing a pack", pack_path, error);
         let mut file = fs::File::open(pack_path).map_err(to_error)?;
         let name = format!("pack-{}", read_pack_checksum(&mut file, pack_path)?);
-        let pack = self.packs.join(format!("{name}.pack"));
-        let index = self.packs.join(format!("{name}.idx"));
+        let pack = self.packs_dir.join(format!("{name}.pack"));
+        let index_path = self.packs_dir.join(format!("{name}.idx"));
         file.sync_all().and_then(|()| fs::rename(pack_path, &pack)).map_err(to_error)?;
         let timeout_factor = file.metadata().map_err(to_error)?.len() / MAX_PACK_BYTES + 1;
-        let pack_text = pack.to_string_lossy();
-        let index_text = index.to_string_lossy();
+        let pack_arg = pack.to_string_lossy();
+        let index_arg = index_path.to_string_lossy();
         // With this setting, git streams files above 4 MiB instead of loading them into memory.
         let big_file_setting = ["-c", "core.bigFileThreshold=4m"];
-        let options = ["index-pack", "--fsck-objects", "--no-rev-index", "-o", &index_text, &pack_text];
+        let options = ["index-pack", "--fsck-objects", "--no-rev-index", "-o", &index_arg, &pack_arg];
         let args = [&big_file_setting[..], &options[..]].concat();
         let call = GitCall {
             name: "index-pack",
@@ -167,29 +167,29 @@ impl IncomingPackDir {
             Err(SourceError::Command { stderr, .. }) => return Err(SourceError::Corrupt { reason: stderr }),
             Err(other) => return Err(other),
         }
-        fs::File::open(&index)
+        fs::File::open(&index_path)
             .and_then(|file| file.sync_all())
-            .map_err(|error| SourceError::io("writing a pack's index", &index, error))?;
+            .map_err(|error| SourceError::io("writing a pack's index", &index_path, error))?;
         Ok(name)
     }
 
     /// Moves the pack into the repository. The index goes last, because git uses a pack as soon as its index exists.
     fn move_into_repo(&self, repo: &Repo, name: &str) -> Result<(), SourceError> {
-        let target = repo.path().join("objects/pack");
-        let to_error = |error| SourceError::io("installing a pack", &target, error);
-        if target.join(format!("{name}.idx")).exists() {
+        let repo_packs_dir = repo.path().join("objects/pack");
+        let to_error = |error| SourceError::io("installing a pack", &repo_packs_dir, error);
+        if repo_packs_dir.join(format!("{name}.idx")).exists() {
             return Ok(());
         }
         for extension in ["pack", "idx"] {
             let file = format!("{name}.{extension}");
-            fs::rename(self.packs.join(&file), target.join(&file)).map_err(to_error)?;
+            fs::rename(self.packs_dir.join(&file), repo_packs_dir.join(&file)).map_err(to_error)?;
         }
-        sync_directory(&target).map_err(to_error)
+        sync_directory(&repo_packs_dir).map_err(to_error)
     }
 }
 
 impl Drop for IncomingPackDir {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.directory);
+        let _ = fs::remove_dir_all(&self.root_dir);
     }
 }

@@ -69,9 +69,9 @@ impl<'a> PackPart<'a> {
 
     /// Parses the header of a part, and takes the remaining bytes as its data. Returns None if the header is invalid.
     fn parse_with_header(response: &'a [u8]) -> Option<Self> {
-        let (pack, rest) = response.strip_prefix(PACK_PART_MAGIC)?.split_first_chunk::<20>()?;
-        let (total_bytes, rest) = rest.split_first_chunk::<8>()?;
-        let (offset, data) = rest.split_first_chunk::<8>()?;
+        let (pack, remaining_bytes) = response.strip_prefix(PACK_PART_MAGIC)?.split_first_chunk::<20>()?;
+        let (total_bytes, remaining_bytes) = remaining_bytes.split_first_chunk::<8>()?;
+        let (offset, data) = remaining_bytes.split_first_chunk::<8>()?;
         let total_bytes = u64::from_be_bytes(*total_bytes);
         let offset = u64::from_be_bytes(*offset);
         let end = offset.checked_add(data.len() as u64)?;
@@ -88,24 +88,24 @@ impl<'a> PackPart<'a> {
 }
 
 impl Repo {
-    /// Builds the response for a node that needs the revision `want` and already has the revisions `have`. The response
-    /// is the whole pack if that has at most `limit` bytes, otherwise the part that follows `progress`. It is empty if
-    /// there is nothing to send. Fails if `want` is not in this repository.
+    /// Builds the response for a node that needs the revision `wanted_revision` and already has the revisions `known_revisions`. The response
+    /// is the whole pack if that has at most `max_part_bytes` bytes, otherwise the part that follows `progress`. It is empty if
+    /// there is nothing to send. Fails if `wanted_revision` is not in this repository.
     pub fn build_pack_part_response(
         &self,
-        want: &Revision,
-        have: &[Revision],
+        wanted_revision: &Revision,
+        known_revisions: &[Revision],
         progress: &PackDownloadProgress,
-        limit: u64,
+        max_part_bytes: u64,
     ) -> Result<Vec<u8>, SourceError> {
         let _guard = PACK_REQUEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(path) = self.build_pack_file(want, have)? else { return Ok(Vec::new()) };
+        let Some(path) = self.build_pack_file(wanted_revision, known_revisions)? else { return Ok(Vec::new()) };
         let to_error = |error| SourceError::io("reading a pack", &path, error);
         let mut file = File::open(&path).map_err(to_error)?;
         let total_bytes = file.metadata().map_err(to_error)?.len();
         let mut response = Vec::new();
         let mut offset = 0;
-        if total_bytes > limit {
+        if total_bytes > max_part_bytes {
             let pack = read_pack_checksum(&mut file, &path)?;
             if progress.pack == pack.to_string() {
                 offset = progress.bytes.min(total_bytes);
@@ -113,8 +113,8 @@ impl Repo {
             response = PackPart { pack, total_bytes, offset, data: &[] }.header();
         }
         file.seek(SeekFrom::Start(offset)).map_err(to_error)?;
-        file.take(limit).read_to_end(&mut response).map_err(to_error)?;
-        if offset.saturating_add(limit) >= total_bytes {
+        file.take(max_part_bytes).read_to_end(&mut response).map_err(to_error)?;
+        if offset.saturating_add(max_part_bytes) >= total_bytes {
             // This is the last part, so remove the pack file. If the response is lost, git builds the same pack again.
             let _ = fs::remove_file(&path);
         } else {
@@ -174,11 +174,15 @@ impl Repo {
         let _ = fs::remove_dir_all(self.partial_pack_dir());
     }
 
-    /// A file with the pack of everything that is reachable from `want` but not from `have`. None if there is nothing.
-    fn build_pack_file(&self, want: &Revision, have: &[Revision]) -> Result<Option<PathBuf>, SourceError> {
+    /// A file with the pack of everything that is reachable from `wanted_revision` but not from `known_revisions`. None if there is nothing.
+    fn build_pack_file(
+        &self,
+        wanted_revision: &Revision,
+        known_revisions: &[Revision],
+    ) -> Result<Option<PathBuf>, SourceError> {
         let git = self.open_libgit2()?;
-        let mut revisions = format!("{}\n", self.find_commit(&git, want)?.id());
-        for id in commits_present_in_repo(&git, have) {
+        let mut revisions = format!("{}\n", self.find_commit(&git, wanted_revision)?.id());
+        for id in commits_present_in_repo(&git, known_revisions) {
             revisions += &format!("^{id}\n");
         }
         let directory = self.outgoing_packs_dir();
@@ -269,10 +273,13 @@ mod tests {
         assert_eq!(PackPart::parse(&response).unwrap(), Some(part));
         assert_eq!(PackPart::parse(b"PACK and more").unwrap(), None);
         assert_eq!(PackPart::parse(b"").unwrap(), None);
-        for damaged in [&header[..], &response[..10], &[&response[..], b"x"].concat()] {
-            assert!(matches!(PackPart::parse(damaged), Err(SourceError::Corrupt { .. })), "{damaged:?}");
+        for damaged_response in [&header[..], &response[..10], &[&response[..], b"x"].concat()] {
+            assert!(
+                matches!(PackPart::parse(damaged_response), Err(SourceError::Corrupt { .. })),
+                "{damaged_response:?}"
+            );
         }
-        let endless = PackPart { pack, total_bytes: 100, offset: u64::MAX, data: b"" };
-        assert!(PackPart::parse(&endless.header()).is_err());
+        let part_with_huge_offset = PackPart { pack, total_bytes: 100, offset: u64::MAX, data: b"" };
+        assert!(PackPart::parse(&part_with_huge_offset.header()).is_err());
     }
 }

@@ -94,7 +94,7 @@ pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdo
         _ => SourceError::io("starting git", call.git_dir, error),
     })?;
     let Some(ProgramOutput { status, stdout, stderr }) = wait_with_output(child, call.git_dir, call.timeout)? else {
-        return Err(SourceError::TimedOut { command: call.name, after: call.timeout });
+        return Err(SourceError::TimedOut { command: call.name, timeout: call.timeout });
     };
     if status.success() {
         return Ok(stdout);
@@ -102,7 +102,7 @@ pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdo
     // Remove control characters: the remote side wrote a part of this text.
     let stderr = String::from_utf8_lossy(&stderr).trim().replace(|c: char| c.is_control() && c != '\n', " ");
     if is_disk_full_message(&stderr) {
-        return Err(SourceError::DiskFull { doing: call.operation, path: call.git_dir.to_owned() });
+        return Err(SourceError::DiskFull { operation: call.operation, path: call.git_dir.to_owned() });
     }
     let stderr = if stderr.is_empty() { status.to_string() } else { stderr };
     Err(SourceError::Command { command: call.name, stderr })

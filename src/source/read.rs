@@ -84,12 +84,12 @@ impl Repo {
     ) -> Result<ManifestsAndSkippedFiles, SourceError> {
         let to_error = |error| self.git_error("reading a revision's files", error);
         let git = self.open_libgit2()?;
-        let root = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
+        let root_tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
         let mut reader = ManifestTreeReader {
             repo: self,
             git: &git,
             revision,
-            root: &root,
+            root_tree: &root_tree,
             limits,
             files: Vec::new(),
             skipped: Vec::new(),
@@ -99,7 +99,7 @@ impl Repo {
             total_bytes: 0,
         };
         let subdir: Vec<&str> = subdir.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
-        let mut tree = root.clone();
+        let mut tree = root_tree.clone();
         for part in &subdir {
             let entry = tree.get_name(part).filter(|entry| entry.kind() == Some(ObjectType::Tree));
             let id = entry.map(|entry| entry.id()).ok_or_else(|| SourceError::NoSuchDirectory {
@@ -122,21 +122,21 @@ impl Repo {
     ) -> Result<impl Fn(&str) -> FileContentResult, SourceError> {
         let to_error = |error| self.git_error("reading a revision's files", error);
         let git = self.open_libgit2()?;
-        let root = self.find_commit(&git, revision)?.tree_id();
+        let root_tree = self.find_commit(&git, revision)?.tree_id();
         Ok(move |path: &str| {
-            let entry = git.find_tree(root).map_err(to_error)?.get_path(path.as_ref()).ok();
+            let entry = git.find_tree(root_tree).map_err(to_error)?.get_path(path.as_ref()).ok();
             let Some(id) = entry.filter(is_regular_file).map(|entry| entry.id()) else { return Ok(None) };
-            let unusable = |kind| SourceError::Unusable {
+            let unusable_file_error = |kind| SourceError::Unusable {
                 revision: revision.clone(),
                 problems: vec![FileProblem { path: path.to_owned(), kind }],
             };
             let bytes = git.odb().and_then(|odb| odb.read_header(id)).map_err(to_error)?.0 as u64;
             if bytes > limit {
-                return Err(unusable(FileProblemKind::TooLarge { bytes, limit }));
+                return Err(unusable_file_error(FileProblemKind::TooLarge { bytes, limit }));
             }
             let content = git.find_blob(id).map_err(to_error)?.content().to_vec();
             if content.starts_with(LFS_POINTER) {
-                Err(unusable(FileProblemKind::LfsPointer))
+                Err(unusable_file_error(FileProblemKind::LfsPointer))
             } else {
                 Ok(Some(content))
             }
@@ -153,22 +153,27 @@ impl Repo {
     pub fn log(&self, from: &Revision, count: usize) -> Result<Vec<CommitInfo>, SourceError> {
         let to_error = |error| self.git_error("reading the history", error);
         let git = self.open_libgit2()?;
-        let mut walk = git.revwalk().map_err(to_error)?;
-        walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(to_error)?;
-        walk.push(self.find_commit(&git, from)?.id()).map_err(to_error)?;
-        walk.take(count.min(MAX_LOG_COMMITS))
+        let mut revwalk = git.revwalk().map_err(to_error)?;
+        revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(to_error)?;
+        revwalk.push(self.find_commit(&git, from)?.id()).map_err(to_error)?;
+        revwalk
+            .take(count.min(MAX_LOG_COMMITS))
             .map(|id| id.and_then(|id| git.find_commit(id)).map(|commit| commit_info_of(&commit)).map_err(to_error))
             .collect()
     }
 
     /// The paths that differ between two revisions, sorted. `None` stands for the empty tree. A renamed file appears
     /// with both paths.
-    pub fn diff_files(&self, old: Option<&Revision>, new: &Revision) -> Result<Vec<String>, SourceError> {
+    pub fn diff_files(
+        &self,
+        old_revision: Option<&Revision>,
+        new_revision: &Revision,
+    ) -> Result<Vec<String>, SourceError> {
         let to_error = |error| self.git_error("comparing two revisions", error);
         let git = self.open_libgit2()?;
-        let tree = |revision: &Revision| self.find_commit(&git, revision)?.tree().map_err(to_error);
-        let old = old.map(tree).transpose()?;
-        let diff = git.diff_tree_to_tree(old.as_ref(), Some(&tree(new)?), None).map_err(to_error)?;
+        let tree_of = |revision: &Revision| self.find_commit(&git, revision)?.tree().map_err(to_error);
+        let old_tree = old_revision.map(tree_of).transpose()?;
+        let diff = git.diff_tree_to_tree(old_tree.as_ref(), Some(&tree_of(new_revision)?), None).map_err(to_error)?;
         let paths: BTreeSet<String> = diff
             .deltas()
             .flat_map(|delta| [delta.old_file().path_bytes(), delta.new_file().path_bytes()])
@@ -213,7 +218,7 @@ struct ManifestTreeReader<'a> {
     repo: &'a Repo,
     git: &'a Repository,
     revision: &'a Revision,
-    root: &'a Tree<'a>,
+    root_tree: &'a Tree<'a>,
     limits: ManifestReadLimits,
     files: Vec<(String, Vec<u8>)>,
     skipped: Vec<SkippedFile>,
@@ -283,7 +288,7 @@ impl ManifestTreeReader<'_> {
         }
         self.total_bytes += size;
         if self.total_bytes > self.limits.total_bytes {
-            return Err(SourceError::TooLarge { what: "the sum of all manifests", limit: self.limits.total_bytes });
+            return Err(SourceError::TooLarge { subject: "the sum of all manifests", limit: self.limits.total_bytes });
         }
         let content = self.git.find_blob(id).map_err(|error| self.read_error(error))?.content().to_vec();
         if content.starts_with(LFS_POINTER) {
@@ -330,7 +335,7 @@ impl ManifestTreeReader<'_> {
         if parts.is_empty() {
             return Ok(true);
         }
-        let target_entry = self.root.get_path(parts.join("/").as_ref());
+        let target_entry = self.root_tree.get_path(parts.join("/").as_ref());
         Ok(target_entry.is_ok_and(|entry| entry.kind() == Some(ObjectType::Tree)))
     }
 
@@ -350,7 +355,7 @@ impl ManifestTreeReader<'_> {
     }
 
     fn limit_exceeded_error(&self, subject: &'static str, limit: usize) -> SourceError {
-        SourceError::TooMany { revision: self.revision.clone(), what: subject, limit }
+        SourceError::TooMany { revision: self.revision.clone(), subject, limit }
     }
 
     fn read_error(&self, error: git2::Error) -> SourceError {

@@ -107,8 +107,8 @@ impl Repo {
     ///
     /// The path comes from a pusher, so it is not trusted. Reading fails unless the directory is inside the repository,
     /// where git creates it.
-    pub fn with_quarantine(&self, objects: &Path) -> Self {
-        Self { path: self.path.clone(), quarantine: Some(objects.to_owned()) }
+    pub fn with_quarantine(&self, objects_dir: &Path) -> Self {
+        Self { path: self.path.clone(), quarantine: Some(objects_dir.to_owned()) }
     }
 
     pub fn path(&self) -> &Path {
@@ -129,7 +129,7 @@ impl Repo {
     /// in this repository.
     pub fn set_main_branch(&self, revision: &Revision) -> Result<(), SourceError> {
         match self.open_libgit2()?.refname_to_id(MAIN_REF) {
-            Ok(current) if current == parse_oid(revision)? => return Ok(()),
+            Ok(current_id) if current_id == parse_oid(revision)? => return Ok(()),
             Ok(_) => {}
             Err(error) if error.code() == ErrorCode::NotFound => {}
             // Remove a damaged ref, because libgit2 would not replace it. Nothing is lost: the log has the right value.
@@ -152,13 +152,15 @@ impl Repo {
         }
     }
 
-    /// Whether `new` is `old` or descends from it. Both must be in the repository.
-    pub fn is_ancestor(&self, old: &Revision, new: &Revision) -> Result<bool, SourceError> {
+    /// Whether `descendant` is `ancestor` or descends from it. Both must be in the repository.
+    pub fn is_ancestor(&self, ancestor: &Revision, descendant: &Revision) -> Result<bool, SourceError> {
         let git = self.open_libgit2()?;
-        let old = self.find_commit(&git, old)?.id();
-        let new = self.find_commit(&git, new)?.id();
-        Ok(old == new
-            || git.graph_descendant_of(new, old).map_err(|error| self.git_error("comparing two commits", error))?)
+        let ancestor = self.find_commit(&git, ancestor)?.id();
+        let descendant = self.find_commit(&git, descendant)?.id();
+        Ok(ancestor == descendant
+            || git
+                .graph_descendant_of(descendant, ancestor)
+                .map_err(|error| self.git_error("comparing two commits", error))?)
     }
 
     /// Checks that a revision is complete, makes it durable, and protects it from gc.
@@ -232,15 +234,15 @@ impl Repo {
             let mut config = git.config().map_err(to_error)?;
             config.add_file(&libgit2_config, git2::ConfigLevel::App, true).map_err(to_error)?;
         }
-        if let Some(objects) = self.quarantine.as_deref().filter(|path| path.is_dir()) {
-            let objects = fs::canonicalize(objects)
-                .map_err(|error| SourceError::io("opening the quarantine of a push", objects, error))?;
-            let is_inside = fs::canonicalize(&self.path).is_ok_and(|path| objects.starts_with(path));
-            let text = match objects.to_str() {
-                Some(text) if is_inside => text,
+        if let Some(objects_dir) = self.quarantine.as_deref().filter(|path| path.is_dir()) {
+            let objects_dir = fs::canonicalize(objects_dir)
+                .map_err(|error| SourceError::io("opening the quarantine of a push", objects_dir, error))?;
+            let is_inside_repo = fs::canonicalize(&self.path).is_ok_and(|path| objects_dir.starts_with(path));
+            let text = match objects_dir.to_str() {
+                Some(text) if is_inside_repo => text,
                 Some(_) | None => {
                     let error = std::io::Error::other("it is not inside the repository, or its path is not UTF-8");
-                    return Err(SourceError::io("opening the quarantine of a push", &objects, error));
+                    return Err(SourceError::io("opening the quarantine of a push", &objects_dir, error));
                 }
             };
             git.odb().and_then(|odb| odb.add_disk_alternate(text)).map_err(to_error)?;

@@ -28,7 +28,7 @@ impl UnreadableRepoCause {
     }
 
     pub(super) fn into_error(self, repository: impl std::fmt::Display) -> SourceError {
-        SourceError::Unreadable { repository: repository.to_string(), why: self }
+        SourceError::Unreadable { repository: repository.to_string(), reason: self }
     }
 
     /// What is wrong with the repository, and how to fix it.

@@ -79,8 +79,10 @@ fn is_ref_path(git_dir: &Path, path: &Path) -> bool {
     if path.extension().is_some_and(|extension| extension == "lock") {
         return false;
     }
-    let Ok(relative) = path.strip_prefix(git_dir) else { return false };
-    relative.starts_with("refs") || relative.starts_with("reftable") || relative == Path::new("packed-refs")
+    let Ok(relative_path) = path.strip_prefix(git_dir) else { return false };
+    relative_path.starts_with("refs")
+        || relative_path.starts_with("reftable")
+        || relative_path == Path::new("packed-refs")
 }
 
 /// The path that a git url names, or None for a remote url. As in git, a url with a scheme other than `file://` is
@@ -99,19 +101,21 @@ fn local_path(url: &str) -> Option<PathBuf> {
 fn find_git_dir(path: &Path) -> PathBuf {
     let dot_git = path.join(".git");
     if dot_git.is_dir() {
-        return canonical(dot_git);
+        return canonicalize_or_keep(dot_git);
     }
-    let link = fs::read_to_string(&dot_git).unwrap_or_default();
-    let Some(linked_dir) = link.strip_prefix("gitdir:") else { return canonical(path.to_owned()) };
+    let dot_git_content = fs::read_to_string(&dot_git).unwrap_or_default();
+    let Some(linked_dir) = dot_git_content.strip_prefix("gitdir:") else {
+        return canonicalize_or_keep(path.to_owned());
+    };
     let linked_dir = path.join(linked_dir.trim());
     match fs::read_to_string(linked_dir.join("commondir")) {
-        Ok(common_dir) => canonical(linked_dir.join(common_dir.trim())),
-        Err(_) => canonical(linked_dir),
+        Ok(common_dir) => canonicalize_or_keep(linked_dir.join(common_dir.trim())),
+        Err(_) => canonicalize_or_keep(linked_dir),
     }
 }
 
 /// Resolves symbolic links, because events contain the path that was passed to the watcher.
-fn canonical(path: PathBuf) -> PathBuf {
+fn canonicalize_or_keep(path: PathBuf) -> PathBuf {
     fs::canonicalize(&path).unwrap_or(path)
 }
 

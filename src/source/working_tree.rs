@@ -23,11 +23,11 @@ impl PathInWorkingTree {
             git2::ErrorCode::NotFound => SourceError::NoRepository { path: path.to_owned() },
             _ => SourceError::git("looking for the repository of a folder", path, error),
         };
-        let absolute =
+        let absolute_path =
             std::fs::canonicalize(path).map_err(|error| SourceError::io("finding the manifests", path, error))?;
-        let git = git2::Repository::discover(&absolute).map_err(to_error)?;
+        let git = git2::Repository::discover(&absolute_path).map_err(to_error)?;
         let root = git.workdir().and_then(|root| std::fs::canonicalize(root).ok());
-        let relative_path = root.as_ref().and_then(|root| absolute.strip_prefix(root).ok());
+        let relative_path = root.as_ref().and_then(|root| absolute_path.strip_prefix(root).ok());
         let path = relative_path.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
         Ok(Self { repo: Repo::open(git.path())?, path })
     }

@@ -137,13 +137,13 @@ impl HeartbeatContacts {
     /// The boot, daemon start and sequence number of the newest heartbeat from each peer. A leader acknowledges these
     /// heartbeats once a majority has confirmed its leadership.
     pub fn newest_heartbeats(&self) -> BTreeMap<NodeId, (Incarnation, u64)> {
-        let mut beats = BTreeMap::new();
+        let mut heartbeats = BTreeMap::new();
         for (name, contact) in &self.peers {
-            if let Some(current) = contact.current_boot() {
-                beats.insert(name.clone(), (current.incarnation.clone(), current.seq));
+            if let Some(current_boot) = contact.current_boot() {
+                heartbeats.insert(name.clone(), (current_boot.incarnation.clone(), current_boot.seq));
             }
         }
-        beats
+        heartbeats
     }
 
     /// The current boot of this node, and of every peer from which a heartbeat has arrived.
@@ -216,13 +216,13 @@ pub struct HeartbeatTable {
     contacts: HeartbeatContacts,
     /// A gap of this length between two wake-ups means that this node was suspended.
     stall_threshold: Duration,
-    was_process_suspended: bool,
+    has_stalled: bool,
     /// The peer with which the next heartbeat begins its list of peers ([`HeartbeatTable::last_heard_entries`]). The
     /// list may not fit into one datagram, so its start rotates, and every peer is reported eventually.
     peer_list_offset: usize,
     change_count: u64,
     /// The sequence numbers and sending times of the newest heartbeats.
-    sent_at: VecDeque<(u64, Duration)>,
+    send_times: VecDeque<(u64, Duration)>,
     /// The heartbeat of each node that this node acknowledges. Only a leader has entries here.
     acks: BTreeMap<NodeId, (Incarnation, u64)>,
     /// The log progress that this node's next heartbeats report. With None they use the format of the previous release,
@@ -252,10 +252,10 @@ impl HeartbeatTable {
         Self {
             contacts,
             stall_threshold,
-            was_process_suspended: false,
+            has_stalled: false,
             peer_list_offset: 0,
             change_count: 0,
-            sent_at: VecDeque::new(),
+            send_times: VecDeque::new(),
             acks: BTreeMap::new(),
             log_progress: None,
         }
@@ -294,42 +294,42 @@ impl HeartbeatTable {
     pub fn begin_receive_batch(&mut self, now: Duration) {
         // The thread wakes up at least once per interval, so a gap below two intervals is not a stall.
         let stall_threshold = self.stall_threshold.max(self.contacts.interval * 2);
-        self.was_process_suspended |= now.saturating_sub(self.contacts.as_of) >= stall_threshold;
+        self.has_stalled |= now.saturating_sub(self.contacts.as_of) >= stall_threshold;
     }
 
     /// Processes a verified heartbeat that arrived at `now`. Call it between [`Self::begin_receive_batch`] and
     /// [`Self::finish_receive_batch`].
-    pub fn accept(&mut self, beat: &Heartbeat, now: Duration) -> Result<(), HeartbeatRefusal> {
+    pub fn accept(&mut self, heartbeat: &Heartbeat, now: Duration) -> Result<(), HeartbeatRefusal> {
         let HeartbeatContacts { local_node, incarnation, last_sent_seq, peers, watchdog_lease_start, .. } =
             &mut self.contacts;
-        if beat.from == *local_node {
+        if heartbeat.from == *local_node {
             return Err(HeartbeatRefusal::SenderHasOwnName);
         }
         let mut peer_reports = Vec::new();
-        for last_heard_entry in &beat.heard {
+        for last_heard_entry in &heartbeat.heard {
             // Store what the peer reports about known nodes. That includes this node, because it matters whether the
             // peer receives this node's heartbeats.
-            if last_heard_entry.node != beat.from
+            if last_heard_entry.node != heartbeat.from
                 && (last_heard_entry.node == *local_node || peers.contains_key(&last_heard_entry.node))
             {
                 peer_reports.push(last_heard_entry);
             }
         }
-        let contact = peers.get_mut(&beat.from).ok_or(HeartbeatRefusal::UnknownSender)?;
-        let freshness = contact.record_received_heartbeat(beat, now)?;
+        let contact = peers.get_mut(&heartbeat.from).ok_or(HeartbeatRefusal::UnknownSender)?;
+        let freshness = contact.record_received_heartbeat(heartbeat, now)?;
         let boot = &mut contact.boots[0];
         let had_echoed = boot.echoed_seq.is_some();
         // The peer echoes the sequence number of the last heartbeat that it received from this node. Ignore a number
         // that this node has not sent yet: it would later count as proof that the peer is alive.
-        if let Some(echo) = beat.heard.iter().find(|last_heard_entry| last_heard_entry.node == *local_node)
+        if let Some(echo) = heartbeat.heard.iter().find(|last_heard_entry| last_heard_entry.node == *local_node)
             && echo.incarnation.as_ref() == Some(incarnation)
             && echo.seq <= *last_sent_seq
         {
             boot.echoed_seq = boot.echoed_seq.max(Some(echo.seq));
             // The watchdog lease starts when the acknowledged heartbeat was sent, however long the acknowledgement took
             // to arrive.
-            if let Some(acknowledged) = echo.acknowledged
-                && let Some((_, sent_at)) = self.sent_at.iter().find(|(seq, _)| *seq == acknowledged)
+            if let Some(acknowledged_seq) = echo.acknowledged
+                && let Some((_, sent_at)) = self.send_times.iter().find(|(seq, _)| *seq == acknowledged_seq)
             {
                 let new_lease_start = if planted(Planted::LeaseFromReceipt) { now } else { *sent_at };
                 *watchdog_lease_start = Option::max(*watchdog_lease_start, Some(new_lease_start));
@@ -339,7 +339,8 @@ impl HeartbeatTable {
         if freshness == HeartbeatFreshness::NewIncarnation || is_first_echo {
             self.change_count += 1;
         }
-        let is_current_boot = contact.current_boot().is_some_and(|current| current.incarnation == beat.incarnation);
+        let is_current_boot =
+            contact.current_boot().is_some_and(|current_boot| current_boot.incarnation == heartbeat.incarnation);
         if is_current_boot && freshness != HeartbeatFreshness::AlreadySuperseded {
             contact.record_peer_reports(&peer_reports, now);
         }
@@ -354,7 +355,7 @@ impl HeartbeatTable {
     /// Call this after all waiting datagrams were read. Sets `as_of` to `now`.
     pub fn finish_receive_batch(&mut self, now: Duration) {
         self.contacts.as_of = now;
-        if std::mem::take(&mut self.was_process_suspended) {
+        if std::mem::take(&mut self.has_stalled) {
             self.contacts.listening_since = now;
             self.change_count += 1;
         }
@@ -366,9 +367,9 @@ impl HeartbeatTable {
                 let silence = now.saturating_sub(link.last_heard.unwrap_or_default().max(listening_start));
                 let state = if silence > link_timeout { LinkState::Down } else { LinkState::Up };
                 // A link that was down stays down until a heartbeat arrives over it, even if this node was suspended.
-                let is_revived =
+                let is_heard_recently =
                     link.last_heard.is_some_and(|last_heard| now.saturating_sub(last_heard) <= link_timeout);
-                if link.state != state && (state == LinkState::Down || is_revived) {
+                if link.state != state && (state == LinkState::Down || is_heard_recently) {
                     link.state = state;
                     self.change_count += 1;
                 }
@@ -379,10 +380,10 @@ impl HeartbeatTable {
     /// Returns the sequence number for the next heartbeat. A peer that echoes this number was alive after this call.
     pub fn next_seq(&mut self, now: Duration) -> u64 {
         self.contacts.last_sent_seq += 1;
-        if self.sent_at.len() >= MAX_STORED_SEND_TIMES {
-            self.sent_at.pop_front();
+        if self.send_times.len() >= MAX_STORED_SEND_TIMES {
+            self.send_times.pop_front();
         }
-        self.sent_at.push_back((self.contacts.last_sent_seq, now));
+        self.send_times.push_back((self.contacts.last_sent_seq, now));
         self.contacts.last_sent_seq
     }
 
@@ -409,7 +410,7 @@ impl HeartbeatTable {
         let all_entries = contacts.peers.iter().map(|(node, contact)| self.last_heard_entry(node, contact));
         let silent_after_ms = (contacts.interval * 2).as_millis();
         let (mut entries, mut recently_heard): (Vec<LastHeardEntry>, Vec<LastHeardEntry>) =
-            all_entries.partition(|heard| u128::from(heard.age_ms) > silent_after_ms);
+            all_entries.partition(|entry| u128::from(entry.age_ms) > silent_after_ms);
         for entry_group in [&mut entries, &mut recently_heard] {
             let offset = self.peer_list_offset.checked_rem(entry_group.len()).unwrap_or(0);
             entry_group.rotate_left(offset);
@@ -455,48 +456,50 @@ impl HeartbeatContact {
     /// Records a heartbeat of this peer, and moves the sender's boot to the front of `boots`.
     fn record_received_heartbeat(
         &mut self,
-        beat: &Heartbeat,
+        heartbeat: &Heartbeat,
         now: Duration,
     ) -> Result<HeartbeatFreshness, HeartbeatRefusal> {
-        let index = self.boots.iter().position(|boot| boot.incarnation.boot == beat.incarnation.boot);
+        let index = self.boots.iter().position(|boot| boot.incarnation.boot == heartbeat.incarnation.boot);
         let known_boot = index.map(|index| &self.boots[index]);
         let freshness = match known_boot {
             None => HeartbeatFreshness::NewIncarnation,
-            Some(boot) if beat.incarnation.counter < boot.incarnation.counter => {
+            Some(boot) if heartbeat.incarnation.counter < boot.incarnation.counter => {
                 return Err(HeartbeatRefusal::Replayed);
             }
-            Some(boot) if beat.incarnation.counter > boot.incarnation.counter => HeartbeatFreshness::NewIncarnation,
-            Some(boot) if boot.seq_by_link.get(&beat.link).is_some_and(|seq| beat.seq <= *seq) => {
+            Some(boot) if heartbeat.incarnation.counter > boot.incarnation.counter => {
+                HeartbeatFreshness::NewIncarnation
+            }
+            Some(boot) if boot.seq_by_link.get(&heartbeat.link).is_some_and(|seq| heartbeat.seq <= *seq) => {
                 return Err(HeartbeatRefusal::Replayed);
             }
             // The last sequence number is tracked only for known links. Over an unknown link, accept only a heartbeat
             // that is newer than all others, so that no heartbeat counts twice.
-            Some(boot) if beat.seq <= boot.seq && usize::from(beat.link) >= self.links.len() => {
+            Some(boot) if heartbeat.seq <= boot.seq && usize::from(heartbeat.link) >= self.links.len() => {
                 return Err(HeartbeatRefusal::Replayed);
             }
-            Some(boot) if beat.seq <= boot.seq => HeartbeatFreshness::AlreadySuperseded,
+            Some(boot) if heartbeat.seq <= boot.seq => HeartbeatFreshness::AlreadySuperseded,
             Some(_) => HeartbeatFreshness::Newer,
         };
         let mut boot = match index.map(|index| self.boots.remove(index)) {
-            Some(known_contact) if freshness != HeartbeatFreshness::NewIncarnation => known_contact,
+            Some(known_boot) if freshness != HeartbeatFreshness::NewIncarnation => known_boot,
             Some(_) | None => PeerBootHeartbeats {
-                incarnation: beat.incarnation.clone(),
+                incarnation: heartbeat.incarnation.clone(),
                 first_heard: now,
                 last_heard: now,
-                seq: beat.seq,
+                seq: heartbeat.seq,
                 echoed_seq: None,
                 log_progress: None,
                 seq_by_link: BTreeMap::new(),
             },
         };
         if freshness != HeartbeatFreshness::AlreadySuperseded {
-            boot.log_progress = beat.log_progress.map(|progress| (progress, now));
+            boot.log_progress = heartbeat.log_progress.map(|progress| (progress, now));
         }
-        boot.seq = boot.seq.max(beat.seq);
+        boot.seq = boot.seq.max(heartbeat.seq);
         // The links are read one after the other, so a heartbeat that is read later may have arrived earlier.
         boot.last_heard = boot.last_heard.max(now);
-        if let Some(link) = self.links.get_mut(usize::from(beat.link)) {
-            boot.seq_by_link.insert(beat.link, beat.seq);
+        if let Some(link) = self.links.get_mut(usize::from(heartbeat.link)) {
+            boot.seq_by_link.insert(heartbeat.link, heartbeat.seq);
             link.last_heard = link.last_heard.max(Some(now));
         }
         if self.boots.len() >= MAX_BOOTS_PER_PEER {

@@ -3,7 +3,7 @@
 use super::*;
 
 const INTERVAL: Duration = Duration::from_millis(100);
-const STALL_AFTER: Duration = Duration::from_millis(1000);
+const STALL_THRESHOLD: Duration = Duration::from_millis(1000);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -14,35 +14,35 @@ fn incarnation(boot: &str, counter: u64) -> Incarnation {
 }
 
 /// The table of the node `me` at 1 s. It listens for n2 and n3 over two links.
-fn table() -> HeartbeatTable {
-    let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_AFTER, ms(1000));
+fn new_table() -> HeartbeatTable {
+    let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_THRESHOLD, ms(1000));
     table.set_peers(&[("me".into(), 2), ("n2".into(), 2), ("n3".into(), 2)].into(), ms(1000));
     table
 }
 
-fn beat(from: &str, boot: &str, seq: u64, link: u8) -> Heartbeat {
+fn heartbeat(from: &str, boot: &str, seq: u64, link: u8) -> Heartbeat {
     Heartbeat { from: from.into(), incarnation: incarnation(boot, 1), seq, link, log_progress: None, heard: Vec::new() }
 }
 
-fn heard(node: &str, boot: &str, seq: u64, age_ms: u32) -> LastHeardEntry {
+fn last_heard_entry(node: &str, boot: &str, seq: u64, age_ms: u32) -> LastHeardEntry {
     LastHeardEntry { node: node.into(), incarnation: Some(incarnation(boot, 1)), seq, age_ms, acknowledged: None }
 }
 
-fn deliver(table: &mut HeartbeatTable, at_ms: u64, beat: &Heartbeat) -> Result<(), HeartbeatRefusal> {
+fn deliver(table: &mut HeartbeatTable, at_ms: u64, heartbeat: &Heartbeat) -> Result<(), HeartbeatRefusal> {
     table.begin_receive_batch(ms(at_ms));
-    let result = table.accept(beat, ms(at_ms));
+    let result = table.accept(heartbeat, ms(at_ms));
     table.finish_receive_batch(ms(at_ms));
     result
 }
 
 #[test]
-fn a_beat_counts_once_on_each_link_and_never_after_a_later_one() {
-    let mut table = table();
-    assert_eq!(deliver(&mut table, 1010, &beat("n2", "b", 5, 0)), Ok(()));
-    assert_eq!(deliver(&mut table, 1020, &beat("n2", "b", 5, 1)), Ok(()));
+fn a_heartbeat_counts_once_on_each_link_and_never_after_a_later_one() {
+    let mut table = new_table();
+    assert_eq!(deliver(&mut table, 1010, &heartbeat("n2", "b", 5, 0)), Ok(()));
+    assert_eq!(deliver(&mut table, 1020, &heartbeat("n2", "b", 5, 1)), Ok(()));
     for seq in [1, 4, 5] {
-        assert_eq!(deliver(&mut table, 1030, &beat("n2", "b", seq, 0)), Err(HeartbeatRefusal::Replayed));
-        assert_eq!(deliver(&mut table, 1030, &beat("n2", "b", seq, 7)), Err(HeartbeatRefusal::Replayed));
+        assert_eq!(deliver(&mut table, 1030, &heartbeat("n2", "b", seq, 0)), Err(HeartbeatRefusal::Replayed));
+        assert_eq!(deliver(&mut table, 1030, &heartbeat("n2", "b", seq, 7)), Err(HeartbeatRefusal::Replayed));
     }
     let boot = table.contacts().peers["n2"].current_boot().unwrap().clone();
     assert_eq!((boot.seq, boot.last_heard), (5, ms(1020)));
@@ -52,12 +52,16 @@ fn a_beat_counts_once_on_each_link_and_never_after_a_later_one() {
 /// show that the peer is deaf.
 #[test]
 fn a_report_about_this_node_is_kept_like_reports_about_others() {
-    let mut table = table();
-    let make_beat = |seq, age_ms| Heartbeat {
-        heard: vec![heard("me", "mine", 1, age_ms), heard("n3", "c", 1, age_ms), heard("n2", "b", 1, 0)],
-        ..beat("n2", "b", seq, 0)
+    let mut table = new_table();
+    let make_heartbeat = |seq, age_ms| Heartbeat {
+        heard: vec![
+            last_heard_entry("me", "mine", 1, age_ms),
+            last_heard_entry("n3", "c", 1, age_ms),
+            last_heard_entry("n2", "b", 1, 0),
+        ],
+        ..heartbeat("n2", "b", seq, 0)
     };
-    assert_eq!(deliver(&mut table, 1900, &make_beat(1, 800)), Ok(()));
+    assert_eq!(deliver(&mut table, 1900, &make_heartbeat(1, 800)), Ok(()));
     let reports = &table.contacts().peers["n2"].reports;
     let heard_at = |node: &str| reports.get(&NodeId::from(node)).map(|report| report.heard_at);
     assert_eq!(heard_at("me"), Some(ms(1100)));
@@ -70,12 +74,12 @@ fn a_report_about_this_node_is_kept_like_reports_about_others() {
 }
 
 #[test]
-fn a_beat_that_is_read_later_may_have_arrived_earlier() {
-    let mut table = table();
+fn a_heartbeat_that_is_read_later_may_have_arrived_earlier() {
+    let mut table = new_table();
     table.begin_receive_batch(ms(1300));
     // Both links are read at 1300, one after the other. `at` is the kernel's timestamp of each beat.
     for (at_ms, seq, link) in [(1210, 5, 0), (1290, 6, 0), (1205, 5, 1), (1285, 6, 1)] {
-        assert_eq!(table.accept(&beat("n2", "b", seq, link), ms(at_ms)), Ok(()));
+        assert_eq!(table.accept(&heartbeat("n2", "b", seq, link), ms(at_ms)), Ok(()));
     }
     table.finish_receive_batch(ms(1300));
     let contact = &table.contacts().peers["n2"];
@@ -87,35 +91,39 @@ fn a_beat_that_is_read_later_may_have_arrived_earlier() {
 }
 
 #[test]
-fn beats_of_an_older_incarnation_are_refused() {
-    let mut table = table();
-    let newer = Heartbeat { incarnation: incarnation("b", 2), ..beat("n2", "b", 1, 0) };
-    assert_eq!(deliver(&mut table, 1010, &newer), Ok(()));
-    assert_eq!(deliver(&mut table, 1020, &beat("n2", "b", 99, 0)), Err(HeartbeatRefusal::Replayed));
+fn heartbeats_of_an_older_incarnation_are_refused() {
+    let mut table = new_table();
+    let newer_heartbeat = Heartbeat { incarnation: incarnation("b", 2), ..heartbeat("n2", "b", 1, 0) };
+    assert_eq!(deliver(&mut table, 1010, &newer_heartbeat), Ok(()));
+    assert_eq!(deliver(&mut table, 1020, &heartbeat("n2", "b", 99, 0)), Err(HeartbeatRefusal::Replayed));
     assert_eq!(table.contacts().peers["n2"].boots.len(), 1);
 }
 
 #[test]
-fn beats_from_unknown_nodes_or_with_the_own_name_are_refused() {
-    let mut table = table();
-    assert_eq!(deliver(&mut table, 1010, &beat("n9", "b", 1, 0)), Err(HeartbeatRefusal::UnknownSender));
-    assert_eq!(deliver(&mut table, 1010, &beat("me", "b", 1, 0)), Err(HeartbeatRefusal::SenderHasOwnName));
+fn heartbeats_from_unknown_nodes_or_with_the_own_name_are_refused() {
+    let mut table = new_table();
+    assert_eq!(deliver(&mut table, 1010, &heartbeat("n9", "b", 1, 0)), Err(HeartbeatRefusal::UnknownSender));
+    assert_eq!(deliver(&mut table, 1010, &heartbeat("me", "b", 1, 0)), Err(HeartbeatRefusal::SenderHasOwnName));
 }
 
 #[test]
 fn silence_is_measured_per_boot() {
-    let mut table = table();
-    let silence = |table: &HeartbeatTable, boot: &str| table.contacts().silent_for(&"n2".into(), &boot.into()).unwrap();
-    deliver(&mut table, 1100, &beat("n2", "old", 1, 0)).unwrap();
-    deliver(&mut table, 1900, &beat("n2", "new", 1, 0)).unwrap();
-    assert_eq!((silence(&table, "old"), silence(&table, "new"), silence(&table, "never")), (ms(800), ms(0), ms(900)));
+    let mut table = new_table();
+    let silence_of =
+        |table: &HeartbeatTable, boot: &str| table.contacts().silent_for(&"n2".into(), &boot.into()).unwrap();
+    deliver(&mut table, 1100, &heartbeat("n2", "old", 1, 0)).unwrap();
+    deliver(&mut table, 1900, &heartbeat("n2", "new", 1, 0)).unwrap();
+    assert_eq!(
+        (silence_of(&table, "old"), silence_of(&table, "new"), silence_of(&table, "never")),
+        (ms(800), ms(0), ms(900))
+    );
     assert!(table.contacts().silent_for(&"n9".into(), &"b".into()).is_none());
 }
 
 #[test]
 fn a_stalled_node_does_not_report_others_as_silent() {
-    let mut table = table();
-    deliver(&mut table, 1100, &beat("n2", "b", 1, 0)).unwrap();
+    let mut table = new_table();
+    deliver(&mut table, 1100, &heartbeat("n2", "b", 1, 0)).unwrap();
     let change_count = table.change_count();
     table.begin_receive_batch(ms(6000));
     table.finish_receive_batch(ms(6000));
@@ -123,53 +131,60 @@ fn a_stalled_node_does_not_report_others_as_silent() {
     assert_eq!(contacts.silent_for(&"n2".into(), &"b".into()), Some(ms(0)));
     assert_eq!((contacts.listening_since, table.change_count()), (ms(6000), change_count + 1));
     assert!(contacts.peers["n2"].links.iter().all(|link| link.state == LinkState::Up));
-    assert!(table.last_heard_entries().iter().all(|heard| heard.age_ms == 0), "nor does it tell the others so");
+    assert!(table.last_heard_entries().iter().all(|entry| entry.age_ms == 0), "nor does it tell the others so");
 }
 
 #[test]
 fn only_an_echo_of_a_number_that_was_sent_proves_a_boot_alive() {
-    let mut table = table();
+    let mut table = new_table();
     let nonce = table.next_seq(ms(1000));
     let has_echoed = |table: &HeartbeatTable, seq| table.contacts().has_echoed(&"n2".into(), &"b".into(), seq);
     let mut seq = 0;
     let mut send_report = |table: &mut HeartbeatTable, entry: LastHeardEntry| {
         seq += 1;
-        deliver(table, 1000 + seq, &Heartbeat { heard: vec![entry], ..beat("n2", "b", seq, 0) }).unwrap();
+        deliver(table, 1000 + seq, &Heartbeat { heard: vec![entry], ..heartbeat("n2", "b", seq, 0) }).unwrap();
     };
-    send_report(&mut table, heard("me", "mine", nonce + 1, 0));
+    send_report(&mut table, last_heard_entry("me", "mine", nonce + 1, 0));
     assert!(!has_echoed(&table, nonce), "it was not sent yet");
-    send_report(&mut table, heard("me", "another", nonce, 0));
+    send_report(&mut table, last_heard_entry("me", "another", nonce, 0));
     assert!(!has_echoed(&table, nonce), "it was sent by another daemon");
-    send_report(&mut table, heard("me", "mine", nonce, 0));
+    send_report(&mut table, last_heard_entry("me", "mine", nonce, 0));
     assert!(has_echoed(&table, nonce) && !has_echoed(&table, nonce + 1));
 }
 
 #[test]
-fn a_lease_runs_from_when_the_acknowledged_beat_was_sent() {
-    let mut table = table();
-    let (first, second) = (table.next_seq(ms(1000)), table.next_seq(ms(1100)));
-    let mut number = 0;
+fn a_lease_runs_from_when_the_acknowledged_heartbeat_was_sent() {
+    let mut table = new_table();
+    let (first_seq, second_seq) = (table.next_seq(ms(1000)), table.next_seq(ms(1100)));
+    let mut peer_seq = 0;
     let mut send_report = |table: &mut HeartbeatTable, at_ms: u64, acknowledged, entry: LastHeardEntry| {
-        number += 1;
+        peer_seq += 1;
         let entry = LastHeardEntry { acknowledged, ..entry };
-        deliver(table, at_ms, &Heartbeat { heard: vec![entry], ..beat("n2", "b", number, 0) }).unwrap();
+        deliver(table, at_ms, &Heartbeat { heard: vec![entry], ..heartbeat("n2", "b", peer_seq, 0) }).unwrap();
         table.contacts().watchdog_lease_start
     };
     assert_eq!(
-        send_report(&mut table, 1200, None, heard("me", "mine", second, 0)),
+        send_report(&mut table, 1200, None, last_heard_entry("me", "mine", second_seq, 0)),
         None,
         "an echo is no acknowledgement"
     );
     assert_eq!(
-        send_report(&mut table, 1300, Some(second), heard("me", "another", second, 0)),
+        send_report(&mut table, 1300, Some(second_seq), last_heard_entry("me", "another", second_seq, 0)),
         None,
         "of another daemon"
     );
-    assert_eq!(send_report(&mut table, 1400, Some(second + 1), heard("me", "mine", second, 0)), None, "never sent");
-    // The acknowledgement arrives two seconds later, but the lease still starts at 1.1 s.
-    assert_eq!(send_report(&mut table, 3400, Some(second), heard("me", "mine", second, 0)), Some(ms(1100)));
     assert_eq!(
-        send_report(&mut table, 3500, Some(first), heard("me", "mine", second, 0)),
+        send_report(&mut table, 1400, Some(second_seq + 1), last_heard_entry("me", "mine", second_seq, 0)),
+        None,
+        "never sent"
+    );
+    // The acknowledgement arrives two seconds later, but the lease still starts at 1.1 s.
+    assert_eq!(
+        send_report(&mut table, 3400, Some(second_seq), last_heard_entry("me", "mine", second_seq, 0)),
+        Some(ms(1100))
+    );
+    assert_eq!(
+        send_report(&mut table, 3500, Some(first_seq), last_heard_entry("me", "mine", second_seq, 0)),
         Some(ms(1100)),
         "never back"
     );
@@ -177,27 +192,31 @@ fn a_lease_runs_from_when_the_acknowledged_beat_was_sent() {
 
 #[test]
 fn only_the_incarnation_that_was_heard_is_acknowledged() {
-    let mut table = table();
-    deliver(&mut table, 1100, &beat("n2", "b", 7, 0)).unwrap();
+    let mut table = new_table();
+    deliver(&mut table, 1100, &heartbeat("n2", "b", 7, 0)).unwrap();
     let acknowledged_seq = |table: &HeartbeatTable| {
         table.last_heard_entries().into_iter().find(|entry| entry.node == "n2".into()).unwrap().acknowledged
     };
     assert_eq!(acknowledged_seq(&table), None);
     table.acknowledge([("n2".into(), (incarnation("b", 1), 6))].into());
     assert_eq!(acknowledged_seq(&table), Some(6));
-    deliver(&mut table, 1200, &beat("n2", "c", 1, 0)).unwrap();
+    deliver(&mut table, 1200, &heartbeat("n2", "c", 1, 0)).unwrap();
     table.finish_receive_batch(ms(1200));
     assert_eq!(acknowledged_seq(&table), None, "another boot is current now");
 }
 
 #[test]
 fn a_replayed_old_boot_does_not_displace_the_proven_boot() {
-    let mut table = table();
+    let mut table = new_table();
     let seq = table.next_seq(ms(1000));
-    deliver(&mut table, 1100, &Heartbeat { heard: vec![heard("me", "mine", seq, 0)], ..beat("n2", "real", 1, 0) })
-        .unwrap();
+    deliver(
+        &mut table,
+        1100,
+        &Heartbeat { heard: vec![last_heard_entry("me", "mine", seq, 0)], ..heartbeat("n2", "real", 1, 0) },
+    )
+    .unwrap();
     for number in 0..20 {
-        deliver(&mut table, 1101 + number, &beat("n2", &format!("recorded-{number}"), 1, 0)).unwrap();
+        deliver(&mut table, 1101 + number, &heartbeat("n2", &format!("recorded-{number}"), 1, 0)).unwrap();
     }
     let contact = &table.contacts().peers["n2"];
     assert_eq!(contact.current_boot().unwrap().incarnation.boot.as_str(), "real");
@@ -205,32 +224,32 @@ fn a_replayed_old_boot_does_not_displace_the_proven_boot() {
 }
 
 #[test]
-fn a_link_is_down_after_three_missed_beats_and_up_with_the_next_beat() {
-    let mut table = table();
-    let states =
+fn a_link_is_down_after_three_missed_heartbeats_and_up_with_the_next_heartbeat() {
+    let mut table = new_table();
+    let link_states =
         |table: &HeartbeatTable| table.contacts().peers["n2"].links.iter().map(|link| link.state).collect::<Vec<_>>();
     for at_ms in (1000..2000).step_by(100) {
-        deliver(&mut table, at_ms, &beat("n2", "b", at_ms, 0)).unwrap();
-        let second = if at_ms <= 1300 { LinkState::Up } else { LinkState::Down };
-        assert_eq!(states(&table), [LinkState::Up, second], "at {at_ms}");
+        deliver(&mut table, at_ms, &heartbeat("n2", "b", at_ms, 0)).unwrap();
+        let second_link_state = if at_ms <= 1300 { LinkState::Up } else { LinkState::Down };
+        assert_eq!(link_states(&table), [LinkState::Up, second_link_state], "at {at_ms}");
     }
     let change_count = table.change_count();
-    deliver(&mut table, 2000, &beat("n2", "b", 2000, 1)).unwrap();
-    assert_eq!((states(&table), table.change_count()), (vec![LinkState::Up; 2], change_count + 1));
+    deliver(&mut table, 2000, &heartbeat("n2", "b", 2000, 1)).unwrap();
+    assert_eq!((link_states(&table), table.change_count()), (vec![LinkState::Up; 2], change_count + 1));
 }
 
 #[test]
 fn silent_peers_are_reported_first_and_the_others_in_rotation() {
-    let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_AFTER, ms(1000));
+    let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_THRESHOLD, ms(1000));
     let names: Vec<String> = (0..5).map(|number| format!("n{number}")).collect();
     table.set_peers(&names.iter().map(|name| (NodeId::new(name.as_str()), 1)).collect(), ms(1000));
     for at_ms in [1100, 1200, 1300, 1400] {
         for name in names.iter().filter(|name| *name != "n3") {
-            deliver(&mut table, at_ms, &beat(name, "b", at_ms, 0)).unwrap();
+            deliver(&mut table, at_ms, &heartbeat(name, "b", at_ms, 0)).unwrap();
         }
     }
     let reported_order = |table: &HeartbeatTable| {
-        table.last_heard_entries().iter().map(|heard| heard.node.to_string()).collect::<Vec<_>>().join(" ")
+        table.last_heard_entries().iter().map(|entry| entry.node.to_string()).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(reported_order(&table), "n3 n0 n1 n2 n4");
     table.advance_peer_list_rotation(3);
@@ -240,13 +259,17 @@ fn silent_peers_are_reported_first_and_the_others_in_rotation() {
 }
 
 #[test]
-fn log_progress_comes_from_the_newest_beat() {
-    let mut table = table();
+fn log_progress_comes_from_the_newest_heartbeat() {
+    let mut table = new_table();
     let progress = |applied_index| Some(ReportedLogProgress { applied_index, ..ReportedLogProgress::default() });
-    let make_beat =
-        |seq, link, applied_index| Heartbeat { log_progress: progress(applied_index), ..beat("n2", "b", seq, link) };
-    for (at_ms, beat) in [(1010, make_beat(5, 0, 70)), (1020, make_beat(6, 0, 71)), (1030, make_beat(5, 1, 70))] {
-        assert_eq!(deliver(&mut table, at_ms, &beat), Ok(()));
+    let make_heartbeat = |seq, link, applied_index| Heartbeat {
+        log_progress: progress(applied_index),
+        ..heartbeat("n2", "b", seq, link)
+    };
+    for (at_ms, heartbeat) in
+        [(1010, make_heartbeat(5, 0, 70)), (1020, make_heartbeat(6, 0, 71)), (1030, make_heartbeat(5, 1, 70))]
+    {
+        assert_eq!(deliver(&mut table, at_ms, &heartbeat), Ok(()));
     }
     let reported_progress = |table: &HeartbeatTable| table.contacts().peers["n2"].current_boot().unwrap().log_progress;
     assert_eq!(
@@ -254,13 +277,13 @@ fn log_progress_comes_from_the_newest_beat() {
         progress(71).map(|progress| (progress, ms(1020))),
         "a beat that was overtaken is old"
     );
-    deliver(&mut table, 1040, &beat("n2", "b", 7, 0)).unwrap();
+    deliver(&mut table, 1040, &heartbeat("n2", "b", 7, 0)).unwrap();
     assert_eq!(reported_progress(&table), None, "it runs the last release again, or has just begun");
 }
 
 #[test]
 fn a_node_reports_how_long_it_has_had_no_leader() {
-    let mut table = table();
+    let mut table = new_table();
     assert_eq!(table.log_progress_at(ms(2000), 7), None);
     table.set_log_progress(Some(LocalLogProgress {
         applied_index: 9,

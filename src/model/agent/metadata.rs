@@ -77,16 +77,16 @@ impl AgentMetadata {
 }
 
 impl AgentTraits {
-    /// How the agent can apply the change from the `old` to the `new` parameters without a restart. Returns `None` if
+    /// How the agent can apply the change from the `old_params` to the `new_params` parameters without a restart. Returns `None` if
     /// the instance must be stopped and started.
     pub fn reload_for_change(
         &self,
-        old: &BTreeMap<String, String>,
-        new: &BTreeMap<String, String>,
+        old_params: &BTreeMap<String, String>,
+        new_params: &BTreeMap<String, String>,
     ) -> Option<&ReloadSupport> {
         let reload = self.reload.as_ref()?;
-        for name in old.keys().chain(new.keys()) {
-            if old.get(name) != new.get(name) && !reload.params.contains(name) {
+        for name in old_params.keys().chain(new_params.keys()) {
+            if old_params.get(name) != new_params.get(name) && !reload.params.contains(name) {
                 return None;
             }
         }
@@ -216,22 +216,22 @@ mod tests {
     #[test]
     fn values_are_checked_against_the_parameter_kind() {
         let choice = ParameterKind::Choice(vec!["Digest".into()]);
-        let valid = [
+        let valid_values = [
             (ParameterKind::Text, ""),
             (ParameterKind::Integer, "-7"),
             (ParameterKind::Boolean, "Yes"),
             (ParameterKind::Seconds, "10s"),
             (choice.clone(), "digest"),
         ];
-        let invalid = [
+        let invalid_values = [
             (ParameterKind::Integer, "24bit"),
             (ParameterKind::Integer, ""),
             (ParameterKind::Boolean, "treu"),
             (ParameterKind::Seconds, "1m"),
             (choice, "md5"),
         ];
-        assert!(valid.iter().all(|(kind, value)| kind.accepts(value)));
-        assert!(invalid.iter().all(|(kind, value)| !kind.accepts(value)));
+        assert!(valid_values.iter().all(|(kind, value)| kind.accepts(value)));
+        assert!(invalid_values.iter().all(|(kind, value)| !kind.accepts(value)));
     }
 
     #[test]

@@ -82,10 +82,10 @@ pub fn begins_like_manifest(first_bytes: &[u8]) -> bool {
         text.push('\n');
     }
     let first_line = text.lines().find(|line| !line.is_empty() && *line != "---" && !line.starts_with('%'));
-    let kind = text.lines().find_map(|line| line.strip_prefix("kind:"));
+    let kind_name = text.lines().find_map(|line| line.strip_prefix("kind:"));
     first_line.is_some_and(|line| TOP_LEVEL_FIELDS.iter().any(|field| line.starts_with(field)))
         && text.lines().any(|line| line.starts_with("apiVersion:hafen/"))
-        && kind.is_some_and(|kind_name| Kind::from_name(kind_name).is_some())
+        && kind_name.is_some_and(|kind_name| Kind::from_name(kind_name).is_some())
 }
 
 /// Drops quotes, brackets and spaces so that JSON reads like YAML, and drops NUL so that UTF-16 reads like UTF-8.
@@ -148,14 +148,14 @@ mod tests {
 
     const WEB_MANIFEST: &str = "apiVersion: hafen/v1alpha1\nkind: Resource # one\nmetadata: { name: web }\n";
 
-    fn kind(name: &str, text: impl AsRef<[u8]>) -> FileKind {
+    fn classify(name: &str, text: impl AsRef<[u8]>) -> FileKind {
         classify_file(name.as_bytes(), |_| Ok::<_, ()>(text.as_ref().to_vec())).unwrap()
     }
 
     #[test]
     fn manifest_names_are_case_insensitive() {
         for name in ["web.yaml", "Web.YAML", "WEB.YML", "x.enc.JSON", "x.Sops.json"] {
-            assert_eq!(kind(name, ""), FileKind::Manifest, "{name}");
+            assert_eq!(classify(name, ""), FileKind::Manifest, "{name}");
         }
     }
 
@@ -163,22 +163,22 @@ mod tests {
     fn a_misnamed_manifest_is_recognised_by_its_content() {
         let utf16: Vec<u8> = format!("\u{FEFF}{WEB_MANIFEST}").encode_utf16().flat_map(u16::to_le_bytes).collect();
         for name in ["web", "web.yaml.txt", "web.yaml.BAK", "web.yaml ", "web.yam", "web.txt"] {
-            assert_eq!(kind(name, WEB_MANIFEST), FileKind::MisnamedManifest, "{name}");
-            assert_eq!(kind(name, &utf16), FileKind::MisnamedManifest, "{name} in UTF-16");
+            assert_eq!(classify(name, WEB_MANIFEST), FileKind::MisnamedManifest, "{name}");
+            assert_eq!(classify(name, &utf16), FileKind::MisnamedManifest, "{name} in UTF-16");
         }
         for text in [
             "# ours\n---\nkind: Group\napiVersion: 'hafen/v1alpha1'\n",
             "{\"kind\":\"Group\",\"apiVersion\":\"hafen/v1alpha1\"}",
             "{\n  \"apiVersion\": \"hafen/v1alpha1\",\n  \"kind\": \"Group\"\n}\n",
         ] {
-            assert_eq!(kind("web.json", text), FileKind::MisnamedManifest, "{text}");
+            assert_eq!(classify("web.json", text), FileKind::MisnamedManifest, "{text}");
         }
     }
 
     #[test]
     fn unrelated_files_are_ignored() {
         for name in ["web.yaml~", ".web.yaml.swp", "#web.yaml#"] {
-            assert_eq!(kind(name, WEB_MANIFEST), FileKind::Other, "{name}");
+            assert_eq!(classify(name, WEB_MANIFEST), FileKind::Other, "{name}");
         }
         for (name, text) in [
             ("README.md", format!("# Web\n\nWrite this:\n\n```yaml\n{WEB_MANIFEST}```\n")),
@@ -188,7 +188,7 @@ mod tests {
             ("state.json", "{ \"apiVersion\": \"hafen/v1alpha1\", \"kind\": \"State\" }\n".to_owned()),
             ("empty.yaml.txt", String::new()),
         ] {
-            assert_eq!(kind(name, text), FileKind::Other, "{name}");
+            assert_eq!(classify(name, text), FileKind::Other, "{name}");
         }
     }
 

@@ -39,26 +39,27 @@ pub struct ListedField {
 impl ManifestListing {
     /// The same listing without secret values.
     pub fn redacted(&self) -> Self {
-        let secrets = SecretRedactor::from_fields(self.fields());
+        let redactor = SecretRedactor::from_fields(self.fields());
         let mut redacted_listing = self.clone();
-        let objects = redacted_listing.objects.values_mut().flat_map(|objects_by_name| objects_by_name.values_mut());
-        for field in objects.flat_map(|object| object.fields.values_mut()) {
-            field.value = secrets.redact_field(&field.name, &field.value);
+        let objects =
+            redacted_listing.objects.values_mut().flat_map(|documents_by_name| documents_by_name.values_mut());
+        for field in objects.flat_map(|document| document.fields.values_mut()) {
+            field.value = redactor.redact_field(&field.name, &field.value);
         }
         redacted_listing
     }
 
     /// The name and the value of every field.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        let fields = self.documents().flat_map(|(_, _, object)| object.fields.values());
+        let fields = self.documents().flat_map(|(_, _, document)| document.fields.values());
         fields.map(|field| (field.name.as_str(), field.value.as_str()))
     }
 
     /// All documents with their kinds and names, in order.
     pub fn documents(&self) -> impl Iterator<Item = (Kind, &String, &ListedDocument)> {
-        self.objects
-            .iter()
-            .flat_map(|(kind, objects_by_name)| objects_by_name.iter().map(move |(name, object)| (*kind, name, object)))
+        self.objects.iter().flat_map(|(kind, documents_by_name)| {
+            documents_by_name.iter().map(move |(name, document)| (*kind, name, document))
+        })
     }
 
     pub fn get(&self, kind: Kind, name: &str) -> Option<&ListedDocument> {

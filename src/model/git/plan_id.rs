@@ -71,8 +71,9 @@ impl PlanId {
 
 impl fmt::Display for PlanId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c] = [self.target, self.manifests, self.cluster_state].map(u32::from_be_bytes);
-        write!(f, "{a:08x}-{b:08x}-{c:08x}")
+        let [target, manifests, cluster_state] =
+            [self.target, self.manifests, self.cluster_state].map(u32::from_be_bytes);
+        write!(f, "{target:08x}-{manifests:08x}-{cluster_state:08x}")
     }
 }
 
@@ -125,8 +126,10 @@ mod tests {
         let id = PlanId { target: [0, 1, 2, 3], manifests: [255, 0, 0, 1], cluster_state: [9; 4] };
         assert_eq!(id.to_string(), "00010203-ff000001-09090909");
         assert_eq!(id.to_string().parse(), Ok(id));
-        for invalid in ["", "00010203-ff000001", "00010203-ff000001-0909090", "00010203-ff000001-+9090909", "0-0-0-0"] {
-            assert_eq!(PlanId::from_str(invalid), Err(()), "{invalid}");
+        for invalid_id in
+            ["", "00010203-ff000001", "00010203-ff000001-0909090", "00010203-ff000001-+9090909", "0-0-0-0"]
+        {
+            assert_eq!(PlanId::from_str(invalid_id), Err(()), "{invalid_id}");
         }
         assert_eq!(id.first_changed_input(&id), None);
         assert_eq!(id.first_changed_input(&PlanId { cluster_state: [8; 4], ..id }), Some(ChangedPlanInput::Cluster));

@@ -181,10 +181,10 @@ fn namespaces_option(options: &str) -> Option<&str> {
 fn split_signer_fields(line: &str) -> Vec<String> {
     let mut fields = Vec::new();
     let mut field = String::new();
-    let mut in_quotes = false;
+    let mut is_in_quotes = false;
     for c in line.trim().chars() {
-        in_quotes ^= c == '"';
-        if in_quotes || !c.is_whitespace() {
+        is_in_quotes ^= c == '"';
+        if is_in_quotes || !c.is_whitespace() {
             field.push(c);
         } else if !field.is_empty() {
             fields.push(std::mem::take(&mut field));
@@ -247,22 +247,22 @@ mod tests {
 
     #[test]
     fn invalid_patterns_and_signers_are_reported() {
-        for valid in ["**", "prod/**", "prod/", "**/a*.yaml", "a?c"] {
-            assert_eq!(check_pattern(valid), Ok(()), "{valid}");
+        for valid_text in ["**", "prod/**", "prod/", "**/a*.yaml", "a?c"] {
+            assert_eq!(check_pattern(valid_text), Ok(()), "{valid_text}");
         }
-        for invalid in ["", "/prod", "../x", "a//b", "prod**", "a/**b/c", "a[bc]", "!a", "{a,b}"] {
-            assert!(check_pattern(invalid).is_err(), "{invalid}");
+        for invalid_text in ["", "/prod", "../x", "a//b", "prod**", "a/**b/c", "a[bc]", "!a", "{a,b}"] {
+            assert!(check_pattern(invalid_text).is_err(), "{invalid_text}");
         }
         let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHJ7Ya5kZ0lZcWpYc0d6R2tVdkV4bWJvM2pPd1J6a3hC";
         let key_line = |prefix: &str| format!("{prefix}{key}");
-        for valid in [
+        for valid_text in [
             key_line("ada@x "),
             key_line("ada@x,bob@x namespaces=\"git, file\" "),
             key_line("* valid-before=\"20300101\" ") + " ada",
         ] {
-            assert_eq!(check_ssh_signer(&valid.replace("git, file", "git,file")), Ok(()), "{valid}");
+            assert_eq!(check_ssh_signer(&valid_text.replace("git, file", "git,file")), Ok(()), "{valid_text}");
         }
-        for (invalid, expected_error) in [
+        for (invalid_text, expected_error) in [
             (key_line(""), SshSignerError::NoPrincipal),
             (key_line("ada@x namespaces=\"file\" "), SshSignerError::NotForGit { namespaces: "file".to_owned() }),
             (key_line("ada@x of the team "), SshSignerError::TooManyFields),
@@ -272,7 +272,7 @@ mod tests {
             ("ada@x".to_owned(), SshSignerError::NoKeyType),
             (key_line("ada@x ") + "\n" + &key_line("bob@x "), SshSignerError::SeveralLines),
         ] {
-            assert_eq!(check_ssh_signer(&invalid), Err(expected_error), "{invalid}");
+            assert_eq!(check_ssh_signer(&invalid_text), Err(expected_error), "{invalid_text}");
         }
     }
 }

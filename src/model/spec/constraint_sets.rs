@@ -168,8 +168,9 @@ impl ColocationSets {
         let mut count: usize = 0;
         for set in sets.iter().filter(|set| set.sequential) {
             let size = set.members.len();
-            let pairs_within = if self.is_anti_colocation(set) { size.saturating_mul(size - 1) / 2 } else { size - 1 };
-            count = count.saturating_add(pairs_within);
+            let pairs_within_set =
+                if self.is_anti_colocation(set) { size.saturating_mul(size - 1) / 2 } else { size - 1 };
+            count = count.saturating_add(pairs_within_set);
         }
         for adjacent_sets in sets.windows(2) {
             count = count.saturating_add(
@@ -302,11 +303,11 @@ mod tests {
         let (strength, weight, node_label, influence) = (Strength::Required, 1, None, None);
         let sets = ColocationSets { sets, strength, weight, node_label, influence };
         let pairs = sets.pairs(|_| Influence::Always);
-        let formatted: Vec<String> = pairs
+        let formatted_pairs: Vec<String> = pairs
             .iter()
             .map(|colocation| format!("{} {}", colocation.resource.resource, colocation.with.resource))
             .collect();
-        assert_eq!(formatted, ["b a", "a c", "a d"]);
+        assert_eq!(formatted_pairs, ["b a", "a c", "a d"]);
     }
 
     #[test]
@@ -314,10 +315,10 @@ mod tests {
         let members: Vec<String> = (0..750).map(|index| format!("r{index}")).collect();
         let large_set = |sequential, require_all| set(&members.join(" "), sequential, require_all);
         let sets = |sets| OrderSets { sets, strength: OrderStrength::Required, symmetric: true };
-        let over_limit = sets(vec![large_set(false, true), large_set(false, true)]);
-        assert_eq!((over_limit.max_pair_count(), over_limit.pairs().len()), (562_500, 0));
-        let within_limit = sets(vec![large_set(true, true), large_set(true, true)]);
-        assert_eq!((within_limit.max_pair_count(), within_limit.pairs().len()), (1_499, 1_499));
+        let sets_over_limit = sets(vec![large_set(false, true), large_set(false, true)]);
+        assert_eq!((sets_over_limit.max_pair_count(), sets_over_limit.pairs().len()), (562_500, 0));
+        let sets_within_limit = sets(vec![large_set(true, true), large_set(true, true)]);
+        assert_eq!((sets_within_limit.max_pair_count(), sets_within_limit.pairs().len()), (1_499, 1_499));
         // One order with 750 alternatives for each of 750 resources needs as much memory as 562,500 orders.
         assert!(sets(vec![large_set(false, false), large_set(false, true)]).pairs().is_empty());
         let set = |sequential| ColocationSet {
@@ -328,10 +329,16 @@ mod tests {
         };
         let sets =
             |sets| ColocationSets { sets, strength: Strength::Required, weight: 1, node_label: None, influence: None };
-        let over_limit = sets(vec![set(false), set(false)]);
-        assert_eq!((over_limit.max_pair_count(), over_limit.pairs(|_| Influence::Always).len()), (562_500, 0));
-        let within_limit = sets(vec![set(true), set(false)]);
-        assert_eq!((within_limit.max_pair_count(), within_limit.pairs(|_| Influence::Always).len()), (1_499, 1_499));
+        let sets_over_limit = sets(vec![set(false), set(false)]);
+        assert_eq!(
+            (sets_over_limit.max_pair_count(), sets_over_limit.pairs(|_| Influence::Always).len()),
+            (562_500, 0)
+        );
+        let sets_within_limit = sets(vec![set(true), set(false)]);
+        assert_eq!(
+            (sets_within_limit.max_pair_count(), sets_within_limit.pairs(|_| Influence::Always).len()),
+            (1_499, 1_499)
+        );
     }
 
     #[test]

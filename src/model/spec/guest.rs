@@ -90,20 +90,20 @@ impl Guest {
         self.disks.iter().any(|(id, disk)| disk.location.source_path(id) == path)
     }
 
-    /// Describes the changes that take effect at the guest's next start. `running` has the settings with which it was
+    /// Describes the changes that take effect at the guest's next start. `running_guest` has the settings with which it was
     /// started. Returns `None` if nothing has changed.
-    pub fn pending_changes(&self, running: &Self) -> Option<String> {
+    pub fn pending_changes(&self, running_guest: &Self) -> Option<String> {
         let mut changes = Vec::new();
-        if self.memory != running.memory {
+        if self.memory != running_guest.memory {
             changes.push(format!("{} of memory", self.memory));
         }
-        if self.cpus != running.cpus {
+        if self.cpus != running_guest.cpus {
             changes.push(format!("{} CPU{}", self.cpus, if self.cpus == 1 { "" } else { "s" }));
         }
-        if !self.disks.keys().eq(running.disks.keys()) {
+        if !self.disks.keys().eq(running_guest.disks.keys()) {
             changes.push("other disks".into());
         }
-        if changes.is_empty() && self.domain_digest != running.domain_digest {
+        if changes.is_empty() && self.domain_digest != running_guest.domain_digest {
             changes.push("a changed domain".into());
         }
         if changes.is_empty() { None } else { Some(changes.join(", ")) }

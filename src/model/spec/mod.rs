@@ -163,29 +163,30 @@ impl Spec {
         }
     }
 
-    /// How the agent can apply the change from `old` to `new` without a restart. Returns `None` if the instance must be
+    /// How the agent can apply the change from `old_resource` to `new_resource` without a restart. Returns `None` if the instance must be
     /// stopped and started.
-    pub fn reload(&self, old: &Resource, new: &Resource) -> Option<&ReloadSupport> {
-        if old.agent != new.agent {
+    pub fn reload(&self, old_resource: &Resource, new_resource: &Resource) -> Option<&ReloadSupport> {
+        if old_resource.agent != new_resource.agent {
             return None;
         }
-        let traits = self.agents.get(&new.agent)?;
-        if old.secrets.is_empty() && new.secrets.is_empty() {
-            return traits.reload_for_change(&old.params, &new.params);
+        let traits = self.agents.get(&new_resource.agent)?;
+        if old_resource.secrets.is_empty() && new_resource.secrets.is_empty() {
+            return traits.reload_for_change(&old_resource.params, &new_resource.params);
         }
-        traits.reload_for_change(&old.comparable_params(), &new.comparable_params())
+        traits.reload_for_change(&old_resource.comparable_params(), &new_resource.comparable_params())
     }
 
     /// Whether two resources are the same service under two names ([`AgentTraits::is_same_service`]). If the agent has
     /// no known metadata, one equal parameter is enough.
-    pub fn is_same_service(&self, old: &Resource, new: &Resource) -> bool {
-        if old.agent != new.agent {
+    pub fn is_same_service(&self, old_resource: &Resource, new_resource: &Resource) -> bool {
+        if old_resource.agent != new_resource.agent {
             return false;
         }
-        if let Some(traits) = self.agents.get(&new.agent) {
-            return traits.is_same_service(&old.params, &new.params);
+        if let Some(traits) = self.agents.get(&new_resource.agent) {
+            return traits.is_same_service(&old_resource.params, &new_resource.params);
         }
-        old.params == new.params || old.params.iter().any(|(name, value)| new.params.get(name) == Some(value))
+        old_resource.params == new_resource.params
+            || old_resource.params.iter().any(|(name, value)| new_resource.params.get(name) == Some(value))
     }
 
     /// Whether a resource has the same monitor depths, file set and guest settings in both specs. These are not a part

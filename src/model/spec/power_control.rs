@@ -270,37 +270,38 @@ impl FencingDevice {
         }
     }
 
-    /// Finds fencing devices that would switch the same machine for two different nodes. `uses` has one entry for each
-    /// node and each of its devices. Each result is a pair of indexes into `uses`: an entry, and the earlier entry that
+    /// Finds fencing devices that would switch the same machine for two different nodes. `device_uses` has one entry for each
+    /// node and each of its devices. Each result is a pair of indexes into `device_uses`: an entry, and the earlier entry that
     /// it conflicts with. `is_single_machine` says whether a device controls only one machine.
     pub fn find_conflicts(
-        uses: &[(&NodeId, &DeviceId, &FencingDevice)],
+        device_uses: &[(&NodeId, &DeviceId, &FencingDevice)],
         is_single_machine: impl Fn(&FencingDevice) -> bool,
     ) -> Vec<(usize, usize)> {
-        Self::find_conflicts_with_aliases(uses, is_single_machine, &HostAliases::new())
+        Self::find_conflicts_with_aliases(device_uses, is_single_machine, &HostAliases::new())
     }
 
     fn find_conflicts_with_aliases(
-        uses: &[(&NodeId, &DeviceId, &FencingDevice)],
+        device_uses: &[(&NodeId, &DeviceId, &FencingDevice)],
         is_single_machine: impl Fn(&FencingDevice) -> bool,
         aliases: &HostAliases,
     ) -> Vec<(usize, usize)> {
         let mut devices: BTreeMap<String, BTreeMap<PowerSwitchSubject, usize>> = BTreeMap::new();
         let mut conflicts = Vec::new();
-        for (index, (node, name, device)) in uses.iter().enumerate() {
+        for (index, (node, name, device)) in device_uses.iter().enumerate() {
             if device.is_watchdog() {
                 continue;
             }
             let is_single_machine = is_single_machine(device);
-            let units = device.switched_outlets_or_machines(node, is_single_machine);
-            let first_use_by_unit =
+            let subjects = device.switched_outlets_or_machines(node, is_single_machine);
+            let first_use_by_subject =
                 devices.entry(device.device_key(node, name, is_single_machine, aliases)).or_default();
-            let mut earlier_uses = units.iter().flat_map(|unit| uses_switching_same_machine(first_use_by_unit, unit));
-            if let Some(other_index) = earlier_uses.find(|other_index| uses[*other_index].0 != *node) {
+            let mut earlier_uses =
+                subjects.iter().flat_map(|subject| uses_switching_same_machine(first_use_by_subject, subject));
+            if let Some(other_index) = earlier_uses.find(|other_index| device_uses[*other_index].0 != *node) {
                 conflicts.push((index, other_index));
             }
-            for unit in units {
-                first_use_by_unit.entry(unit).or_insert(index);
+            for subject in subjects {
+                first_use_by_subject.entry(subject).or_insert(index);
             }
         }
         conflicts
@@ -310,15 +311,15 @@ impl FencingDevice {
 /// The indexes of earlier entries for the same device that may switch the same machine as `unit`. An entry for a
 /// Redfish service that names no system overlaps with every named system.
 fn uses_switching_same_machine(
-    first_use_by_unit: &BTreeMap<PowerSwitchSubject, usize>,
-    unit: &PowerSwitchSubject,
+    first_use_by_subject: &BTreeMap<PowerSwitchSubject, usize>,
+    subject: &PowerSwitchSubject,
 ) -> Vec<usize> {
-    match unit {
+    match subject {
         PowerSwitchSubject::Named(_) | PowerSwitchSubject::BmcMachine => {
-            let sole_system_use = first_use_by_unit.get(&PowerSwitchSubject::SoleRedfishSystem);
-            first_use_by_unit.get(unit).into_iter().chain(sole_system_use).copied().collect()
+            let sole_system_use = first_use_by_subject.get(&PowerSwitchSubject::SoleRedfishSystem);
+            first_use_by_subject.get(subject).into_iter().chain(sole_system_use).copied().collect()
         }
-        PowerSwitchSubject::SoleRedfishSystem => first_use_by_unit.values().copied().collect(),
+        PowerSwitchSubject::SoleRedfishSystem => first_use_by_subject.values().copied().collect(),
     }
 }
 
@@ -348,40 +349,41 @@ impl Spec {
 
     /// The host names of the fencing devices in use. Only a node can resolve them.
     pub fn device_host_names(&self) -> BTreeSet<String> {
-        let uses = self.node_device_pairs();
-        let addresses = uses.iter().filter_map(|(node, _, device)| device.address(node, device.controls_one_machine()));
+        let device_uses = self.node_device_pairs();
+        let addresses =
+            device_uses.iter().filter_map(|(node, _, device)| device.address(node, device.controls_one_machine()));
         let hosts = addresses.map(|address| host_and_port(address).0);
         hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect()
     }
 
     /// One entry for each node and each device in its fencing levels.
     fn node_device_pairs(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
-        let mut uses = Vec::new();
+        let mut device_uses = Vec::new();
         for (node, definition) in &self.nodes {
             let names: BTreeSet<&DeviceId> = definition.fencing.iter().flatten().collect();
             for name in names {
                 if let Some(device) = self.devices.get(name) {
-                    uses.push((node, name, device));
+                    device_uses.push((node, name, device));
                 }
             }
         }
-        uses
+        device_uses
     }
 
-    /// Like [`Self::shared_devices`], but also detects a device that appears under different host names. `resolved` has
+    /// Like [`Self::shared_devices`], but also detects a device that appears under different host names. `addresses_by_host` has
     /// the IP addresses of each host name.
     pub fn shared_devices_after_dns_lookup(
         &self,
-        resolved: &BTreeMap<String, Vec<IpAddr>>,
+        addresses_by_host: &BTreeMap<String, Vec<IpAddr>>,
     ) -> BTreeMap<DeviceId, String> {
-        let uses = self.node_device_pairs();
-        let aliases = host_aliases(resolved);
+        let device_uses = self.node_device_pairs();
+        let aliases = host_aliases(addresses_by_host);
         let mut reasons = BTreeMap::new();
         for (index, other_index) in
-            FencingDevice::find_conflicts_with_aliases(&uses, FencingDevice::controls_one_machine, &aliases)
+            FencingDevice::find_conflicts_with_aliases(&device_uses, FencingDevice::controls_one_machine, &aliases)
         {
-            let (node, name, _) = uses[index];
-            let (other_node, other_name, _) = uses[other_index];
+            let (node, name, _) = device_uses[index];
+            let (other_node, other_name, _) = device_uses[other_index];
             let reason = format!("it switches the same machine for {node} and {other_node}");
             reasons.entry(name.clone()).or_insert_with(|| reason.clone());
             reasons.entry(other_name.clone()).or_insert(reason);
@@ -393,9 +395,9 @@ impl Spec {
 /// Maps each name and address of a host to one canonical name, so that hosts can be compared.
 type HostAliases = BTreeMap<String, String>;
 
-fn host_aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> HostAliases {
+fn host_aliases(addresses_by_host: &BTreeMap<String, Vec<IpAddr>>) -> HostAliases {
     let mut aliases = HostAliases::new();
-    for (name, addresses) in resolved {
+    for (name, addresses) in addresses_by_host {
         let addresses: Vec<String> = addresses.iter().map(|address| address.to_canonical().to_string()).collect();
         let canonical_name = addresses.iter().find_map(|address| aliases.get(address)).unwrap_or(name).clone();
         for spelling in addresses.into_iter().chain([name.clone()]) {
@@ -425,14 +427,14 @@ fn normalize_outlet(plug: &str) -> String {
 
 /// Splits an address or URL into its normalized host and its port, if it has one.
 fn host_and_port(text: &str) -> (String, Option<String>) {
-    let text = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let text = text.split_once("://").map_or(text, |(_, remainder)| remainder);
     let text = text.split('/').next().unwrap_or(text);
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
 
     let (host, port) = match (text.strip_prefix('['), text.rsplit_once(':')) {
         (Some(after_bracket), _) => {
-            let (host, rest) = after_bracket.split_once(']').unwrap_or((after_bracket, ""));
-            (host, rest.strip_prefix(':').filter(|port| is_port(port)))
+            let (host, remainder) = after_bracket.split_once(']').unwrap_or((after_bracket, ""));
+            (host, remainder.strip_prefix(':').filter(|port| is_port(port)))
         }
         (None, Some((host, port))) if !host.contains(':') && is_port(port) => (host, Some(port)),
         (None, _) => (text, None),

@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_window_over_midnight_belongs_to_the_day_on_which_it_opens() {
-        let saturday = [window(&[Weekday::Sat], 22, 4, "UTC")];
+        let saturday_windows = [window(&[Weekday::Sat], 22, 4, "UTC")];
         // 2026-11-21 is a Saturday.
         for (time, expected_open) in [
             ("2026-11-21T21:59:59Z", false),
@@ -157,22 +157,27 @@ mod tests {
             ("2026-11-21T02:00:00Z", false),
             ("2026-11-22T23:00:00Z", false),
         ] {
-            assert_eq!(ChangeWindow::check_any_open(&saturday, timestamp(time)).is_ok(), expected_open, "{time}");
+            assert_eq!(
+                ChangeWindow::check_any_open(&saturday_windows, timestamp(time)).is_ok(),
+                expected_open,
+                "{time}"
+            );
         }
-        let closed = ChangeWindow::check_any_open(&saturday, timestamp("2026-11-22T04:00:00Z")).unwrap_err();
-        assert_eq!(closed.next_opening.unwrap().timestamp(), timestamp("2026-11-28T22:00:00Z"));
+        let no_window_open =
+            ChangeWindow::check_any_open(&saturday_windows, timestamp("2026-11-22T04:00:00Z")).unwrap_err();
+        assert_eq!(no_window_open.next_opening.unwrap().timestamp(), timestamp("2026-11-28T22:00:00Z"));
     }
 
     #[test]
     fn windows_follow_daylight_saving_time() {
-        let night = [window(&[], 2, 3, "Europe/Berlin")];
-        assert!(ChangeWindow::check_any_open(&night, timestamp("2026-01-10T01:30:00Z")).is_ok());
-        assert!(ChangeWindow::check_any_open(&night, timestamp("2026-07-10T00:30:00Z")).is_ok());
-        assert!(ChangeWindow::check_any_open(&night, timestamp("2026-07-10T01:30:00Z")).is_err());
+        let night_windows = [window(&[], 2, 3, "Europe/Berlin")];
+        assert!(ChangeWindow::check_any_open(&night_windows, timestamp("2026-01-10T01:30:00Z")).is_ok());
+        assert!(ChangeWindow::check_any_open(&night_windows, timestamp("2026-07-10T00:30:00Z")).is_ok());
+        assert!(ChangeWindow::check_any_open(&night_windows, timestamp("2026-07-10T01:30:00Z")).is_err());
         // 02:00 to 03:00 does not exist in that night, so the window has no length. It must not open, and the search
         // must not fail.
-        let in_dst_gap = ChangeWindow::check_any_open(&night, timestamp("2026-03-29T01:30:00Z"));
-        assert!(in_dst_gap.is_err_and(|closed| closed.next_opening.is_some()));
+        let result_in_dst_gap = ChangeWindow::check_any_open(&night_windows, timestamp("2026-03-29T01:30:00Z"));
+        assert!(result_in_dst_gap.is_err_and(|no_window_open| no_window_open.next_opening.is_some()));
     }
 
     #[test]

@@ -39,9 +39,9 @@ mod tests {
     #[test]
     fn every_cause_is_named_once() {
         let root_cause = ChainedTestError { text: "no space", source: None };
-        let duplicate = ChainedTestError { text: "no space", source: Some(Box::new(root_cause)) };
-        let top = ChainedTestError { text: "writing failed", source: Some(Box::new(duplicate)) };
-        assert_eq!(error_chain(&top), "writing failed: no space");
-        assert_eq!(causes(&top).count(), 2);
+        let repeated_cause = ChainedTestError { text: "no space", source: Some(Box::new(root_cause)) };
+        let outer_error = ChainedTestError { text: "writing failed", source: Some(Box::new(repeated_cause)) };
+        assert_eq!(error_chain(&outer_error), "writing failed: no space");
+        assert_eq!(causes(&outer_error).count(), 2);
     }
 }

@@ -12,8 +12,8 @@ use std::fmt;
 /// line endings to `\n`. Returns `None` if the bytes are not valid text.
 pub fn decode(bytes: Vec<u8>) -> Option<String> {
     let mut text = match bytes.as_slice() {
-        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
-        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
+        [0xFF, 0xFE, after_bom @ ..] => decode_utf16(after_bom, u16::from_le_bytes)?,
+        [0xFE, 0xFF, after_bom @ ..] => decode_utf16(after_bom, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes).ok()?,
     };
     // Fast path: most files contain neither `\r` nor a byte order mark, and some files are large.
@@ -122,8 +122,8 @@ mod tests {
     fn quoting_escapes_characters_that_yaml_forbids() {
         assert_eq!(quoted("a\"\n\u{7F}\u{85}\u{9F}\u{A0}ä"), "\"a\\\"\\n\\u007f\\u0085\\u009f\u{A0}ä\"");
         assert_eq!(quoted("\u{FEFF}\u{FFFE}\u{FFFF}\u{FFFD}"), "\"\\ufeff\\ufffe\\uffff\u{FFFD}\"");
-        let all: String = ('\0'..='\u{FFFF}').collect();
-        assert_eq!(serde_json::from_str::<String>(&quoted(&all)).unwrap(), all);
+        let all_chars: String = ('\0'..='\u{FFFF}').collect();
+        assert_eq!(serde_json::from_str::<String>(&quoted(&all_chars)).unwrap(), all_chars);
     }
 
     #[test]
@@ -140,8 +140,8 @@ mod tests {
 
     #[test]
     fn invalid_text_decodes_to_none() {
-        let broken: [&[u8]; 3] = [b"\xFF\xFEa", b"\xFF\xFE\x00\xD8", b"a\x80"];
-        assert!(broken.into_iter().all(|bytes| decode(bytes.to_vec()).is_none()));
+        let invalid_encodings: [&[u8]; 3] = [b"\xFF\xFEa", b"\xFF\xFE\x00\xD8", b"a\x80"];
+        assert!(invalid_encodings.into_iter().all(|bytes| decode(bytes.to_vec()).is_none()));
         assert_eq!(decode(Vec::new()).as_deref(), Some(""));
     }
 }

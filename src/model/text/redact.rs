@@ -70,19 +70,19 @@ pub fn redact(text: &str) -> String {
 }
 
 fn redact_url_passwords(text: &str) -> String {
-    let mut redacted = String::new();
-    let mut rest = text;
-    while let Some(slashes_index) = rest.find("//") {
-        let (through_separator, after_separator) = rest.split_at(slashes_index + 2);
-        redacted += through_separator;
-        rest = after_separator;
+    let mut redacted_text = String::new();
+    let mut remaining_text = text;
+    while let Some(slashes_index) = remaining_text.find("//") {
+        let (through_separator, after_separator) = remaining_text.split_at(slashes_index + 2);
+        redacted_text += through_separator;
+        remaining_text = after_separator;
         if let Some(password) = find_url_password(after_separator) {
-            redacted += &after_separator[..password.start];
-            redacted += REDACTED;
-            rest = &after_separator[password.end..];
+            redacted_text += &after_separator[..password.start];
+            redacted_text += REDACTED;
+            remaining_text = &after_separator[password.end..];
         }
     }
-    redacted + rest
+    redacted_text + remaining_text
 }
 
 /// The position of the password in the text that follows the `//` of a URL.
@@ -114,11 +114,11 @@ fn has_invalid_port(authority: &str) -> bool {
 }
 
 fn redact_assignments(text: &str) -> String {
-    let mut redacted = String::new();
-    let mut rest = text;
-    while let Some(equals_index) = rest.find('=') {
-        let (through_separator, after_separator) = rest.split_at(equals_index + 1);
-        redacted += through_separator;
+    let mut redacted_text = String::new();
+    let mut remaining_text = text;
+    while let Some(equals_index) = remaining_text.find('=') {
+        let (through_separator, after_separator) = remaining_text.split_at(equals_index + 1);
+        redacted_text += through_separator;
 
         let name = through_separator[..equals_index].rsplit(|c: char| !is_name_char(c)).next().unwrap_or_default();
         let quote = after_separator.chars().next().filter(|c| matches!(c, '"' | '\''));
@@ -129,14 +129,14 @@ fn redact_assignments(text: &str) -> String {
             }
             None => after_separator.find(VALUE_TERMINATORS).unwrap_or(after_separator.len()),
         };
-        rest = if value_end > value_start && is_secret(name) {
-            redacted += &format!("{}{REDACTED}", &after_separator[..value_start]);
+        remaining_text = if value_end > value_start && is_secret(name) {
+            redacted_text += &format!("{}{REDACTED}", &after_separator[..value_start]);
             &after_separator[value_end..]
         } else {
             after_separator
         };
     }
-    redacted + rest
+    redacted_text + remaining_text
 }
 
 fn is_name_char(c: char) -> bool {

@@ -29,11 +29,11 @@ fn init_cluster(node: &str, now_ms: u64) -> NodeIdentity {
 /// Creates another member of the cluster of `first`, with the same steps as a real join.
 fn join_member(existing_member: &NodeIdentity, node: &str) -> NodeIdentity {
     let key = JoiningNodeKey::generate().unwrap();
-    let grant = grant(existing_member, &key, &node.into());
-    NodeIdentity::store_after_join(tempfile::tempdir().unwrap().path(), &node.into(), &key, &grant).unwrap()
+    let join_grant = join_grant(existing_member, &key, &node.into());
+    NodeIdentity::store_after_join(tempfile::tempdir().unwrap().path(), &node.into(), &key, &join_grant).unwrap()
 }
 
-fn grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeId) -> JoinGrant {
+fn join_grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeId) -> JoinGrant {
     JoinGrant {
         cluster_id: existing_member.cluster_id.clone(),
         cluster_name: existing_member.cluster_name.clone(),
@@ -56,20 +56,20 @@ async fn client_names(axum::Extension(peer): axum::Extension<PeerCert>) -> Strin
 async fn listen(identity: &NodeIdentity, address: SocketAddr) -> (SocketAddr, CancellationToken) {
     let listener = TcpListener::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap();
-    let echo = |body: Bytes| async move { body };
-    let router = Router::new().route("/who", get(client_names).post(client_names)).route("/echo", post(echo));
+    let echo_handler = |body: Bytes| async move { body };
+    let router = Router::new().route("/who", get(client_names).post(client_names)).route("/echo", post(echo_handler));
     let shutdown = CancellationToken::new();
     tokio::spawn(serve(listener, tls::server_config(identity).unwrap(), router, shutdown.clone()));
     (address, shutdown)
 }
 
-fn peers(identity: &NodeIdentity, node: &str, addresses: &[IpAddr], port: u16) -> PeerClients {
+fn peer_clients(identity: &NodeIdentity, node: &str, addresses: &[IpAddr], port: u16) -> PeerClients {
     let peers = PeerClients::new(identity, vec![FIRST_LINK_IP, SECOND_LINK_IP]).unwrap();
     peers.set_peers([(node.into(), PeerAddr::new(addresses.to_vec(), port))].into()).unwrap();
     peers
 }
 
-async fn ask_who(peers: &PeerClients, node: &str) -> Result<String, NetError> {
+async fn request_client_name(peers: &PeerClients, node: &str) -> Result<String, NetError> {
     let response = peers.get(&node.into(), "/who", TIMEOUT).await?;
     Ok(String::from_utf8(response.to_vec()).unwrap())
 }
@@ -84,21 +84,22 @@ async fn members_know_each_other_by_name() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let n2 = join_member(&n1, "n_2");
     let (address, _shutdown) = listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)).await;
-    let clients = peers(&n1, "n_2", &[FIRST_LINK_IP], address.port());
-    assert_eq!(ask_who(&clients, "n_2").await.unwrap(), server_name(&"n1".into()));
+    let clients = peer_clients(&n1, "n_2", &[FIRST_LINK_IP], address.port());
+    assert_eq!(request_client_name(&clients, "n_2").await.unwrap(), server_name(&"n1".into()));
     let body = Bytes::from(vec![7; 1 << 20]);
     let response =
         clients.post(&"n_2".into(), "/echo", body.clone(), TIMEOUT, RequestRetryPolicy::Never).await.unwrap();
     assert_eq!(response, body);
-    let missing = clients.get(&"n_2".into(), "/nothing", TIMEOUT).await.unwrap_err();
-    assert!(matches!(missing, NetError::Status { code: 404, .. }), "{missing}");
+    let not_found_error = clients.get(&"n_2".into(), "/nothing", TIMEOUT).await.unwrap_err();
+    assert!(matches!(not_found_error, NetError::Status { code: 404, .. }), "{not_found_error}");
 }
 
 #[tokio::test]
 async fn no_request_is_sent_to_a_server_with_another_node_name() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;
-    let error = ask_who(&peers(&n1, "n3", &[FIRST_LINK_IP], address.port()), "n3").await.unwrap_err();
+    let error =
+        request_client_name(&peer_clients(&n1, "n3", &[FIRST_LINK_IP], address.port()), "n3").await.unwrap_err();
     assert!(matches!(error, NetError::NotSent { .. }), "{error}");
 }
 
@@ -107,15 +108,15 @@ async fn certificates_of_another_cluster_are_refused_by_both_sides() {
     let now = clock::wall_ms();
     let n1 = init_cluster("n1", now);
     let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
-    let foreign = init_cluster("n2", now);
+    let foreign_identity = init_cluster("n2", now);
     // This client trusts the server, but its own certificate comes from another CA.
-    let mut intruder = foreign.clone();
-    intruder.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    for (case, client) in [("foreign", &foreign), ("intruder", &intruder)] {
-        let response = ask_who(&peers(client, "n1", &[FIRST_LINK_IP], address.port()), "n1").await;
+    let mut client_with_foreign_certificate = foreign_identity.clone();
+    client_with_foreign_certificate.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
+    for (client_name, client) in [("foreign", &foreign_identity), ("intruder", &client_with_foreign_certificate)] {
+        let response = request_client_name(&peer_clients(client, "n1", &[FIRST_LINK_IP], address.port()), "n1").await;
         assert!(
             matches!(response, Err(NetError::NotSent { .. } | NetError::OutcomeUnknown { .. })),
-            "{case}: {response:?}"
+            "{client_name}: {response:?}"
         );
     }
 }
@@ -124,17 +125,17 @@ async fn certificates_of_another_cluster_are_refused_by_both_sides() {
 async fn a_joining_node_is_anonymous_and_talks_to_the_pinned_cluster_only() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
-    let right = pinned_client(n1.ca_fingerprint().unwrap(), address);
-    let response = right.post_json::<_, String>("/who", &(), TIMEOUT).await;
+    let client_with_right_ca = pinned_client(n1.ca_fingerprint().unwrap(), address);
+    let response = client_with_right_ca.post_json::<_, String>("/who", &(), TIMEOUT).await;
     // The answer `anonymous` is not JSON, so the client reports an unreadable answer.
     assert!(
         matches!(&response, Err(NetError::OutcomeUnknown { reason, .. }) if reason.contains("unreadable")),
         "{response:?}"
     );
-    let response: serde_json::Value = right.post_json("/echo", &[1, 2], TIMEOUT).await.unwrap();
+    let response: serde_json::Value = client_with_right_ca.post_json("/echo", &[1, 2], TIMEOUT).await.unwrap();
     assert_eq!(response, serde_json::json!([1, 2]));
-    let wrong = pinned_client(Digest::of(b"another"), address);
-    let error = wrong.post_json::<_, String>("/who", &(), TIMEOUT).await.unwrap_err();
+    let client_with_wrong_ca = pinned_client(Digest::of(b"another"), address);
+    let error = client_with_wrong_ca.post_json::<_, String>("/who", &(), TIMEOUT).await.unwrap_err();
     assert!(matches!(error, NetError::Join { .. }) && error.to_string().contains("not of the cluster"), "{error}");
 }
 
@@ -142,9 +143,9 @@ async fn a_joining_node_is_anonymous_and_talks_to_the_pinned_cluster_only() {
 async fn the_fingerprint_alone_does_not_help_a_server_without_its_key() {
     let n1 = init_cluster("n1", clock::wall_ms());
     // This server sends the right CA in its chain, but another CA has signed its own certificate.
-    let mut liar = init_cluster("n1", clock::wall_ms());
-    liar.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    let (address, _shutdown) = listen(&liar, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let mut impostor = init_cluster("n1", clock::wall_ms());
+    impostor.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
+    let (address, _shutdown) = listen(&impostor, SocketAddr::new(FIRST_LINK_IP, 0)).await;
     let error = pinned_client(n1.ca_fingerprint().unwrap(), address).post_json::<_, String>("/who", &(), TIMEOUT).await;
     assert!(matches!(error, Err(NetError::Join { .. })), "{error:?}");
 }
@@ -163,10 +164,10 @@ async fn without_a_certificate_a_peer_is_anonymous() {
 async fn a_request_goes_over_the_second_link_when_the_first_is_dead() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let n2 = join_member(&n1, "n2");
-    let (first, shutdown) = listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)).await;
-    let (_second, _shutdown) = listen(&n2, SocketAddr::new(SECOND_LINK_IP, first.port())).await;
-    let clients = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], first.port());
-    assert!(ask_who(&clients, "n2").await.is_ok());
+    let (first_address, shutdown) = listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let (_second_address, _shutdown) = listen(&n2, SocketAddr::new(SECOND_LINK_IP, first_address.port())).await;
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], first_address.port());
+    assert!(request_client_name(&clients, "n2").await.is_ok());
     shutdown.cancel();
     for _ in 0..3 {
         let response =
@@ -176,12 +177,12 @@ async fn a_request_goes_over_the_second_link_when_the_first_is_dead() {
 }
 
 #[tokio::test]
-async fn a_black_hole_link_delays_only_the_first_request() {
+async fn a_silent_link_delays_only_the_first_request() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let black_hole = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
-    let port = black_hole.local_addr().unwrap().port();
+    let silent_listener = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
+    let port = silent_listener.local_addr().unwrap().port();
     let (_second, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(SECOND_LINK_IP, port)).await;
-    let clients = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
     let timeout = Duration::from_millis(600);
     let started_at = Instant::now();
     assert!(clients.get(&"n2".into(), "/who", timeout).await.is_ok());
@@ -189,26 +190,28 @@ async fn a_black_hole_link_delays_only_the_first_request() {
     let started_at = Instant::now();
     assert!(clients.get(&"n2".into(), "/who", timeout).await.is_ok());
     assert!(started_at.elapsed() < timeout / 2, "the second request knows better");
-    let down = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
-    down.set_link_state(&"n2".into(), 0, LinkState::Down);
-    let response = down.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetryPolicy::Never).await;
+    let clients_with_link_down = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], port);
+    clients_with_link_down.set_link_state(&"n2".into(), 0, LinkState::Down);
+    let response =
+        clients_with_link_down.post(&"n2".into(), "/echo", Bytes::from("a"), TIMEOUT, RequestRetryPolicy::Never).await;
     assert_eq!(response.unwrap(), "a", "a link that is down is not even tried");
 }
 
 #[tokio::test]
 async fn a_refused_connection_and_a_timeout_are_different_errors() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let silent = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
-    let port = silent.local_addr().unwrap().port();
-    let short = Duration::from_millis(100);
-    let send =
-        async |peers: &PeerClients| peers.post(&"n2".into(), "/", Bytes::new(), short, RequestRetryPolicy::Never).await;
-    let response = send(&peers(&n1, "n2", &[FIRST_LINK_IP], port)).await;
+    let silent_listener = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
+    let port = silent_listener.local_addr().unwrap().port();
+    let short_timeout = Duration::from_millis(100);
+    let post_empty_body = async |peers: &PeerClients| {
+        peers.post(&"n2".into(), "/", Bytes::new(), short_timeout, RequestRetryPolicy::Never).await
+    };
+    let response = post_empty_body(&peer_clients(&n1, "n2", &[FIRST_LINK_IP], port)).await;
     assert!(matches!(response, Err(NetError::OutcomeUnknown { .. })), "{response:?}");
-    drop(silent);
-    let response = send(&peers(&n1, "n2", &[FIRST_LINK_IP], port)).await;
+    drop(silent_listener);
+    let response = post_empty_body(&peer_clients(&n1, "n2", &[FIRST_LINK_IP], port)).await;
     assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
-    let response = send(&peers(&n1, "n3", &[FIRST_LINK_IP], port)).await;
+    let response = post_empty_body(&peer_clients(&n1, "n3", &[FIRST_LINK_IP], port)).await;
     assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
 }
 
@@ -216,16 +219,16 @@ async fn a_refused_connection_and_a_timeout_are_different_errors() {
 async fn stuck_handshakes_do_not_block_members() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
-    let clients = peers(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
-    let mut stuck = Vec::new();
+    let clients = peer_clients(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
+    let mut stuck_connections = Vec::new();
     for _ in 0..listener::MAX_CONCURRENT_TLS_HANDSHAKES {
-        stuck.push(TcpStream::connect(address).await.unwrap());
+        stuck_connections.push(TcpStream::connect(address).await.unwrap());
     }
     let started_at = Instant::now();
-    assert!(ask_who(&clients, "n1").await.is_ok(), "a new connection of a member");
-    assert!(is_closed(&mut stuck[0]).await, "the oldest made room");
+    assert!(request_client_name(&clients, "n1").await.is_ok(), "a new connection of a member");
+    assert!(is_closed(&mut stuck_connections[0]).await, "the oldest made room");
     assert!(started_at.elapsed() < listener::HANDSHAKE_TIMEOUT / 2, "nobody waited for anybody");
-    assert!(ask_who(&clients, "n1").await.is_ok(), "the member's connection lives on");
+    assert!(request_client_name(&clients, "n1").await.is_ok(), "the member's connection lives on");
 }
 
 async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
@@ -233,20 +236,20 @@ async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
 }
 
 /// Low limits, so that the tests are quick.
-const LIMITS: ListenerLimits = ListenerLimits {
+const LOW_LIMITS: ListenerLimits = ListenerLimits {
     max_handshakes: 8,
     max_anonymous_connections: 4,
     idle_timeout: Duration::from_millis(400),
     response_timeout: Duration::from_millis(800),
 };
 
-/// Like `listen`, with [`LIMITS`]. `/stuck` never answers; `/drip` and `/follow` send one byte and then nothing.
+/// Like `listen`, with [`LOW_LIMITS`]. `/stuck` never answers; `/drip` and `/follow` send one byte and then nothing.
 async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, CancellationToken) {
     let listener = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
     let address = listener.local_addr().unwrap();
     let stalled_body = || {
-        let first = futures_util::stream::iter([Ok::<_, std::io::Error>("a")]);
-        Body::from_stream(futures_util::StreamExt::chain(first, futures_util::stream::pending()))
+        let first_chunk = futures_util::stream::iter([Ok::<_, std::io::Error>("a")]);
+        Body::from_stream(futures_util::StreamExt::chain(first_chunk, futures_util::stream::pending()))
     };
     let router = Router::new()
         .route("/who", get(client_names))
@@ -254,7 +257,7 @@ async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, Cancellatio
         .route("/drip", get(move || async move { stalled_body() }))
         .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
     let (shutdown, tls) = (CancellationToken::new(), tls::server_config(identity).unwrap());
-    tokio::spawn(listener::serve_with_limits(LIMITS, listener, tls, router, shutdown.clone()));
+    tokio::spawn(listener::serve_with_limits(LOW_LIMITS, listener, tls, router, shutdown.clone()));
     (address, shutdown)
 }
 
@@ -273,23 +276,23 @@ async fn connect_anonymously(
 async fn idle_anonymous_connections_block_no_member_and_are_closed() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (address, _shutdown) = listen_with_limits(&n1).await;
-    let mut silent = Vec::new();
-    for _ in 0..LIMITS.max_anonymous_connections {
-        silent.push(connect_anonymously(&n1, address).await);
+    let mut idle_connections = Vec::new();
+    for _ in 0..LOW_LIMITS.max_anonymous_connections {
+        idle_connections.push(connect_anonymously(&n1, address).await);
     }
     let started_at = Instant::now();
-    let clients = peers(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
-    assert!(ask_who(&clients, "n1").await.is_ok(), "a new connection of a member");
+    let clients = peer_clients(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
+    assert!(request_client_name(&clients, "n1").await.is_ok(), "a new connection of a member");
     assert!(is_closed(&mut connect_anonymously(&n1, address).await).await, "there is no room for another stranger");
-    assert!(started_at.elapsed() < LIMITS.idle_timeout, "this machine is too slow for this test");
-    for stream in &mut silent {
+    assert!(started_at.elapsed() < LOW_LIMITS.idle_timeout, "this machine is too slow for this test");
+    for stream in &mut idle_connections {
         assert!(is_closed(stream).await);
     }
-    assert!(started_at.elapsed() >= LIMITS.idle_timeout - Duration::from_millis(100));
-    let mut late = connect_anonymously(&n1, address).await;
-    late.write_all(b"GET /who HTTP/1.1\r\nhost: n1\r\n\r\n").await.unwrap();
+    assert!(started_at.elapsed() >= LOW_LIMITS.idle_timeout - Duration::from_millis(100));
+    let mut late_connection = connect_anonymously(&n1, address).await;
+    late_connection.write_all(b"GET /who HTTP/1.1\r\nhost: n1\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
-    tokio::time::timeout(TIMEOUT, late.read_to_end(&mut response)).await.expect("closed when idle").unwrap();
+    tokio::time::timeout(TIMEOUT, late_connection.read_to_end(&mut response)).await.expect("closed when idle").unwrap();
     assert!(String::from_utf8_lossy(&response).ends_with("anonymous"), "there is room again");
 }
 
@@ -301,18 +304,18 @@ async fn anonymous_requests_time_out_unless_the_response_is_endless() {
         let mut stream = connect_anonymously(&n1, address).await;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: n1\r\n\r\n").as_bytes()).await.unwrap();
         let started_at = Instant::now();
-        let timeout = (LIMITS.idle_timeout + LIMITS.response_timeout) * 4;
+        let timeout = (LOW_LIMITS.idle_timeout + LOW_LIMITS.response_timeout) * 4;
         match tokio::time::timeout(timeout, stream.read_to_end(&mut Vec::new())).await {
             Ok(_) => Some(started_at.elapsed()),
             Err(_) => None,
         }
     };
-    let (stuck, stalled, follow) =
+    let (unanswered_lifetime, stalled_body_lifetime, endless_stream_lifetime) =
         tokio::join!(connection_lifetime("/stuck"), connection_lifetime("/drip"), connection_lifetime("/follow"));
-    for ended in [stuck, stalled] {
-        assert!(ended.expect("given up") > LIMITS.response_timeout - Duration::from_millis(100), "{ended:?}");
+    for lifetime in [unanswered_lifetime, stalled_body_lifetime] {
+        assert!(lifetime.expect("given up") > LOW_LIMITS.response_timeout - Duration::from_millis(100), "{lifetime:?}");
     }
-    assert_eq!(follow, None, "it goes on");
+    assert_eq!(endless_stream_lifetime, None, "it goes on");
 }
 
 #[tokio::test]
@@ -322,9 +325,9 @@ async fn an_anonymous_client_gets_few_streams_and_small_headers() {
     let mut stream = connect_anonymously(&n1, address).await;
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     // RFC 9113, 6.5: the server begins with its settings. 3 is the number of streams, 6 the size of headers.
-    let mut head = [0; 9];
-    stream.read_exact(&mut head).await.unwrap();
-    let mut settings = vec![0; head[2].into()];
+    let mut frame_header = [0; 9];
+    stream.read_exact(&mut frame_header).await.unwrap();
+    let mut settings = vec![0; frame_header[2].into()];
     stream.read_exact(&mut settings).await.unwrap();
     for setting in [[0, 3, 0, 0, 0, 4], [0, 6, 0, 0, 64, 0]] {
         assert!(settings.chunks(6).any(|actual| actual == setting), "{settings:?}");
@@ -335,63 +338,65 @@ async fn an_anonymous_client_gets_few_streams_and_small_headers() {
 fn an_identity_round_trips_and_is_created_only_once() {
     let dir = tempfile::tempdir().unwrap();
     assert!(matches!(NodeIdentity::load(dir.path()), Err(NetError::NoIdentity { .. })));
-    let created = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
-    let loaded = NodeIdentity::load(dir.path()).unwrap();
+    let created_identity = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
+    let loaded_identity = NodeIdentity::load(dir.path()).unwrap();
     assert_eq!(
-        (&loaded.cluster_id, &loaded.node, loaded.heartbeat_key),
-        (&created.cluster_id, &created.node, created.heartbeat_key)
+        (&loaded_identity.cluster_id, &loaded_identity.node, loaded_identity.heartbeat_key),
+        (&created_identity.cluster_id, &created_identity.node, created_identity.heartbeat_key)
     );
-    assert!(loaded.can_sign_certificates() && loaded.cluster_id.len() == 32);
-    let again = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms());
-    assert!(matches!(again, Err(NetError::IdentityExists { .. })), "{again:?}");
-    let (key, other) = (JoiningNodeKey::generate().unwrap(), init_cluster("n9", clock::wall_ms()));
-    let joined = NodeIdentity::store_after_join(dir.path(), &"n1".into(), &key, &grant(&other, &key, &"n1".into()));
-    assert!(matches!(joined, Err(NetError::OtherCluster { .. })), "{joined:?}");
-    assert!(matches!(loaded.ensure_belongs_to_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
+    assert!(loaded_identity.can_sign_certificates() && loaded_identity.cluster_id.len() == 32);
+    let second_init_result = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms());
+    assert!(matches!(second_init_result, Err(NetError::IdentityExists { .. })), "{second_init_result:?}");
+    let (key, other_cluster) = (JoiningNodeKey::generate().unwrap(), init_cluster("n9", clock::wall_ms()));
+    let join_result =
+        NodeIdentity::store_after_join(dir.path(), &"n1".into(), &key, &join_grant(&other_cluster, &key, &"n1".into()));
+    assert!(matches!(join_result, Err(NetError::OtherCluster { .. })), "{join_result:?}");
+    assert!(matches!(loaded_identity.ensure_belongs_to_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
 }
 
 #[test]
 fn keys_that_others_can_read_are_refused_with_the_command_that_helps() {
     let dir = tempfile::tempdir().unwrap();
     NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
-    for (path, good, bad) in
+    for (path, private_mode, open_mode) in
         [("identity/node.key", 0o600, 0o640), ("identity/ca.key", 0o600, 0o604), ("identity", 0o700, 0o755)]
     {
         let path = dir.path().join(path);
-        fs::set_permissions(&path, fs::Permissions::from_mode(bad)).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(open_mode)).unwrap();
         let error = NodeIdentity::load(dir.path()).unwrap_err();
-        assert!(error.to_string().contains(&format!("chmod {good:o} {}", path.display())), "{error}");
-        fs::set_permissions(&path, fs::Permissions::from_mode(good)).unwrap();
+        assert!(error.to_string().contains(&format!("chmod {private_mode:o} {}", path.display())), "{error}");
+        fs::set_permissions(&path, fs::Permissions::from_mode(private_mode)).unwrap();
         assert!(NodeIdentity::load(dir.path()).is_ok());
     }
 }
 
 #[test]
 fn an_identity_with_mismatched_files_is_refused() {
-    let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
-    NodeIdentity::init(other.path(), "prod", &"n2".into(), clock::wall_ms()).unwrap();
+    NodeIdentity::init(other_dir.path(), "prod", &"n2".into(), clock::wall_ms()).unwrap();
     for file in ["node.pem", "node.key", "ca.pem"] {
-        let (mine, theirs) = (dir.path().join("identity").join(file), other.path().join("identity").join(file));
-        let original = fs::read(&mine).unwrap();
-        fs::copy(&theirs, &mine).unwrap();
+        let (own_file, foreign_file) =
+            (dir.path().join("identity").join(file), other_dir.path().join("identity").join(file));
+        let original_content = fs::read(&own_file).unwrap();
+        fs::copy(&foreign_file, &own_file).unwrap();
         assert!(matches!(NodeIdentity::load(dir.path()), Err(NetError::Damaged { .. })), "{file}");
-        fs::write(&mine, original).unwrap();
+        fs::write(&own_file, original_content).unwrap();
     }
     assert!(NodeIdentity::load(dir.path()).is_ok());
 }
 
 fn start_heartbeats(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(&str, &[u8])]) -> HeartbeatService {
-    let address = |last: &u8| IpAddr::V4(Ipv4Addr::new(127, 0, 9, *last));
+    let link_address = |last_octet: &u8| IpAddr::V4(Ipv4Addr::new(127, 0, 9, *last_octet));
     let config = HeartbeatConfig {
         incarnation: Incarnation { boot: format!("boot of {}", identity.node).into(), counter: 1 },
-        links: links.iter().map(address).collect(),
+        links: links.iter().map(link_address).collect(),
         port,
         interval: Duration::from_millis(100),
         thread_stall_threshold: Duration::from_millis(1500),
         peers: peers
             .iter()
-            .map(|(node, links)| (NodeId::new(*node), PeerAddr::new(links.iter().map(address).collect(), port)))
+            .map(|(node, links)| (NodeId::new(*node), PeerAddr::new(links.iter().map(link_address).collect(), port)))
             .collect(),
     };
     HeartbeatService::start(identity, config).unwrap()
@@ -411,38 +416,38 @@ async fn wait_until(heartbeats: &HeartbeatService, description: &str, condition:
             changes.changed().await.unwrap();
         }
     };
-    let waited = tokio::time::timeout(TIMEOUT, wait).await;
-    assert!(waited.is_ok(), "{description}: {:#?}", heartbeats.contacts());
+    let wait_result = tokio::time::timeout(TIMEOUT, wait).await;
+    assert!(wait_result.is_ok(), "{description}: {:#?}", heartbeats.contacts());
 }
 
 #[tokio::test]
 async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let n2 = join_member(&n1, "n2");
-    let all: &[(&str, &[u8])] = &[("n1", &[1, 2]), ("n2", &[3, 4])];
+    let links_by_node: &[(&str, &[u8])] = &[("n1", &[1, 2]), ("n2", &[3, 4])];
     let port = free_port(1);
-    let first = start_heartbeats(&n1, &[1, 2], port, all);
-    let second = start_heartbeats(&n2, &[3, 4], port, all);
+    let n1_heartbeats = start_heartbeats(&n1, &[1, 2], port, links_by_node);
+    let n2_heartbeats = start_heartbeats(&n2, &[3, 4], port, links_by_node);
     let is_heard_on_all_links = |contacts: &HeartbeatContacts| {
-        let echoed = contacts.peers["n2"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some());
-        echoed && contacts.peers["n2"].links.iter().all(|link| link.last_heard.is_some())
+        let has_echoed = contacts.peers["n2"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some());
+        has_echoed && contacts.peers["n2"].links.iter().all(|link| link.last_heard.is_some())
     };
-    wait_until(&first, "n1 hears n2", |contacts| {
+    wait_until(&n1_heartbeats, "n1 hears n2", |contacts| {
         contacts.peers["n2"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some())
     })
     .await;
-    wait_until(&second, "n2 hears n1", |contacts| {
+    wait_until(&n2_heartbeats, "n2 hears n1", |contacts| {
         contacts.peers["n1"].current_boot().is_some_and(|boot| boot.echoed_seq.is_some())
     })
     .await;
-    assert!(is_heard_on_all_links(&first.contacts()));
-    drop(second);
-    let nonce = first.nonce();
-    wait_until(&first, "the links go down", |contacts| {
+    assert!(is_heard_on_all_links(&n1_heartbeats.contacts()));
+    drop(n2_heartbeats);
+    let nonce = n1_heartbeats.nonce();
+    wait_until(&n1_heartbeats, "the links go down", |contacts| {
         contacts.peers["n2"].links.iter().all(|link| link.state == LinkState::Down)
     })
     .await;
-    let (contacts, boot) = (first.contacts(), "boot of n2".into());
+    let (contacts, boot) = (n1_heartbeats.contacts(), "boot of n2".into());
     assert!(contacts.silent_for(&"n2".into(), &boot).unwrap() > Duration::from_millis(300));
     assert!(!contacts.has_echoed(&"n2".into(), &boot, nonce));
 }
@@ -453,16 +458,19 @@ async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
 #[ignore = "a measurement"]
 async fn heartbeats_cost_little() {
     let n1 = init_cluster("n1", clock::wall_ms());
-    let all: &[(&str, &[u8])] = &[("n1", &[11, 12]), ("n2", &[13, 14]), ("n3", &[15, 16])];
+    let links_by_node: &[(&str, &[u8])] = &[("n1", &[11, 12]), ("n2", &[13, 14]), ("n3", &[15, 16])];
     let identities = [n1.clone(), join_member(&n1, "n2"), join_member(&n1, "n3")];
     let port = free_port(11);
-    let running: Vec<_> =
-        identities.iter().zip(all).map(|(identity, (_, links))| start_heartbeats(identity, links, port, all)).collect();
-    let before = process_cpu_time();
+    let services: Vec<_> = identities
+        .iter()
+        .zip(links_by_node)
+        .map(|(identity, (_, links))| start_heartbeats(identity, links, port, links_by_node))
+        .collect();
+    let cpu_time_at_start = process_cpu_time();
     tokio::time::sleep(Duration::from_secs(20)).await;
-    let spent = process_cpu_time() - before;
-    println!("{:.3} % of a core per node", spent.as_secs_f64() / 20.0 / 3.0 * 100.0);
-    assert!(running[0].contacts().peers["n3"].current_boot().is_some());
+    let cpu_time_spent = process_cpu_time() - cpu_time_at_start;
+    println!("{:.3} % of a core per node", cpu_time_spent.as_secs_f64() / 20.0 / 3.0 * 100.0);
+    assert!(services[0].contacts().peers["n3"].current_boot().is_some());
 }
 
 fn process_cpu_time() -> Duration {
@@ -485,7 +493,10 @@ async fn a_second_daemon_on_the_same_addresses_is_refused() {
         peers: BTreeMap::new(),
     };
     let error = HeartbeatService::start(&n1, config).err().unwrap();
-    assert!(matches!(error, NetError::Socket { address: at, .. } if at.ip() == address), "{error}");
+    assert!(
+        matches!(error, NetError::Socket { address: bound_address, .. } if bound_address.ip() == address),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -493,7 +504,7 @@ async fn forged_and_replayed_datagrams_are_ignored() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let port = free_port(31);
     let heartbeats = start_heartbeats(&n1, &[31], port, &[("n2", &[32])]);
-    let beat = datagram::Heartbeat {
+    let heartbeat = datagram::Heartbeat {
         from: "n2".into(),
         incarnation: Incarnation { boot: "b".into(), counter: 1 },
         seq: 1,
@@ -502,15 +513,15 @@ async fn forged_and_replayed_datagrams_are_ignored() {
         heard: Vec::new(),
     };
     let sender = std::net::UdpSocket::bind((Ipv4Addr::new(127, 0, 9, 32), 0)).unwrap();
-    let good = datagram::HeartbeatCodec::new(&n1.cluster_id, &n1.heartbeat_key).encode(&beat).0;
-    let forged = datagram::HeartbeatCodec::new(&n1.cluster_id, &[0; 32]).encode(&beat).0;
-    let foreign = datagram::HeartbeatCodec::new("another", &n1.heartbeat_key).encode(&beat).0;
+    let valid_datagram = datagram::HeartbeatCodec::new(&n1.cluster_id, &n1.heartbeat_key).encode(&heartbeat).0;
+    let forged_datagram = datagram::HeartbeatCodec::new(&n1.cluster_id, &[0; 32]).encode(&heartbeat).0;
+    let foreign_datagram = datagram::HeartbeatCodec::new("another", &n1.heartbeat_key).encode(&heartbeat).0;
     // Send the valid datagram last: when it is heard, the others have arrived too. The replay follows after that.
-    for bytes in [&forged, &foreign, &good] {
+    for bytes in [&forged_datagram, &foreign_datagram, &valid_datagram] {
         sender.send_to(bytes, (Ipv4Addr::new(127, 0, 9, 31), port)).unwrap();
     }
     wait_until(&heartbeats, "the good one", |contacts| contacts.peers["n2"].current_boot().is_some()).await;
-    sender.send_to(&good, (Ipv4Addr::new(127, 0, 9, 31), port)).unwrap();
+    sender.send_to(&valid_datagram, (Ipv4Addr::new(127, 0, 9, 31), port)).unwrap();
     wait_until(&heartbeats, "the link goes down: the replay did not count", |contacts| {
         contacts.peers["n2"].links[0].state == LinkState::Down
     })
@@ -524,17 +535,17 @@ async fn forged_and_replayed_datagrams_are_ignored() {
 
 /// Forwards connections from `from` to `to` until the token is cancelled. Then it keeps them open but forwards nothing,
 /// like a network that was cut.
-async fn spawn_cuttable_proxy(from: SocketAddr, to: SocketAddr, cut: CancellationToken) {
+async fn spawn_cuttable_proxy(from: SocketAddr, to: SocketAddr, cut_signal: CancellationToken) {
     let listener = TcpListener::bind(from).await.unwrap();
     tokio::spawn(async move {
         loop {
             let (mut inbound, _) = listener.accept().await.unwrap();
-            let cut = cut.clone();
+            let cut_signal = cut_signal.clone();
             tokio::spawn(async move {
                 let mut outbound = TcpStream::connect(to).await.unwrap();
                 tokio::select! {
                     _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound) => {}
-                    () = cut.cancelled() => std::future::pending().await,
+                    () = cut_signal.cancelled() => std::future::pending().await,
                 }
             });
         }
@@ -545,11 +556,11 @@ async fn spawn_cuttable_proxy(from: SocketAddr, to: SocketAddr, cut: Cancellatio
 async fn a_cut_of_a_link_in_use_is_survived() {
     let n1 = init_cluster("n1", clock::wall_ms());
     let (server, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(SECOND_LINK_IP, 0)).await;
-    let cut = CancellationToken::new();
-    spawn_cuttable_proxy(SocketAddr::new(FIRST_LINK_IP, server.port()), server, cut.clone()).await;
-    let clients = peers(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], server.port());
-    assert!(ask_who(&clients, "n2").await.is_ok());
-    cut.cancel();
+    let cut_signal = CancellationToken::new();
+    spawn_cuttable_proxy(SocketAddr::new(FIRST_LINK_IP, server.port()), server, cut_signal.clone()).await;
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP, SECOND_LINK_IP], server.port());
+    assert!(request_client_name(&clients, "n2").await.is_ok());
+    cut_signal.cancel();
     let timeout = Duration::from_millis(600);
     for (min, max) in [(timeout / 2, timeout), (Duration::ZERO, timeout / 2)] {
         let started_at = Instant::now();
@@ -562,18 +573,18 @@ async fn a_cut_of_a_link_in_use_is_survived() {
 
 #[test]
 fn a_peer_that_restarted_is_reached_at_once_over_its_only_link() {
-    let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let new_runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let n1 = init_cluster("n1", clock::wall_ms());
     let n2 = join_member(&n1, "n2");
-    let client = runtime();
-    let first = runtime();
-    let (address, _shutdown) = first.block_on(listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)));
-    let clients = peers(&n1, "n2", &[FIRST_LINK_IP], address.port());
+    let client_runtime = new_runtime();
+    let first_server_runtime = new_runtime();
+    let (address, _shutdown) = first_server_runtime.block_on(listen(&n2, SocketAddr::new(FIRST_LINK_IP, 0)));
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP], address.port());
     let n2_name = NodeId::new("n2");
     let post = || clients.post(&n2_name, "/echo", Bytes::from("a"), TIMEOUT, RequestRetryPolicy::Idempotent);
-    assert_eq!(client.block_on(post()).unwrap(), "a");
-    drop(first);
-    let second = runtime();
-    let _shutdown = second.block_on(listen(&n2, address));
-    assert_eq!(client.block_on(post()).unwrap(), "a");
+    assert_eq!(client_runtime.block_on(post()).unwrap(), "a");
+    drop(first_server_runtime);
+    let second_server_runtime = new_runtime();
+    let _shutdown = second_server_runtime.block_on(listen(&n2, address));
+    assert_eq!(client_runtime.block_on(post()).unwrap(), "a");
 }

@@ -54,19 +54,22 @@ fn members_authenticate_and_a_client_without_a_certificate_is_anonymous() {
     let n1 = init_cluster("n1");
     let n2 = join_member(&n1, "n2", clock::wall_ms());
     assert_eq!(handshake(client_config(&n2).unwrap(), &n1, "n1"), Ok(true));
-    let anonymous = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
-    assert_eq!(handshake(anonymous, &n1, "n1"), Ok(false), "the routes refuse who has no certificate");
+    let anonymous_config = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
+    assert_eq!(handshake(anonymous_config, &n1, "n1"), Ok(false), "the routes refuse who has no certificate");
 }
 
 #[test]
 fn a_certificate_of_another_cluster_is_refused_by_client_and_server() {
-    let (n1, other) = (init_cluster("n1"), init_cluster("n2"));
+    let (n1, other_cluster) = (init_cluster("n1"), init_cluster("n2"));
     let unknown_issuer = || Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    assert_eq!(handshake(client_config(&other).unwrap(), &n1, "n1"), Err(("client", unknown_issuer())));
+    assert_eq!(handshake(client_config(&other_cluster).unwrap(), &n1, "n1"), Err(("client", unknown_issuer())));
     // This client trusts the server, but its own certificate comes from another CA.
-    let mut intruder = other.clone();
-    intruder.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
-    assert_eq!(handshake(client_config(&intruder).unwrap(), &n1, "n1"), Err(("server", unknown_issuer())));
+    let mut client_with_foreign_certificate = other_cluster.clone();
+    client_with_foreign_certificate.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
+    assert_eq!(
+        handshake(client_config(&client_with_foreign_certificate).unwrap(), &n1, "n1"),
+        Err(("server", unknown_issuer()))
+    );
 }
 
 /// The clock of a machine without a battery starts in 1970, or at the time when it was switched off. Other clocks are
@@ -74,23 +77,27 @@ fn a_certificate_of_another_cluster_is_refused_by_client_and_server() {
 #[test]
 fn members_accept_each_other_whatever_the_clock_says() {
     let n1 = init_cluster("n1");
-    let days = |days: u64| days * 24 * 3_600_000;
-    for issued_ms in [0, clock::wall_ms() + days(40), clock::wall_ms() + days(4_000)] {
+    let days_in_ms = |days: u64| days * 24 * 3_600_000;
+    for issued_ms in [0, clock::wall_ms() + days_in_ms(40), clock::wall_ms() + days_in_ms(4_000)] {
         let n2 = join_member(&n1, "n2", issued_ms);
         assert_eq!(handshake(client_config(&n2).unwrap(), &n1, "n1"), Ok(true), "as a client, made at {issued_ms}");
         assert_eq!(handshake(client_config(&n1).unwrap(), &n2, "n2"), Ok(true), "as a server, made at {issued_ms}");
-        let joining = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
-        assert_eq!(handshake(joining, &n2, "n2"), Ok(false), "to who joins, made at {issued_ms}");
+        let joining_config = pinned_client_config(n1.ca_fingerprint().unwrap()).unwrap();
+        assert_eq!(handshake(joining_config, &n2, "n2"), Ok(false), "to who joins, made at {issued_ms}");
     }
 }
 
 #[test]
 fn a_foreign_certificate_or_a_wrong_name_is_refused_at_any_time() {
     let n1 = init_cluster("n1");
-    let mut intruder = NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &"n2".into(), 0).unwrap();
-    intruder.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
+    let mut client_with_foreign_certificate =
+        NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &"n2".into(), 0).unwrap();
+    client_with_foreign_certificate.ca_certificate_pem.clone_from(&n1.ca_certificate_pem);
     let unknown_issuer = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-    assert_eq!(handshake(client_config(&intruder).unwrap(), &n1, "n1"), Err(("server", unknown_issuer)));
+    assert_eq!(
+        handshake(client_config(&client_with_foreign_certificate).unwrap(), &n1, "n1"),
+        Err(("server", unknown_issuer))
+    );
     let (side, error) = handshake(client_config(&n1).unwrap(), &join_member(&n1, "n2", 0), "n3").unwrap_err();
     assert!(side == "client" && error.to_string().contains("not valid for name"), "{side}: {error}");
 }

@@ -39,8 +39,8 @@ pub enum ReceiveError {
     Io(#[from] io::Error),
     #[error("`{text}` is not a folder of the repository: write it from the root on, such as `clusters/prod`")]
     BadDirectory { text: String },
-    #[error("git sent something unexpected: {what}")]
-    Malformed { what: String },
+    #[error("git sent something unexpected: {description}")]
+    Malformed { description: String },
     #[error("{reason}")]
     RefUpdateRefused { name: String, reason: String },
     #[error("unknown push option `{option}`{}", hint.as_ref().map(|h| format!(", did you mean `{h}`?")).unwrap_or_default())]
@@ -49,13 +49,13 @@ pub enum ReceiveError {
     UnexpectedOptionValue { option: String },
     #[error("`{text}` is not the id of a plan; `hafen plan --out FILE` prints one")]
     InvalidPlanId { text: String },
-    #[error("more than {limit} {what} in one push")]
-    TooMany { what: &'static str, limit: usize },
+    #[error("more than {limit} {subject} in one push")]
+    TooMany { subject: &'static str, limit: usize },
 }
 
 impl ReceiveError {
     pub(super) fn malformed(description: impl Into<String>) -> Self {
-        Self::Malformed { what: description.into() }
+        Self::Malformed { description: description.into() }
     }
 }
 

@@ -44,7 +44,7 @@ impl PushOptions {
         let mut parsed_options = Self::default();
         for (count, option) in options.into_iter().enumerate() {
             if count >= MAX_OPTIONS {
-                return Err(ReceiveError::TooMany { what: "options", limit: MAX_OPTIONS });
+                return Err(ReceiveError::TooMany { subject: "options", limit: MAX_OPTIONS });
             }
             match option {
                 "allow-rewind" => parsed_options.allow_rewind = true,
@@ -73,7 +73,7 @@ impl PushOptions {
         let Some(count) = get_variable("GIT_PUSH_OPTION_COUNT") else { return Ok(Self::default()) };
         let count: usize = count.parse().map_err(|_| ReceiveError::malformed("GIT_PUSH_OPTION_COUNT is no number"))?;
         if count > MAX_OPTIONS {
-            return Err(ReceiveError::TooMany { what: "options", limit: MAX_OPTIONS });
+            return Err(ReceiveError::TooMany { subject: "options", limit: MAX_OPTIONS });
         }
         let options: Option<Vec<String>> = (0..count).map(|n| get_variable(&format!("GIT_PUSH_OPTION_{n}"))).collect();
         let options = options.ok_or_else(|| ReceiveError::malformed("a GIT_PUSH_OPTION_ variable is missing"))?;
@@ -117,10 +117,10 @@ mod tests {
 
     #[test]
     fn the_path_option_must_stay_inside_the_repository() {
-        let path = |option| PushOptions::parse([option]).map(|options| options.path);
-        assert_eq!(path("path=./clusters//prod/").unwrap(), Some("clusters/prod".into()));
-        for wrong in ["path=/etc", "path=../x", "path=a/../..", "path=a\nb"] {
-            assert!(path(wrong).unwrap_err().to_string().contains("clusters/prod"), "{wrong}");
+        let parse_path = |option| PushOptions::parse([option]).map(|options| options.path);
+        assert_eq!(parse_path("path=./clusters//prod/").unwrap(), Some("clusters/prod".into()));
+        for invalid_option in ["path=/etc", "path=../x", "path=a/../..", "path=a\nb"] {
+            assert!(parse_path(invalid_option).unwrap_err().to_string().contains("clusters/prod"), "{invalid_option}");
         }
     }
 
@@ -164,9 +164,9 @@ mod tests {
         let expected = PushOptions { abandon: true, allow_removals: true, ..PushOptions::default() };
         assert_eq!(PushOptions::from_env_variables(get_variable).unwrap(), expected);
         assert_eq!(PushOptions::from_env_variables(|_| None).unwrap(), PushOptions::default());
-        let missing_options = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| "3".to_owned());
-        assert!(PushOptions::from_env_variables(missing_options).is_err());
-        let huge_count = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| usize::MAX.to_string());
-        assert!(PushOptions::from_env_variables(huge_count).is_err());
+        let env_without_options = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| "3".to_owned());
+        assert!(PushOptions::from_env_variables(env_without_options).is_err());
+        let env_with_huge_count = |name: &str| (name == "GIT_PUSH_OPTION_COUNT").then(|| usize::MAX.to_string());
+        assert!(PushOptions::from_env_variables(env_with_huge_count).is_err());
     }
 }

@@ -73,7 +73,7 @@ fn read_lines_until_flush(input: &mut impl Read) -> Result<Vec<String>, ReceiveE
     let mut lines = Vec::new();
     while let Some(line) = read_packet(input)? {
         if lines.len() >= MAX_LINES_BEFORE_FLUSH {
-            return Err(ReceiveError::TooMany { what: "refs or options", limit: MAX_LINES_BEFORE_FLUSH });
+            return Err(ReceiveError::TooMany { subject: "refs or options", limit: MAX_LINES_BEFORE_FLUSH });
         }
         lines.push(line);
     }
@@ -124,7 +124,7 @@ mod tests {
     const OLD_ID: &str = "1111111111111111111111111111111111111111";
     const NEW_ID: &str = "2222222222222222222222222222222222222222";
 
-    fn packets(sections: &[&[&str]]) -> Vec<u8> {
+    fn encode_packets(sections: &[&[&str]]) -> Vec<u8> {
         let mut bytes = Vec::new();
         for section in sections {
             for line in *section {
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn a_request_with_options_is_read() {
         let update = format!("{OLD_ID} {NEW_ID} refs/heads/main");
-        let input = packets(&[&["version=1\0push-options atomic\n"], &[&update], &["allow-rewind", "dry-run"]]);
+        let input = encode_packets(&[&["version=1\0push-options atomic\n"], &[&update], &["allow-rewind", "dry-run"]]);
         let mut output = Vec::new();
         let request = read_request(&mut input.as_slice(), &mut output).unwrap();
         assert_eq!(output, b"001bversion=1\0push-options\n0000");
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn a_request_without_options_has_no_third_section() {
         let update = format!("{OLD_ID} {NEW_ID} refs/heads/main");
-        let input = packets(&[&["version=1\0atomic"], &[&update]]);
+        let input = encode_packets(&[&["version=1\0atomic"], &[&update]]);
         let mut output = Vec::new();
         let request = read_request(&mut input.as_slice(), &mut output).unwrap();
         assert_eq!(output, b"000eversion=1\n0000");
@@ -161,8 +161,8 @@ mod tests {
     fn a_report_is_one_packet_per_ref_and_one_line_per_reason() {
         let name = "refs/heads/main".to_owned();
         let mut output = Vec::new();
-        let refused = RefUpdateResult::Refused { name: name.clone(), reason: "two\nlines \u{1b}[31m".into() };
-        write_report(&mut output, &[RefUpdateResult::Accepted { name }, refused]).unwrap();
+        let refusal = RefUpdateResult::Refused { name: name.clone(), reason: "two\nlines \u{1b}[31m".into() };
+        write_report(&mut output, &[RefUpdateResult::Accepted { name }, refusal]).unwrap();
         assert_eq!(output, b"0017ok refs/heads/main\n0026ng refs/heads/main two lines [31m\n0000");
         let mut output = Vec::new();
         let reason = "ä".repeat(100_000);
@@ -193,9 +193,9 @@ mod tests {
         #[test]
         fn arbitrary_input_never_panics(input: Vec<u8>) {
             let _ = read_request(&mut input.as_slice(), &mut Vec::new());
-            let mut greeted = packets(&[&["version=1\0push-options"]]);
-            greeted.extend(input);
-            let _ = read_request(&mut greeted.as_slice(), &mut Vec::new());
+            let mut input_after_greeting = encode_packets(&[&["version=1\0push-options"]]);
+            input_after_greeting.extend(input);
+            let _ = read_request(&mut input_after_greeting.as_slice(), &mut Vec::new());
         }
     }
 }

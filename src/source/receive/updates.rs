@@ -56,7 +56,7 @@ pub fn parse_ref_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveE
             return Err(ReceiveError::malformed("a line without an end"));
         }
         if updates.len() >= MAX_REF_UPDATES {
-            return Err(ReceiveError::TooMany { what: "refs", limit: MAX_REF_UPDATES });
+            return Err(ReceiveError::TooMany { subject: "refs", limit: MAX_REF_UPDATES });
         }
         // The name of a ref may contain any bytes. A name that is not UTF-8 is refused later, because it is not `main`.
         updates.push(RefUpdate::parse(&String::from_utf8_lossy(&line))?);
@@ -111,7 +111,7 @@ fn refusal_reason(update: &RefUpdate) -> Option<String> {
     if update.name == MAIN_REF {
         return if update.new.is_none() { Some(MAIN_DELETED.to_owned()) } else { None };
     }
-    let short_ref_name = update.name.split_once('/').map_or("", |(_, rest)| rest);
+    let short_ref_name = update.name.split_once('/').map_or("", |(_, short_name)| short_name);
     if let Some(branch) = short_ref_name.strip_prefix("heads/")
         && update.new.is_some()
     {
@@ -148,9 +148,9 @@ mod tests {
             Some(PlanQuery::Plan(&Revision::new(NEW_ID)))
         );
         assert_eq!(plan_query(&parse(&format!("{ZERO_ID} {NEW_ID} {MAIN_REF}\n"))), None);
-        let both = parse(&format!("{ZERO_ID} {NEW_ID} {PLAN_REF}\n{OLD_ID} {NEW_ID} {MAIN_REF}\n"));
-        assert_eq!(plan_query(&both), None);
-        assert!(validate_ref_updates(&both).is_err(), "a question beside a push");
+        let query_and_push = parse(&format!("{ZERO_ID} {NEW_ID} {PLAN_REF}\n{OLD_ID} {NEW_ID} {MAIN_REF}\n"));
+        assert_eq!(plan_query(&query_and_push), None);
+        assert!(validate_ref_updates(&query_and_push).is_err(), "a question beside a push");
     }
 
     fn refusal_message(lines: &str) -> String {
@@ -201,7 +201,7 @@ mod tests {
             assert!(parse_ref_updates(line.as_bytes()).is_err(), "{line:?}");
         }
         assert!(parse_ref_updates("x".repeat(MAX_LINE_BYTES + 10).as_bytes()).is_err());
-        let many = format!("{OLD_ID} {NEW_ID} {MAIN_REF}\n").repeat(MAX_REF_UPDATES + 1);
-        assert!(matches!(parse_ref_updates(many.as_bytes()), Err(ReceiveError::TooMany { .. })));
+        let too_many_updates = format!("{OLD_ID} {NEW_ID} {MAIN_REF}\n").repeat(MAX_REF_UPDATES + 1);
+        assert!(matches!(parse_ref_updates(too_many_updates.as_bytes()), Err(ReceiveError::TooMany { .. })));
     }
 }

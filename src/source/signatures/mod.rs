@@ -211,15 +211,15 @@ impl Repo {
             deadline: Instant::now() + PUSH_VERIFICATION_TIMEOUT,
             verifiers: BTreeMap::new(),
         };
-        let rules_changed = target_policy.comparison_key() != tip_policy.comparison_key();
+        let have_rules_changed = target_policy.comparison_key() != tip_policy.comparison_key();
         if let Some(target) = target
             && !target_policy.is_empty()
             && let Some(refusal) =
-                checker.check_commits_against_target_rules(target, &target_policy, tip, rules_changed)?
+                checker.check_commits_against_target_rules(target, &target_policy, tip, have_rules_changed)?
         {
             return Ok(Some(refusal));
         }
-        if !rules_changed {
+        if !have_rules_changed {
             return Ok(None);
         }
         // The rules have changed. Check the tip against the new rules too, to make sure that the new signers can sign.
@@ -265,21 +265,21 @@ impl Repo {
     }
 
     fn read_signers_file(&self, revision: &Revision, file: &str) -> Result<String, SourceError> {
-        let bad_signers =
-            |reason: &str| SourceError::InvalidSignersFile { file: file.to_owned(), why: reason.to_owned() };
+        let invalid_file_error =
+            |reason: &str| SourceError::InvalidSignersFile { file: file.to_owned(), reason: reason.to_owned() };
         let to_error = |error| self.git_error("reading a file of signers", error);
         let git = self.open_libgit2()?;
         let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
-        let entry = tree.get_path(file.as_ref()).map_err(|_| bad_signers("it is not in the repository"))?;
+        let entry = tree.get_path(file.as_ref()).map_err(|_| invalid_file_error("it is not in the repository"))?;
         if !is_regular_file(&entry) {
-            return Err(bad_signers("it is no file"));
+            return Err(invalid_file_error("it is no file"));
         }
         let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_error)?;
         if size > MAX_SIGNERS_FILE_BYTES {
-            return Err(bad_signers("it is larger than 1 MiB"));
+            return Err(invalid_file_error("it is larger than 1 MiB"));
         }
         let blob = git.find_blob(entry.id()).map_err(to_error)?;
-        String::from_utf8(blob.content().to_vec()).map_err(|_| bad_signers("it is not text"))
+        String::from_utf8(blob.content().to_vec()).map_err(|_| invalid_file_error("it is not text"))
     }
 
     fn all_paths(&self, tip: &Revision) -> Result<TouchedPaths, SourceError> {
@@ -292,13 +292,13 @@ impl Repo {
     fn changed_paths(
         &self,
         git: &git2::Repository,
-        old: Option<&git2::Commit<'_>>,
-        new: &git2::Commit<'_>,
+        old_commit: Option<&git2::Commit<'_>>,
+        new_commit: &git2::Commit<'_>,
     ) -> Result<TouchedPaths, SourceError> {
         let to_error = |error| self.git_error("comparing two revisions", error);
-        let old = old.map(git2::Commit::tree).transpose().map_err(to_error)?;
-        let new = new.tree().map_err(to_error)?;
-        let diff = git.diff_tree_to_tree(old.as_ref(), Some(&new), None).map_err(to_error)?;
+        let old_tree = old_commit.map(git2::Commit::tree).transpose().map_err(to_error)?;
+        let new_tree = new_commit.tree().map_err(to_error)?;
+        let diff = git.diff_tree_to_tree(old_tree.as_ref(), Some(&new_tree), None).map_err(to_error)?;
         let mut paths = TouchedPaths::new();
         for delta in diff.deltas() {
             for file in [delta.old_file(), delta.new_file()] {
@@ -311,7 +311,10 @@ impl Repo {
 
 /// The armored OpenPGP keys in a text; empty if there are none.
 fn extract_armored_keys(text: &str) -> String {
-    let blocks = text.split(GPG_BEGIN_MARKER).skip(1).filter_map(|rest| rest.split_once(GPG_END_MARKER));
+    let blocks = text
+        .split(GPG_BEGIN_MARKER)
+        .skip(1)
+        .filter_map(|after_begin_marker| after_begin_marker.split_once(GPG_END_MARKER));
     blocks.map(|(body, _)| format!("{GPG_BEGIN_MARKER}{body}{GPG_END_MARKER}\n")).collect()
 }
 
@@ -335,15 +338,15 @@ impl SignatureChecker<'_> {
         target: &Revision,
         policy: &SignaturePolicy,
         tip: &Revision,
-        rules_changed: bool,
+        have_rules_changed: bool,
     ) -> Result<Option<SignatureRefusal>, SourceError> {
         let repo = self.repo;
         let git = repo.open_libgit2()?;
-        let changed_rule_files = if rules_changed { policy.file_paths() } else { TouchedPaths::new() };
+        let changed_rule_files = if have_rules_changed { policy.file_paths() } else { TouchedPaths::new() };
         if !repo.is_ancestor(target, tip)? {
-            let old = repo.find_commit(&git, target)?;
-            let new = repo.find_commit(&git, tip)?;
-            let mut changed_paths = repo.changed_paths(&git, Some(&old), &new)?;
+            let target_commit = repo.find_commit(&git, target)?;
+            let tip_commit = repo.find_commit(&git, tip)?;
+            let mut changed_paths = repo.changed_paths(&git, Some(&target_commit), &tip_commit)?;
             changed_paths.extend(changed_rule_files.iter().cloned());
             for rule in &policy.rules {
                 if let Some(path) = changed_paths.iter().find(|path| rule.covered_paths.matches(path)) {
@@ -359,15 +362,15 @@ impl SignatureChecker<'_> {
             return Ok(Some(SignatureRefusal::TooManyCommits));
         };
         for commit in commits {
-            let mut touched = self.touched_paths(&git, &commit, target)?;
-            touched.extend(changed_rule_files.iter().cloned());
+            let mut touched_paths = self.touched_paths(&git, &commit, target)?;
+            touched_paths.extend(changed_rule_files.iter().cloned());
             let revision = Revision::new(commit.id().to_string());
             let Some(violation) =
-                self.first_signature_violation(&revision, &touched, policy, SignatureRuleSource::Target)?
+                self.first_signature_violation(&revision, &touched_paths, policy, SignatureRuleSource::Target)?
             else {
                 continue;
             };
-            if rules_changed {
+            if have_rules_changed {
                 return Ok(Some(SignatureRefusal::ViolationWhileRulesChange(violation)));
             }
             return Ok(Some(SignatureRefusal::Violation(violation)));
@@ -384,11 +387,11 @@ impl SignatureChecker<'_> {
         tip: &Revision,
     ) -> Result<Option<Vec<git2::Commit<'g>>>, SourceError> {
         let to_error = |error| self.repo.git_error("reading the history", error);
-        let mut walk = git.revwalk().map_err(to_error)?;
-        walk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(to_error)?;
-        walk.push(parse_oid(tip)?).map_err(to_error)?;
-        walk.hide(parse_oid(target)?).map_err(to_error)?;
-        let ids: Vec<Oid> = walk.take(MAX_COMMITS_PER_PUSH + 1).collect::<Result<_, _>>().map_err(to_error)?;
+        let mut revwalk = git.revwalk().map_err(to_error)?;
+        revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(to_error)?;
+        revwalk.push(parse_oid(tip)?).map_err(to_error)?;
+        revwalk.hide(parse_oid(target)?).map_err(to_error)?;
+        let ids: Vec<Oid> = revwalk.take(MAX_COMMITS_PER_PUSH + 1).collect::<Result<_, _>>().map_err(to_error)?;
         if ids.len() > MAX_COMMITS_PER_PUSH {
             return Ok(None);
         }
@@ -419,23 +422,23 @@ impl SignatureChecker<'_> {
             [only] => vec![*only],
             _ => parents.iter().collect(),
         };
-        let mut touched = TouchedPaths::new();
+        let mut touched_paths = TouchedPaths::new();
         for parent in compared_parents {
-            touched.extend(self.repo.changed_paths(git, Some(parent), commit)?);
+            touched_paths.extend(self.repo.changed_paths(git, Some(parent), commit)?);
         }
-        Ok(touched)
+        Ok(touched_paths)
     }
 
     /// Checks the signature of a commit against each rule that covers a path in `touched`. Returns the first violation.
     fn first_signature_violation(
         &mut self,
         revision: &Revision,
-        touched: &TouchedPaths,
+        touched_paths: &TouchedPaths,
         policy: &SignaturePolicy,
-        policy_origin: SignatureRuleSource,
+        rule_source: SignatureRuleSource,
     ) -> Result<Option<SignatureRuleViolation>, SourceError> {
         for (rule_index, rule) in policy.rules.iter().enumerate() {
-            let paths: Vec<String> = touched
+            let paths: Vec<String> = touched_paths
                 .iter()
                 .filter(|path| rule.covered_paths.matches(path))
                 .map(|path| String::from_utf8_lossy(path).replace(char::is_control, "\u{FFFD}"))
@@ -443,7 +446,7 @@ impl SignatureChecker<'_> {
             if paths.is_empty() {
                 continue;
             }
-            let verifier = match self.verifiers.entry((policy_origin, rule_index)) {
+            let verifier = match self.verifiers.entry((rule_source, rule_index)) {
                 std::collections::btree_map::Entry::Occupied(occupied) => occupied.into_mut(),
                 std::collections::btree_map::Entry::Vacant(vacant) => {
                     vacant.insert(SignatureVerifier::new(self.repo, rule_index, &rule.ssh_signers, &rule.gpg_keys)?)

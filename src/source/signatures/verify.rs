@@ -131,12 +131,12 @@ impl SignatureVerifier {
         }
         let principals_output =
             self.ssh_keygen(&["-Y", "find-principals", "-f", "allowed", "-s", "signature"], deadline)?;
-        let names = if principals_output.status.success() {
+        let principals = if principals_output.status.success() {
             String::from_utf8_lossy(&principals_output.stdout)
         } else {
             "".into()
         };
-        for name in names.lines().take(MAX_PRINCIPALS) {
+        for name in principals.lines().take(MAX_PRINCIPALS) {
             let verify_output = self
                 .ssh_keygen(&["-Y", "verify", "-n", "git", "-f", "allowed", "-I", name, "-s", "signature"], deadline)?;
             if verify_output.status.success() {
@@ -206,7 +206,7 @@ impl SignatureVerifier {
         deadline: Instant,
     ) -> Result<ProgramOutput, SourceError> {
         let time_left = deadline.saturating_duration_since(Instant::now()).min(PROGRAM_TIMEOUT);
-        let timeout_error = SourceError::TimedOut { command: "verify-commit", after: time_left };
+        let timeout_error = SourceError::TimedOut { command: "verify-commit", timeout: time_left };
         if time_left.is_zero() {
             return Err(timeout_error);
         }

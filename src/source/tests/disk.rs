@@ -28,11 +28,11 @@ fn as_root_a_full_disk_is_named_and_leaves_nothing_behind() {
 /// Bytes that do not compress.
 pub(super) fn random_bytes(count: usize) -> Vec<u8> {
     let mut state: u32 = 1;
-    let mut next = || {
+    let mut next_byte = || {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (state >> 24) as u8
     };
-    std::iter::repeat_with(&mut next).take(count).collect()
+    std::iter::repeat_with(&mut next_byte).take(count).collect()
 }
 
 fn disk_usage(path: &Path) -> u64 {
@@ -50,66 +50,70 @@ fn disk_usage(path: &Path) -> u64 {
 #[ignore = "run by the test above in a namespace of its own"]
 fn on_a_tiny_disk() {
     let mount_point = PathBuf::from(std::env::var_os(TINY_DISK_ENV).unwrap());
-    let world = GitFixture::new();
+    let fixture = GitFixture::new();
     let repo = Repo::open_or_init(&mount_point.join("repo.git"), Path::new("/bin/false"), Path::new("/s")).unwrap();
-    world.write("small.yaml", "a: b\n");
-    let small = world.commit("small");
-    world.copy_revision(&repo, &small);
-    repo.set_main_branch(&small).unwrap();
-    let before = disk_usage(&mount_point);
+    fixture.write("small.yaml", "a: b\n");
+    let small_commit = fixture.commit("small");
+    fixture.copy_revision(&repo, &small_commit);
+    repo.set_main_branch(&small_commit).unwrap();
+    let usage_before = disk_usage(&mount_point);
     let assert_disk_full = |result: Result<(), SourceError>, step: &str| {
         let error = result.unwrap_err();
         assert!(matches!(error, SourceError::DiskFull { .. }), "{step}: {error:?}");
         assert!(error.to_string().starts_with("no space left on device while "), "{error}");
-        assert_eq!(disk_usage(&mount_point), before, "{step}");
+        assert_eq!(disk_usage(&mount_point), usage_before, "{step}");
     };
 
-    world.write("large.yaml", random_bytes(4 * 1024 * 1024));
-    let large = world.commit("large");
-    let pack = world.clone_as_repo().pack(&large, &[]).unwrap();
-    assert_disk_full(repo.install_pack(&pack, &large), "writing a pack");
+    fixture.write("large.yaml", random_bytes(4 * 1024 * 1024));
+    let large_commit = fixture.commit("large");
+    let pack = fixture.clone_as_repo().pack(&large_commit, &[]).unwrap();
+    assert_disk_full(repo.install_pack(&pack, &large_commit), "writing a pack");
     assert_disk_full(
-        repo.fetch(world.work_dir().to_str().unwrap(), "main", std::time::Duration::from_secs(30)).map(|_| ()),
+        repo.fetch(fixture.work_dir().to_str().unwrap(), "main", std::time::Duration::from_secs(30)).map(|_| ()),
         "fetch",
     );
 
     // If a push fails, git itself removes the received objects, and shows the reason on the pusher's terminal.
-    let mut push = super::isolated_command("git", &world.work_dir());
-    let output = push.args(["push", "--no-progress"]).arg(repo.path()).arg("main").output().unwrap();
-    let terminal = super::combined_output(&output);
-    assert!(!output.status.success() && terminal.contains("No space left on device"), "{terminal}");
-    assert_eq!(disk_usage(&mount_point), before, "push");
+    let mut push_command = super::isolated_command("git", &fixture.work_dir());
+    let output = push_command.args(["push", "--no-progress"]).arg(repo.path()).arg("main").output().unwrap();
+    let terminal_output = super::combined_output(&output);
+    assert!(!output.status.success() && terminal_output.contains("No space left on device"), "{terminal_output}");
+    assert_eq!(disk_usage(&mount_point), usage_before, "push");
 
     // There is room for the pack, but not for its index.
-    git_reset(&world, &small);
-    world.write("mid.yaml", random_bytes(200_000));
-    let mid = world.commit("mid");
-    let pack = world.clone_as_repo().pack(&mid, std::slice::from_ref(&small)).unwrap();
-    let ballast = fill_disk(&mount_point, pack.len().next_multiple_of(4096));
-    assert_disk_full_with_ballast(&ballast, || repo.install_pack(&pack, &mid), "writing an index");
+    git_reset(&fixture, &small_commit);
+    fixture.write("mid.yaml", random_bytes(200_000));
+    let medium_commit = fixture.commit("mid");
+    let pack = fixture.clone_as_repo().pack(&medium_commit, std::slice::from_ref(&small_commit)).unwrap();
+    let filler_file = fill_disk(&mount_point, pack.len().next_multiple_of(4096));
+    assert_disk_full_leaves_nothing(&filler_file, || repo.install_pack(&pack, &medium_commit), "writing an index");
     // There is not even room for a ref.
-    std::fs::remove_file(&ballast).unwrap();
-    let ballast = fill_disk(&mount_point, 0);
-    assert_disk_full_with_ballast(&ballast, || repo.install_pack(&pack, &mid), "making a directory or file");
-    std::fs::remove_file(&ballast).unwrap();
-    assert_eq!(repo.main_tip().unwrap(), Some(small.clone()));
-    assert_eq!(repo.protected_revisions().unwrap(), [small]);
+    std::fs::remove_file(&filler_file).unwrap();
+    let filler_file = fill_disk(&mount_point, 0);
+    assert_disk_full_leaves_nothing(
+        &filler_file,
+        || repo.install_pack(&pack, &medium_commit),
+        "making a directory or file",
+    );
+    std::fs::remove_file(&filler_file).unwrap();
+    assert_eq!(repo.main_tip().unwrap(), Some(small_commit.clone()));
+    assert_eq!(repo.protected_revisions().unwrap(), [small_commit]);
 
     // When there is room again, the installation succeeds.
-    repo.install_pack(&pack, &mid).unwrap();
-    repo.set_main_branch(&mid).unwrap();
+    repo.install_pack(&pack, &medium_commit).unwrap();
+    repo.set_main_branch(&medium_commit).unwrap();
 }
 
-fn git_reset(world: &GitFixture, to: &Revision) {
-    super::git(&world.work_dir(), &["reset", "--quiet", "--hard", to.as_str()]);
+fn git_reset(fixture: &GitFixture, revision: &Revision) {
+    super::git(&fixture.work_dir(), &["reset", "--quiet", "--hard", revision.as_str()]);
 }
 
-fn assert_disk_full_with_ballast(ballast: &Path, action: impl FnOnce() -> Result<(), SourceError>, step: &str) {
-    let mount_point = ballast.parent().unwrap();
-    let before = disk_usage(mount_point);
+fn assert_disk_full_leaves_nothing(filler_file: &Path, action: impl FnOnce() -> Result<(), SourceError>, step: &str) {
+    let mount_point = filler_file.parent().unwrap();
+    let usage_before = disk_usage(mount_point);
     let error = action().unwrap_err();
     assert!(matches!(error, SourceError::DiskFull { .. }), "{step}: {error:?}");
-    assert_eq!(disk_usage(mount_point), before, "{step}");
+    assert_eq!(disk_usage(mount_point), usage_before, "{step}");
 }
 
 /// Fills the file system so that only `room` bytes stay free.

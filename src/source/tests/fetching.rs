@@ -9,32 +9,32 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_branch_is_fetched_from_a_path_and_from_a_file_url() {
-    let world = GitFixture::new();
-    world.write("a.yaml", "1");
-    let first = world.commit("first");
-    let repo = world.repo();
-    let path = world.work_dir().to_str().unwrap().to_owned();
+    let fixture = GitFixture::new();
+    fixture.write("a.yaml", "1");
+    let first_commit = fixture.commit("first");
+    let repo = fixture.repo();
+    let path = fixture.work_dir().to_str().unwrap().to_owned();
     let url = format!("file://{path}");
-    assert_eq!(repo.fetch(&path, "main", TIMEOUT).unwrap(), first);
-    world.write("a.yaml", "2");
-    let second = world.commit("second");
-    assert_eq!(repo.fetch(&url, "main", TIMEOUT).unwrap(), second);
-    assert_eq!(repo.read_files(&second, "", Default::default()).unwrap()[0].1, b"2");
+    assert_eq!(repo.fetch(&path, "main", TIMEOUT).unwrap(), first_commit);
+    fixture.write("a.yaml", "2");
+    let second_commit = fixture.commit("second");
+    assert_eq!(repo.fetch(&url, "main", TIMEOUT).unwrap(), second_commit);
+    assert_eq!(repo.read_files(&second_commit, "", Default::default()).unwrap()[0].1, b"2");
     assert_eq!(repo.main_tip().unwrap(), None);
     // If the branch goes back, the fetch returns the older commit.
-    git(&world.work_dir(), &["reset", "--quiet", "--hard", "HEAD~1"]);
-    assert_eq!(repo.fetch(&url, "main", TIMEOUT).unwrap(), first);
-    assert!(!repo.is_ancestor(&second, &first).unwrap());
-    repo.protect_from_gc(&first).unwrap();
+    git(&fixture.work_dir(), &["reset", "--quiet", "--hard", "HEAD~1"]);
+    assert_eq!(repo.fetch(&url, "main", TIMEOUT).unwrap(), first_commit);
+    assert!(!repo.is_ancestor(&second_commit, &first_commit).unwrap());
+    repo.protect_from_gc(&first_commit).unwrap();
     assert!(!repo.path().join("FETCH_HEAD").exists());
 }
 
 #[test]
 fn a_failed_fetch_reports_its_reason() {
-    let world = GitFixture::new();
-    world.commit("first");
-    let repo = world.repo();
-    let path = world.work_dir().to_str().unwrap().to_owned();
+    let fixture = GitFixture::new();
+    fixture.commit("first");
+    let repo = fixture.repo();
+    let path = fixture.work_dir().to_str().unwrap().to_owned();
     let error = repo.fetch(&path, "nope", TIMEOUT).unwrap_err();
     assert!(error.to_string().contains("couldn't find remote ref refs/heads/nope"), "{error}");
     let error = repo.fetch("/nonexistent/repo", "main", TIMEOUT).unwrap_err();
@@ -53,22 +53,26 @@ fn a_failed_fetch_reports_its_reason() {
 
 #[test]
 fn a_fetch_that_hangs_is_killed_with_its_helpers() {
-    let world = GitFixture::new();
-    let repo = world.repo();
-    let ssh = world.path().join("ssh");
-    let pids = world.path().join("pids");
+    let fixture = GitFixture::new();
+    let repo = fixture.repo();
+    let fake_ssh_path = fixture.path().join("ssh");
+    let pids = fixture.path().join("pids");
     // This process ignores SIGTERM and has a child process.
     let script = format!(
         "#!/bin/sh\ntrap '' TERM\nsleep 300 &\necho $$ $! >{0}.new\nmv {0}.new {0}\nwait\nsleep 300\n",
         pids.display()
     );
-    std::fs::write(&ssh, script).unwrap();
-    std::fs::set_permissions(&ssh, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let start = Instant::now();
+    std::fs::write(&fake_ssh_path, script).unwrap();
+    std::fs::set_permissions(&fake_ssh_path, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let started_at = Instant::now();
     let timeout = Duration::from_secs(2);
-    let error = repo.fetch_with_ssh_command("ssh://host/repo.git", "main", timeout, ssh.to_str()).unwrap_err();
-    assert!(matches!(error, SourceError::TimedOut { command: "fetch", after } if after == timeout), "{error}");
-    assert!(start.elapsed() < Duration::from_secs(10));
+    let error =
+        repo.fetch_with_ssh_command("ssh://host/repo.git", "main", timeout, fake_ssh_path.to_str()).unwrap_err();
+    assert!(
+        matches!(error, SourceError::TimedOut { command: "fetch", timeout: reported } if reported == timeout),
+        "{error}"
+    );
+    assert!(started_at.elapsed() < Duration::from_secs(10));
     let pids = std::fs::read_to_string(pids).unwrap();
     assert_eq!(pids.split_whitespace().count(), 2);
     for pid in pids.split_whitespace() {
@@ -82,7 +86,11 @@ fn is_gone(pid: &str) -> bool {
     loop {
         match std::fs::read_to_string(format!("/proc/{pid}/stat")) {
             Err(_) => return true,
-            Ok(stat) if stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" Z")) => return true,
+            Ok(stat)
+                if stat.rsplit(')').next().is_some_and(|fields_after_name| fields_after_name.starts_with(" Z")) =>
+            {
+                return true;
+            }
             Ok(_) if Instant::now() > deadline => return false,
             Ok(_) => std::thread::yield_now(),
         }
@@ -91,32 +99,32 @@ fn is_gone(pid: &str) -> bool {
 
 #[test]
 fn a_commit_in_a_local_repository_is_a_hint() {
-    let world = GitFixture::new();
-    world.commit("first");
+    let fixture = GitFixture::new();
+    fixture.commit("first");
     let (sender, mut hints) = tokio::sync::mpsc::channel(1);
-    let path = world.work_dir().to_str().unwrap().to_owned();
-    let watch = watch_local_repo(&path, sender.clone()).unwrap().unwrap();
+    let path = fixture.work_dir().to_str().unwrap().to_owned();
+    let watcher = watch_local_repo(&path, sender.clone()).unwrap().unwrap();
     assert!(watch_local_repo("https://localhost/x.git", sender).unwrap().is_none());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-    let mut receives_hint = |within| {
-        runtime.block_on(async { tokio::time::timeout(within, hints.recv()).await.is_ok_and(|hint| hint.is_some()) })
+    let mut receives_hint = |timeout| {
+        runtime.block_on(async { tokio::time::timeout(timeout, hints.recv()).await.is_ok_and(|hint| hint.is_some()) })
     };
     // A change in the working tree gives no hint.
-    world.write("a.yaml", "1");
-    git(&world.work_dir(), &["add", "--all"]);
+    fixture.write("a.yaml", "1");
+    git(&fixture.work_dir(), &["add", "--all"]);
     assert!(!receives_hint(Duration::from_millis(100)));
-    world.commit("second");
+    fixture.commit("second");
     assert!(receives_hint(Duration::from_secs(5)));
-    git(&world.work_dir(), &["checkout", "--quiet", "-b", "new/branch"]);
-    git(&world.work_dir(), &["pack-refs", "--all"]);
+    git(&fixture.work_dir(), &["checkout", "--quiet", "-b", "new/branch"]);
+    git(&fixture.work_dir(), &["pack-refs", "--all"]);
     assert!(receives_hint(Duration::from_secs(5)));
-    drop(watch);
+    drop(watcher);
 }
 
 #[test]
 fn the_ssh_command_in_the_settings_counts() {
-    let world = GitFixture::new();
-    let repo = world.repo();
+    let fixture = GitFixture::new();
+    let repo = fixture.repo();
     git(repo.path(), &["config", "core.sshCommand", "echo our own ssh >&2; false"]);
     let error = repo.fetch("ssh://127.0.0.1/x", "main", TIMEOUT).unwrap_err().to_string();
     assert!(error.contains("our own ssh"), "{error}");
@@ -124,24 +132,24 @@ fn the_ssh_command_in_the_settings_counts() {
 
 #[test]
 fn an_unreadable_repository_is_reported_with_its_cause() {
-    let world = GitFixture::new();
-    world.write("a.yaml", "1");
-    let head = world.commit("first");
-    let path_of = |name: &str| world.path().join(name);
+    let fixture = GitFixture::new();
+    fixture.write("a.yaml", "1");
+    let head = fixture.commit("first");
+    let path_of = |name: &str| fixture.path().join(name);
     let assert_mentions =
         |error: SourceError, expected: &str| assert!(error.to_string().contains(expected), "{error:?}");
-    let open = |name: &str| super::super::PathInWorkingTree::discover(&path_of(name));
-    let fetch = |name: &str| world.repo().fetch(path_of(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
+    let discover_repo = |name: &str| super::super::PathInWorkingTree::discover(&path_of(name));
+    let fetch = |name: &str| fixture.repo().fetch(path_of(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
 
-    git(world.path(), &["init", "--quiet", "--initial-branch=main", "--object-format=sha256", "long"]);
+    git(fixture.path(), &["init", "--quiet", "--initial-branch=main", "--object-format=sha256", "long"]);
     git(&path_of("long"), &["commit", "--quiet", "--allow-empty", "--message=first"]);
-    assert_mentions(open("long").unwrap_err(), "SHA-256");
+    assert_mentions(discover_repo("long").unwrap_err(), "SHA-256");
     assert_mentions(fetch("long"), "SHA-256");
 
-    git(&world.work_dir(), &["config", "uploadpack.allowFilter", "true"]);
-    let url = format!("file://{}", world.work_dir().display());
-    git(world.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
-    let repo = open("partial").unwrap().repo;
+    git(&fixture.work_dir(), &["config", "uploadpack.allowFilter", "true"]);
+    let url = format!("file://{}", fixture.work_dir().display());
+    git(fixture.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
+    let repo = discover_repo("partial").unwrap().repo;
     assert_mentions(
         repo.explain_partial_clone_error(repo.read_files(&head, "", Default::default()).unwrap_err()),
         "partial clone",
@@ -150,13 +158,13 @@ fn an_unreadable_repository_is_reported_with_its_cause() {
     assert!(repo.read_files(&head, "", Default::default()).is_ok(), "the hint does not help");
 
     git(&path_of("partial"), &["config", "extensions.refStorage", "reftable"]);
-    assert_mentions(open("partial").unwrap_err(), "reftable");
+    assert_mentions(discover_repo("partial").unwrap_err(), "reftable");
 }
 
 #[test]
 fn as_root_a_repository_of_another_user_is_named_as_such() {
-    let world = GitFixture::new();
-    std::os::unix::fs::chown(world.work_dir(), Some(54_321), None).expect("this test needs root");
-    let error = super::super::PathInWorkingTree::discover(&world.work_dir()).unwrap_err();
+    let fixture = GitFixture::new();
+    std::os::unix::fs::chown(fixture.work_dir(), Some(54_321), None).expect("this test needs root");
+    let error = super::super::PathInWorkingTree::discover(&fixture.work_dir()).unwrap_err();
     assert!(error.to_string().contains("another user"), "{error:?}");
 }

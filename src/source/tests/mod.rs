@@ -21,9 +21,9 @@ struct GitFixture {
 impl GitFixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let world = Self { directory };
-        git(world.path(), &["init", "--quiet", "--initial-branch=main", "work"]);
-        world
+        let fixture = Self { directory };
+        git(fixture.path(), &["init", "--quiet", "--initial-branch=main", "work"]);
+        fixture
     }
 
     fn path(&self) -> &Path {

@@ -18,26 +18,26 @@ const REFUSE_ENV: &str = "HAFEN_TEST_REFUSE";
 
 /// The directories of the installed gits. `git push` and `git receive-pack` come from the same directory.
 fn installed_git_dirs() -> Vec<PathBuf> {
-    let all = ["/usr/local/bin", "/usr/bin"].map(PathBuf::from);
-    let installed: Vec<_> = all.into_iter().filter(|directory| directory.join("git").exists()).collect();
-    assert!(!installed.is_empty());
-    installed
+    let candidate_dirs = ["/usr/local/bin", "/usr/bin"].map(PathBuf::from);
+    let dirs_with_git: Vec<_> = candidate_dirs.into_iter().filter(|directory| directory.join("git").exists()).collect();
+    assert!(!dirs_with_git.is_empty());
+    dirs_with_git
 }
 
-struct PushOutcome {
-    succeeded: bool,
+struct PushResult {
+    has_succeeded: bool,
     /// The output on the pusher's terminal.
-    terminal: String,
+    terminal_output: String,
 }
 
 struct Pusher<'a> {
-    world: &'a GitFixture,
+    fixture: &'a GitFixture,
     repo: Repo,
-    git: &'a Path,
+    git_bin_dir: &'a Path,
 }
 
 impl<'a> Pusher<'a> {
-    fn new(world: &'a GitFixture, git: &'a Path) -> Self {
+    fn new(fixture: &'a GitFixture, git_bin_dir: &'a Path) -> Self {
         // libtest prints to stdout, but stdout belongs to the protocol. So the script discards the output of libtest
         // and passes the real stdout as file descriptor 3.
         let script = format!(
@@ -45,22 +45,23 @@ impl<'a> Pusher<'a> {
              {HOOK_ENV}=\"$2\" exec '{}' --exact tests::pushing::stand_in_for_hafen --ignored --nocapture\n",
             std::env::current_exe().unwrap().display()
         );
-        let binary = world.path().join("hafen stand-in");
+        let binary = fixture.path().join("hafen stand-in");
         std::fs::write(&binary, script).unwrap();
         std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let path = world.path().join(format!("repo{}.git", git.display().to_string().replace('/', "-")));
+        let path = fixture.path().join(format!("repo{}.git", git_bin_dir.display().to_string().replace('/', "-")));
         let repo = Repo::open_or_init(&path, &binary, Path::new("/run/hafen.sock")).unwrap();
-        Self { world, repo, git }
+        Self { fixture, repo, git_bin_dir }
     }
 
-    fn push(&self, args: &[&str]) -> PushOutcome {
+    fn push(&self, args: &[&str]) -> PushResult {
         self.push_with(args, &[])
     }
 
-    fn push_with(&self, args: &[&str], env: &[(&str, &str)]) -> PushOutcome {
-        let mut command = super::isolated_command(self.git.join("git").to_str().unwrap(), &self.world.work_dir());
+    fn push_with(&self, args: &[&str], env: &[(&str, &str)]) -> PushResult {
+        let mut command =
+            super::isolated_command(self.git_bin_dir.join("git").to_str().unwrap(), &self.fixture.work_dir());
         let output = command
-            .env("PATH", format!("{}:/usr/bin:/bin", self.git.display()))
+            .env("PATH", format!("{}:/usr/bin:/bin", self.git_bin_dir.display()))
             .envs(env.iter().copied())
             .args(["push", "--no-progress"])
             .args(&args[..args.len() - 1])
@@ -68,7 +69,7 @@ impl<'a> Pusher<'a> {
             .arg(args[args.len() - 1])
             .output()
             .unwrap();
-        PushOutcome { succeeded: output.status.success(), terminal: combined_output(&output) }
+        PushResult { has_succeeded: output.status.success(), terminal_output: combined_output(&output) }
     }
 }
 
@@ -91,14 +92,21 @@ fn stand_in_for_hafen() {
 
 fn pre_receive() -> Result<(), Box<dyn std::error::Error>> {
     let updates = receive::parse_ref_updates(std::io::stdin().lock())?;
-    let (_, new) = receive::validate_ref_updates(&updates)?;
+    let (_, new_revision) = receive::validate_ref_updates(&updates)?;
     let options = PushOptions::from_env()?;
     let repo = Repo::open_in_hook()?;
-    let files = repo.read_files(new, "", ManifestReadLimits::default())?;
-    let plain = Repo::open(Path::new("."))?;
-    let daemon = Repo::open(&std::env::current_dir()?)?.with_quarantine(repo.quarantine().unwrap());
-    eprintln!("pre-receive: {} files, visible outside quarantine: {}", files.len(), plain.has_commit(new)?);
-    eprintln!("read by a daemon: {}", daemon.read_files(new, "", ManifestReadLimits::default())? == files);
+    let files = repo.read_files(new_revision, "", ManifestReadLimits::default())?;
+    let repo_without_quarantine = Repo::open(Path::new("."))?;
+    let repo_of_daemon = Repo::open(&std::env::current_dir()?)?.with_quarantine(repo.quarantine().unwrap());
+    eprintln!(
+        "pre-receive: {} files, visible outside quarantine: {}",
+        files.len(),
+        repo_without_quarantine.has_commit(new_revision)?
+    );
+    eprintln!(
+        "read by a daemon: {}",
+        repo_of_daemon.read_files(new_revision, "", ManifestReadLimits::default())? == files
+    );
     eprintln!("\n  indented, after an empty line");
     if options.dry_run {
         return Err("dry run".into());
@@ -110,12 +118,12 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
     let mut output = std::fs::OpenOptions::new().write(true).open("/proc/self/fd/3")?;
     let request = receive::read_request(&mut std::io::stdin().lock(), &mut output)?;
     let options = PushOptions::parse(request.options.iter().map(String::as_str))?;
-    let (update, new) = receive::validate_ref_updates(&request.updates)?;
+    let (update, new_revision) = receive::validate_ref_updates(&request.updates)?;
     let repo = Repo::open_in_hook()?;
-    let quarantined = repo.quarantine().is_some() || std::env::var_os("GIT_QUARANTINE_PATH").is_some();
-    eprintln!("proc-receive: here: {}, quarantine: {quarantined}", repo.has_commit(new)?);
+    let is_quarantined = repo.quarantine().is_some() || std::env::var_os("GIT_QUARANTINE_PATH").is_some();
+    eprintln!("proc-receive: here: {}, quarantine: {is_quarantined}", repo.has_commit(new_revision)?);
     let is_rewind = match &update.old {
-        Some(old) => !repo.is_ancestor(old, new)?,
+        Some(old) => !repo.is_ancestor(old, new_revision)?,
         None => false,
     };
     let name = update.name.clone();
@@ -123,11 +131,11 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
         RefUpdateResult::Refused { name, reason }
     } else if is_rewind && !options.allow_rewind {
         RefUpdateResult::Refused { name, reason: "not built on the current revision; add -o allow-rewind".into() }
-    } else if std::env::var_os("HAFEN_TEST_LIE").is_some() {
+    } else if std::env::var_os("HAFEN_TEST_ACCEPT_WITHOUT_MOVING").is_some() {
         RefUpdateResult::Accepted { name }
     } else {
-        repo.protect_from_gc(new)?;
-        repo.set_main_branch(new)?;
+        repo.protect_from_gc(new_revision)?;
+        repo.set_main_branch(new_revision)?;
         RefUpdateResult::Accepted { name }
     };
     receive::write_report(&mut output, &[report])?;
@@ -137,158 +145,188 @@ fn proc_receive() -> Result<(), Box<dyn std::error::Error>> {
 
 #[test]
 fn a_push_is_read_in_quarantine_accepted_after_it_and_moved_by_us() {
-    let world = GitFixture::new();
-    for git in &installed_git_dirs() {
-        let pusher = Pusher::new(&world, git);
-        world.write("a.yaml", "1");
-        let first = world.commit("first");
-        let outcome = pusher.push(&["main"]);
-        assert!(outcome.succeeded, "{}", outcome.terminal);
+    let fixture = GitFixture::new();
+    for git_bin_dir in &installed_git_dirs() {
+        let pusher = Pusher::new(&fixture, git_bin_dir);
+        fixture.write("a.yaml", "1");
+        let first_commit = fixture.commit("first");
+        let push_result = pusher.push(&["main"]);
+        assert!(push_result.has_succeeded, "{}", push_result.terminal_output);
         for line in [
             "remote: pre-receive: 1 files, visible outside quarantine: false",
             "remote: read by a daemon: true",
             "remote: proc-receive: here: true, quarantine: false",
             "* [new branch]      main -> main",
         ] {
-            assert!(outcome.terminal.contains(line), "no `{line}` in:\n{}", outcome.terminal);
+            assert!(push_result.terminal_output.contains(line), "no `{line}` in:\n{}", push_result.terminal_output);
         }
         // The terminal shows every line separately, including empty and indented ones.
-        let lines: Vec<_> = outcome.terminal.lines().map(str::trim_end).collect();
-        let empty = lines.iter().position(|line| *line == "remote:").unwrap();
-        assert_eq!(lines[empty + 1], "remote:   indented, after an empty line");
-        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first.clone()));
-        assert_eq!(pusher.repo.protected_revisions().unwrap(), [first]);
+        let lines: Vec<_> = push_result.terminal_output.lines().map(str::trim_end).collect();
+        let empty_line_index = lines.iter().position(|line| *line == "remote:").unwrap();
+        assert_eq!(lines[empty_line_index + 1], "remote:   indented, after an empty line");
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first_commit.clone()));
+        assert_eq!(pusher.repo.protected_revisions().unwrap(), [first_commit]);
     }
 }
 
 #[test]
 fn git_trusts_the_hook_and_does_not_move_the_ref_itself() {
-    let world = GitFixture::new();
-    for git in &installed_git_dirs() {
-        let pusher = Pusher::new(&world, git);
-        world.commit("first");
-        let outcome = pusher.push_with(&["main"], &[("HAFEN_TEST_LIE", "1")]);
-        assert!(outcome.succeeded && outcome.terminal.contains("[new branch]"), "{}", outcome.terminal);
+    let fixture = GitFixture::new();
+    for git_bin_dir in &installed_git_dirs() {
+        let pusher = Pusher::new(&fixture, git_bin_dir);
+        fixture.commit("first");
+        let push_result = pusher.push_with(&["main"], &[("HAFEN_TEST_ACCEPT_WITHOUT_MOVING", "1")]);
+        assert!(
+            push_result.has_succeeded && push_result.terminal_output.contains("[new branch]"),
+            "{}",
+            push_result.terminal_output
+        );
         assert_eq!(pusher.repo.main_tip().unwrap(), None);
     }
 }
 
 #[test]
 fn a_refusal_is_shown_with_its_reason_and_changes_nothing() {
-    let world = GitFixture::new();
-    for git in &installed_git_dirs() {
-        let pusher = Pusher::new(&world, git);
-        let first = world.commit("first");
-        assert!(pusher.push(&["main"]).succeeded);
-        world.commit("second");
-        let outcome = pusher.push_with(&["main"], &[(REFUSE_ENV, "UNKNOWN, run\nhafen status")]);
-        assert!(!outcome.succeeded);
+    let fixture = GitFixture::new();
+    for git_bin_dir in &installed_git_dirs() {
+        let pusher = Pusher::new(&fixture, git_bin_dir);
+        let first_commit = fixture.commit("first");
+        assert!(pusher.push(&["main"]).has_succeeded);
+        fixture.commit("second");
+        let push_result = pusher.push_with(&["main"], &[(REFUSE_ENV, "UNKNOWN, run\nhafen status")]);
+        assert!(!push_result.has_succeeded);
         let line = "! [remote rejected] main -> main (UNKNOWN, run hafen status)";
-        assert!(outcome.terminal.contains(line), "{}", outcome.terminal);
-        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first));
+        assert!(push_result.terminal_output.contains(line), "{}", push_result.terminal_output);
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first_commit));
     }
 }
 
 #[test]
 fn what_pre_receive_refuses_leaves_no_objects() {
-    let world = GitFixture::new();
-    for git in &installed_git_dirs() {
-        let pusher = Pusher::new(&world, git);
-        let head = world.commit("first");
+    let fixture = GitFixture::new();
+    for git_bin_dir in &installed_git_dirs() {
+        let pusher = Pusher::new(&fixture, git_bin_dir);
+        let head = fixture.commit("first");
         for (args, reason) in [
             (&["main:test"][..], "only the branch `main` is accepted, not `test`"),
             (&["main:refs/tags/v1"], "not the tag `v1`"),
             (&["--push-option=dry-run", "main"], "dry run"),
             (&["--push-option=allow-rewnd", "main"], "did you mean `allow-rewind`?"),
         ] {
-            let outcome = pusher.push(args);
-            assert!(!outcome.succeeded);
-            assert!(outcome.terminal.contains("remote: refused: "), "{}", outcome.terminal);
-            assert!(outcome.terminal.contains(reason), "{}", outcome.terminal);
-            assert!(outcome.terminal.contains("(pre-receive hook declined)"), "{}", outcome.terminal);
+            let push_result = pusher.push(args);
+            assert!(!push_result.has_succeeded);
+            assert!(push_result.terminal_output.contains("remote: refused: "), "{}", push_result.terminal_output);
+            assert!(push_result.terminal_output.contains(reason), "{}", push_result.terminal_output);
+            assert!(
+                push_result.terminal_output.contains("(pre-receive hook declined)"),
+                "{}",
+                push_result.terminal_output
+            );
             assert!(!pusher.repo.has_commit(&head).unwrap());
         }
-        assert!(pusher.push(&["main"]).succeeded);
-        let outcome = pusher.push(&[":main"]);
-        assert!(!outcome.succeeded && outcome.terminal.contains("`main` cannot be deleted"), "{}", outcome.terminal);
-        let outcome = pusher.push(&["main:refs/hafen/kept/x"]);
-        assert!(!outcome.succeeded, "{}", outcome.terminal);
+        assert!(pusher.push(&["main"]).has_succeeded);
+        let push_result = pusher.push(&[":main"]);
+        assert!(
+            !push_result.has_succeeded && push_result.terminal_output.contains("`main` cannot be deleted"),
+            "{}",
+            push_result.terminal_output
+        );
+        let push_result = pusher.push(&["main:refs/hafen/kept/x"]);
+        assert!(!push_result.has_succeeded, "{}", push_result.terminal_output);
         assert_eq!(pusher.repo.main_tip().unwrap(), Some(head));
     }
 }
 
 #[test]
 fn going_back_needs_force_and_the_option() {
-    let world = GitFixture::new();
+    let fixture = GitFixture::new();
     for directory in &installed_git_dirs() {
-        let pusher = Pusher::new(&world, directory);
-        let first = world.commit("first");
-        let second = world.commit("second");
-        assert!(pusher.push(&["main"]).succeeded);
-        git(&world.work_dir(), &["reset", "--quiet", "--hard", first.as_str()]);
-        let outcome = pusher.push(&["main"]);
-        assert!(!outcome.succeeded && outcome.terminal.contains("non-fast-forward"), "{}", outcome.terminal);
-        let outcome = pusher.push(&["--force", "main"]);
-        assert!(!outcome.succeeded && outcome.terminal.contains("add -o allow-rewind)"), "{}", outcome.terminal);
-        assert_eq!(pusher.repo.main_tip().unwrap(), Some(second));
-        let outcome = pusher.push(&["--force", "-oallow-rewind", "main"]);
-        assert!(outcome.succeeded && outcome.terminal.contains("(forced update)"), "{}", outcome.terminal);
-        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first));
+        let pusher = Pusher::new(&fixture, directory);
+        let first_commit = fixture.commit("first");
+        let second_commit = fixture.commit("second");
+        assert!(pusher.push(&["main"]).has_succeeded);
+        git(&fixture.work_dir(), &["reset", "--quiet", "--hard", first_commit.as_str()]);
+        let push_result = pusher.push(&["main"]);
+        assert!(
+            !push_result.has_succeeded && push_result.terminal_output.contains("non-fast-forward"),
+            "{}",
+            push_result.terminal_output
+        );
+        let push_result = pusher.push(&["--force", "main"]);
+        assert!(
+            !push_result.has_succeeded && push_result.terminal_output.contains("add -o allow-rewind)"),
+            "{}",
+            push_result.terminal_output
+        );
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(second_commit));
+        let push_result = pusher.push(&["--force", "-oallow-rewind", "main"]);
+        assert!(
+            push_result.has_succeeded && push_result.terminal_output.contains("(forced update)"),
+            "{}",
+            push_result.terminal_output
+        );
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(first_commit));
     }
 }
 
 #[test]
 fn a_missing_binary_is_reported_to_the_pusher() {
-    let world = GitFixture::new();
-    let pusher = Pusher::new(&world, Path::new("/usr/bin"));
-    std::fs::remove_file(world.path().join("hafen stand-in")).unwrap();
-    world.commit("first");
-    let outcome = pusher.push(&["main"]);
+    let fixture = GitFixture::new();
+    let pusher = Pusher::new(&fixture, Path::new("/usr/bin"));
+    std::fs::remove_file(fixture.path().join("hafen stand-in")).unwrap();
+    fixture.commit("first");
+    let push_result = pusher.push(&["main"]);
     assert!(
-        !outcome.succeeded && outcome.terminal.contains("hafen stand-in is missing: push refused"),
+        !push_result.has_succeeded && push_result.terminal_output.contains("hafen stand-in is missing: push refused"),
         "{}",
-        outcome.terminal
+        push_result.terminal_output
     );
 }
 
 /// Prints the measured times. The limits are generous, for a debug build on a busy machine.
 #[test]
 fn three_hundred_files_take_little_of_our_time() {
-    let world = GitFixture::new();
+    let fixture = GitFixture::new();
     for number in 0..300 {
         let content =
             format!("apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: r{number} }}\n").repeat(5);
-        world.write(&format!("d{}/{number}.yaml", number % 10), content);
+        fixture.write(&format!("d{}/{number}.yaml", number % 10), content);
     }
-    let revision: Revision = world.commit("300 files");
-    let repo = world.repo();
-    let pack = world.clone_as_repo().pack(&revision, &[]).unwrap();
-    let mut total = Duration::ZERO;
-    let mut step = |label: &str, action: &mut dyn FnMut()| {
-        let start = Instant::now();
+    let revision: Revision = fixture.commit("300 files");
+    let repo = fixture.repo();
+    let pack = fixture.clone_as_repo().pack(&revision, &[]).unwrap();
+    let mut total_time = Duration::ZERO;
+    let mut measure_step = |label: &str, action: &mut dyn FnMut()| {
+        let started_at = Instant::now();
         action();
-        eprintln!("{label}: {:?}", start.elapsed());
-        total += start.elapsed();
+        eprintln!("{label}: {:?}", started_at.elapsed());
+        total_time += started_at.elapsed();
     };
-    step("install on a peer, with git's index-pack", &mut || repo.install_pack(&pack, &revision).unwrap());
-    step("read", &mut || assert_eq!(repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap().len(), 300));
-    step("pack", &mut || assert!(!repo.pack(&revision, &[]).unwrap().is_empty()));
-    step("keep", &mut || repo.protect_from_gc(&revision).unwrap());
-    step("set main", &mut || repo.set_main_branch(&revision).unwrap());
-    assert!(total < Duration::from_millis(500), "{total:?}");
+    measure_step("install on a peer, with git's index-pack", &mut || repo.install_pack(&pack, &revision).unwrap());
+    measure_step("read", &mut || {
+        assert_eq!(repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap().len(), 300)
+    });
+    measure_step("pack", &mut || assert!(!repo.pack(&revision, &[]).unwrap().is_empty()));
+    measure_step("keep", &mut || repo.protect_from_gc(&revision).unwrap());
+    measure_step("set main", &mut || repo.set_main_branch(&revision).unwrap());
+    assert!(total_time < Duration::from_millis(500), "{total_time:?}");
 }
 
 #[test]
 fn the_settings_of_a_person_do_not_break_a_push() {
-    let world = GitFixture::new();
-    let settings = world.path().join("gitconfig");
-    std::fs::write(&settings, "[core]\nhooksPath = /nonexistent\n[push]\nfollowTags = true\n").unwrap();
-    let head = world.commit("first");
-    super::git(&world.work_dir(), &["tag", "--message=one", "v1"]);
-    for git in &installed_git_dirs() {
-        let pusher = Pusher::new(&world, git);
-        let outcome = pusher.push_with(&["main"], &[("GIT_CONFIG_GLOBAL", settings.to_str().unwrap())]);
-        assert!(outcome.succeeded && outcome.terminal.contains("[new tag]"), "{}", outcome.terminal);
+    let fixture = GitFixture::new();
+    let config_path = fixture.path().join("gitconfig");
+    std::fs::write(&config_path, "[core]\nhooksPath = /nonexistent\n[push]\nfollowTags = true\n").unwrap();
+    let head = fixture.commit("first");
+    super::git(&fixture.work_dir(), &["tag", "--message=one", "v1"]);
+    for git_bin_dir in &installed_git_dirs() {
+        let pusher = Pusher::new(&fixture, git_bin_dir);
+        let push_result = pusher.push_with(&["main"], &[("GIT_CONFIG_GLOBAL", config_path.to_str().unwrap())]);
+        assert!(
+            push_result.has_succeeded && push_result.terminal_output.contains("[new tag]"),
+            "{}",
+            push_result.terminal_output
+        );
         assert_eq!(pusher.repo.protected_revisions().unwrap(), std::slice::from_ref(&head), "the hooks did not run");
     }
 }

@@ -13,15 +13,15 @@ fn paths_of(files: &[(String, Vec<u8>)]) -> Vec<&str> {
 
 #[test]
 fn manifests_below_a_directory_are_read_and_others_are_not() {
-    let world = GitFixture::new();
+    let fixture = GitFixture::new();
     for path in ["a.yaml", "x/b.yml", "x/y/c.yaml", "x/readme.md", ".github/ci.yaml", "x/.hidden.yaml", "yaml"] {
-        world.write(path, path);
+        fixture.write(path, path);
     }
-    let revision = world.commit("files");
-    let repo = world.clone_as_repo();
-    let all = repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap();
-    assert_eq!(paths_of(&all), ["a.yaml", "x/b.yml", "x/y/c.yaml"]);
-    assert_eq!(all[0].1, b"a.yaml");
+    let revision = fixture.commit("files");
+    let repo = fixture.clone_as_repo();
+    let all_files = repo.read_files(&revision, "", ManifestReadLimits::default()).unwrap();
+    assert_eq!(paths_of(&all_files), ["a.yaml", "x/b.yml", "x/y/c.yaml"]);
+    assert_eq!(all_files[0].1, b"a.yaml");
     for subdir in ["x", "/x/", "./x//"] {
         assert_eq!(
             paths_of(&repo.read_files(&revision, subdir, ManifestReadLimits::default()).unwrap()),
@@ -36,35 +36,36 @@ fn manifests_below_a_directory_are_read_and_others_are_not() {
 
 #[test]
 fn files_that_would_silently_be_missing_are_named() {
-    let world = GitFixture::new();
-    world.write("lfs.yaml", "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n");
-    world.write("dir/real.yaml", "a: b\n");
-    world.write("big.yaml", vec![b'#'; 2000]);
-    world.write("e\u{1b}[2J.yaml", "a: b\n");
+    let fixture = GitFixture::new();
+    fixture.write("lfs.yaml", "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 1\n");
+    fixture.write("dir/real.yaml", "a: b\n");
+    fixture.write("big.yaml", vec![b'#'; 2000]);
+    fixture.write("e\u{1b}[2J.yaml", "a: b\n");
     let non_utf8_name = std::ffi::OsStr::from_bytes(b"odd\xff");
-    std::fs::create_dir(world.work_dir().join(non_utf8_name)).unwrap();
-    std::fs::write(world.work_dir().join(non_utf8_name).join("x.yaml"), "a: b\n").unwrap();
-    world.write("docs/readme.md", "text\n");
-    let link = |target: &str, name: &str| std::os::unix::fs::symlink(target, world.work_dir().join(name)).unwrap();
-    link("dir/real.yaml", "link.yaml");
-    link("dir", "linked-directory");
-    link("../outside", "escapes");
-    link("docs/readme.md", "README");
-    git(&world.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
-    let revision = world.commit("a mess");
+    std::fs::create_dir(fixture.work_dir().join(non_utf8_name)).unwrap();
+    std::fs::write(fixture.work_dir().join(non_utf8_name).join("x.yaml"), "a: b\n").unwrap();
+    fixture.write("docs/readme.md", "text\n");
+    let create_symlink =
+        |target: &str, name: &str| std::os::unix::fs::symlink(target, fixture.work_dir().join(name)).unwrap();
+    create_symlink("dir/real.yaml", "link.yaml");
+    create_symlink("dir", "linked-directory");
+    create_symlink("../outside", "escapes");
+    create_symlink("docs/readme.md", "README");
+    git(&fixture.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
+    let revision = fixture.commit("a mess");
     // `git add --all` removes the submodule from the index, because it has no checkout. So add and commit it
     // separately.
-    git(&world.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
-    git(&world.work_dir(), &["commit", "--quiet", "--message", "submodule"]);
-    assert_ne!(world.head(), revision);
+    git(&fixture.work_dir(), &["update-index", "--add", "--cacheinfo", &format!("160000,{},sub", "1".repeat(40))]);
+    git(&fixture.work_dir(), &["commit", "--quiet", "--message", "submodule"]);
+    assert_ne!(fixture.head(), revision);
     let limits = ManifestReadLimits { file_bytes: 1000, ..ManifestReadLimits::default() };
-    let error = world.clone_as_repo().read_files(&world.head(), "", limits).unwrap_err();
+    let error = fixture.clone_as_repo().read_files(&fixture.head(), "", limits).unwrap_err();
     assert!(error.is_refusal());
     let SourceError::Unusable { problems, .. } = error else { panic!("{error}") };
-    let mut actual: Vec<_> = problems.iter().map(|problem| (problem.path.as_str(), problem.kind)).collect();
-    actual.sort_by_key(|(path, _)| *path);
+    let mut problem_kinds: Vec<_> = problems.iter().map(|problem| (problem.path.as_str(), problem.kind)).collect();
+    problem_kinds.sort_by_key(|(path, _)| *path);
     assert_eq!(
-        actual,
+        problem_kinds,
         [
             ("big.yaml", FileProblemKind::TooLarge { bytes: 2000, limit: 1000 }),
             ("escapes", FileProblemKind::Symlink),
@@ -81,71 +82,71 @@ fn files_that_would_silently_be_missing_are_named() {
 
 #[test]
 fn a_file_that_validate_accepts_is_accepted_in_a_push() {
-    let world = GitFixture::new();
-    world.write("large.yaml", vec![b'#'; 5 << 20]);
-    let revision = world.commit("large");
-    let files = world.clone_as_repo().read_files(&revision, "", ManifestReadLimits::default()).unwrap();
+    let fixture = GitFixture::new();
+    fixture.write("large.yaml", vec![b'#'; 5 << 20]);
+    let revision = fixture.commit("large");
+    let files = fixture.clone_as_repo().read_files(&revision, "", ManifestReadLimits::default()).unwrap();
     assert_eq!(files[0].1.len(), 5 << 20);
 }
 
 #[test]
 fn every_limit_is_enforced() {
-    let world = GitFixture::new();
+    let fixture = GitFixture::new();
     for number in 0..5 {
-        world.write(&format!("d{number}/{number}.yaml"), "0123456789");
+        fixture.write(&format!("d{number}/{number}.yaml"), "0123456789");
     }
-    let revision = world.commit("five");
-    let repo = world.clone_as_repo();
-    let read = |limits| repo.read_files(&revision, "", limits);
+    let revision = fixture.commit("five");
+    let repo = fixture.clone_as_repo();
+    let read_with_limits = |limits| repo.read_files(&revision, "", limits);
     let exact_limits = ManifestReadLimits { files: 5, entries: 10, file_bytes: 10, total_bytes: 50 };
-    assert_eq!(read(exact_limits).unwrap().len(), 5);
+    assert_eq!(read_with_limits(exact_limits).unwrap().len(), 5);
     for limits in [
         ManifestReadLimits { files: 4, ..exact_limits },
         ManifestReadLimits { entries: 9, ..exact_limits },
         ManifestReadLimits { file_bytes: 9, ..exact_limits },
         ManifestReadLimits { total_bytes: 49, ..exact_limits },
     ] {
-        assert!(read(limits).unwrap_err().is_refusal(), "{limits:?}");
+        assert!(read_with_limits(limits).unwrap_err().is_refusal(), "{limits:?}");
     }
 }
 
 #[test]
 fn ancestry_history_and_changed_paths_are_reported() {
-    let world = GitFixture::new();
-    world.write("a.yaml", "1");
-    world.write("b.yaml", "1");
-    let first = world.commit("first\n\nbody");
-    world.write("a.yaml", "2");
-    std::fs::rename(world.work_dir().join("b.yaml"), world.work_dir().join("c.yaml")).unwrap();
-    let second = world.commit("second");
-    git(&world.work_dir(), &["checkout", "--quiet", "--orphan", "other"]);
-    let other = world.commit("unrelated");
-    let repo = world.clone_as_repo();
-    assert!(repo.is_ancestor(&first, &second).unwrap());
-    assert!(repo.is_ancestor(&second, &second).unwrap());
-    assert!(!repo.is_ancestor(&second, &first).unwrap());
-    assert!(!repo.is_ancestor(&first, &other).unwrap());
-    assert_eq!(repo.diff_files(Some(&first), &second).unwrap(), ["a.yaml", "b.yaml", "c.yaml"]);
-    assert_eq!(repo.diff_files(None, &first).unwrap(), ["a.yaml", "b.yaml"]);
-    let log = repo.log(&second, 10).unwrap();
+    let fixture = GitFixture::new();
+    fixture.write("a.yaml", "1");
+    fixture.write("b.yaml", "1");
+    let first_commit = fixture.commit("first\n\nbody");
+    fixture.write("a.yaml", "2");
+    std::fs::rename(fixture.work_dir().join("b.yaml"), fixture.work_dir().join("c.yaml")).unwrap();
+    let second_commit = fixture.commit("second");
+    git(&fixture.work_dir(), &["checkout", "--quiet", "--orphan", "other"]);
+    let unrelated_commit = fixture.commit("unrelated");
+    let repo = fixture.clone_as_repo();
+    assert!(repo.is_ancestor(&first_commit, &second_commit).unwrap());
+    assert!(repo.is_ancestor(&second_commit, &second_commit).unwrap());
+    assert!(!repo.is_ancestor(&second_commit, &first_commit).unwrap());
+    assert!(!repo.is_ancestor(&first_commit, &unrelated_commit).unwrap());
+    assert_eq!(repo.diff_files(Some(&first_commit), &second_commit).unwrap(), ["a.yaml", "b.yaml", "c.yaml"]);
+    assert_eq!(repo.diff_files(None, &first_commit).unwrap(), ["a.yaml", "b.yaml"]);
+    let log = repo.log(&second_commit, 10).unwrap();
     assert_eq!(log.iter().map(|commit| commit.subject.as_str()).collect::<Vec<_>>(), ["second", "first"]);
-    assert_eq!(repo.log(&second, 1).unwrap().len(), 1);
-    let info = repo.commit_info(&first).unwrap();
-    assert_eq!((info.author.as_str(), info.subject.as_str()), ("Ada Admin <ada@example.org>", "first"));
-    assert!(info.unix_seconds > 1_700_000_000);
+    assert_eq!(repo.log(&second_commit, 1).unwrap().len(), 1);
+    let commit_info = repo.commit_info(&first_commit).unwrap();
+    assert_eq!((commit_info.author.as_str(), commit_info.subject.as_str()), ("Ada Admin <ada@example.org>", "first"));
+    assert!(commit_info.unix_seconds > 1_700_000_000);
 }
 
 #[test]
 fn unknown_and_malformed_revisions_are_different_errors() {
-    let world = GitFixture::new();
-    let first = world.commit("first");
-    let repo = world.clone_as_repo();
-    let absent = Revision::new("1".repeat(40));
-    assert!(!repo.has_commit(&absent).unwrap());
-    assert!(repo.with_quarantine(&world.work_dir().join(".git/objects/gone")).has_commit(&first).unwrap());
-    assert!(repo.with_quarantine(world.path()).has_commit(&first).is_err());
-    assert!(repo.has_commit(&first).unwrap());
-    assert!(matches!(repo.commit_info(&absent), Err(SourceError::NotFound { .. })));
+    let fixture = GitFixture::new();
+    let first_commit = fixture.commit("first");
+    let repo = fixture.clone_as_repo();
+    let absent_revision = Revision::new("1".repeat(40));
+    assert!(!repo.has_commit(&absent_revision).unwrap());
+    assert!(repo.with_quarantine(&fixture.work_dir().join(".git/objects/gone")).has_commit(&first_commit).unwrap());
+    assert!(repo.with_quarantine(fixture.path()).has_commit(&first_commit).is_err());
+    assert!(repo.has_commit(&first_commit).unwrap());
+    assert!(matches!(repo.commit_info(&absent_revision), Err(SourceError::NotFound { .. })));
     for text in ["main", "", "HEAD", &"A".repeat(40), &"1".repeat(39), "../../x", &"ä".repeat(20)] {
         assert!(matches!(repo.has_commit(&Revision::from(text)), Err(SourceError::BadRevision { .. })), "{text}");
         assert!(repo.protect_from_gc(&Revision::from(text)).is_err());
@@ -156,19 +157,19 @@ fn unknown_and_malformed_revisions_are_different_errors() {
 
 #[test]
 fn opening_again_repairs_settings_and_hooks_and_changes_nothing_else() {
-    let world = GitFixture::new();
-    let revision = world.commit("first");
-    let repo = world.repo();
-    world.copy_revision(&repo, &revision);
+    let fixture = GitFixture::new();
+    let revision = fixture.commit("first");
+    let repo = fixture.repo();
+    fixture.copy_revision(&repo, &revision);
     assert_eq!(repo.main_tip().unwrap(), None);
     repo.set_main_branch(&revision).unwrap();
     git(repo.path(), &["config", "receive.procReceiveRefs", "refs/for"]);
     git(repo.path(), &["symbolic-ref", "HEAD", "refs/heads/master"]);
     std::fs::write(repo.path().join("objects/pack/tmp_pack_x"), "half").unwrap();
     std::fs::create_dir_all(repo.path().join("hafen-incoming/1-1")).unwrap();
-    let reopened = Repo::open_or_init(repo.path(), Path::new("/opt/hafen"), Path::new("/s")).unwrap();
-    assert_eq!(reopened.main_tip().unwrap(), Some(revision.clone()));
-    assert_eq!(reopened.protected_revisions().unwrap(), [revision]);
+    let reopened_repo = Repo::open_or_init(repo.path(), Path::new("/opt/hafen"), Path::new("/s")).unwrap();
+    assert_eq!(reopened_repo.main_tip().unwrap(), Some(revision.clone()));
+    assert_eq!(reopened_repo.protected_revisions().unwrap(), [revision]);
     assert_eq!(git(repo.path(), &["config", "--get-all", "receive.procReceiveRefs"]).trim(), "refs/heads/main");
     assert_eq!(git(repo.path(), &["symbolic-ref", "HEAD"]).trim(), "refs/heads/main");
     assert!(std::fs::read_to_string(repo.path().join("hooks/pre-receive")).unwrap().contains("'/opt/hafen'"));
@@ -181,32 +182,32 @@ fn opening_again_repairs_settings_and_hooks_and_changes_nothing_else() {
 
 #[test]
 fn a_repository_that_a_power_cut_emptied_is_made_whole_again() {
-    let world = GitFixture::new();
-    let revision = world.commit("first");
-    let repo = world.repo();
-    world.copy_revision(&repo, &revision);
+    let fixture = GitFixture::new();
+    let revision = fixture.commit("first");
+    let repo = fixture.repo();
+    fixture.copy_revision(&repo, &revision);
     for name in ["HEAD", "config", "hafen-libgit2.config", "hooks/pre-receive"] {
         std::fs::write(repo.path().join(name), "").unwrap();
     }
-    let reopened = world.repo();
-    assert_eq!(reopened, repo);
-    assert_eq!(reopened.protected_revisions().unwrap(), std::slice::from_ref(&revision));
-    reopened.set_main_branch(&revision).unwrap();
-    assert_eq!(git(reopened.path(), &["rev-parse", "HEAD"]).trim(), revision.as_str());
-    assert_eq!(git(reopened.path(), &["config", "core.bare"]).trim(), "true");
+    let reopened_repo = fixture.repo();
+    assert_eq!(reopened_repo, repo);
+    assert_eq!(reopened_repo.protected_revisions().unwrap(), std::slice::from_ref(&revision));
+    reopened_repo.set_main_branch(&revision).unwrap();
+    assert_eq!(git(reopened_repo.path(), &["rev-parse", "HEAD"]).trim(), revision.as_str());
+    assert_eq!(git(reopened_repo.path(), &["config", "core.bare"]).trim(), "true");
     for name in ["HEAD", "objects", "refs"] {
         let path = repo.path().join(name);
         if path.is_dir() { std::fs::remove_dir_all(path).unwrap() } else { std::fs::remove_file(path).unwrap() }
     }
-    assert_eq!(world.repo().main_tip().unwrap(), None);
+    assert_eq!(fixture.repo().main_tip().unwrap(), None);
 }
 
 #[test]
 fn locks_and_a_damaged_main_left_by_a_power_cut_stop_nothing() {
-    let world = GitFixture::new();
-    let revision = world.commit("first");
-    let repo = world.repo();
-    world.copy_revision(&repo, &revision);
+    let fixture = GitFixture::new();
+    let revision = fixture.commit("first");
+    let repo = fixture.repo();
+    fixture.copy_revision(&repo, &revision);
     std::fs::write(repo.path().join("refs/heads/main"), "").unwrap();
     let locks = ["config.lock", "packed-refs.lock", "refs/heads/main.lock", "refs/hafen/kept/x.lock"];
     for name in locks {
@@ -216,43 +217,43 @@ fn locks_and_a_damaged_main_left_by_a_power_cut_stop_nothing() {
     // A daemon that was killed a moment ago leaves a new lock. It is removed, because only daemons write this ref. The
     // new `HEAD.lock` stays: another program may hold it.
     std::fs::write(repo.path().join("refs/heads/main.lock"), "").unwrap();
-    let fresh = repo.path().join("HEAD.lock");
-    std::fs::write(&fresh, "").unwrap();
-    let repo = world.repo();
+    let fresh_lock = repo.path().join("HEAD.lock");
+    std::fs::write(&fresh_lock, "").unwrap();
+    let repo = fixture.repo();
     for name in locks {
         assert!(!repo.path().join(name).exists(), "{name}");
     }
-    assert!(fresh.exists());
+    assert!(fresh_lock.exists());
     repo.set_main_branch(&revision).unwrap();
     assert_eq!(repo.main_tip().unwrap(), Some(revision));
 }
 
 #[test]
 fn each_line_is_blamed_on_the_commit_that_changed_it_last() {
-    let world = GitFixture::new();
+    let fixture = GitFixture::new();
     let timeout = Duration::from_secs(60);
-    world.write("-a/web.yaml", "one\ntwo\nthree\n");
-    let first = world.commit("first");
-    world.write("-a/web.yaml", "one\n2\nthree\nfour");
-    let second = world.commit("second: of two lines\n\nbody");
-    world.write("-a/web.yaml", "other\n2\nthree\nfour");
-    world.commit("third");
-    let repo = world.clone_as_repo();
-    let blame = |lines: &[u32]| repo.blame(&second, "-a/web.yaml", &lines.iter().copied().collect(), timeout);
+    fixture.write("-a/web.yaml", "one\ntwo\nthree\n");
+    let first_commit = fixture.commit("first");
+    fixture.write("-a/web.yaml", "one\n2\nthree\nfour");
+    let second_commit = fixture.commit("second: of two lines\n\nbody");
+    fixture.write("-a/web.yaml", "other\n2\nthree\nfour");
+    fixture.commit("third");
+    let repo = fixture.clone_as_repo();
+    let blame = |lines: &[u32]| repo.blame(&second_commit, "-a/web.yaml", &lines.iter().copied().collect(), timeout);
     let commits_by_line = blame(&[1, 2, 4, 5, 0, u32::MAX]).unwrap();
     let summary: Vec<_> = commits_by_line
         .iter()
         .map(|(line, commit)| (*line, commit.revision.clone(), commit.subject.as_str()))
         .collect();
-    let expected = [(1, first.clone(), "first"), (2, second.clone(), "second: of two lines")];
+    let expected = [(1, first_commit.clone(), "first"), (2, second_commit.clone(), "second: of two lines")];
     assert_eq!(summary[..2], expected);
-    assert_eq!(summary[2..], [(4, second.clone(), "second: of two lines")]);
+    assert_eq!(summary[2..], [(4, second_commit.clone(), "second: of two lines")]);
     assert_eq!(commits_by_line[&1].author, "Ada Admin <ada@example.org>");
     assert!(blame(&[7]).unwrap().is_empty());
-    assert!(repo.blame(&second, "nothing.yaml", &[1].into(), timeout).is_err());
-    let timeout_error = repo.blame(&second, "-a/web.yaml", &[1].into(), Duration::ZERO).unwrap_err();
+    assert!(repo.blame(&second_commit, "nothing.yaml", &[1].into(), timeout).is_err());
+    let timeout_error = repo.blame(&second_commit, "-a/web.yaml", &[1].into(), Duration::ZERO).unwrap_err();
     assert!(matches!(timeout_error, SourceError::TimedOut { .. }), "{timeout_error}");
-    assert_eq!(repo.find_commit_by_id_prefix(first.short()).unwrap().unwrap().revision, first);
+    assert_eq!(repo.find_commit_by_id_prefix(first_commit.short()).unwrap().unwrap().revision, first_commit);
     assert!(
         repo.find_commit_by_id_prefix("0123456789").unwrap().is_none()
             && repo.find_commit_by_id_prefix("main").unwrap().is_none()

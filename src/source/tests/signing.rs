@@ -8,34 +8,34 @@ use std::time::Duration;
 
 /// A [`GitFixture`] with people who have signing keys.
 struct SigningFixture {
-    world: GitFixture,
+    git_fixture: GitFixture,
 }
 
 const CLUSTER_FILE: &str = "cluster.yaml";
 
 impl SigningFixture {
     fn new() -> Self {
-        let signed = Self { world: GitFixture::new() };
+        let fixture = Self { git_fixture: GitFixture::new() };
         for signer in ["ada", "bob", "eve"] {
-            let key = signed.key_path(signer);
-            let output = isolated_command("ssh-keygen", signed.world.path())
+            let key = fixture.key_path(signer);
+            let output = isolated_command("ssh-keygen", fixture.git_fixture.path())
                 .args(["-q", "-t", "ed25519", "-N", "", "-C", signer, "-f"])
                 .arg(&key)
                 .output()
                 .unwrap();
             assert!(output.status.success(), "{}", combined_output(&output));
         }
-        signed
+        fixture
     }
 
     fn key_path(&self, signer: &str) -> PathBuf {
-        self.world.path().join(signer)
+        self.git_fixture.path().join(signer)
     }
 
     /// The line for `who` in an `allowed_signers` file.
     fn allowed_signers_line(&self, signer: &str, options: &str) -> String {
-        let public = std::fs::read_to_string(self.key_path(signer).with_extension("pub")).unwrap();
-        format!("{signer}@example.org {options} {}", public.trim()).replace("  ", " ")
+        let public_key = std::fs::read_to_string(self.key_path(signer).with_extension("pub")).unwrap();
+        format!("{signer}@example.org {options} {}", public_key.trim()).replace("  ", " ")
     }
 
     fn ssh_signers(&self, names: &[&str]) -> Signers {
@@ -46,42 +46,42 @@ impl SigningFixture {
     }
 
     fn commit(&self, signer: Option<&str>, path: &str, content: &str) -> Revision {
-        self.world.write(path, content);
+        self.git_fixture.write(path, content);
         self.commit_all(signer, &["--allow-empty", "-m", path])
     }
 
     fn commit_all(&self, signer: Option<&str>, args: &[&str]) -> Revision {
-        let work = self.world.work_dir();
-        git(&work, &["add", "--all"]);
-        let mut all: Vec<String> = Vec::new();
+        let work_dir = self.git_fixture.work_dir();
+        git(&work_dir, &["add", "--all"]);
+        let mut git_args: Vec<String> = Vec::new();
         if let Some(signer) = signer {
             let key = self.key_path(signer).display().to_string();
-            all.extend(["-c", "gpg.format=ssh", "-c"].map(str::to_owned));
-            all.extend([format!("user.signingKey={key}"), "commit".into(), "-S".into()]);
+            git_args.extend(["-c", "gpg.format=ssh", "-c"].map(str::to_owned));
+            git_args.extend([format!("user.signingKey={key}"), "commit".into(), "-S".into()]);
         } else {
-            all.push("commit".into());
+            git_args.push("commit".into());
         }
-        all.push("--quiet".into());
-        all.extend(args.iter().map(|arg| (*arg).to_owned()));
-        git(&work, &all.iter().map(String::as_str).collect::<Vec<_>>());
-        self.world.head()
+        git_args.push("--quiet".into());
+        git_args.extend(args.iter().map(|arg| (*arg).to_owned()));
+        git(&work_dir, &git_args.iter().map(String::as_str).collect::<Vec<_>>());
+        self.git_fixture.head()
     }
 
     fn repo(&self) -> Repo {
-        self.world.clone_as_repo()
+        self.git_fixture.clone_as_repo()
     }
 
     fn check_signatures(
         &self,
-        current: Option<(&Revision, &[SignatureRule])>,
+        target_and_rules: Option<(&Revision, &[SignatureRule])>,
         tip: &Revision,
         tip_rules: &[SignatureRule],
     ) -> Option<String> {
         let origin = Origin { file: CLUSTER_FILE.into(), line: 1, column: 1 };
-        let pushed_rules = |rules| RevisionSignatureRules { rules, cluster: Some(&origin) };
+        let with_origin = |rules| RevisionSignatureRules { rules, cluster: Some(&origin) };
         let (target, target_rules) =
-            current.map_or((None, &[][..]), |(target, target_rules)| (Some(target), target_rules));
-        self.repo().check_signatures(target, pushed_rules(target_rules), tip, pushed_rules(tip_rules)).unwrap()
+            target_and_rules.map_or((None, &[][..]), |(target, target_rules)| (Some(target), target_rules));
+        self.repo().check_signatures(target, with_origin(target_rules), tip, with_origin(tip_rules)).unwrap()
     }
 
     /// Like `judge`, for a push that does not change the rules.
@@ -110,31 +110,29 @@ fn assert_refused(refusal: Option<String>, expected_phrases: &[&str]) {
 #[test]
 fn a_commit_is_accepted_if_a_signer_of_every_rule_that_covers_it_signed_it() {
     let fixture = SigningFixture::new();
-    let all = rule(&["**"], fixture.ssh_signers(&["ada", "bob"]));
-    let db = rule(&["db/"], fixture.ssh_signers(&["ada"]));
-    let rules = [all, db];
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    let web = fixture.commit(Some("bob"), "web/a.yaml", "1");
-    assert_eq!(fixture.check_push(&start, &web, &rules), None);
-    let db = fixture.commit(Some("ada"), "db/a.yaml", "1");
-    assert_eq!(fixture.check_push(&start, &db, &rules), None);
-    let wrong = fixture.commit(Some("bob"), "db/a.yaml", "2");
+    let rules = [rule(&["**"], fixture.ssh_signers(&["ada", "bob"])), rule(&["db/"], fixture.ssh_signers(&["ada"]))];
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let web_commit = fixture.commit(Some("bob"), "web/a.yaml", "1");
+    assert_eq!(fixture.check_push(&start_commit, &web_commit, &rules), None);
+    let db_commit = fixture.commit(Some("ada"), "db/a.yaml", "1");
+    assert_eq!(fixture.check_push(&start_commit, &db_commit, &rules), None);
+    let commit_by_wrong_signer = fixture.commit(Some("bob"), "db/a.yaml", "2");
     assert_refused(
-        fixture.check_push(&db, &wrong, &rules),
-        &[wrong.short(), "db/a.yaml", "cluster.yaml:6:7", "SHA256:", "not that of a signer"],
+        fixture.check_push(&db_commit, &commit_by_wrong_signer, &rules),
+        &[commit_by_wrong_signer.short(), "db/a.yaml", "cluster.yaml:6:7", "SHA256:", "not that of a signer"],
     );
     // A later commit with a valid signature does not help, even if it reverts the wrong one.
-    let undone = fixture.commit(Some("ada"), "db/a.yaml", "1");
-    assert_refused(fixture.check_push(&db, &undone, &rules), &[wrong.short()]);
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", db.as_str()]);
-    let unsigned = fixture.commit(None, "web/a.yaml", "3");
+    let reverting_commit = fixture.commit(Some("ada"), "db/a.yaml", "1");
+    assert_refused(fixture.check_push(&db_commit, &reverting_commit, &rules), &[commit_by_wrong_signer.short()]);
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", db_commit.as_str()]);
+    let unsigned_commit = fixture.commit(None, "web/a.yaml", "3");
     assert_refused(
-        fixture.check_push(&db, &unsigned, &rules),
-        &[unsigned.short(), "is not signed", "commit --amend -S", "Ada Admin"],
+        fixture.check_push(&db_commit, &unsigned_commit, &rules),
+        &[unsigned_commit.short(), "is not signed", "commit --amend -S", "Ada Admin"],
     );
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", db.as_str()]);
-    let stranger = fixture.commit(Some("eve"), "web/a.yaml", "3");
-    assert_refused(fixture.check_push(&db, &stranger, &rules), &["not that of a signer"]);
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", db_commit.as_str()]);
+    let commit_by_stranger = fixture.commit(Some("eve"), "web/a.yaml", "3");
+    assert_refused(fixture.check_push(&db_commit, &commit_by_stranger, &rules), &["not that of a signer"]);
     assert!(
         !fixture.repo().path().join("hafen-signatures").read_dir().unwrap().any(|_| true),
         "nothing is left behind"
@@ -145,85 +143,118 @@ fn a_commit_is_accepted_if_a_signer_of_every_rule_that_covers_it_signed_it() {
 fn what_no_rule_covers_needs_no_signature() {
     let fixture = SigningFixture::new();
     let rules = [rule(&["db/", "*.yaml"], fixture.ssh_signers(&["ada"]))];
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    let free = fixture.commit(None, "web/a.yaml", "1");
-    assert_eq!(fixture.check_push(&start, &free, &rules), None);
-    git(&fixture.world.work_dir(), &["mv", "web/a.yaml", "b.yaml"]);
-    let moved = fixture.commit_all(None, &["-m", "moved"]);
-    assert_refused(fixture.check_push(&free, &moved, &rules), &["b.yaml"]);
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let uncovered_commit = fixture.commit(None, "web/a.yaml", "1");
+    assert_eq!(fixture.check_push(&start_commit, &uncovered_commit, &rules), None);
+    git(&fixture.git_fixture.work_dir(), &["mv", "web/a.yaml", "b.yaml"]);
+    let commit_moving_in = fixture.commit_all(None, &["-m", "moved"]);
+    assert_refused(fixture.check_push(&uncovered_commit, &commit_moving_in, &rules), &["b.yaml"]);
     // Moving a file away touches its old path too.
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", free.as_str()]);
-    git(&fixture.world.work_dir(), &["mv", CLUSTER_FILE, "web/c.yaml"]);
-    let away = fixture.commit_all(None, &["-m", "away"]);
-    assert_refused(fixture.check_push(&free, &away, &rules), &[CLUSTER_FILE]);
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", uncovered_commit.as_str()]);
+    git(&fixture.git_fixture.work_dir(), &["mv", CLUSTER_FILE, "web/c.yaml"]);
+    let commit_moving_out = fixture.commit_all(None, &["-m", "away"]);
+    assert_refused(fixture.check_push(&uncovered_commit, &commit_moving_out, &rules), &[CLUSTER_FILE]);
 }
 
 #[test]
 fn the_rules_of_the_target_judge_a_change_of_the_rules() {
     let fixture = SigningFixture::new();
-    let old = [rule(&["*.yaml"], fixture.ssh_signers(&["ada"])), rule(&["web/"], fixture.ssh_signers(&["bob"]))];
+    let target_rules =
+        [rule(&["*.yaml"], fixture.ssh_signers(&["ada"])), rule(&["web/"], fixture.ssh_signers(&["bob"]))];
     let rules_of_eve = [rule(&["**"], fixture.ssh_signers(&["eve"]))];
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    let takeover = fixture.commit(Some("eve"), CLUSTER_FILE, "eve rules");
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let takeover_commit = fixture.commit(Some("eve"), CLUSTER_FILE, "eve rules");
     assert_refused(
-        fixture.check_signatures(Some((&start, &old)), &takeover, &rules_of_eve),
+        fixture.check_signatures(Some((&start_commit, &target_rules)), &takeover_commit, &rules_of_eve),
         &["cluster.yaml", "not that of a signer"],
     );
-    assert_refused(fixture.check_signatures(Some((&start, &old)), &takeover, &[]), &["cluster.yaml"]);
+    assert_refused(
+        fixture.check_signatures(Some((&start_commit, &target_rules)), &takeover_commit, &[]),
+        &["cluster.yaml"],
+    );
     // If the rules change without a change of the file that contains them, every commit still counts as touching that
     // file.
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", start.as_str()]);
-    let aside = fixture.commit(Some("bob"), "web/patch.yaml", "the rules, patched from elsewhere");
-    assert_eq!(fixture.check_push(&start, &aside, &old), None);
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
+    let commit_outside_rule_file = fixture.commit(Some("bob"), "web/patch.yaml", "the rules, patched from elsewhere");
+    assert_eq!(fixture.check_push(&start_commit, &commit_outside_rule_file, &target_rules), None);
     assert_refused(
-        fixture.check_signatures(Some((&start, &old)), &aside, &rules_of_eve),
+        fixture.check_signatures(Some((&start_commit, &target_rules)), &commit_outside_rule_file, &rules_of_eve),
         &["cluster.yaml", "each of its commits"],
     );
-    let above = fixture.commit(Some("ada"), "b.yaml", "1");
-    assert_refused(fixture.check_signatures(Some((&start, &old)), &above, &rules_of_eve), &[aside.short()]);
-    // Ada may change the rules, but not so that nobody could change them back.
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", start.as_str()]);
-    let typo = fixture.commit(Some("ada"), CLUSTER_FILE, "typo");
+    let later_commit = fixture.commit(Some("ada"), "b.yaml", "1");
     assert_refused(
-        fixture.check_signatures(Some((&start, &old)), &typo, &rules_of_eve),
+        fixture.check_signatures(Some((&start_commit, &target_rules)), &later_commit, &rules_of_eve),
+        &[commit_outside_rule_file.short()],
+    );
+    // Ada may change the rules, but not so that nobody could change them back.
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
+    let mistyped_rules_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "typo");
+    assert_refused(
+        fixture.check_signatures(Some((&start_commit, &target_rules)), &mistyped_rules_commit, &rules_of_eve),
         &["locked out", "not that of a signer"],
     );
     assert_refused(
-        fixture.check_signatures(Some((&start, &old)), &typo, &[rule(&["db/"], fixture.ssh_signers(&["ada"]))]),
+        fixture.check_signatures(
+            Some((&start_commit, &target_rules)),
+            &mistyped_rules_commit,
+            &[rule(&["db/"], fixture.ssh_signers(&["ada"]))],
+        ),
         &["no rule", "cluster.yaml"],
     );
     assert_eq!(
-        fixture.check_signatures(Some((&start, &old)), &typo, &[rule(&["**"], fixture.ssh_signers(&["eve", "ada"]))]),
+        fixture.check_signatures(
+            Some((&start_commit, &target_rules)),
+            &mistyped_rules_commit,
+            &[rule(&["**"], fixture.ssh_signers(&["eve", "ada"]))]
+        ),
         None
     );
-    assert_eq!(fixture.check_signatures(Some((&start, &old)), &typo, &[]), None, "she may end them too");
+    assert_eq!(
+        fixture.check_signatures(Some((&start_commit, &target_rules)), &mistyped_rules_commit, &[]),
+        None,
+        "she may end them too"
+    );
 }
 
 #[test]
 fn signers_in_a_file_of_the_repository_are_those_of_the_target() {
     let fixture = SigningFixture::new();
-    let listed = || [rule(&["**"], Signers { files: vec!["keys/signers".into()], ..Signers::default() })];
-    fixture.world.write("keys/signers", format!("# the team\n{}\n", fixture.allowed_signers_line("ada", "")));
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    assert_eq!(fixture.check_signatures(None, &start, &listed()), None);
-    fixture.world.write("keys/signers", fixture.allowed_signers_line("eve", ""));
-    let takeover = fixture.commit(Some("eve"), "a.yaml", "1");
-    assert_refused(fixture.check_push(&start, &takeover, &listed()), &[takeover.short(), "keys/signers"]);
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", start.as_str()]);
-    fixture.world.write(
+    let rules_with_signers_file =
+        || [rule(&["**"], Signers { files: vec!["keys/signers".into()], ..Signers::default() })];
+    fixture.git_fixture.write("keys/signers", format!("# the team\n{}\n", fixture.allowed_signers_line("ada", "")));
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    assert_eq!(fixture.check_signatures(None, &start_commit, &rules_with_signers_file()), None);
+    fixture.git_fixture.write("keys/signers", fixture.allowed_signers_line("eve", ""));
+    let takeover_commit = fixture.commit(Some("eve"), "a.yaml", "1");
+    assert_refused(
+        fixture.check_push(&start_commit, &takeover_commit, &rules_with_signers_file()),
+        &[takeover_commit.short(), "keys/signers"],
+    );
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
+    fixture.git_fixture.write(
         "keys/signers",
         fixture.allowed_signers_line("ada", "") + "\n" + &fixture.allowed_signers_line("bob", ""),
     );
-    let both = fixture.commit(Some("ada"), "a.yaml", "1");
-    assert_eq!(fixture.check_push(&start, &both, &listed()), None);
-    let by_bob = fixture.commit(Some("bob"), "a.yaml", "2");
-    assert_eq!(fixture.check_push(&both, &by_bob, &listed()), None);
-    assert_refused(fixture.check_push(&start, &by_bob, &listed()), &[by_bob.short()]);
-    let open = [rule(&["*.yaml"], Signers { files: vec!["keys/signers".into()], ..Signers::default() })];
-    assert_refused(fixture.check_signatures(None, &by_bob, &open), &["no rule", "keys/signers"]);
-    std::fs::remove_file(fixture.world.work_dir().join("keys/signers")).unwrap();
-    let gone = fixture.commit(Some("ada"), "a.yaml", "3");
-    assert_refused(fixture.check_push(&both, &gone, &listed()), &["keys/signers", "not in the repository"]);
+    let commit_adding_bob = fixture.commit(Some("ada"), "a.yaml", "1");
+    assert_eq!(fixture.check_push(&start_commit, &commit_adding_bob, &rules_with_signers_file()), None);
+    let commit_by_bob = fixture.commit(Some("bob"), "a.yaml", "2");
+    assert_eq!(fixture.check_push(&commit_adding_bob, &commit_by_bob, &rules_with_signers_file()), None);
+    assert_refused(
+        fixture.check_push(&start_commit, &commit_by_bob, &rules_with_signers_file()),
+        &[commit_by_bob.short()],
+    );
+    let rules_without_signers_file_path =
+        [rule(&["*.yaml"], Signers { files: vec!["keys/signers".into()], ..Signers::default() })];
+    assert_refused(
+        fixture.check_signatures(None, &commit_by_bob, &rules_without_signers_file_path),
+        &["no rule", "keys/signers"],
+    );
+    std::fs::remove_file(fixture.git_fixture.work_dir().join("keys/signers")).unwrap();
+    let commit_removing_signers = fixture.commit(Some("ada"), "a.yaml", "3");
+    assert_refused(
+        fixture.check_push(&commit_adding_bob, &commit_removing_signers, &rules_with_signers_file()),
+        &["keys/signers", "not in the repository"],
+    );
 }
 
 #[test]
@@ -231,84 +262,93 @@ fn the_first_push_is_judged_by_its_own_rules_and_its_last_commit_vouches_for_all
     let fixture = SigningFixture::new();
     let rules = [rule(&["**"], fixture.ssh_signers(&["ada"]))];
     fixture.commit(None, "db/a.yaml", "1");
-    let unsigned = fixture.commit(None, CLUSTER_FILE, "start");
-    assert_refused(fixture.check_signatures(None, &unsigned, &rules), &[unsigned.short(), "is not signed"]);
-    let signed = fixture.commit(Some("ada"), "b.yaml", "1");
-    assert_eq!(fixture.check_signatures(None, &signed, &rules), None);
-    assert_eq!(fixture.check_signatures(None, &unsigned, &[]), None);
+    let unsigned_commit = fixture.commit(None, CLUSTER_FILE, "start");
+    assert_refused(
+        fixture.check_signatures(None, &unsigned_commit, &rules),
+        &[unsigned_commit.short(), "is not signed"],
+    );
+    let signed_commit = fixture.commit(Some("ada"), "b.yaml", "1");
+    assert_eq!(fixture.check_signatures(None, &signed_commit, &rules), None);
+    assert_eq!(fixture.check_signatures(None, &unsigned_commit, &[]), None);
     // If there were no rules before, anybody who can satisfy the new rules may add them.
-    assert_eq!(fixture.check_signatures(Some((&unsigned, &[])), &signed, &rules), None);
-    let other = fixture.commit(Some("bob"), CLUSTER_FILE, "rules");
-    assert_refused(fixture.check_signatures(Some((&unsigned, &[])), &other, &rules), &["locked out"]);
+    assert_eq!(fixture.check_signatures(Some((&unsigned_commit, &[])), &signed_commit, &rules), None);
+    let commit_by_bob = fixture.commit(Some("bob"), CLUSTER_FILE, "rules");
+    assert_refused(fixture.check_signatures(Some((&unsigned_commit, &[])), &commit_by_bob, &rules), &["locked out"]);
 }
 
 #[test]
 fn a_merge_is_checked_for_its_own_changes_and_its_branch_commit_by_commit() {
     let fixture = SigningFixture::new();
-    let work = fixture.world.work_dir();
+    let work_dir = fixture.git_fixture.work_dir();
     let rules =
         [rule(&["db/", "*.yaml"], fixture.ssh_signers(&["ada"])), rule(&["web/"], fixture.ssh_signers(&["bob"]))];
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    git(&work, &["checkout", "--quiet", "-b", "side"]);
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    git(&work_dir, &["checkout", "--quiet", "-b", "side"]);
     fixture.commit(Some("bob"), "web/a.yaml", "1");
-    git(&work, &["checkout", "--quiet", "main"]);
+    git(&work_dir, &["checkout", "--quiet", "main"]);
     let target = fixture.commit(Some("ada"), "db/a.yaml", "1");
     // Bob may merge his own changes, although `db/` has changed since his branch began.
-    git(&work, &["merge", "--quiet", "--no-ff", "--no-commit", "side"]);
-    let merge = fixture.commit_all(Some("bob"), &["-m", "merge"]);
-    assert_eq!(fixture.check_push(&target, &merge, &rules), None);
+    git(&work_dir, &["merge", "--quiet", "--no-ff", "--no-commit", "side"]);
+    let merge_commit = fixture.commit_all(Some("bob"), &["-m", "merge"]);
+    assert_eq!(fixture.check_push(&target, &merge_commit, &rules), None);
     assert_refused(
-        fixture.check_push(&start, &merge, &[rule(&["**"], fixture.ssh_signers(&["ada"]))]),
+        fixture.check_push(&start_commit, &merge_commit, &[rule(&["**"], fixture.ssh_signers(&["ada"]))]),
         &["web/a.yaml"],
     );
     // An unsigned merge removes `db/a.yaml`. Bob's branch never had this file, so compared with that branch nothing
     // changes.
-    git(&work, &["reset", "--quiet", "--hard", target.as_str()]);
-    git(&work, &["merge", "--quiet", "--no-ff", "--no-commit", "side"]);
-    std::fs::remove_file(work.join("db/a.yaml")).unwrap();
-    let evil = fixture.commit_all(None, &["-m", "merge"]);
-    assert_refused(fixture.check_push(&target, &evil, &rules), &[evil.short(), "db/a.yaml"]);
+    git(&work_dir, &["reset", "--quiet", "--hard", target.as_str()]);
+    git(&work_dir, &["merge", "--quiet", "--no-ff", "--no-commit", "side"]);
+    std::fs::remove_file(work_dir.join("db/a.yaml")).unwrap();
+    let merge_removing_file = fixture.commit_all(None, &["-m", "merge"]);
+    assert_refused(
+        fixture.check_push(&target, &merge_removing_file, &rules),
+        &[merge_removing_file.short(), "db/a.yaml"],
+    );
     // The same change, with the parents in the other order.
-    git(&work, &["checkout", "--quiet", "-B", "other", "side"]);
-    git(&work, &["merge", "--quiet", "--no-ff", "-s", "ours", "--no-commit", target.as_str()]);
-    let ours = fixture.commit_all(Some("bob"), &["-m", "ours"]);
-    git(&work, &["merge-base", "--is-ancestor", target.as_str(), ours.as_str()]);
-    assert_refused(fixture.check_push(&target, &ours, &rules), &[ours.short(), "db/a.yaml"]);
+    git(&work_dir, &["checkout", "--quiet", "-B", "other", "side"]);
+    git(&work_dir, &["merge", "--quiet", "--no-ff", "-s", "ours", "--no-commit", target.as_str()]);
+    let merge_keeping_branch = fixture.commit_all(Some("bob"), &["-m", "ours"]);
+    git(&work_dir, &["merge-base", "--is-ancestor", target.as_str(), merge_keeping_branch.as_str()]);
+    assert_refused(
+        fixture.check_push(&target, &merge_keeping_branch, &rules),
+        &[merge_keeping_branch.short(), "db/a.yaml"],
+    );
 }
 
 #[test]
 fn going_back_needs_a_new_commit_where_a_rule_covers_what_changes() {
     let fixture = SigningFixture::new();
     let rules = [rule(&["db/", "*.yaml"], fixture.ssh_signers(&["ada"]))];
-    let old = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    let middle = fixture.commit(Some("ada"), "db/a.yaml", "1");
+    let old_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let middle_commit = fixture.commit(Some("ada"), "db/a.yaml", "1");
     let target = fixture.commit(None, "web/a.yaml", "1");
     assert_refused(
-        fixture.check_push(&target, &old, &rules),
+        fixture.check_push(&target, &old_commit, &rules),
         &["going back", "db/a.yaml", "git revert", "cluster.yaml:6:7"],
     );
-    assert_eq!(fixture.check_push(&target, &middle, &rules), None, "only what needs no signature changes");
-    git(&fixture.world.work_dir(), &["checkout", "--quiet", "-B", "main", old.as_str()]);
-    let beside = fixture.commit(Some("ada"), "db/b.yaml", "1");
-    assert_refused(fixture.check_push(&target, &beside, &rules), &["going back", "db/a.yaml"]);
+    assert_eq!(fixture.check_push(&target, &middle_commit, &rules), None, "only what needs no signature changes");
+    git(&fixture.git_fixture.work_dir(), &["checkout", "--quiet", "-B", "main", old_commit.as_str()]);
+    let diverging_commit = fixture.commit(Some("ada"), "db/b.yaml", "1");
+    assert_refused(fixture.check_push(&target, &diverging_commit, &rules), &["going back", "db/a.yaml"]);
 }
 
 #[test]
 fn keys_that_have_expired_are_not_yet_good_or_are_for_something_else_do_not_count() {
     let fixture = SigningFixture::new();
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
     // The author of a commit can choose any date.
-    fixture.world.write("a.yaml", "1");
-    git(&fixture.world.work_dir(), &["add", "--all"]);
+    fixture.git_fixture.write("a.yaml", "1");
+    git(&fixture.git_fixture.work_dir(), &["add", "--all"]);
     let key = fixture.key_path("ada").display().to_string();
-    let output = isolated_command("git", &fixture.world.work_dir())
+    let output = isolated_command("git", &fixture.git_fixture.work_dir())
         .args(["-c", "gpg.format=ssh", "-c", &format!("user.signingKey={key}"), "commit", "-q", "-S", "-m", "early"])
         .env("GIT_COMMITTER_DATE", "2020-06-01T12:00:00Z")
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", combined_output(&output));
-    let early = fixture.world.head();
-    for (options, good) in [
+    let backdated_commit = fixture.git_fixture.head();
+    for (options, is_accepted) in [
         ("valid-before=\"20210101\"", false),
         ("valid-after=\"20990101\"", false),
         ("valid-after=\"20200101\",valid-before=\"20990101\"", true),
@@ -316,8 +356,8 @@ fn keys_that_have_expired_are_not_yet_good_or_are_for_something_else_do_not_coun
         ("namespaces=\"git\"", true),
     ] {
         let signers = Signers { ssh: vec![fixture.allowed_signers_line("ada", options)], ..Signers::default() };
-        let refusal = fixture.check_push(&start, &early, &[rule(&["**"], signers)]);
-        assert_eq!(refusal.is_none(), good, "{options}: {refusal:?}");
+        let refusal = fixture.check_push(&start_commit, &backdated_commit, &[rule(&["**"], signers)]);
+        assert_eq!(refusal.is_none(), is_accepted, "{options}: {refusal:?}");
     }
 }
 
@@ -325,35 +365,43 @@ fn keys_that_have_expired_are_not_yet_good_or_are_for_something_else_do_not_coun
 fn a_signature_of_another_commit_and_a_commit_changed_afterwards_do_not_count() {
     let fixture = SigningFixture::new();
     let rules = [rule(&["**"], fixture.ssh_signers(&["ada"]))];
-    let start = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    let good = fixture.commit(Some("ada"), "a.yaml", "1");
-    let raw = git(&fixture.world.work_dir(), &["cat-file", "commit", good.as_str()]);
-    let changed = raw.replace("\n\na.yaml", "\n\nb.yaml");
-    assert_ne!(raw, changed);
-    let file = fixture.world.path().join("changed");
-    std::fs::write(&file, changed).unwrap();
-    let forged = git(&fixture.world.work_dir(), &["hash-object", "-t", "commit", "-w", file.to_str().unwrap()]);
-    let forged = Revision::new(forged.trim());
-    assert_eq!(fixture.check_push(&start, &good, &rules), None);
-    assert_refused(fixture.check_push(&start, &forged, &rules), &[forged.short(), "not one of this commit"]);
+    let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
+    let signed_commit = fixture.commit(Some("ada"), "a.yaml", "1");
+    let raw_commit = git(&fixture.git_fixture.work_dir(), &["cat-file", "commit", signed_commit.as_str()]);
+    let tampered_content = raw_commit.replace("\n\na.yaml", "\n\nb.yaml");
+    assert_ne!(raw_commit, tampered_content);
+    let file = fixture.git_fixture.path().join("changed");
+    std::fs::write(&file, tampered_content).unwrap();
+    let forged_commit =
+        git(&fixture.git_fixture.work_dir(), &["hash-object", "-t", "commit", "-w", file.to_str().unwrap()]);
+    let forged_commit = Revision::new(forged_commit.trim());
+    assert_eq!(fixture.check_push(&start_commit, &signed_commit, &rules), None);
+    assert_refused(
+        fixture.check_push(&start_commit, &forged_commit, &rules),
+        &[forged_commit.short(), "not one of this commit"],
+    );
     // The git configuration of the repository and of the user has no influence.
-    let lax = fixture.world.path().join("lax");
-    std::fs::write(&lax, "#!/bin/sh\nexit 0\n").unwrap();
-    git(&fixture.world.work_dir(), &["config", "gpg.ssh.program", lax.to_str().unwrap()]);
-    assert_refused(fixture.check_push(&start, &forged, &rules), &["not one of this commit"]);
+    let accept_all_script = fixture.git_fixture.path().join("lax");
+    std::fs::write(&accept_all_script, "#!/bin/sh\nexit 0\n").unwrap();
+    git(&fixture.git_fixture.work_dir(), &["config", "gpg.ssh.program", accept_all_script.to_str().unwrap()]);
+    assert_refused(fixture.check_push(&start_commit, &forged_commit, &rules), &["not one of this commit"]);
 }
 
 struct GpgFixture<'a> {
     home: PathBuf,
-    world: &'a GitFixture,
+    git_fixture: &'a GitFixture,
 }
 
 impl GpgFixture<'_> {
     fn run(&self, args: &[&str]) -> String {
-        let mut all = vec!["--batch", "--no-tty", "--pinentry-mode", "loopback", "--passphrase", "", "--no-options"];
-        all.extend(args);
-        let output =
-            isolated_command("gpg", self.world.path()).env("GNUPGHOME", &self.home).args(&all).output().unwrap();
+        let mut gpg_args =
+            vec!["--batch", "--no-tty", "--pinentry-mode", "loopback", "--passphrase", "", "--no-options"];
+        gpg_args.extend(args);
+        let output = isolated_command("gpg", self.git_fixture.path())
+            .env("GNUPGHOME", &self.home)
+            .args(&gpg_args)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "gpg {args:?}: {}", combined_output(&output));
         String::from_utf8(output.stdout).unwrap()
     }
@@ -365,16 +413,16 @@ impl GpgFixture<'_> {
     }
 
     fn commit(&self, signer: &str, content: &str) -> Revision {
-        self.world.write("a.yaml", content);
-        let work = self.world.work_dir();
-        git(&work, &["add", "--all"]);
-        let output = isolated_command("git", &work)
+        self.git_fixture.write("a.yaml", content);
+        let work_dir = self.git_fixture.work_dir();
+        git(&work_dir, &["add", "--all"]);
+        let output = isolated_command("git", &work_dir)
             .env("GNUPGHOME", &self.home)
             .args(["-c", &format!("user.signingKey={signer}@example.org"), "commit", "-q", "-S", "-m", signer])
             .output()
             .unwrap();
         assert!(output.status.success(), "{}", combined_output(&output));
-        self.world.head()
+        self.git_fixture.head()
     }
 }
 
@@ -391,40 +439,43 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     let fixture = SigningFixture::new();
     // Use a short path, because the length of a socket's path is limited and the agent's socket is in this directory.
     let home = tempfile::Builder::new().prefix("g").tempdir_in("/tmp").unwrap();
-    let gpg = GpgFixture { home: home.path().to_owned(), world: &fixture.world };
-    let (ada, bob) = (gpg.generate_key("ada", "never"), gpg.generate_key("bob", "never"));
-    let keys =
+    let gpg = GpgFixture { home: home.path().to_owned(), git_fixture: &fixture.git_fixture };
+    let (ada_key, bob_key) = (gpg.generate_key("ada", "never"), gpg.generate_key("bob", "never"));
+    let gpg_signers =
         |keys: &[&String]| Signers { gpg: keys.iter().map(|key| (*key).clone()).collect(), ..Signers::default() };
-    let start = fixture.commit(None, CLUSTER_FILE, "start");
-    let by_ada = gpg.commit("ada", "1");
-    let policy = |signers: Signers| [rule(&["**"], signers)];
-    assert_eq!(fixture.check_push(&start, &by_ada, &policy(keys(&[&bob, &ada]))), None);
+    let start_commit = fixture.commit(None, CLUSTER_FILE, "start");
+    let commit_by_ada = gpg.commit("ada", "1");
+    let rules_for = |signers: Signers| [rule(&["**"], signers)];
+    assert_eq!(fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&bob_key, &ada_key]))), None);
     assert_refused(
-        fixture.check_push(&start, &by_ada, &policy(keys(&[&bob]))),
+        fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&bob_key]))),
         &["OpenPGP key", "not that of a signer"],
     );
     assert_refused(
-        fixture.check_push(&start, &by_ada, &policy(fixture.ssh_signers(&["ada"]))),
+        fixture.check_push(&start_commit, &commit_by_ada, &rules_for(fixture.ssh_signers(&["ada"]))),
         &["lists no OpenPGP key"],
     );
-    let requiring = |require| {
+    let rules_requiring = |require| {
         [SignatureRule {
             require,
-            ..rule(&["**"], Signers { gpg: vec![ada.clone()], ..fixture.ssh_signers(&["ada"]) })
+            ..rule(&["**"], Signers { gpg: vec![ada_key.clone()], ..fixture.ssh_signers(&["ada"]) })
         }]
     };
-    assert_eq!(fixture.check_push(&start, &by_ada, &requiring(SignatureKind::Gpg)), None);
-    assert_refused(fixture.check_push(&start, &by_ada, &requiring(SignatureKind::Ssh)), &["an SSH signature"]);
+    assert_eq!(fixture.check_push(&start_commit, &commit_by_ada, &rules_requiring(SignatureKind::Gpg)), None);
+    assert_refused(
+        fixture.check_push(&start_commit, &commit_by_ada, &rules_requiring(SignatureKind::Ssh)),
+        &["an SSH signature"],
+    );
     let repo = fixture.repo();
     let signature_with = |signers: Signers| {
-        let rules = policy(signers);
+        let rules = rules_for(signers);
         let policy =
-            repo.load_signature_policy(&start, RevisionSignatureRules { rules: &rules, cluster: None }).unwrap();
-        repo.commit_signature(&by_ada, &policy, Duration::from_secs(20)).unwrap()
+            repo.load_signature_policy(&start_commit, RevisionSignatureRules { rules: &rules, cluster: None }).unwrap();
+        repo.commit_signature(&commit_by_ada, &policy, Duration::from_secs(20)).unwrap()
     };
-    let SignatureStatus::Good(signer) = signature_with(keys(&[&ada])) else { panic!("it is good") };
+    let SignatureStatus::Good(signer) = signature_with(gpg_signers(&[&ada_key])) else { panic!("it is good") };
     assert!(signer.name == "ada <ada@example.org>" && signer.key.len() == 40, "{signer}");
-    assert!(matches!(signature_with(keys(&[&bob])), SignatureStatus::Untrusted(_)));
+    assert!(matches!(signature_with(gpg_signers(&[&bob_key])), SignatureStatus::Untrusted(_)));
     let fingerprint = gpg.run(&["--with-colons", "--fingerprint", "ada"]);
     let fingerprint = fingerprint
         .lines()
@@ -438,14 +489,17 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     let file = home.path().join("revoke");
     std::fs::write(&file, text).unwrap();
     gpg.run(&["--import", file.to_str().unwrap()]);
-    let revoked = gpg.run(&["--armor", "--export", "ada"]);
-    assert_refused(fixture.check_push(&start, &by_ada, &policy(keys(&[&revoked]))), &["revoked"]);
-    git(&fixture.world.work_dir(), &["reset", "--quiet", "--hard", start.as_str()]);
+    let revoked_key = gpg.run(&["--armor", "--export", "ada"]);
+    assert_refused(
+        fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&revoked_key]))),
+        &["revoked"],
+    );
+    git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
     let expiring_key = gpg.generate_key("cyd", "seconds=2");
-    let by_cyd = gpg.commit("cyd", "2");
+    let commit_by_cyd = gpg.commit("cyd", "2");
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     loop {
-        match fixture.check_push(&start, &by_cyd, &policy(keys(&[&expiring_key]))) {
+        match fixture.check_push(&start_commit, &commit_by_cyd, &rules_for(gpg_signers(&[&expiring_key]))) {
             Some(reason) => break assert!(reason.contains("expired"), "{reason}"),
             None => assert!(std::time::Instant::now() < deadline, "it does not expire"),
         }
