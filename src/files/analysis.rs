@@ -53,8 +53,8 @@ pub fn placements_for_test_rendering(sets: &FileSets, mut placements: ServicePla
     Arc::new(placements)
 }
 
-/// Renders and analyzes each file set. Stores two results in the file set: a digest of its inputs (`inputs_digest`), and the
-/// digests of its rendered files for each eligible node.
+/// Renders and analyzes each file set. Stores two results in the file set: its `inputs_digest`, and the digests of its
+/// rendered files for each eligible node.
 pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result<FileSetAnalysis, TemplateError>> {
     let shared_file_sets = Arc::new(file_sets.clone());
     let analyzer = FileSetAnalyzer {

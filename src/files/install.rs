@@ -1,5 +1,5 @@
-//! Replaces the files of a file set in three steps: record the existing files, write the new ones under temporary names
-//! (staging), and rename them.
+//! Replaces the files of a file set in three steps: record the existing files, write the new ones under temporary
+//! names, and rename them.
 
 use super::ledger::{FileEntries, FileSetVersion, ManagedPath};
 use super::{Durability, FileError, FileHost, FileLedger, FileResult, InstallProgress, Installer, PathChanges};

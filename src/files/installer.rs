@@ -1,6 +1,6 @@
 //! Installs the files of a file set around an action of its service.
 //!
-//! The runner calls [`Installer::install_files_for_action`], runs the action, and then calls
+//! The code that runs agents calls [`Installer::install_files_for_action`], runs the action, and then calls
 //! [`Installer::mark_files_as_loaded`] or [`Installer::revert_to_previous_files`]. An earlier `Job` has already
 //! rendered and checked the files, so a failover renders nothing and checks nothing.
 //!
@@ -111,8 +111,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
     /// Returns whether the action should be repeated with the previous files.
     pub fn revert_to_previous_files(&mut self, reason: &str) -> FileResult<bool> {
         if !self.can_revert_installed_files() {
-            // No new files were being tried. If the service had failed with newer files before, it now fails with the
-            // previous ones too. So the newer files were not the cause, and may be used again.
+            // The service has failed with files that are not new. If it failed with newer files before, those were
+            // evidently not the cause, so allow them again.
             self.update_ledger(|ledger| ledger.failure_with_newest = None)?;
             return Ok(false);
         }

@@ -121,8 +121,8 @@ impl Job {
             .get(&service)
             .is_some_and(|service_facts| service_facts.eligible_nodes.contains(&self.node));
         let (status, note) = if self.file_set_if_node_eligible().is_some() && service_stays {
-            // The planner never stops one service to free files for another. So ask the operator to restart the
-            // service.
+            // The planner never stops a service just to free its files for another service. Only an operator can
+            // resolve this, by restarting the service.
             let reason = format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
             (FileStatus::Unfit(reason), String::new())
         } else {
@@ -520,8 +520,8 @@ impl<M: FileHost> Installer<'_, M> {
         }
         let ledger = Arc::clone(&self.ledger);
         self.install(&FileSetVersion::default(), Role::Started)?;
-        // The `onChange` command may need the files that were just removed. So its failure only goes into the message
-        // for operators.
+        // The `onChange` command may fail because it needs the files that were just removed. Such a failure does not
+        // undo the removal, and is only noted for operators.
         if self.id.resource().is_none()
             && let Some(version) = ledger.installable_version()
             && let Err(error) = self.run_on_change(&version.on_change)

@@ -1,5 +1,5 @@
-//! What a node stores about a file set: its ledger, and its installation progress. Both are stored as JSON, so a new
-//! field needs only a default value.
+//! What a node stores about a file set: a ledger of its rendered versions and managed paths, and the progress of its
+//! installation. Both are stored as JSON, so a new field needs only a default value.
 
 use crate::analysis::digest_of;
 use hafen_model::text::redact::REDACTED;
@@ -100,7 +100,8 @@ pub(super) struct FileSetVersion {
 pub(super) struct ManagedPath {
     /// The file that was there before hafen managed the path.
     pub original: Option<FileEntry>,
-    /// The digests of the files that hafen may have written to this path. Other content means an edit by hand.
+    /// The digests of the files that hafen may have written to this path. Any other content means that somebody has
+    /// edited the file.
     #[serde(rename = "written")]
     pub written_digests: BTreeSet<Digest>,
     /// The path lies on a file system that the cluster mounts.

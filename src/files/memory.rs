@@ -41,6 +41,7 @@ impl From<SimulatedFileHostError> for FileError {
 #[derive(Debug, Clone, Default)]
 pub struct InMemoryFileHost {
     pub files: BTreeMap<String, FileEntry>,
+    /// The temporary files that are not yet renamed into place, by their final paths.
     pub temp_files: BTreeMap<String, FileEntry>,
     pub dirs: BTreeSet<String>,
     pub records: BTreeMap<FileSetId, FileSetRecords>,

@@ -1,4 +1,4 @@
-//! Templates, and the work on a machine that dies between any two steps.
+//! Tests of rendering templates, and of installing files on a machine that may crash between any two steps.
 
 use super::memory::{InMemoryFileHost, MARKER_THAT_FAILS_CHECK, MARKER_THAT_FAILS_SERVICE};
 use super::*;
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A set on n1 whose templates are named like their paths.
+/// Builds one file set for the node n1 from pairs of path and template text. Each template is named after its path.
 fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
     let file_source = |path: &str| FileSource { template: path.into(), adopt: true, ..FileSource::default() };
     let part = FileSetPart {
@@ -127,7 +127,7 @@ fn file_entry(text: &str) -> FileEntry {
     FileEntry { bytes: text.into(), is_link: false, owner: 7, group: 8, mode: 0o640 }
 }
 
-/// A machine with a file and a link of its admin.
+/// A machine on which an administrator has created the file `/etc/a` and the symbolic link `/etc/b`.
 fn host_with_admin_files() -> InMemoryFileHost {
     let mut host = InMemoryFileHost::default();
     host.dirs.insert("/etc".into());
@@ -373,8 +373,8 @@ fn commit_strategy() -> impl Strategy<Value = Vec<(&'static str, &'static str)>>
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1_500, rng_seed: prop::test_runner::RngSeed::Fixed(17), ..ProptestConfig::default() })]
 
-    /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. An empty one removes the
-    /// set.
+    /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. A commit without files
+    /// removes the file set.
     #[test]
     fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commit_strategy(), 1..30_u32, 0..4), 1..6)) {
         let id = if is_service_set { db_set_id() } else { FileSetId::Files("hosts".into()) };

@@ -86,7 +86,7 @@ impl ForgeClient {
 }
 
 /// The HTML comment that identifies hafen's comment on a merge request. A `--` in the context is broken up, because it
-/// would end the HTML comment.
+/// would end the HTML comment. The wording must never change, because comments of earlier runs are found by it.
 pub(super) fn comment_marker(context: &str) -> String {
     let context: String = context.chars().filter(|c| !c.is_control()).collect();
     format!("<!-- hafen plan: {} -->", context.replace("--", "-\u{200b}-").replace('>', "&gt;"))

@@ -29,7 +29,7 @@ pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeEr
         return Ok(api_url);
     }
     let api_path = match provider {
-        // For GitHub Enterprise Server.
+        // Any other GitHub host is a self-hosted GitHub Enterprise Server.
         Provider::GitHub => "api/v3",
         Provider::GitLab => "api/v4",
         Provider::Gitea => "api/v1",

@@ -14,7 +14,7 @@ pub enum ForgeError {
     BadProject { provider: Provider, project: String },
     #[error("failed to prepare the connection: {reason}")]
     ClientSetupFailed { reason: String },
-    /// HTTP 401.
+    /// The forge answered with HTTP 401: it does not accept the access token.
     #[error("the forge rejected the token{}", prefix_with_colon(message))]
     Unauthorized { message: String },
     /// HTTP 403, or 404: forges answer 404 for everything that a token may not see.
@@ -56,8 +56,8 @@ fn prefix_with_colon(message: &str) -> String {
 impl ForgeError {
     /// Whether the error is temporary, so that a retry may succeed without any change in the configuration.
     ///
-    /// The caller also resends a commit status after most errors that are not transient, because an operator may fix
-    /// the cause. It gives up only if the forge does not know the commit.
+    /// The daemon resends a commit status even after most permanent errors, because an operator may fix their cause. It
+    /// gives up only if the forge does not know the commit.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Throttled { .. } | Self::ServerError { .. } | Self::TimedOut | Self::Unreachable { .. } => true,

@@ -199,7 +199,7 @@ async fn every_refusal_is_classified_and_never_shows_the_token() {
     assert_eq!(server.await.unwrap(), Vec::<String>::new());
 }
 
-/// Starts a server that answers one request with what `answer` writes.
+/// Starts a server that answers one request with what `respond` writes.
 async fn serve_once<F>(respond: impl FnOnce(TcpStream) -> F + Send + 'static) -> (String, JoinHandle<()>)
 where
     F: Future<Output = ()> + Send,
@@ -230,7 +230,7 @@ async fn silent_slow_and_endless_responses_end_in_an_error() {
     assert_eq!(set_status_error(&url).await, ForgeError::TimedOut);
     server.abort();
 
-    // The timeout is for the whole request, so single bytes do not prolong it.
+    // The timeout is for the whole request, so a server that keeps sending single bytes does not extend it.
     let slow_server = serve_once(|mut stream| async move {
         let _ = stream.write_all(b"HTTP/1.1 201 Created\r\ncontent-length: 1000\r\n\r\n{").await;
         while stream.write_all(b" ").await.is_ok() {
@@ -355,7 +355,7 @@ fn a_long_comment_is_cut_at_a_line_and_open_blocks_are_closed() {
         "{}",
         &truncated_comment[truncated_comment.len() - 99..]
     );
-    // The name of a context must not end the hidden line.
+    // A `-->` in the context must not close the HTML comment that serves as the marker.
     assert_eq!(comment::comment_marker("a --> b").matches("-->").count(), 1);
 }
 

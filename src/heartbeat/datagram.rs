@@ -36,6 +36,7 @@ pub struct Heartbeat {
     /// How well the sender keeps up with the log. None if it does not follow the log yet, or if some node cannot read
     /// this field.
     pub log_progress: Option<ReportedLogProgress>,
+    /// For each other node, the last heartbeat that the sender has received from it.
     pub heard: Vec<LastHeardEntry>,
 }
 
@@ -65,8 +66,8 @@ pub struct LastHeardEntry {
     pub node: NodeId,
     /// The boot and daemon start from which the sender received heartbeats. `None` if it has received none from `node`.
     pub incarnation: Option<Incarnation>,
-    /// The highest [`Heartbeat::seq`] that the sender has received from `node`. This echo proves to `node` that the
-    /// sender was alive after that heartbeat was sent.
+    /// The highest [`Heartbeat::seq`] that the sender has received from `node`. Sending the number back proves to
+    /// `node` that the sender was alive after that heartbeat was sent.
     pub seq: u64,
     /// How long ago the sender received the last heartbeat from `node`. If it has received none: how long it has been
     /// listening.
@@ -376,7 +377,7 @@ mod tests {
         fn no_payload_causes_a_panic_even_with_a_valid_signature(payload: Vec<u8>) {
             let codec = HeartbeatCodec::new("c", &[1; 32]);
             let mut bytes = vec![VERSION_WITH_LOG_PROGRESS];
-            // Half of the payloads begin with a valid beat.
+            // Half of the payloads begin with a valid heartbeat.
             if payload.len() % 2 == 0 {
                 bytes = codec.encode(&if payload.len() % 4 == 0 { sample_heartbeat() } else { heartbeat_with_progress() }).0;
                 bytes.truncate(bytes.len() - MAC_BYTES);

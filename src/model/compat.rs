@@ -63,7 +63,7 @@ impl fmt::Display for ProblemWithFix<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FailureText<'a> {
     pub action: ActionKind,
-    /// What became of the action, such as "failed: no such device".
+    /// The result of the action, such as "failed: no such device".
     pub outcome: &'a str,
 }
 

@@ -38,9 +38,9 @@ planted_faults! {
     LeaseFromReceipt,
     /// A boot that was proven off may join again.
     FencedBootRejoins,
-    /// A leader's command is accepted in another term than the one that it names.
+    /// A command that only the leader may propose is accepted from a daemon that is not the current leader.
     OtherTermAccepted,
-    /// A suspect node that is heard again is cleared although a fencing attempt against it is open.
+    /// The suspicion of a node ends when the node is heard again, although a fencing attempt against it is open.
     SuspicionClearedDuringFencing,
     /// The leader alone decides that a node is suspect, without a majority of voters.
     SuspectedByLeaderAlone,
@@ -74,7 +74,7 @@ planted_faults! {
     TimeFollowsClockJumps,
     /// A refused command still changes the state.
     RefusedCommandChangesState,
-    /// A snapshot loses a part of the state.
+    /// A Raft snapshot lacks a part of the state.
     SnapshotLosesState,
     /// A boot that was proven off keeps its claims.
     FencedBootKeepsClaims,
@@ -118,7 +118,8 @@ planted_faults! {
     CloneKeepsOldLimits,
     /// Failures under an earlier definition of a resource still count after the definition changed.
     FailuresOutliveChange,
-    /// A migrating guest resumes on the destination node as soon as it has arrived, which is too early.
+    /// A migrating guest resumes on the destination node as soon as it has arrived, without waiting for a claim that
+    /// allows it to run there.
     GuestResumedEarly,
     /// A guest counts as migrated because its process is gone from the source node, even if `virsh` failed.
     MigratedByMissingProcess,
@@ -146,8 +147,8 @@ planted_faults! {
     UntriedCommitCountsAsGood,
     /// The files of a Files document are removed from a node before their service has stopped there.
     FilesRemovedBeforeStop,
-    /// An existing disk that hafen has adopted is created again, because a marker from an earlier try to create it is
-    /// left.
+    /// An existing disk that hafen has adopted is created again, because an earlier, failed attempt to create it left
+    /// the disk marked as unfinished.
     AdoptedDiskRemade,
     /// The failed stops of one resource fence one node after the other.
     FailedStopFencesAgain,

@@ -9,7 +9,7 @@ use std::fmt;
 /// Why an instance runs where it does, or why an action waits. `Display` gives the text for operators.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reason {
-    /// The instance runs where it should.
+    /// The instance already runs on the node that the plan chose for it.
     InPlace,
     /// The instance is placed on the node that suits it best.
     Placed,

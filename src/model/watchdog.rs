@@ -6,9 +6,9 @@
 //! margin <= leaseTtl x (1 - d)`.
 //!
 //! The watchdog's time-out appears twice in the sum, because some devices reset the machine only after it has expired
-//! twice, and the last pet may come just before `stopBudget` ends. `d` limits how far the clocks of two machines drift
-//! apart. All functions are pure and count whole microseconds. They round so that the inequality never holds by
-//! rounding alone.
+//! twice, and the daemon may pet (reset) the watchdog for the last time just before `stopBudget` ends. `d` limits how
+//! far the clocks of two machines drift apart. All functions are pure and count whole microseconds. They round the left
+//! side up and the right side down, so that rounding can never make the inequality hold.
 
 use super::duration;
 use serde::{Deserialize, Serialize};

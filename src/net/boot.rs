@@ -44,7 +44,8 @@ pub fn effective_boot_id(data_dir: &Path) -> Result<BootId, NetError> {
     if std::env::var_os(BOOT_ID_FILE_VARIABLE).is_some() {
         return Ok(kernel_boot_id);
     }
-    // The file contains `BOOT COUNTER`. Ignore a damaged file here: `next_incarnation` reports it.
+    // The file contains the previous boot id, a space, and the number of daemon starts. Ignore a damaged file here:
+    // `next_incarnation` reports it.
     let previous_id = fs::read_to_string(data_dir.join("incarnation")).unwrap_or_default();
     let previous_id = BootId::new(previous_id.split(' ').next().unwrap_or_default());
     Ok(choose_boot_id(kernel_boot_id, ContainerIndicators::read(Path::new("/")), previous_id.split_machine_number().0))

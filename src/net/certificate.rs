@@ -18,7 +18,8 @@ use std::time::Duration;
 
 /// How far the clocks of two nodes may differ when they are set up.
 const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(24 * 3600);
-/// How long a certificate is valid. Ten years is longer than a machine is in use, so none expires in a running cluster.
+/// How long a certificate is valid. Ten years is longer than a machine is in use, so no certificate expires in a
+/// running cluster.
 const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
 /// How many hex digits of the hash of a node's name form its TLS name. 160 bits rule out collisions, and fit into a DNS
 /// label of at most 63 characters.
@@ -63,7 +64,7 @@ pub(super) fn new_ca(cluster_id: &str, now_ms: u64) -> Result<KeyAndCertificate,
     Ok(KeyAndCertificate { key: key.serialize_pem(), certificate: certificate.pem() })
 }
 
-/// Creates a key for `node` and signs it. Only for the first node, which creates the CA.
+/// Creates a key for `node` and signs it. Only the first node of a cluster calls this, after it has created the CA.
 pub(super) fn new_node_certificate(
     ca: &KeyAndCertificate,
     node: &NodeId,

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 /// [`NetError::OutcomeUnknown`] (the request may have been executed) and [`NetError::Status`] (the peer answered).
 #[derive(Debug, thiserror::Error)]
 pub enum NetError {
-    /// The peer did not receive the request, so it did nothing.
+    /// The request never reached the peer, so the peer has not executed it.
     #[error("could not reach node `{node}`: {reason}")]
     NotSent { node: NodeId, reason: String },
     /// The peer may have received and executed the request.

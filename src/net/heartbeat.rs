@@ -1,7 +1,8 @@
 //! The thread that sends and receives heartbeats.
 //!
-//! It needs this node's addresses, the peers' addresses and the cluster's key. It provides [`HeartbeatContacts`], which
-//! say when each peer's last heartbeat arrived, and it signals when they change.
+//! The thread needs this node's addresses, the peers' addresses and the cluster's key. It provides
+//! [`HeartbeatContacts`], which say when each peer's last heartbeat arrived, and it notifies watchers when the contacts
+//! change.
 //!
 //! There is one UDP socket per link, with the same port number as the HTTPS listener. Address `i` of this node talks to
 //! address `i` of the peers. Heartbeats are UDP datagrams with an HMAC, because TLS would cost more CPU time than
@@ -31,8 +32,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How many datagrams are read from one socket in a row. This is more than the buffer holds, so everything that has
-/// arrived is read. Reading so many takes about 20 ms, so a flood of datagrams cannot stop this node from sending.
+/// How many datagrams are read from one socket in a row. The socket's buffer holds fewer, so normally everything that
+/// has arrived is read. The limit ends the reading after about 20 ms, so that a flood of datagrams cannot keep this
+/// node from sending its own heartbeats.
 const MAX_DATAGRAMS_PER_READ: usize = 4096;
 /// The size of each socket's receive buffer. It holds several seconds of heartbeats from 64 nodes, in case this thread
 /// is suspended. The kernel may grant less.
@@ -49,8 +51,8 @@ const MAX_LINKS: usize = 8;
 /// The settings of the heartbeat thread.
 pub struct HeartbeatConfig {
     pub incarnation: Incarnation,
-    /// This node's addresses, link 0 first. An address that the machine does not have yet stays silent until it
-    /// appears.
+    /// This node's addresses, link 0 first. If the machine does not have one of them yet, no heartbeats use that link
+    /// until the address is configured.
     pub links: Vec<IpAddr>,
     pub port: u16,
     pub interval: Duration,
@@ -61,7 +63,7 @@ pub struct HeartbeatConfig {
     pub peers: BTreeMap<NodeId, PeerAddr>,
 }
 
-/// The running heartbeat thread. It ends when this is dropped.
+/// A handle to the running heartbeat thread. Dropping the handle ends the thread.
 pub struct HeartbeatService {
     shared: Arc<HeartbeatThreadShared>,
     changes: watch::Receiver<u64>,
@@ -69,6 +71,7 @@ pub struct HeartbeatService {
     thread: Option<JoinHandle<()>>,
 }
 
+/// The data that the heartbeat thread shares with its [`HeartbeatService`].
 struct HeartbeatThreadShared {
     should_stop: AtomicBool,
     state: Mutex<HeartbeatState>,
@@ -129,8 +132,8 @@ impl HeartbeatService {
         self.contact_update_times.clone()
     }
 
-    /// The sequence number of this node's next heartbeat, for [`HeartbeatContacts::has_echoed`]. A peer that echoes it
-    /// was alive after this call.
+    /// The sequence number of this node's next heartbeat, for [`HeartbeatContacts::has_echoed`]. If a peer later
+    /// reports that it has received that heartbeat, the peer was alive after this call.
     pub fn nonce(&self) -> u64 {
         self.shared.lock().table.contacts().last_sent_seq + 1
     }
@@ -209,6 +212,7 @@ struct HeartbeatWorker {
     codec: HeartbeatCodec,
     sockets: Vec<UdpSocket>,
     shared: Arc<HeartbeatThreadShared>,
+    /// Publishes [`HeartbeatTable::change_count`].
     changes: watch::Sender<u64>,
     contact_update_times: watch::Sender<Duration>,
 }
@@ -260,8 +264,8 @@ impl HeartbeatWorker {
         let mut control_buffer = nix::cmsg_space!(TimeSpec);
         for socket in &self.sockets {
             for _ in 0..MAX_DATAGRAMS_PER_READ {
-                // Any error other than "no data" reports a problem with a datagram that was sent earlier. The next read
-                // succeeds.
+                // Stop at any error. An error other than "no data" is about a datagram that this socket sent earlier,
+                // and does not affect the next read.
                 let Ok((length, age)) = receive(socket, &mut buffer, &mut control_buffer) else { break };
                 let heartbeat = self.codec.decode(&buffer[..length]);
                 let mut state = self.shared.lock();

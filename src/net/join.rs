@@ -82,8 +82,8 @@ impl JoiningNodeKey {
     }
 }
 
-/// An HTTPS client that pins the CA whose fingerprint is in the join token. It accepts any server certificate of that
-/// CA, whatever its name.
+/// An HTTPS client that trusts only the CA whose fingerprint is in the join token. It accepts any server certificate of
+/// that CA, whatever its name.
 pub struct CaPinnedClient {
     addresses: Vec<std::net::SocketAddr>,
     client: reqwest::Client,

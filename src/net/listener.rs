@@ -41,7 +41,7 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// only milliseconds for its handshake, so an attacker would have to open this many new connections in that time to
 /// lock the member out.
 pub const MAX_CONCURRENT_TLS_HANDSHAKES: usize = 256;
-/// The limit of connections without a certificate; far more than people and browsers open.
+/// The maximum number of connections without a client certificate. People and browsers open far fewer.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
 /// The maximum number of concurrent requests on a connection without a client certificate. Further requests wait in the
 /// client. With the limits on buffers, headers and bodies, one such connection holds at most 384 KiB, and all of them
@@ -58,7 +58,8 @@ pub const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// begins or ends for this long. That is enough for the largest response over a slow link. Streams are exempt if they
 /// carry [`EndlessStreamMarker`].
 pub const ANONYMOUS_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The limit of connections from members: 64 nodes with a few links and connections each.
+/// The maximum number of connections from cluster members. It suffices for 64 nodes with a few links and connections
+/// each.
 pub const MAX_MEMBER_CONNECTIONS: usize = 1024;
 /// The pause after a failed accept (too many open files). Other connections can end in this time, and waiting clients
 /// hardly notice it.
@@ -115,7 +116,7 @@ pub(super) async fn serve_with_limits(
     let acceptor = TlsAcceptor::from(tls);
     let connections = TaskTracker::new();
     // One cancellation token for each running TLS handshake, the oldest first. A cancelled token means that the
-    // handshake has ended or was displaced.
+    // handshake has ended, or was aborted to make room for a newer one.
     let mut handshake_tokens: VecDeque<CancellationToken> = VecDeque::new();
     loop {
         let accept_result = tokio::select! {
@@ -163,6 +164,7 @@ pub(super) async fn serve_with_limits(
     }
 }
 
+/// The permits for open connections. Anonymous clients and members have separate limits.
 #[derive(Clone)]
 struct ConnectionSlots {
     anonymous: Arc<Semaphore>,

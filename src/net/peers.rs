@@ -33,7 +33,8 @@ const FAILED_LINK_BACKOFF: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the answer to an HTTP/2 keep-alive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum length of an answer; a longer one is an error. The longest answers are chunks of a Raft snapshot.
+/// The maximum size of a response body from a peer; a longer one is an error. The longest responses are chunks of a
+/// Raft snapshot.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// The maximum length of an error's body; the rest is cut off.
 pub const MAX_ERROR_BODY_BYTES: usize = 64 << 10;
@@ -253,7 +254,8 @@ impl PeerClients {
                 error_to_report = error;
             }
         }
-        // After a peer restarts, the pooled connections of all links fail at their first use, so retry once.
+        // After a peer has restarted, the pooled connection of every link fails at its first use. A second request
+        // opens a new connection, so retry once.
         if let Some(client) = client_to_retry {
             let time_left = deadline.saturating_duration_since(Instant::now());
             if !time_left.is_zero() {
@@ -327,7 +329,7 @@ pub(super) async fn send_once(
 ) -> Result<Bytes, NetError> {
     match tokio::time::timeout(timeout, send_and_read(node, request)).await {
         Ok(result) => result,
-        // It is unclear whether a connection was made, so this is not `NotSent`.
+        // The request may have reached the peer before the time ran out.
         Err(_) => Err(NetError::OutcomeUnknown { node: node.clone(), reason: format!("no answer within {timeout:?}") }),
     }
 }

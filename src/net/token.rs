@@ -59,6 +59,7 @@ pub struct TokenRecord {
     pub role: TokenRole,
     /// When the token expires, in ms since 1970 by the cluster-wide clock in the Raft log.
     pub expires_ms: u64,
+    /// Whether the token was already used. A token works only once.
     pub used: bool,
 }
 
@@ -154,7 +155,7 @@ impl JoinToken {
 impl FromStr for JoinToken {
     type Err = NetError;
     fn from_str(text: &str) -> Result<Self, NetError> {
-        // The error shows only the beginning, because the rest may contain a secret.
+        // The error shows only the beginning of the token, because the rest may contain a secret.
         let invalid_token_error =
             |reason| NetError::Token { text: text.chars().take(12).collect::<String>() + "…", reason };
         let text = text.trim();

@@ -11,7 +11,7 @@ use hafen_model::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The most lines of one file that one `git blame` looks up. Explaining one resource needs about a dozen.
+/// The most lines of one file that one `git blame` looks up. `hafen why` needs about a dozen lines for one resource.
 const MAX_BLAMED_LINES: usize = 100;
 /// The shortest prefix of a revision that is looked up; the same as git's default.
 const MIN_COMMIT_PREFIX_DIGITS: usize = 7;

@@ -78,7 +78,8 @@ pub enum SourceError {
 }
 
 impl SourceError {
-    /// True if the requested content causes the error, so that another attempt cannot help.
+    /// Whether the error is caused by the request or by the content of the commit. If so, another attempt would fail in
+    /// the same way.
     pub fn is_refusal(&self) -> bool {
         match self {
             Self::BadRevision { .. }

@@ -119,8 +119,8 @@ pub(super) fn read_pack_checksum(pack: &mut fs::File, path: &Path) -> Result<git
     git2::Oid::from_bytes(&checksum).map_err(|error| SourceError::git("reading a pack's checksum", path, error))
 }
 
-/// A temporary directory for objects that are not checked yet, on the same file system. It is removed when this is
-/// dropped.
+/// A temporary directory for received objects that are not checked yet. It is on the same file system as the
+/// repository. The directory is removed when this value is dropped.
 struct IncomingPackDir {
     root_dir: PathBuf,
     objects_dir: PathBuf,
@@ -139,7 +139,7 @@ impl IncomingPackDir {
         Ok(incoming_pack_dir)
     }
 
-    /// Moves the pack here durably, lets git check and index it, and returns its name.
+    /// Moves the pack into this directory with fsync, lets git check and index it, and returns its name.
     fn index_pack(&self, repo: &Repo, pack_path: &Path) -> Result<String, SourceError> {
         let to_error = |error| SourceError::io("writing a pack", pack_path, error);
         let mut file = fs::File::open(pack_path).map_err(to_error)?;

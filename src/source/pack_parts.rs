@@ -33,7 +33,8 @@ const UNUSED_PACK_TTL: Duration = Duration::from_secs(600);
 /// The magic bytes that begin a response with one part of a pack. A response with a whole pack begins with `PACK`.
 const PACK_PART_MAGIC: &[u8] = b"PART";
 
-/// Held while a request for a pack is answered. So if several nodes ask for the same pack, it is built only once.
+/// A lock that is held while a request for a pack is answered. If several nodes ask for the same pack at once, only the
+/// first request builds it.
 static PACK_REQUEST_LOCK: Mutex<()> = Mutex::new(());
 
 /// Which pack a node is downloading in parts, and how many bytes of it have arrived.

@@ -40,7 +40,7 @@ pub struct ManifestReadLimits {
 }
 
 impl Default for ManifestReadLimits {
-    /// The same limits as those of `hafen validate`.
+    /// Returns the limits that `hafen validate` also uses.
     fn default() -> Self {
         Self { files: MAX_FILES, entries: MAX_TREE_ENTRIES, file_bytes: MAX_FILE_BYTES, total_bytes: MAX_TOTAL_BYTES }
     }

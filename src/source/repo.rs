@@ -38,12 +38,12 @@ const STALE_LOCK_AGE: Duration = Duration::from_secs(10);
 /// normal config, that deprecated setting would make git print a warning.
 const LIBGIT2_CONFIG: &str = "hafen-libgit2.config";
 
-/// Held while git writes packs, as in a fetch or gc. A killed git leaves `tmp_*` files behind. With this lock held,
-/// they can be removed safely, because no other task is writing any.
+/// A lock that is held while git writes packs, as in a fetch or gc. A killed git leaves `tmp_*` files behind. With this
+/// lock held, they can be removed safely, because no other task is writing any.
 pub(super) static PACK_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Held while a ref is written. A push and the task that follows the target may write the same ref at the same time,
-/// and libgit2 fails on a locked ref instead of waiting.
+/// A lock that is held while a ref is written. A push and the task that follows the target may write the same ref at
+/// the same time, and libgit2 fails on a locked ref instead of waiting.
 static REF_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// How many times hafen tries to write a locked ref. `git gc` and `git receive-pack` lock refs for some milliseconds.
@@ -61,7 +61,7 @@ pub struct Repo {
 impl Repo {
     /// Opens the daemon's repository. Creates it if necessary, and corrects its settings and hooks.
     ///
-    /// Only for the start of the daemon, because it also removes unfinished work of an earlier run.
+    /// Call this only when the daemon starts, because it also removes unfinished work of an earlier run.
     pub fn open_or_init(path: &Path, hafen_binary: &Path, socket: &Path) -> Result<Self, SourceError> {
         let repo = Self::from_path(path)?;
         let path = repo.path.as_path();
@@ -336,8 +336,8 @@ impl Repo {
             for entry in entries.into_iter().flatten().flatten() {
                 match entry.file_type() {
                     Ok(kind) if kind.is_dir() => directories.push(entry.path()),
-                    // Only the daemon writes refs, and no other daemon runs. So the process that made this lock file
-                    // was killed, even if the file is new.
+                    // Only the daemon writes refs, and no other daemon runs now. A lock file of a ref must therefore be
+                    // left from a killed process, even if the file is new.
                     Ok(_) if entry.path().extension().is_some_and(|extension| extension == "lock") => {
                         let _ = fs::remove_file(entry.path());
                     }
@@ -413,7 +413,7 @@ fn git_settings() -> Vec<(&'static str, String)> {
         // The refs below refs/hafen are internal. Without this, git would send hundreds of them to every pusher.
         ("transfer.hideRefs", "refs/hafen"),
         ("transfer.fsckObjects", "true"),
-        // Keep the objects of a push in one pack, which needs one fsync. A hundred loose objects would need a hundred.
+        // Keep the objects of a push in one pack, which needs a single fsync. Loose objects would need one fsync each.
         ("transfer.unpackLimit", "1"),
         ("receive.unpackLimit", "1"),
         ("fetch.unpackLimit", "1"),

@@ -2,6 +2,7 @@
 
 use crate::SourceError;
 
+/// Why hafen cannot read a git repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnreadableRepoCause {
     Sha256ObjectFormat,

@@ -1,5 +1,4 @@
-//! Records when each peer's heartbeats (beats) last arrived: at this node, and at the other nodes according to their
-//! reports.
+//! Records when each peer's heartbeats last arrived: at this node, and at the other nodes according to their reports.
 //!
 //! The module receives verified heartbeats with their arrival times. From them it builds [`HeartbeatContacts`], on
 //! which the daemon bases its decisions, and the list that this node sends to the others
@@ -9,8 +8,9 @@
 //! Invariants: a heartbeat counts once per link, and never after a later one from the same start of the peer's daemon
 //! (an incarnation). Heartbeats from an earlier start of that daemon in the same boot are refused. Several boots with
 //! the same node name are kept apart, because two at a time mean a cloned machine or a fence device that reported a
-//! false success. A boot is *proven* alive only if it echoed a sequence number of this daemon; it was then alive after
-//! that number was sent. Beats without an echo may be replayed recordings. Silence is counted from the end of this
+//! false success. Each heartbeat repeats (*echoes*) the newest sequence number that its sender has received from every
+//! other node. A boot is *proven* alive only if it echoed a sequence number of this daemon; it was then alive after
+//! that number was sent. Heartbeats without an echo may be replayed recordings. Silence is counted from the end of this
 //! node's own last stall: while this node was suspended, it could not hear anybody. This module only reports which node
 //! misses the heartbeats of which other node. The crate `state` and the leader decide whether a node becomes suspect.
 
@@ -23,7 +23,7 @@ use std::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// A link is down after this many missed beats in a row, plus [`SCHEDULING_TOLERANCE`].
+/// A link is down after this many missed heartbeats in a row, plus [`SCHEDULING_TOLERANCE`].
 const MAX_MISSED_HEARTBEATS: u32 = 3;
 /// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
@@ -76,11 +76,12 @@ pub struct PeerBootHeartbeats {
     pub last_heard: Duration,
     /// The highest sequence number received from this start of the peer's daemon.
     pub seq: u64,
-    /// The highest sequence number of *this node's* heartbeats that the peer has echoed. It proves that the peer was
-    /// alive after that heartbeat was sent.
+    /// The highest sequence number of *this node's* heartbeats that the peer has reported as received (echoed). It
+    /// proves that the peer was alive after that heartbeat was sent.
     pub echoed_seq: Option<u64>,
     /// The log progress in the peer's newest heartbeat, and when that heartbeat arrived.
     pub log_progress: Option<(ReportedLogProgress, Duration)>,
+    /// The highest sequence number received over each link.
     seq_by_link: BTreeMap<u8, u64>,
 }
 
@@ -110,8 +111,8 @@ pub struct PeerHeartbeatReport {
 }
 
 impl HeartbeatContact {
-    /// The peer's current boot: the one that echoed this node's newest heartbeat. If several boots echoed the same
-    /// number, it is the one whose heartbeat arrived last.
+    /// The peer's current boot: the one that has confirmed receiving the newest heartbeat of this node. If several
+    /// boots confirmed the same heartbeat, the boot that was heard last wins.
     pub fn current_boot(&self) -> Option<&PeerBootHeartbeats> {
         self.boots.iter().max_by_key(|boot| (boot.echoed_seq, boot.last_heard))
     }
@@ -210,12 +211,14 @@ fn saturating_ms(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-/// The table behind [`HeartbeatContacts`]. The heartbeat thread maintains it.
+/// Records the heartbeats that this node sends and receives, and keeps [`HeartbeatContacts`] up to date. The heartbeat
+/// thread owns the table.
 #[derive(Debug, Clone)]
 pub struct HeartbeatTable {
     contacts: HeartbeatContacts,
-    /// A gap of this length between two wake-ups means that this node was suspended.
+    /// If the heartbeat thread does not run for this long, this node counts as having been suspended.
     stall_threshold: Duration,
+    /// Whether the heartbeat thread was suspended before the current batch of datagrams.
     has_stalled: bool,
     /// The peer with which the next heartbeat begins its list of peers ([`HeartbeatTable::last_heard_entries`]). The
     /// list may not fit into one datagram, so its start rotates, and every peer is reported eventually.
@@ -266,7 +269,8 @@ impl HeartbeatTable {
     }
 
     /// A counter that rises with each change that may need an immediate reaction. These are a new boot or daemon start
-    /// of a peer, a peer's first echo, a link going up or down, and this node resuming after it was suspended.
+    /// of a peer, a peer's first confirmation that it hears this node, a link going up or down, and this node resuming
+    /// after it was suspended.
     pub fn change_count(&self) -> u64 {
         self.change_count
     }
@@ -377,7 +381,8 @@ impl HeartbeatTable {
         }
     }
 
-    /// Returns the sequence number for the next heartbeat. A peer that echoes this number was alive after this call.
+    /// Returns the sequence number for the next heartbeat. If a peer later reports that it has received this number,
+    /// the peer was alive after this call.
     pub fn next_seq(&mut self, now: Duration) -> u64 {
         self.contacts.last_sent_seq += 1;
         if self.send_times.len() >= MAX_STORED_SEND_TIMES {

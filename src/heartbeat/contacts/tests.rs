@@ -1,4 +1,4 @@
-//! Tests which beats count, and what they report.
+//! Tests which received heartbeats are accepted, and what this node reports in its own heartbeats.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn incarnation(boot: &str, counter: u64) -> Incarnation {
     Incarnation { boot: boot.into(), counter }
 }
 
-/// The table of the node `me` at 1 s. It listens for n2 and n3 over two links.
+/// Creates the heartbeat table of a node named `me`, 1 s after its boot. The node listens for n2 and n3 over two links.
 fn new_table() -> HeartbeatTable {
     let mut table = HeartbeatTable::new("me".into(), incarnation("mine", 1), INTERVAL, STALL_THRESHOLD, ms(1000));
     table.set_peers(&[("me".into(), 2), ("n2".into(), 2), ("n3".into(), 2)].into(), ms(1000));
@@ -48,8 +48,8 @@ fn a_heartbeat_counts_once_on_each_link_and_never_after_a_later_one() {
     assert_eq!((boot.seq, boot.last_heard), (5, ms(1020)));
 }
 
-/// A peer that hears nobody reports that about this node too. With three voters, this report is one of the two that
-/// show that the peer is deaf.
+/// A peer that receives no heartbeats at all also reports this node as silent. With three voters, that report is one of
+/// the two that are needed to notice the peer's fault.
 #[test]
 fn a_report_about_this_node_is_kept_like_reports_about_others() {
     let mut table = new_table();
@@ -77,7 +77,8 @@ fn a_report_about_this_node_is_kept_like_reports_about_others() {
 fn a_heartbeat_that_is_read_later_may_have_arrived_earlier() {
     let mut table = new_table();
     table.begin_receive_batch(ms(1300));
-    // Both links are read at 1300, one after the other. `at` is the kernel's timestamp of each beat.
+    // Both links are read at 1300 ms, one after the other. `at_ms` is the time at which the kernel received each
+    // heartbeat.
     for (at_ms, seq, link) in [(1210, 5, 0), (1290, 6, 0), (1205, 5, 1), (1285, 6, 1)] {
         assert_eq!(table.accept(&heartbeat("n2", "b", seq, link), ms(at_ms)), Ok(()));
     }

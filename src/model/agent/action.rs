@@ -6,7 +6,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The definition with which an instance runs. The claim keeps it from start to stop, even if git changes meanwhile.
+/// The definition with which an instance runs. It is stored in the instance's claim, and stays the same from start to
+/// stop even if the manifests change meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceDefinition {
     pub resource: Resource,

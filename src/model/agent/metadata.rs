@@ -25,7 +25,7 @@ impl AgentMetadata {
 }
 
 /// The parts of an agent's metadata that the planner needs. They are stored with each pushed commit, so that all nodes
-/// decide alike, even those without the agent.
+/// compute the same plan, even those on which the agent is not installed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct AgentTraits {
     /// Groups of parameters that identify a service. Two resources must not have the same values for all parameters of

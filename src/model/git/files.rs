@@ -6,7 +6,7 @@
 use crate::Kind;
 use std::fmt;
 
-/// The maximum number of manifest files. A large installation has a tenth of this.
+/// The maximum number of manifest files. A large installation has about a tenth as many.
 pub const MAX_FILES: usize = 100_000;
 /// The maximum size of one manifest file. Ten thousand documents take about 5 MB.
 pub const MAX_FILE_BYTES: u64 = 16 << 20;

@@ -142,7 +142,7 @@ impl Bundle {
         parts
     }
 
-    /// The names of everything that has no document of its own: the generated resources, the group and the clone. The
+    /// The names of all parts that hafen generates for a bundle: the generated resources, the group and the clone. The
     /// clone has the bundle's name.
     pub fn generated_ids(&self, name: &ResourceId) -> Vec<ResourceId> {
         let parts = self.parts(name).into_iter().filter(|(part, _)| *part != BundlePart::Inner).map(|(_, id)| id);

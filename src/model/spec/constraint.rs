@@ -4,7 +4,7 @@ use crate::{Influence, NodeId, ResourceId, Role, Rule, Score};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// `then` happens after `first`.
+/// An ordering constraint: the action `then` happens after the action `first`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     pub first: OrderEnd,
@@ -70,7 +70,7 @@ pub enum OrderStrength {
     Serialize,
 }
 
-/// `resource` runs where `with` runs, or keeps away from it.
+/// A colocation constraint: `resource` runs on the same node as `with`, or on a different one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Colocation {
     pub resource: ColocationEnd,
@@ -198,7 +198,7 @@ pub enum Strength {
     Forbidden,
 }
 
-/// The largest weight of `Avoid`. One more would be minus infinity, which excludes a node.
+/// The largest weight of `Avoid`. A weight of 1,000,000 would give the score minus infinity, which excludes a node.
 const MAX_AVOID_WEIGHT: u32 = 999_999;
 
 impl Strength {

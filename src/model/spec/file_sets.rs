@@ -1,7 +1,7 @@
 //! The files that hafen renders and puts on nodes, as a commit describes them.
 //!
-//! The files of one Resource or Files document form a file set. These types are stored as JSON in an extension section
-//! (`state::sections`), so a new field needs only a default.
+//! The files of one Resource or Files document form a file set. These types are stored as JSON (`state::sections`), so
+//! a new field needs only a default value for old data to stay readable.
 
 use crate::{Digest, NodeId, ResourceId, Role, SecretRefs};
 use serde::{Deserialize, Serialize};
@@ -200,6 +200,7 @@ pub struct FileSource {
     pub group: Option<String>,
     /// The permission bits of the file. None: 0644, or 0600 if the template reads a secret.
     pub mode: Option<u32>,
+    /// Whether hafen may replace an existing file that it does not manage.
     pub adopt: bool,
     /// The file is on a file system that another resource mounts.
     pub below_mount: bool,
@@ -288,7 +289,7 @@ pub enum FileStatus {
     Edited(String),
     /// The files were removed, and any files that they had replaced were restored.
     Removed,
-    /// The service has just loaded new files, and has yet to show that it stays up.
+    /// The service has just loaded new files, and has not yet run long enough to show that they work.
     OnTrial,
 }
 

@@ -1,7 +1,8 @@
 //! The settings of guests. A VirtualMachine document expands to a Resource, and these types hold the settings that a
 //! Resource has no field for.
 //!
-//! These types are stored as JSON in an extension section (`state::sections`), so a new field needs only a default.
+//! These types are stored as JSON (`state::sections`), so a new field needs only a default value for old data to stay
+//! readable.
 
 use crate::{AgentRef, Digest, DiskId, NodeId, ParseError, ParseErrorKind, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,7 @@ impl AgentRef {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GuestSpecs {
+    /// The settings of each guest, by its name.
     pub all: BTreeMap<ResourceId, Arc<Guest>>,
     /// The names of the disk images that the Cluster document defines.
     pub images: Vec<String>,

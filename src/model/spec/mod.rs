@@ -30,7 +30,8 @@ use std::sync::Arc;
 /// Built by `manifest::load` (or by a test). All maps are ordered, so that equal manifests give equal bytes.
 ///
 /// Do not add serialized fields to this type or the types in it: released versions store them in the log in a format
-/// without field names. Put new data into an extension section (`state::sections`).
+/// without field names. Put new data into an extension section: a named part of the state that is stored separately
+/// (`state::sections`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub cluster: Cluster,
@@ -57,8 +58,8 @@ pub struct Spec {
     /// (`state::sections`).
     #[serde(skip)]
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
-    /// The file sets of the commit, stored in an extension section (`state::sections`). Claims do not record them: each
-    /// node remembers which files its services have loaded.
+    /// The file sets of the commit, stored in an extension section (`state::sections`). They are not stored in claims,
+    /// because each node remembers which files its services have loaded.
     #[serde(skip)]
     pub files: Arc<FileSets>,
     /// The guests of the commit, stored in an extension section (`state::sections`). The state separately records the

@@ -156,11 +156,12 @@ pub struct FencingPolicy {
     /// How long one fencing attempt may take. An attempt uses all devices of one fencing level.
     pub timeout: Duration,
     pub action: FencingAction,
-    /// Ignore the result of a device that never passed a test.
+    /// Whether a device's result is ignored until the device has passed a fencing test.
     pub require_tested: bool,
     /// A node that is fenced more often than this within one hour is left switched off.
     pub max_fences: u32,
-    /// UNSAFE: with fencing disabled, a node that is silent for this long is taken to be off.
+    /// With fencing disabled, a node that is silent for this long is assumed to be off. This is unsafe, because the
+    /// node may still run its services.
     pub assume_off: Option<Duration>,
     pub when: FenceWhen,
 }
@@ -284,6 +285,7 @@ pub struct FencingDevice {
     /// name.
     pub targets: BTreeMap<NodeId, String>,
     pub timeout: Duration,
+    /// How long to wait before the device is told to switch a node off.
     pub delay: Duration,
     /// How often a failed try is repeated, within the time-out.
     pub retries: u32,

@@ -1,9 +1,9 @@
 //! Works out from a fencing device's settings what its "off" proves. Does the device cut the power? Which machine does
 //! it switch? Does that machine lose the contents of its memory?
 //!
-//! An agent that leaves the power on proves nothing about what still runs on the node. So such a device may be in no
-//! fencing level: `validate` refuses it (HA0512), and hafen refuses to run its agent. All agent names are those of
-//! Debian's `fence-agents`.
+//! An agent that leaves the power on proves nothing about what still runs on the node. Such a device is therefore not
+//! allowed in a fencing level: `validate` refuses it (HA0512), and hafen refuses to run its agent. All agent names are
+//! those of Debian's `fence-agents`.
 //!
 //! This module also finds devices that would switch the machine of another node. Deliberately absent: what a device
 //! reported at run time (`State::distrusted_devices`).

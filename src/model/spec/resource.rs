@@ -91,8 +91,8 @@ impl Resource {
             })
     }
 
-    /// Whether both resources have the same agent, parameters, operations and failure policy. If so, failures under one
-    /// definition still count under the other.
+    /// Whether both resources have the same agent, parameters, operations and failure policy. If so, the resource keeps
+    /// its failure count when a commit changes one definition into the other.
     pub fn has_same_run_settings(&self, other: &Self) -> bool {
         self.has_same_agent_and_params(other) && self.operations == other.operations && self.failure == other.failure
     }

@@ -26,7 +26,7 @@ fn init_cluster(node: &str, now_ms: u64) -> NodeIdentity {
     NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &node.into(), now_ms).unwrap()
 }
 
-/// Creates another member of the cluster of `first`, with the same steps as a real join.
+/// Creates another member of the cluster of `existing_member`, with the same steps as a real join.
 fn join_member(existing_member: &NodeIdentity, node: &str) -> NodeIdentity {
     let key = JoiningNodeKey::generate().unwrap();
     let join_grant = join_grant(existing_member, &key, &node.into());
@@ -402,13 +402,13 @@ fn start_heartbeats(identity: &NodeIdentity, links: &[u8], port: u16, peers: &[(
     HeartbeatService::start(identity, config).unwrap()
 }
 
-/// A port that is free on address `link` of these tests.
+/// Finds a UDP port that is free on the loopback address whose last octet is `link`.
 fn free_port(link: u8) -> u16 {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::new(127, 0, 9, link), 0)).unwrap();
     socket.local_addr().unwrap().port()
 }
 
-/// Waits until `met` holds, and checks it after every change.
+/// Waits until `condition` holds. It is checked after every change of the heartbeat contacts.
 async fn wait_until(heartbeats: &HeartbeatService, description: &str, condition: impl Fn(&HeartbeatContacts) -> bool) {
     let mut changes = heartbeats.changes();
     let wait = async {

@@ -13,7 +13,7 @@ fn init_cluster(node: &str) -> NodeIdentity {
     NodeIdentity::init(tempfile::tempdir().unwrap().path(), "test", &node.into(), clock::wall_ms()).unwrap()
 }
 
-/// A member of the cluster of `first` whose certificate was created at `made_ms`.
+/// A member of the cluster of `existing_member` whose certificate was created at `issued_ms`.
 fn join_member(existing_member: &NodeIdentity, node: &str, issued_ms: u64) -> NodeIdentity {
     let (key, node) = (JoiningNodeKey::generate().unwrap(), NodeId::new(node));
     let grant = JoinGrant {

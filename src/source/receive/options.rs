@@ -20,7 +20,7 @@ pub struct PushOptions {
     pub allow_removals: bool,
     /// Forget unmanaged resources that were removed from git, without stopping them.
     pub abandon: bool,
-    /// Accept manifests again that the cluster has rolled back before.
+    /// Accept manifests that failed their trial earlier and were rolled back.
     pub allow_held: bool,
     /// Do not wait for a change window, even for changes that interrupt services.
     pub outside_window: bool,

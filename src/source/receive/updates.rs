@@ -5,8 +5,8 @@ use crate::repo::{MAIN_REF, is_object_id};
 use hafen_model::Revision;
 use std::io::{BufRead, Read};
 
-/// The maximum number of updates. hafen accepts only one, so there is no need to read all refs of a `git push
-/// --mirror`.
+/// The maximum number of ref updates that are read from one push. hafen accepts only one update, so there is no need to
+/// read all refs of a `git push --mirror`.
 const MAX_REF_UPDATES: usize = 1000;
 /// The maximum length of one input line of `pre-receive`. The name of a ref has at most 4 KiB, and the two ids take 82
 /// bytes.

@@ -13,7 +13,7 @@
 //! - If a push changes the rules or their signers, each of its commits counts as touching the files that contain the
 //!   rules. It does not matter how the content of these files changed.
 //! - A non-fast-forward push (the target is no ancestor of the tip) is refused if it would change a path that a rule
-//!   covers. The signatures on the old commits do not show who wants to go back.
+//!   covers. The signatures on the old commits do not show who is now resetting the branch to them.
 //! - New rules must cover the files that contain them, and the tip must satisfy the new rules for these files. This
 //!   way, a typing error cannot lock everybody out. The first push must satisfy its own rules, as if its tip had
 //!   written all files.
@@ -222,7 +222,8 @@ impl Repo {
         if !have_rules_changed {
             return Ok(None);
         }
-        // The rules have changed. Check the tip against the new rules too, to make sure that the new signers can sign.
+        // The push changes the signature rules. Check the tip against the new rules too, to make sure that the new
+        // signers can sign.
         if target.is_none() {
             let violation = checker.first_signature_violation(
                 tip,

@@ -25,7 +25,7 @@ fn as_root_a_full_disk_is_named_and_leaves_nothing_behind() {
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
-/// Bytes that do not compress.
+/// Returns pseudo-random bytes, which git cannot compress.
 pub(super) fn random_bytes(count: usize) -> Vec<u8> {
     let mut state: u32 = 1;
     let mut next_byte = || {
@@ -116,7 +116,7 @@ fn assert_disk_full_leaves_nothing(filler_file: &Path, action: impl FnOnce() -> 
     assert_eq!(disk_usage(mount_point), usage_before, "{step}");
 }
 
-/// Fills the file system so that only `room` bytes stay free.
+/// Fills the file system so that only `free_bytes` stay free.
 fn fill_disk(mount_point: &Path, free_bytes: usize) -> PathBuf {
     use std::io::Write;
     let path = mount_point.join("ballast");

@@ -1,4 +1,4 @@
-//! Tests of fetches by url, and of hints about local commits.
+//! Tests of fetches by url, and of the watcher that notices new commits in a local repository.
 
 use super::super::{SourceError, watch_local_repo};
 use super::{GitFixture, git};
@@ -44,7 +44,7 @@ fn a_failed_fetch_reports_its_reason() {
         assert!(matches!(repo.fetch(&path, branch, TIMEOUT), Err(SourceError::BadBranch { .. })), "{branch}");
     }
     assert!(matches!(repo.fetch("https://u:p@localhost/x", "main", TIMEOUT), Err(SourceError::PasswordInUrl)));
-    // The first is an option in place of a url, the second a transport that runs commands.
+    // Neither url may run its command: the first is a git option, and the second uses the transport `ext`.
     for url in ["--upload-pack=touch pwned", "ext::touch pwned"] {
         assert!(matches!(repo.fetch(url, "main", TIMEOUT), Err(SourceError::Command { .. })));
     }
@@ -57,7 +57,7 @@ fn a_fetch_that_hangs_is_killed_with_its_helpers() {
     let repo = fixture.repo();
     let fake_ssh_path = fixture.path().join("ssh");
     let pids = fixture.path().join("pids");
-    // This process ignores SIGTERM and has a child process.
+    // This stand-in for ssh ignores SIGTERM and starts a child process.
     let script = format!(
         "#!/bin/sh\ntrap '' TERM\nsleep 300 &\necho $$ $! >{0}.new\nmv {0}.new {0}\nwait\nsleep 300\n",
         pids.display()
@@ -109,7 +109,7 @@ fn a_commit_in_a_local_repository_is_a_hint() {
     let mut receives_hint = |timeout| {
         runtime.block_on(async { tokio::time::timeout(timeout, hints.recv()).await.is_ok_and(|hint| hint.is_some()) })
     };
-    // A change in the working tree gives no hint.
+    // A change in the working tree is no commit, so the watcher must stay silent.
     fixture.write("a.yaml", "1");
     git(&fixture.work_dir(), &["add", "--all"]);
     assert!(!receives_hint(Duration::from_millis(100)));

@@ -153,7 +153,7 @@ fn writers_of_the_same_ref_wait_for_each_other() {
                 }
             });
         }
-        // Hold the lock for a while, as git's own commands do.
+        // Hold the lock file of `main` for a while, as git's own commands do.
         let lock = repo.path().join("refs/heads/main.lock");
         while std::fs::File::create_new(&lock).is_err() {}
         std::thread::sleep(std::time::Duration::from_millis(50));
@@ -214,7 +214,7 @@ fn a_large_pack_arrives_in_parts_and_goes_on_after_a_break() {
         response_count += 1;
         assert!(response.len() as u64 <= MAX_PART_BYTES + 100, "{}", response.len());
         if response_count % 5 == 0 {
-            // This answer is lost on its way. The next one has the same part.
+            // Pretend that this response was lost. A repeated request must return the same part.
             assert_eq!(request_part(&[]), response);
         }
         assert!(!receiver.has_commit(&second_commit).unwrap(), "nothing is used before it is complete");
@@ -253,7 +253,7 @@ fn parts_of_another_or_a_damaged_pack_are_dropped() {
     assert!(!receiver.store_received_pack_part(&request_part(&first_commit), &first_commit).unwrap());
     let first_progress = receiver.pack_download_progress();
     assert_eq!(first_progress.bytes, MAX_PART_BYTES);
-    // The target has changed. The other pack begins at its start.
+    // The receiver now wants another revision. The download of its pack must start from the first byte.
     assert!(!receiver.store_received_pack_part(&request_part(&second_commit), &second_commit).unwrap());
     assert_ne!(receiver.pack_download_progress().pack, first_progress.pack);
     let next_response = request_part(&second_commit);

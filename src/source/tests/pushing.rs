@@ -11,9 +11,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Names the hook that this process replaces. The script that the hooks call sets it.
+/// The environment variable that tells this test program which git hook it runs as.
 const HOOK_ENV: &str = "HAFEN_TEST_HOOK";
-/// Makes `proc-receive` refuse the push, with this reason.
+/// The environment variable that makes `proc-receive` refuse the push. Its value is the reason.
 const REFUSE_ENV: &str = "HAFEN_TEST_REFUSE";
 
 /// The directories of the installed gits. `git push` and `git receive-pack` come from the same directory.
@@ -38,8 +38,8 @@ struct Pusher<'a> {
 
 impl<'a> Pusher<'a> {
     fn new(fixture: &'a GitFixture, git_bin_dir: &'a Path) -> Self {
-        // libtest prints to stdout, but stdout belongs to the protocol. So the script discards the output of libtest
-        // and passes the real stdout as file descriptor 3.
+        // libtest prints to stdout, but stdout belongs to the protocol. The script therefore discards the output of
+        // libtest and passes the real stdout as file descriptor 3.
         let script = format!(
             "#!/bin/sh\nexec 3>&1 >/dev/null\n[ \"$1\" = hook ] && [ \"$3\" = --socket ] || exit 9\n\
              {HOOK_ENV}=\"$2\" exec '{}' --exact tests::pushing::stand_in_for_hafen --ignored --nocapture\n",
@@ -73,7 +73,7 @@ impl<'a> Pusher<'a> {
     }
 }
 
-/// Not a test: the program that the hooks run.
+/// This is not a test. The git hooks run it in place of the hafen program.
 #[test]
 #[ignore = "run by git through the hooks"]
 fn stand_in_for_hafen() {

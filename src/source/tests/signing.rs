@@ -32,7 +32,7 @@ impl SigningFixture {
         self.git_fixture.path().join(signer)
     }
 
-    /// The line for `who` in an `allowed_signers` file.
+    /// The line for `signer` in an `allowed_signers` file.
     fn allowed_signers_line(&self, signer: &str, options: &str) -> String {
         let public_key = std::fs::read_to_string(self.key_path(signer).with_extension("pub")).unwrap();
         format!("{signer}@example.org {options} {}", public_key.trim()).replace("  ", " ")
@@ -84,7 +84,7 @@ impl SigningFixture {
         self.repo().check_signatures(target, with_origin(target_rules), tip, with_origin(tip_rules)).unwrap()
     }
 
-    /// Like `judge`, for a push that does not change the rules.
+    /// Like `check_signatures`, for a push that does not change the rules.
     fn check_push(&self, target: &Revision, tip: &Revision, rules: &[SignatureRule]) -> Option<String> {
         self.check_signatures(Some((target, rules)), tip, rules)
     }
@@ -186,7 +186,8 @@ fn the_rules_of_the_target_judge_a_change_of_the_rules() {
         fixture.check_signatures(Some((&start_commit, &target_rules)), &later_commit, &rules_of_eve),
         &[commit_outside_rule_file.short()],
     );
-    // Ada may change the rules, but not so that nobody could change them back.
+    // Ada may change the rules, but her commit must satisfy the new rules too. Otherwise a mistake could lock everybody
+    // out.
     git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
     let mistyped_rules_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "typo");
     assert_refused(
@@ -305,7 +306,7 @@ fn a_merge_is_checked_for_its_own_changes_and_its_branch_commit_by_commit() {
         fixture.check_push(&target, &merge_removing_file, &rules),
         &[merge_removing_file.short(), "db/a.yaml"],
     );
-    // The same change, with the parents in the other order.
+    // This merge also drops `db/a.yaml`, but has its parents in the opposite order.
     git(&work_dir, &["checkout", "--quiet", "-B", "other", "side"]);
     git(&work_dir, &["merge", "--quiet", "--no-ff", "-s", "ours", "--no-commit", target.as_str()]);
     let merge_keeping_branch = fixture.commit_all(Some("bob"), &["-m", "ours"]);
