@@ -3,7 +3,7 @@
 //! `facts` collects the nodes and services that templates see. `render` and `engine` turn templates into texts.
 //! `analysis` renders all file sets of a commit once. `ledger` defines what a node stores about a file set. `job`
 //! prepares and checks a file set. `installer` installs a file set before an action of its service, and `install`
-//! writes the files. `push_check` checks a pushed commit. `machine` has the trait for IO, and `memory` implements that
+//! writes the files. `push_check` checks a pushed commit. `host` has the trait for IO, and `memory` implements that
 //! trait for tests and the simulator.
 //!
 //! Invariants, also if the daemon or the machine dies between any two steps:
@@ -17,11 +17,11 @@ mod analysis;
 mod engine;
 mod error;
 mod facts;
+mod host;
 mod install;
 mod installer;
 mod job;
 mod ledger;
-mod machine;
 pub mod memory;
 mod push_check;
 mod render;
@@ -32,10 +32,10 @@ pub use analysis::{FileSetAnalysis, analyze_file_sets, placements_for_test_rende
 pub use engine::{included_paths, resolve_relative_path};
 pub use error::{FileError, FileResult};
 pub use facts::template_nodes_and_services;
+pub use host::{Durability, FileHost, OwnerIds, PathChanges};
 pub use installer::{FAILED_WITH_NEW_FILES_MESSAGE, Installer, LoadedFilesDigest};
 pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
 pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
-pub use machine::{Durability, FileHost, OwnerIds, PathChanges};
 pub use push_check::{FileSetProblem, check_file_sets};
 pub use render::{
     RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateVariableReads, secret_placeholders,

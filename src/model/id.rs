@@ -1,6 +1,6 @@
 //! Identifiers. Each has its own type, so that code cannot pass a node where a resource is expected.
 
-use super::name::IdText;
+use super::id_text::IdText;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;

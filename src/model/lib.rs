@@ -14,7 +14,7 @@ pub mod diagnostic;
 pub mod duration;
 pub mod git;
 pub mod id;
-mod name;
+mod id_text;
 pub mod planted;
 pub mod reason;
 pub mod scenario;

@@ -1,7 +1,7 @@
 //! The two hooks that `git receive-pack` runs: short shell scripts that call hafen.
 
+use super::durable::replace_file;
 use super::error::SourceError;
-use hafen_fs::FileMode;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
@@ -26,17 +26,6 @@ pub(super) fn install_hooks(git_dir: &Path, binary: &Path, socket: &Path) -> Res
         replace_file(&path, &expected_script, 0o755)?;
     }
     Ok(())
-}
-
-/// Replaces a file durably: a reader sees the old or the new content, also after a power loss.
-pub(super) fn replace_file(path: &Path, content: &[u8], mode: u32) -> Result<(), SourceError> {
-    hafen_fs::replace(path, content, FileMode::Exact(mode))
-        .map_err(|error| SourceError::io("writing a file", path, error))
-}
-
-/// Makes the entries of a directory durable.
-pub(super) fn sync_directory(path: &Path) -> std::io::Result<()> {
-    fs::File::open(path)?.sync_all()
 }
 
 fn hook_script(name: &str, binary: &Path, socket: &Path) -> Vec<u8> {

@@ -20,6 +20,7 @@
 
 mod blame;
 mod connectivity;
+mod durable;
 mod edit;
 mod error;
 mod fetch;

@@ -1,8 +1,8 @@
 //! Transfers objects between nodes: packs the objects that a node lacks, and installs a pack completely or not at all.
 
 use super::connectivity;
+use super::durable::sync_directory;
 use super::error::SourceError;
-use super::hooks::sync_directory;
 use super::process::{self, GitCall};
 use super::repo::{Repo, parse_oid};
 use hafen_model::Revision;

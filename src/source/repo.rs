@@ -8,8 +8,9 @@
 //! thread may use it.
 
 use super::connectivity;
+use super::durable::{replace_file, sync_directory};
 use super::error::SourceError;
-use super::hooks::{self, sync_directory};
+use super::hooks;
 use super::process::{self, GitCall};
 use git2::{ErrorCode, Oid, Repository};
 use hafen_model::Revision;
@@ -440,7 +441,7 @@ fn ensure_file_content(path: &Path, content: &str) -> Result<(), SourceError> {
     if fs::read(path).is_ok_and(|existing_content| existing_content == content.as_bytes()) {
         return Ok(());
     }
-    hooks::replace_file(path, content.as_bytes(), 0o644)
+    replace_file(path, content.as_bytes(), 0o644)
 }
 
 fn remove_stale_lock(path: &Path) {

@@ -1,0 +1,125 @@
+//! Tests that slow or idle clients cannot exhaust the listener.
+
+use super::*;
+use crate::listener::{EndlessStreamMarker, ListenerLimits};
+use axum::body::Body;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+
+#[tokio::test]
+async fn stuck_handshakes_do_not_block_members() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let clients = peer_clients(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
+    let mut stuck_connections = Vec::new();
+    for _ in 0..listener::MAX_CONCURRENT_TLS_HANDSHAKES {
+        stuck_connections.push(TcpStream::connect(address).await.unwrap());
+    }
+    let started_at = Instant::now();
+    assert!(request_client_name(&clients, "n1").await.is_ok(), "a new connection of a member");
+    assert!(is_closed(&mut stuck_connections[0]).await, "the oldest made room");
+    assert!(started_at.elapsed() < listener::HANDSHAKE_TIMEOUT / 2, "nobody waited for anybody");
+    assert!(request_client_name(&clients, "n1").await.is_ok(), "the member's connection lives on");
+}
+
+async fn is_closed(stream: &mut (impl AsyncRead + Unpin)) -> bool {
+    tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await.is_ok()
+}
+
+/// Low limits, so that the tests are quick.
+const LOW_LIMITS: ListenerLimits = ListenerLimits {
+    max_handshakes: 8,
+    max_anonymous_connections: 4,
+    idle_timeout: Duration::from_millis(400),
+    response_timeout: Duration::from_millis(800),
+};
+
+/// Like `listen`, with [`LOW_LIMITS`]. `/stuck` never answers; `/drip` and `/follow` send one byte and then nothing.
+async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, CancellationToken) {
+    let listener = TcpListener::bind(SocketAddr::new(FIRST_LINK_IP, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let stalled_body = || {
+        let first_chunk = futures_util::stream::iter([Ok::<_, std::io::Error>("a")]);
+        Body::from_stream(futures_util::StreamExt::chain(first_chunk, futures_util::stream::pending()))
+    };
+    let router = Router::new()
+        .route("/who", get(client_names))
+        .route("/stuck", get(std::future::pending::<()>))
+        .route("/drip", get(move || async move { stalled_body() }))
+        .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
+    let (shutdown, tls) = (CancellationToken::new(), tls::server_config(identity).unwrap());
+    tokio::spawn(listener::serve_with_limits(LOW_LIMITS, listener, tls, router, shutdown.clone()));
+    (address, shutdown)
+}
+
+/// Connects without a client certificate.
+async fn connect_anonymously(
+    identity: &NodeIdentity,
+    address: SocketAddr,
+) -> tokio_rustls::client::TlsStream<TcpStream> {
+    let config = tls::pinned_client_config(identity.ca_fingerprint().unwrap()).unwrap();
+    let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+    let stream = TcpStream::connect(address).await.unwrap();
+    connector.connect(FIRST_LINK_IP.into(), stream).await.unwrap()
+}
+
+#[tokio::test]
+async fn idle_anonymous_connections_block_no_member_and_are_closed() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let mut idle_connections = Vec::new();
+    for _ in 0..LOW_LIMITS.max_anonymous_connections {
+        idle_connections.push(connect_anonymously(&n1, address).await);
+    }
+    let started_at = Instant::now();
+    let clients = peer_clients(&join_member(&n1, "n2"), "n1", &[FIRST_LINK_IP], address.port());
+    assert!(request_client_name(&clients, "n1").await.is_ok(), "a new connection of a member");
+    assert!(is_closed(&mut connect_anonymously(&n1, address).await).await, "there is no room for another stranger");
+    assert!(started_at.elapsed() < LOW_LIMITS.idle_timeout, "this machine is too slow for this test");
+    for stream in &mut idle_connections {
+        assert!(is_closed(stream).await);
+    }
+    assert!(started_at.elapsed() >= LOW_LIMITS.idle_timeout - Duration::from_millis(100));
+    let mut late_connection = connect_anonymously(&n1, address).await;
+    late_connection.write_all(b"GET /who HTTP/1.1\r\nhost: n1\r\n\r\n").await.unwrap();
+    let mut response = Vec::new();
+    tokio::time::timeout(TIMEOUT, late_connection.read_to_end(&mut response)).await.expect("closed when idle").unwrap();
+    assert!(String::from_utf8_lossy(&response).ends_with("anonymous"), "there is room again");
+}
+
+#[tokio::test]
+async fn anonymous_requests_time_out_unless_the_response_is_endless() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen_with_limits(&n1).await;
+    let connection_lifetime = async |path: &str| {
+        let mut stream = connect_anonymously(&n1, address).await;
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: n1\r\n\r\n").as_bytes()).await.unwrap();
+        let started_at = Instant::now();
+        let timeout = (LOW_LIMITS.idle_timeout + LOW_LIMITS.response_timeout) * 4;
+        match tokio::time::timeout(timeout, stream.read_to_end(&mut Vec::new())).await {
+            Ok(_) => Some(started_at.elapsed()),
+            Err(_) => None,
+        }
+    };
+    let (unanswered_lifetime, stalled_body_lifetime, endless_stream_lifetime) =
+        tokio::join!(connection_lifetime("/stuck"), connection_lifetime("/drip"), connection_lifetime("/follow"));
+    for lifetime in [unanswered_lifetime, stalled_body_lifetime] {
+        assert!(lifetime.expect("given up") > LOW_LIMITS.response_timeout - Duration::from_millis(100), "{lifetime:?}");
+    }
+    assert_eq!(endless_stream_lifetime, None, "it goes on");
+}
+
+#[tokio::test]
+async fn an_anonymous_client_gets_few_streams_and_small_headers() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&n1, SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let mut stream = connect_anonymously(&n1, address).await;
+    stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+    // RFC 9113, 6.5: the server begins with its settings. 3 is the number of streams, 6 the size of headers.
+    let mut frame_header = [0; 9];
+    stream.read_exact(&mut frame_header).await.unwrap();
+    let mut settings = vec![0; frame_header[2].into()];
+    stream.read_exact(&mut settings).await.unwrap();
+    for setting in [[0, 3, 0, 0, 0, 4], [0, 6, 0, 0, 64, 0]] {
+        assert!(settings.chunks(6).any(|actual| actual == setting), "{settings:?}");
+    }
+}
