@@ -16,7 +16,8 @@ fn file_sets(id: &FileSetId, files: &[(&str, &str)]) -> FileSets {
         files: files.iter().map(|(path, _)| ((*path).into(), file_source(path))).collect(),
         check: Some(vec!["/etc/".into()]),
     };
-    let (eligible_nodes, on_change) = ([("n1".into(), Vec::new())].into(), OnChange::Command(vec!["/etc/".into()]));
+    let eligible_nodes = [("n1".into(), Vec::new())].into();
+    let on_change = OnChange::Command(vec!["/etc/".into()]);
     let db_service = TemplateService {
         resource: "db".into(),
         address: Some("192.0.2.9".into()),
@@ -49,10 +50,8 @@ fn db_set_id() -> FileSetId {
 fn render(text: &str) -> Result<RenderedFile, TemplateError> {
     let mut file_sets_with_part = file_sets(&db_set_id(), &[("/etc/a", text)]);
     file_sets_with_part.templates.insert("/lib/part".into(), "\n{{ nothing }}".into());
-    let (secrets, placements) = (
-        secret_placeholders(&file_sets_with_part.sets[&db_set_id()]),
-        placements_for_test_rendering(&file_sets_with_part, ServicePlacements::new()),
-    );
+    let secrets = secret_placeholders(&file_sets_with_part.sets[&db_set_id()]);
+    let placements = placements_for_test_rendering(&file_sets_with_part, ServicePlacements::new());
     let context = RenderContext { node: &"n1".into(), role: Role::Started, placements: &placements, secrets: &secrets };
     Renderer::new(&Arc::new(file_sets_with_part)).render(&db_set_id(), context).map(|files| files["/etc/a"].clone())
 }
@@ -153,7 +152,8 @@ fn reconcile_job(id: &FileSetId, sets: FileSets) -> Job {
 
 #[test]
 fn files_of_an_admin_are_never_overwritten_silently() {
-    let (mut host, mut sets_without_adopt) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    let mut host = host_with_admin_files();
+    let mut sets_without_adopt = file_sets(&db_set_id(), &[("/etc/a", "ours")]);
     let adopting_job = reconcile_job(&db_set_id(), sets_without_adopt.clone());
     sets_without_adopt.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
     assert!(
@@ -177,7 +177,8 @@ fn files_of_an_admin_are_never_overwritten_silently() {
 
 #[test]
 fn a_path_that_changes_its_owner_keeps_its_original() {
-    let (mut host, other_id) = (host_with_admin_files(), FileSetId::Files("other".into()));
+    let mut host = host_with_admin_files();
+    let other_id = FileSetId::Files("other".into());
     for (id, text) in [(&db_set_id(), "one"), (&other_id, "two")] {
         assert_eq!(
             reconcile_job(id, file_sets(id, &[("/etc/a", text), ("/etc/new/c", text)])).run(&mut host).status,
@@ -195,7 +196,8 @@ fn a_path_that_changes_its_owner_keeps_its_original() {
 
 #[test]
 fn a_path_never_vanishes_between_two_owners() {
-    let (mut host, other_id) = (host_with_admin_files(), FileSetId::Files("other".into()));
+    let mut host = host_with_admin_files();
+    let other_id = FileSetId::Files("other".into());
     reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
     reconcile_job(&db_set_id(), file_sets(&other_id, &[("/etc/a", "one")])).run(&mut host);
     assert_eq!(host.read_files_with_prefix("/etc/a"), "one");
@@ -205,8 +207,9 @@ fn a_path_never_vanishes_between_two_owners() {
 
 #[test]
 fn files_stay_until_their_service_has_stopped() {
-    let (mut host, id, other_id) =
-        (host_with_admin_files(), FileSetId::Files("conf".into()), FileSetId::Resource("web".into()));
+    let mut host = host_with_admin_files();
+    let id = FileSetId::Files("conf".into());
+    let other_id = FileSetId::Resource("web".into());
     reconcile_job(&id, file_sets(&id, &[("/etc/a", "one")])).run(&mut host);
     let claimed: std::collections::BTreeSet<ResourceId> = ["db".into()].into();
     for next_job in
@@ -253,7 +256,8 @@ fn a_manual_edit_is_reported_and_cleaned_up_while_a_probe_is_repeated() {
 
 #[test]
 fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
-    let (mut host, id) = (host_with_admin_files(), FileSetId::Files("conf".into()));
+    let mut host = host_with_admin_files();
+    let id = FileSetId::Files("conf".into());
     reconcile_job(&id, file_sets(&id, &[("/etc/db", "one")])).run(&mut host);
     let mut renamed_sets = file_sets(&id, &[("/etc/orders", "one")]);
     renamed_sets.services = renamed_sets.services.into_values().map(|facts| ("orders".into(), facts)).collect();
@@ -264,7 +268,8 @@ fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
 
 #[test]
 fn the_original_of_a_file_below_a_mount_is_kept() {
-    let (mut host, mut sets_below_mount) = (host_with_admin_files(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    let mut host = host_with_admin_files();
+    let mut sets_below_mount = file_sets(&db_set_id(), &[("/etc/a", "ours")]);
     sets_below_mount.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().below_mount = true;
     reconcile_job(&db_set_id(), sets_below_mount).run(&mut host);
     let action_files =
@@ -308,7 +313,8 @@ fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
 
 #[test]
 fn a_failing_command_does_not_restore_files_that_name_a_lost_primary() {
-    let (mut host, id) = (host_with_admin_files(), FileSetId::Files("hosts".into()));
+    let mut host = host_with_admin_files();
+    let id = FileSetId::Files("hosts".into());
     let mut host_sets = file_sets(&id, &[("/etc/a", "{{ service().node.name }}")]);
     host_sets.nodes.insert(MARKER_THAT_FAILS_SERVICE.into(), TemplateNode::default());
     for node in ["n1", MARKER_THAT_FAILS_SERVICE] {
@@ -382,14 +388,16 @@ proptest! {
         let job_for_commit = |files: &[_]| Job { activity, ..reconcile_job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
         let mut host = host_with_admin_files();
         for (files, steps, fault_kind) in &interrupted_commits {
-            (host.steps_until_crash, host.is_disk_full) = (Some(*steps), *fault_kind == 0);
+            host.steps_until_crash = Some(*steps);
+            host.is_disk_full = *fault_kind == 0;
             let _interrupted_result = converge(&mut host, &job_for_commit(files));
             if *fault_kind == 1 {
                 host.lose_power();
             }
             prop_assert!(!host.read_files_with_prefix("/").contains(MARKER_THAT_FAILS_CHECK));
         }
-        (host.steps_until_crash, host.is_disk_full) = (None, false);
+        host.steps_until_crash = None;
+        host.is_disk_full = false;
 
         let mut commits_newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
         if let Some(last_good_files) = commits_newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {

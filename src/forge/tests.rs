@@ -371,8 +371,8 @@ async fn no_status_stays_pending_in_a_pipeline_of_gitlab() {
 #[tokio::test]
 async fn gitea_is_asked_whether_it_has_the_commit_that_it_failed_on() {
     let (url, server) = serve_recording(include_str!("recorded/gitea-unknown.txt")).await;
-    let (forge, status) =
-        (forge_client(Provider::Gitea, &url, "ops/cluster"), commit_status(CommitState::Success, "healthy"));
+    let forge = forge_client(Provider::Gitea, &url, "ops/cluster");
+    let status = commit_status(CommitState::Success, "healthy");
     for expected in [
         ForgeError::UnknownCommit { revision: REVISION.into() },
         ForgeError::ServerError { status: 500, retry_after: None },

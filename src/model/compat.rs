@@ -1,4 +1,5 @@
-//! Messages that released versions store or send as plain strings, and that hafen must parse again.
+//! Messages that released versions store or send as plain strings, and that hafen must parse again or reproduce
+//! exactly.
 //!
 //! The stored format has no separate field for the information in them, and nodes of different versions exchange them.
 //! So their wording never changes, and only this module writes and parses them. All other messages may be reworded
@@ -157,6 +158,17 @@ impl fmt::Display for SuspicionCause {
             }
         }
     }
+}
+
+/// The stored reason why a fencing device with `missing_as_off` gives no evidence. Nodes of all versions must compute
+/// the same text.
+pub(crate) const MISSING_AS_OFF_TEXT: &str =
+    "with `missing_as_off` it reports \"off\" for a node that it does not know";
+
+/// The stored reason why a fencing device that two nodes share gives no evidence. Nodes of all versions must compute
+/// the same text.
+pub(crate) fn shared_device_text(node: &NodeId, other_node: &NodeId) -> String {
+    format!("it switches the same machine for {node} and {other_node}")
 }
 
 /// The text of the event that records that the cluster follows a new commit.

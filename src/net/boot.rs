@@ -14,7 +14,7 @@
 //! count, because its IP addresses outlive it.
 
 use super::NetError;
-use super::clock::{BOOT_ID_FILE_VARIABLE, boot_id};
+use super::clock::{BOOT_ID_FILE_VARIABLE, INCARNATION_FILE, boot_id};
 use hafen_model::BootId;
 use std::fs;
 use std::path::Path;
@@ -46,7 +46,7 @@ pub fn effective_boot_id(data_dir: &Path) -> Result<BootId, NetError> {
     }
     // The file contains the previous boot id, a space, and the number of daemon starts. Ignore a damaged file here:
     // `next_incarnation` reports it.
-    let previous_id = fs::read_to_string(data_dir.join("incarnation")).unwrap_or_default();
+    let previous_id = fs::read_to_string(data_dir.join(INCARNATION_FILE)).unwrap_or_default();
     let previous_id = BootId::new(previous_id.split(' ').next().unwrap_or_default());
     Ok(choose_boot_id(kernel_boot_id, ContainerIndicators::read(Path::new("/")), previous_id.split_machine_number().0))
 }

@@ -15,6 +15,8 @@ use std::time::{Duration, SystemTime};
 /// namespaces, which share a kernel.
 pub const BOOT_ID_FILE_VARIABLE: &str = "HAFEN_BOOT_ID_FILE";
 
+/// The file in the data directory that holds the boot id and the number of daemon starts in that boot.
+pub(super) const INCARNATION_FILE: &str = "incarnation";
 const KERNEL_BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
 /// `CLOCK_BOOTTIME`: time since the machine booted, including sleep. It never goes back.
@@ -48,7 +50,7 @@ fn read_boot_id(path: &Path) -> Result<BootId, NetError> {
 ///
 /// A damaged file is an error. Starting again from 1 could repeat a counter, and two daemons would then look like one.
 pub fn next_incarnation(data_dir: &Path, boot: BootId) -> Result<Incarnation, NetError> {
-    let path = data_dir.join("incarnation");
+    let path = data_dir.join(INCARNATION_FILE);
     let file_error = |source| NetError::File { path: path.clone(), source };
     let counter = match fs::read_to_string(&path) {
         Ok(text) => {

@@ -229,7 +229,7 @@ impl NodeIdentity {
         }
         let dir = identity_dir(data_dir);
         fs::rename(&staging_dir, &dir).map_err(file_error(&dir))?;
-        fs::File::open(data_dir).and_then(|dir| dir.sync_all()).map_err(file_error(data_dir))
+        hafen_fs::sync_parent(&dir).map_err(file_error(data_dir))
     }
 }
 

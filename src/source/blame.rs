@@ -6,7 +6,7 @@
 use super::error::SourceError;
 use super::process::{self, GitCall};
 use super::read::CommitInfo;
-use super::repo::{Repo, parse_oid};
+use super::repo::{Repo, is_object_id, parse_oid};
 use hafen_model::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -109,8 +109,7 @@ impl Repo {
 /// line and the count, or None for any other line.
 fn parse_blame_entry(line: &str) -> Option<(Revision, u32, u32)> {
     let mut fields = line.split(' ');
-    let commit =
-        fields.next().filter(|field| field.len() == 40 && field.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
+    let commit = fields.next().filter(|field| is_object_id(field))?;
     let first_line = fields.nth(1)?.parse().ok()?;
     Some((Revision::new(commit), first_line, fields.next()?.parse().ok()?))
 }

@@ -70,7 +70,8 @@ mod tests {
     #[test]
     fn an_unchanged_hook_is_left_alone_and_a_changed_one_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let (binary, socket) = (Path::new("/bin/hafen"), Path::new("/run/hafen.sock"));
+        let binary = Path::new("/bin/hafen");
+        let socket = Path::new("/run/hafen.sock");
         install_hooks(directory.path(), binary, socket).unwrap();
         let hook = directory.path().join("hooks/proc-receive");
         let inode_of = |path: &Path| std::os::unix::fs::MetadataExt::ino(&fs::metadata(path).unwrap());

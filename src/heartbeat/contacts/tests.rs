@@ -156,7 +156,8 @@ fn only_an_echo_of_a_number_that_was_sent_proves_a_boot_alive() {
 #[test]
 fn a_lease_runs_from_when_the_acknowledged_heartbeat_was_sent() {
     let mut table = new_table();
-    let (first_seq, second_seq) = (table.next_seq(ms(1000)), table.next_seq(ms(1100)));
+    let first_seq = table.next_seq(ms(1000));
+    let second_seq = table.next_seq(ms(1100));
     let mut peer_seq = 0;
     let mut send_report = |table: &mut HeartbeatTable, at_ms: u64, acknowledged, entry: LastHeardEntry| {
         peer_seq += 1;

@@ -276,7 +276,8 @@ mod tests {
         let mut agent = metadata(&[], true);
         for name in ["ip", "log"] {
             let meta = agent.parameters.get_mut(name).unwrap();
-            (meta.unique, meta.unique_group) = (true, Some("address".to_owned()));
+            meta.unique = true;
+            meta.unique_group = Some("address".to_owned());
         }
         let traits = agent.traits("ocf:linbit:drbd");
         assert!(traits.is_same_service(&params("ip=1 log=a"), &params("ip=1 log=a size=3")));

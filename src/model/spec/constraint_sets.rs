@@ -300,8 +300,7 @@ mod tests {
             strength: None,
         };
         let sets = vec![set("a b", true), set("c d", false)];
-        let (strength, weight, node_label, influence) = (Strength::Required, 1, None, None);
-        let sets = ColocationSets { sets, strength, weight, node_label, influence };
+        let sets = ColocationSets { sets, strength: Strength::Required, weight: 1, node_label: None, influence: None };
         let pairs = sets.pairs(|_| Influence::Always);
         let formatted_pairs: Vec<String> = pairs
             .iter()

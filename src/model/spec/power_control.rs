@@ -8,6 +8,7 @@
 //! This module also finds devices that would switch the machine of another node. Deliberately absent: what a device
 //! reported at run time (`State::distrusted_devices`).
 
+use crate::compat;
 use crate::{DeviceId, FencingDevice, NodeId, SecretRef, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -327,15 +328,12 @@ impl Spec {
     /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A commit that was
     /// accepted earlier stays in force, but an "off" from these devices does not count as evidence.
     ///
-    /// The replicated state stores these reasons, so nodes of all versions must compute the same strings. Never reword
-    /// one that was released.
+    /// The replicated state stores these reasons, so nodes of all versions must compute the same strings. The module
+    /// [`compat`] has their wording.
     pub fn devices_with_unreliable_off(&self) -> BTreeMap<DeviceId, String> {
         let mut reasons = BTreeMap::new();
         for (name, _) in self.devices.iter().filter(|(_, device)| device.reports_missing_as_off()) {
-            reasons.insert(
-                name.clone(),
-                "with `missing_as_off` it reports \"off\" for a node that it does not know".to_owned(),
-            );
+            reasons.insert(name.clone(), compat::MISSING_AS_OFF_TEXT.to_owned());
         }
         reasons.extend(self.shared_devices());
         reasons
@@ -384,7 +382,7 @@ impl Spec {
         {
             let (node, name, _) = device_uses[index];
             let (other_node, other_name, _) = device_uses[other_index];
-            let reason = format!("it switches the same machine for {node} and {other_node}");
+            let reason = compat::shared_device_text(node, other_node);
             reasons.entry(name.clone()).or_insert_with(|| reason.clone());
             reasons.entry(other_name.clone()).or_insert(reason);
         }

@@ -312,8 +312,8 @@ mod tests {
 
     #[test]
     fn rules_nest() {
-        let (true_rule, false_rule) =
-            (label_rule("cpus", Operator::Exists, "", None), label_rule("gone", Operator::Exists, "", None));
+        let true_rule = label_rule("cpus", Operator::Exists, "", None);
+        let false_rule = label_rule("gone", Operator::Exists, "", None);
         assert!(is_satisfied(&Rule::All(vec![
             true_rule.clone(),
             Rule::Any(vec![false_rule.clone(), true_rule.clone()])

@@ -46,7 +46,8 @@ async fn listen_with_limits(identity: &NodeIdentity) -> (SocketAddr, Cancellatio
         .route("/stuck", get(std::future::pending::<()>))
         .route("/drip", get(move || async move { stalled_body() }))
         .route("/follow", get(move || async move { (axum::Extension(EndlessStreamMarker), stalled_body()) }));
-    let (shutdown, tls) = (CancellationToken::new(), tls::server_config(identity).unwrap());
+    let shutdown = CancellationToken::new();
+    let tls = tls::server_config(identity).unwrap();
     tokio::spawn(listener::serve_with_limits(LOW_LIMITS, listener, tls, router, shutdown.clone()));
     (address, shutdown)
 }

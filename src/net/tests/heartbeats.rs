@@ -64,7 +64,8 @@ async fn nodes_hear_each_other_and_notice_when_one_falls_silent() {
         contacts.peers["n2"].links.iter().all(|link| link.state == LinkState::Down)
     })
     .await;
-    let (contacts, boot) = (n1_heartbeats.contacts(), "boot of n2".into());
+    let contacts = n1_heartbeats.contacts();
+    let boot = "boot of n2".into();
     assert!(contacts.silent_for(&"n2".into(), &boot).unwrap() > Duration::from_millis(300));
     assert!(!contacts.has_echoed(&"n2".into(), &boot, nonce));
 }

@@ -17,9 +17,14 @@ fn an_identity_round_trips_and_is_created_only_once() {
     assert!(loaded_identity.can_sign_certificates() && loaded_identity.cluster_id.len() == 32);
     let second_init_result = NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms());
     assert!(matches!(second_init_result, Err(NetError::IdentityExists { .. })), "{second_init_result:?}");
-    let (key, other_cluster) = (JoiningNodeKey::generate().unwrap(), init_cluster("n9", clock::wall_ms()));
-    let join_result =
-        NodeIdentity::store_after_join(dir.path(), &"n1".into(), &key, &join_grant(&other_cluster, &key, &"n1".into()));
+    let key = JoiningNodeKey::generate().unwrap();
+    let other_cluster = init_cluster("n9", clock::wall_ms());
+    let join_result = NodeIdentity::store_after_join(
+        dir.path(),
+        &"n1".into(),
+        &key,
+        &join_grant(&other_cluster, &key, &"n1".into(), clock::wall_ms()),
+    );
     assert!(matches!(join_result, Err(NetError::OtherCluster { .. })), "{join_result:?}");
     assert!(matches!(loaded_identity.ensure_belongs_to_cluster(dir.path(), "x"), Err(NetError::OtherCluster { .. })));
 }
@@ -42,12 +47,13 @@ fn keys_that_others_can_read_are_refused_with_the_command_that_helps() {
 
 #[test]
 fn an_identity_with_mismatched_files_is_refused() {
-    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let other_dir = tempfile::tempdir().unwrap();
     NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
     NodeIdentity::init(other_dir.path(), "prod", &"n2".into(), clock::wall_ms()).unwrap();
     for file in ["node.pem", "node.key", "ca.pem"] {
-        let (own_file, foreign_file) =
-            (dir.path().join("identity").join(file), other_dir.path().join("identity").join(file));
+        let own_file = dir.path().join("identity").join(file);
+        let foreign_file = other_dir.path().join("identity").join(file);
         let original_content = fs::read(&own_file).unwrap();
         fs::copy(&foreign_file, &own_file).unwrap();
         assert!(matches!(NodeIdentity::load(dir.path()), Err(NetError::Damaged { .. })), "{file}");

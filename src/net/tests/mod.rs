@@ -27,18 +27,23 @@ fn init_cluster(node: &str, now_ms: u64) -> NodeIdentity {
 
 /// Creates another member of the cluster of `existing_member`, with the same steps as a real join.
 fn join_member(existing_member: &NodeIdentity, node: &str) -> NodeIdentity {
+    join_member_at(existing_member, node, clock::wall_ms())
+}
+
+/// Like [`join_member`], with a certificate that was issued at `issued_ms`.
+fn join_member_at(existing_member: &NodeIdentity, node: &str, issued_ms: u64) -> NodeIdentity {
     let key = JoiningNodeKey::generate().unwrap();
-    let join_grant = join_grant(existing_member, &key, &node.into());
+    let join_grant = join_grant(existing_member, &key, &node.into(), issued_ms);
     NodeIdentity::store_after_join(tempfile::tempdir().unwrap().path(), &node.into(), &key, &join_grant).unwrap()
 }
 
-fn join_grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeId) -> JoinGrant {
+fn join_grant(existing_member: &NodeIdentity, key: &JoiningNodeKey, node: &NodeId, issued_ms: u64) -> JoinGrant {
     JoinGrant {
         cluster_id: existing_member.cluster_id.clone(),
         cluster_name: existing_member.cluster_name.clone(),
         ca_certificate_pem: existing_member.ca_certificate_pem.clone(),
         ca_key_pem: None,
-        certificate_pem: existing_member.sign_csr(&key.csr_pem, node, clock::wall_ms()).unwrap(),
+        certificate_pem: existing_member.sign_csr(&key.csr_pem, node, issued_ms).unwrap(),
         heartbeat_key: existing_member.heartbeat_key,
         generation: 0,
         machine: 0,

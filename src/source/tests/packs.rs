@@ -31,7 +31,8 @@ fn three_commits(fixture: &GitFixture) -> [Revision; 3] {
 fn a_pack_brings_a_peer_up_to_date_and_holds_only_what_it_lacks() {
     let fixture = GitFixture::new();
     let [first_commit, second_commit, third_commit] = three_commits(&fixture);
-    let (sender, receiver) = (fixture.repo_named("a.git"), fixture.repo_named("b.git"));
+    let sender = fixture.repo_named("a.git");
+    let receiver = fixture.repo_named("b.git");
     fixture.copy_revision(&sender, &third_commit);
     fixture.copy_revision(&receiver, &first_commit);
     let full_pack = sender.pack(&third_commit, &[]).unwrap();
@@ -57,7 +58,8 @@ fn a_pack_brings_a_peer_up_to_date_and_holds_only_what_it_lacks() {
 fn an_incomplete_pack_is_refused_and_leaves_nothing() {
     let fixture = GitFixture::new();
     let [first_commit, second_commit, third_commit] = three_commits(&fixture);
-    let (sender, receiver) = (fixture.repo_named("a.git"), fixture.repo_named("b.git"));
+    let sender = fixture.repo_named("a.git");
+    let receiver = fixture.repo_named("b.git");
     fixture.copy_revision(&sender, &third_commit);
     let files_before = object_files(&receiver);
     let incremental_pack = sender.pack(&third_commit, std::slice::from_ref(&second_commit)).unwrap();
@@ -145,7 +147,8 @@ fn writers_of_the_same_ref_wait_for_each_other() {
     fixture.copy_revision(&repo, &second_commit);
     std::thread::scope(|scope| {
         for writer_number in 0..8 {
-            let (repo, revision) = (&repo, if writer_number % 2 == 0 { &first_commit } else { &second_commit });
+            let repo = &repo;
+            let revision = if writer_number % 2 == 0 { &first_commit } else { &second_commit };
             scope.spawn(move || {
                 for _ in 0..50 {
                     repo.protect_from_gc(revision).unwrap();

@@ -441,7 +441,8 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     // Use a short path, because the length of a socket's path is limited and the agent's socket is in this directory.
     let home = tempfile::Builder::new().prefix("g").tempdir_in("/tmp").unwrap();
     let gpg = GpgFixture { home: home.path().to_owned(), git_fixture: &fixture.git_fixture };
-    let (ada_key, bob_key) = (gpg.generate_key("ada", "never"), gpg.generate_key("bob", "never"));
+    let ada_key = gpg.generate_key("ada", "never");
+    let bob_key = gpg.generate_key("bob", "never");
     let gpg_signers =
         |keys: &[&String]| Signers { gpg: keys.iter().map(|key| (*key).clone()).collect(), ..Signers::default() };
     let start_commit = fixture.commit(None, CLUSTER_FILE, "start");
