@@ -22,8 +22,8 @@
 //! Deliberately absent: a push option that skips these checks. An attacker with a stolen account that may push would
 //! use it.
 
-mod refusal;
-mod verify;
+pub(crate) mod refusal;
+pub(crate) mod verify;
 
 pub use verify::{SignatureStatus, Signer};
 
@@ -36,7 +36,7 @@ use hafen_model::{Origin, Revision, SignatureKind, SignatureRule};
 use refusal::{SignatureRefusal, SignatureRuleViolation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use verify::SignatureVerifier;
+use verify::{SignatureVerifier, Verification};
 
 /// The maximum number of commits that are checked in one push. A larger push must be split.
 const MAX_COMMITS_PER_PUSH: usize = 1000;
@@ -174,7 +174,8 @@ impl Repo {
         Ok(refusal.map(|refusal| refusal.to_string()))
     }
 
-    fn signature_refusal(
+    /// Like [`Repo::check_signatures`], but returns the refusal as a value instead of a text.
+    pub(crate) fn signature_refusal(
         &self,
         target: Option<&Revision>,
         target_rules: RevisionSignatureRules<'_>,
@@ -257,7 +258,7 @@ impl Repo {
         let mut signature = SignatureStatus::None;
         for (rule_index, rule) in policy.rules.iter().enumerate() {
             let verifier = SignatureVerifier::new(self, rule_index, &rule.ssh_signers, &rule.gpg_keys)?;
-            signature = verifier.verify(revision, deadline)?;
+            signature = verifier.verify(revision, deadline)?.into();
             if matches!(signature, SignatureStatus::Good(_) | SignatureStatus::None) {
                 break;
             }
@@ -454,9 +455,9 @@ impl SignatureChecker<'_> {
                 }
             };
             let signature_rejection_reason = match verifier.verify(revision, self.deadline)? {
-                SignatureStatus::Good(_) => continue,
-                SignatureStatus::None => None,
-                SignatureStatus::Untrusted(reason) => Some(reason),
+                Verification::Good(_) => continue,
+                Verification::Unsigned => None,
+                Verification::Untrusted(reason) => Some(reason),
             };
             return Ok(Some(SignatureRuleViolation {
                 commit: self.repo.commit_info(revision)?,

@@ -1,6 +1,7 @@
 //! Why a push is refused because of its signatures, and the text that the pusher sees.
 
 use super::MAX_COMMITS_PER_PUSH;
+use super::verify::SignatureRejection;
 use crate::CommitInfo;
 use hafen_model::{Origin, Revision, SignatureKind};
 use std::fmt;
@@ -15,7 +16,7 @@ const HELP_FOR_REJECTED_SIGNATURE: &str =
 
 /// Why a push is refused because of its signatures.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SignatureRefusal {
+pub(crate) enum SignatureRefusal {
     #[error(
         "this node has not got the objects of the target yet, so it cannot tell what is changed; push again in a \
          moment, or to another node"
@@ -48,13 +49,13 @@ pub(super) enum SignatureRefusal {
 
 /// A commit that touches paths of a rule, and lacks the signature that the rule requires.
 #[derive(Debug)]
-pub(super) struct SignatureRuleViolation {
+pub(crate) struct SignatureRuleViolation {
     pub commit: CommitInfo,
     pub paths: Vec<String>,
     pub rule_origin: Origin,
     pub required_signature_kind: SignatureKind,
     /// Why the commit's signature is not trusted. None if the commit has no signature.
-    pub signature_rejection_reason: Option<String>,
+    pub signature_rejection_reason: Option<SignatureRejection>,
 }
 
 impl fmt::Display for SignatureRuleViolation {

@@ -39,6 +39,23 @@ pub enum SignatureStatus {
     Untrusted(String),
 }
 
+/// Like [`SignatureStatus`], but with the reason for a rejection as a value instead of a text.
+pub(super) enum Verification {
+    Unsigned,
+    Good(Signer),
+    Untrusted(SignatureRejection),
+}
+
+impl From<Verification> for SignatureStatus {
+    fn from(verification: Verification) -> Self {
+        match verification {
+            Verification::Unsigned => Self::None,
+            Verification::Good(signer) => Self::Good(signer),
+            Verification::Untrusted(rejection) => Self::Untrusted(rejection.to_string()),
+        }
+    }
+}
+
 /// The signer of a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signer {
@@ -91,15 +108,15 @@ impl SignatureVerifier {
     }
 
     /// Verifies the signature of one commit. Fails after the deadline.
-    pub(super) fn verify(&self, revision: &Revision, deadline: Instant) -> Result<SignatureStatus, SourceError> {
+    pub(super) fn verify(&self, revision: &Revision, deadline: Instant) -> Result<Verification, SourceError> {
         let git = self.repo.open_libgit2()?;
         let (signature, content) = match git.extract_signature(&parse_oid(revision)?, None) {
             Ok(extracted) => extracted,
-            Err(error) if error.code() == git2::ErrorCode::NotFound => return Ok(SignatureStatus::None),
+            Err(error) if error.code() == git2::ErrorCode::NotFound => return Ok(Verification::Unsigned),
             Err(error) => return Err(self.repo.git_error("reading a signature", error)),
         };
         if signature.len() > MAX_SIGNATURE_BYTES {
-            return Ok(SignatureStatus::Untrusted("the signature is too large to be one".into()));
+            return Ok(Verification::Untrusted(SignatureRejection::TooLarge));
         }
         self.write_file("signature", &signature)?;
         self.write_file("content", &content)?;
@@ -109,25 +126,23 @@ impl SignatureVerifier {
         } else if text.starts_with("-----BEGIN PGP SIGNATURE-----") {
             self.verify_gpg(deadline)
         } else {
-            Ok(SignatureStatus::Untrusted("the signature is neither of SSH nor of OpenPGP".into()))
+            Ok(Verification::Untrusted(SignatureRejection::UnknownFormat))
         }
     }
 
     /// Verifies an SSH signature (ssh-keygen(1)): `find-principals` lists the names of the key's owners, and `verify`
     /// checks the signature for one name. Both use the present time.
-    fn verify_ssh(&self, deadline: Instant) -> Result<SignatureStatus, SourceError> {
+    fn verify_ssh(&self, deadline: Instant) -> Result<Verification, SourceError> {
         let check_output = self.ssh_keygen(&["-Y", "check-novalidate", "-n", "git", "-s", "signature"], deadline)?;
         if !check_output.status.success() {
-            return Ok(SignatureStatus::Untrusted(format!(
-                "the signature is not one of this commit ({})",
-                last_stderr_line(&check_output)
-            )));
+            let program_error = last_stderr_line(&check_output);
+            return Ok(Verification::Untrusted(SignatureRejection::BadSshSignature { program_error }));
         }
         // The output is `Good "git" signature with ED25519 key SHA256:…`.
         let stdout = String::from_utf8_lossy(&check_output.stdout).into_owned();
         let key = stdout.split_whitespace().rfind(|word| word.starts_with("SHA256:")).unwrap_or("unknown").to_owned();
         if !self.has_ssh_signers {
-            return Ok(SignatureStatus::Untrusted(format!("with SSH (key {key}), and the rule lists no SSH signer")));
+            return Ok(Verification::Untrusted(SignatureRejection::NoSshSigners { key }));
         }
         let principals_output =
             self.ssh_keygen(&["-Y", "find-principals", "-f", "allowed", "-s", "signature"], deadline)?;
@@ -140,16 +155,13 @@ impl SignatureVerifier {
             let verify_output = self
                 .ssh_keygen(&["-Y", "verify", "-n", "git", "-f", "allowed", "-I", name, "-s", "signature"], deadline)?;
             if verify_output.status.success() {
-                return Ok(SignatureStatus::Good(Signer { name: printable(name), key }));
+                return Ok(Verification::Good(Signer { name: printable(name), key }));
             }
         }
-        let error = last_stderr_line(&principals_output);
-        let detail = if error.is_empty() || error.contains("No principal matched") {
-            String::new()
-        } else {
-            format!(" ({error})")
-        };
-        Ok(SignatureStatus::Untrusted(format!("the SSH key {key} is not that of a signer, now and for git{detail}")))
+        let stderr_line = last_stderr_line(&principals_output);
+        let has_detail = !stderr_line.is_empty() && !stderr_line.contains("No principal matched");
+        let program_error = has_detail.then_some(stderr_line);
+        Ok(Verification::Untrusted(SignatureRejection::UnknownSshKey { key, program_error }))
     }
 
     fn ssh_keygen(&self, args: &[&str], deadline: Instant) -> Result<ProgramOutput, SourceError> {
@@ -161,9 +173,9 @@ impl SignatureVerifier {
 
     /// Verifies an OpenPGP signature. GnuPG's doc/DETAILS explains the status lines. All imported keys are trusted,
     /// because the rule has listed them.
-    fn verify_gpg(&self, deadline: Instant) -> Result<SignatureStatus, SourceError> {
+    fn verify_gpg(&self, deadline: Instant) -> Result<Verification, SourceError> {
         if !self.has_gpg_keys {
-            return Ok(SignatureStatus::Untrusted("with OpenPGP, and the rule lists no OpenPGP key".into()));
+            return Ok(Verification::Untrusted(SignatureRejection::NoGpgSigners));
         }
         if !self.is_keyring_imported.get() {
             // Ignore the result: some of the keys may be unusable, and the verification below decides.
@@ -173,8 +185,8 @@ impl SignatureVerifier {
         let verify_output = self.run_gpg(&["--verify", "signature", "content"], deadline)?;
         let status = String::from_utf8_lossy(&verify_output.stdout).into_owned();
         match parse_gpg_status(&status) {
-            Ok(signer) => Ok(SignatureStatus::Good(signer)),
-            Err(error) => Ok(SignatureStatus::Untrusted(error.to_string())),
+            Ok(signer) => Ok(Verification::Good(signer)),
+            Err(rejection) => Ok(Verification::Untrusted(rejection)),
         }
     }
 
@@ -219,49 +231,64 @@ impl SignatureVerifier {
     }
 }
 
-/// Why an OpenPGP signature does not count.
+/// Why the signature of a commit is not accepted. `program_error` is the last line that `ssh-keygen` wrote to stderr.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum GpgSignatureError {
+pub(crate) enum SignatureRejection {
+    #[error("the signature is too large to be one")]
+    TooLarge,
+    #[error("the signature is neither of SSH nor of OpenPGP")]
+    UnknownFormat,
+    #[error("the signature is not one of this commit ({program_error})")]
+    BadSshSignature { program_error: String },
+    #[error("with SSH (key {key}), and the rule lists no SSH signer")]
+    NoSshSigners { key: String },
+    #[error(
+        "the SSH key {key} is not that of a signer, now and for git{}",
+        program_error.as_ref().map(|error| format!(" ({error})")).unwrap_or_default()
+    )]
+    UnknownSshKey { key: String, program_error: Option<String> },
+    #[error("with OpenPGP, and the rule lists no OpenPGP key")]
+    NoGpgSigners,
     #[error("there is more than one OpenPGP signature")]
-    SeveralSignatures,
+    SeveralGpgSignatures,
     #[error("the signature is not one of this commit (OpenPGP key {key})")]
-    BadSignature { key: String },
+    BadGpgSignature { key: String },
     #[error("its key is revoked (OpenPGP key {key})")]
-    RevokedKey { key: String },
+    RevokedGpgKey { key: String },
     #[error("its key has expired (OpenPGP key {key})")]
-    ExpiredKey { key: String },
+    ExpiredGpgKey { key: String },
     #[error("the signature has expired (OpenPGP key {key})")]
-    ExpiredSignature { key: String },
+    ExpiredGpgSignature { key: String },
     #[error("the OpenPGP key {key} is not that of a signer")]
-    UnknownKey { key: String },
+    UnknownGpgKey { key: String },
     #[error("the OpenPGP signature cannot be judged")]
     InconclusiveGpgOutput,
 }
 
 /// Finds the signer in the status lines of `gpg --verify`.
-fn parse_gpg_status(status: &str) -> Result<Signer, GpgSignatureError> {
+fn parse_gpg_status(status: &str) -> Result<Signer, SignatureRejection> {
     let lines: Vec<&str> = status.lines().filter_map(|line| line.strip_prefix("[GNUPG:] ")).collect();
     if lines.iter().filter(|line| line.starts_with("NEWSIG")).count() > 1 {
-        return Err(GpgSignatureError::SeveralSignatures);
+        return Err(SignatureRejection::SeveralGpgSignatures);
     }
     if let Some(key) = gpg_status_key_id(&lines, "BADSIG") {
-        return Err(GpgSignatureError::BadSignature { key });
+        return Err(SignatureRejection::BadGpgSignature { key });
     }
     if let Some(key) = gpg_status_key_id(&lines, "REVKEYSIG") {
-        return Err(GpgSignatureError::RevokedKey { key });
+        return Err(SignatureRejection::RevokedGpgKey { key });
     }
     if let Some(key) = gpg_status_key_id(&lines, "EXPKEYSIG") {
-        return Err(GpgSignatureError::ExpiredKey { key });
+        return Err(SignatureRejection::ExpiredGpgKey { key });
     }
     if let Some(key) = gpg_status_key_id(&lines, "EXPSIG") {
-        return Err(GpgSignatureError::ExpiredSignature { key });
+        return Err(SignatureRejection::ExpiredGpgSignature { key });
     }
     if let Some(key) = gpg_status_key_id(&lines, "NO_PUBKEY").or_else(|| gpg_status_key_id(&lines, "ERRSIG")) {
-        return Err(GpgSignatureError::UnknownKey { key });
+        return Err(SignatureRejection::UnknownGpgKey { key });
     }
-    let goodsig_arguments = gpg_status_arguments(&lines, "GOODSIG").ok_or(GpgSignatureError::InconclusiveGpgOutput)?;
+    let goodsig_arguments = gpg_status_arguments(&lines, "GOODSIG").ok_or(SignatureRejection::InconclusiveGpgOutput)?;
     let validsig_arguments =
-        gpg_status_arguments(&lines, "VALIDSIG").ok_or(GpgSignatureError::InconclusiveGpgOutput)?;
+        gpg_status_arguments(&lines, "VALIDSIG").ok_or(SignatureRejection::InconclusiveGpgOutput)?;
     let name = goodsig_arguments.split_once(' ').map_or("", |(_, name)| name);
     // The last word is the fingerprint of the primary key.
     let key = validsig_arguments.split(' ').next_back().unwrap_or_default();
