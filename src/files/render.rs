@@ -62,14 +62,14 @@ pub struct TemplateVariableReads {
     pub resource_without_node: Option<ResourceId>,
     has_read_secret: bool,
     /// The last variable or field that a template looked up and that does not exist.
-    undefined_name: Option<UndefinedName>,
+    pub(super) undefined_name: Option<UndefinedName>,
 }
 
 #[derive(Debug, Clone)]
-struct UndefinedName {
+pub(super) struct UndefinedName {
     name: String,
     /// The names that do exist in the map in which `name` was looked up. They are used for a suggestion.
-    defined_names: Vec<String>,
+    pub(super) defined_names: Vec<String>,
 }
 
 impl UndefinedName {

@@ -2,6 +2,7 @@
 
 use super::memory::{InMemoryFileHost, MARKER_THAT_FAILS_CHECK, MARKER_THAT_FAILS_SERVICE};
 use super::*;
+use expect_test::expect;
 use hafen_model::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -48,12 +49,19 @@ fn db_set_id() -> FileSetId {
 }
 
 fn render(text: &str) -> Result<RenderedFile, TemplateError> {
+    render_and_record_reads(text).0
+}
+
+/// Renders one template for the service `db` on n1. Also returns which variables the template has read.
+fn render_and_record_reads(text: &str) -> (Result<RenderedFile, TemplateError>, TemplateVariableReads) {
     let mut file_sets_with_part = file_sets(&db_set_id(), &[("/etc/a", text)]);
     file_sets_with_part.templates.insert("/lib/part".into(), "\n{{ nothing }}".into());
     let secrets = secret_placeholders(&file_sets_with_part.sets[&db_set_id()]);
     let placements = placements_for_test_rendering(&file_sets_with_part, ServicePlacements::new());
     let context = RenderContext { node: &"n1".into(), role: Role::Started, placements: &placements, secrets: &secrets };
-    Renderer::new(&Arc::new(file_sets_with_part)).render(&db_set_id(), context).map(|files| files["/etc/a"].clone())
+    let renderer = Renderer::new(&Arc::new(file_sets_with_part));
+    let render_result = renderer.render(&db_set_id(), context).map(|files| files["/etc/a"].clone());
+    (render_result, renderer.take_variable_reads())
 }
 
 #[test]
@@ -81,29 +89,72 @@ fn templates_escape_only_with_filters_and_keep_their_last_newline() {
 
 #[test]
 fn a_template_error_is_reported_with_its_line() {
-    for (template, expected_message) in [
-        ("{{ params.sufix }}", "`sufix` is not defined"),
-        ("{{ params.sufix | quote }}", "`sufix` is not defined"),
-        ("{{ nodes | map(attribute='adress') | join(',') }}", "`adress` is not defined"),
-        ("{{ nodes | join(',', attribute='adress') }}", "`adress` is not defined"),
-        ("{{ {'a': [node.typo]} | tojson }}", "`typo` is not defined"),
-        ("{{ [node.typo] }}", "`typo` is not defined"),
-        ("echo ${#a[@]}\n", "comment"),
-        ("{% if primary %}{% endif %}", "`primary` is not defined"),
-        ("{{ service('dbb').name }}", "did you mean `db`"),
-        ("{{ params.lines }}", "line break"),
-        ("{{ none }}", "`none`"),
-        ("{{ debug() }}", "debug"),
-        ("{% if %}", "unexpected"),
-        ("{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}", "steps"),
-        ("{% include 'a' %}", "recursion"),
-        ("{% include '../lib/part' %}", "/lib/part:2: `nothing`"),
+    let mut messages = String::new();
+    for template in [
+        "{{ params.sufix }}",
+        "{{ params.sufix | quote }}",
+        "{{ nodes | map(attribute='adress') | join(',') }}",
+        "{{ nodes | join(',', attribute='adress') }}",
+        "{{ {'a': [node.typo]} | tojson }}",
+        "{{ [node.typo] }}",
+        "echo ${#a[@]}\n",
+        "{% if primary %}{% endif %}",
+        "{{ service('dbb').name }}",
+        "{{ params.lines }}",
+        "{{ none }}",
+        "{{ debug() }}",
+        "{% if %}",
+        "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}",
+        "{% include 'a' %}",
+        "{% include '../lib/part' %}",
     ] {
         let error = render(&format!("\n{template}")).expect_err(template);
-        assert!(error.line == 2 && error.to_string().contains(expected_message), "{template}: {error}");
+        assert_eq!(error.line, 2, "{template}: {error}");
+        messages += &format!("{}\n  {error}\n", template.trim_end());
     }
-    assert_eq!(render("{{ params.sufix }}").unwrap_err().help.unwrap(), "did you mean `suffix`?");
-    assert!(render("{{ 'a' * 2000000 }}").unwrap_err().message.contains("1 MiB"));
+    expect![[r#"
+        {{ params.sufix }}
+          /etc/a cannot be rendered: /etc/a:2: `sufix` is not defined
+        {{ params.sufix | quote }}
+          /etc/a cannot be rendered: /etc/a:2: `sufix` is not defined
+        {{ nodes | map(attribute='adress') | join(',') }}
+          /etc/a cannot be rendered: /etc/a:2: `adress` is not defined
+        {{ nodes | join(',', attribute='adress') }}
+          /etc/a cannot be rendered: /etc/a:2: `adress` is not defined
+        {{ {'a': [node.typo]} | tojson }}
+          /etc/a cannot be rendered: /etc/a:2: `typo` is not defined
+        {{ [node.typo] }}
+          /etc/a cannot be rendered: /etc/a:2: `typo` is not defined
+        echo ${#a[@]}
+          /etc/a cannot be rendered: /etc/a:2: unexpected end of comment
+        {% if primary %}{% endif %}
+          /etc/a cannot be rendered: /etc/a:2: `primary` is not defined
+        {{ service('dbb').name }}
+          /etc/a cannot be rendered: /etc/a:2: there is no service `dbb`; did you mean `db`?
+        {{ params.lines }}
+          /etc/a cannot be rendered: /etc/a:2: this value has a line break or another control character; if that is meant, add `| safe`
+        {{ none }}
+          /etc/a cannot be rendered: /etc/a:2: this is `none`, which cannot be written
+        {{ debug() }}
+          /etc/a cannot be rendered: /etc/a:2: debug is unknown
+        {% if %}
+          /etc/a cannot be rendered: /etc/a:2: unexpected end of block
+        {% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}
+          /etc/a cannot be rendered: /etc/a:2: the template takes more than 1000000 steps
+        {% include 'a' %}
+          /etc/a cannot be rendered: /etc/a:2: recursion limit exceeded
+        {% include '../lib/part' %}
+          /etc/a cannot be rendered: /lib/part:2: `nothing` is not defined
+    "#]].assert_eq(&messages);
+    expect!["did you mean `suffix`?"].assert_eq(&render("{{ params.sufix }}").unwrap_err().help.unwrap());
+    expect!["a file may have 1 MiB, and a set 4 MiB"].assert_eq(&render("{{ 'a' * 2000000 }}").unwrap_err().message);
+}
+
+/// The variables that templates can read below `prefix`, such as `node.name` below `node.`.
+fn variables_below(prefix: &str) -> Vec<String> {
+    // When a template looks up a name that does not exist, the renderer records the names that do.
+    let (_, reads) = render_and_record_reads(&format!("{{{{ {prefix}no_such_name is defined }}}}"));
+    reads.undefined_name.unwrap().defined_names.iter().map(|name| format!("{prefix}{name}")).collect()
 }
 
 #[test]
@@ -112,10 +163,7 @@ fn the_manual_lists_every_template_variable() {
         include_str!("../../docs/services.md").split("## Templates").nth(1).unwrap().split("\n## ").next().unwrap();
     let mut documented_variables: Vec<&str> =
         templates_section.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
-    let variables_below = |prefix: &str| {
-        let help = render(&format!("{{{{ {prefix}zzzzzzzzzz }}}}")).unwrap_err().help.unwrap();
-        help.strip_prefix("there are: ").unwrap().split(", ").map(|name| format!("{prefix}{name}")).collect::<Vec<_>>()
-    };
+
     let mut actual_variables = ["", "node.", "service()."].map(variables_below).concat();
     documented_variables.sort_unstable();
     actual_variables.sort();
@@ -156,8 +204,10 @@ fn files_of_an_admin_are_never_overwritten_silently() {
     let mut sets_without_adopt = file_sets(&db_set_id(), &[("/etc/a", "ours")]);
     let adopting_job = reconcile_job(&db_set_id(), sets_without_adopt.clone());
     sets_without_adopt.sets.get_mut(&db_set_id()).unwrap().parts[0].files.get_mut("/etc/a").unwrap().adopt = false;
-    assert!(
-        matches!(reconcile_job(&db_set_id(), sets_without_adopt).run(&mut host).status, FileStatus::Unfit(error) if error.contains("`adopt: true`"))
+    let conflict = FileError::PathConflict { path: "/etc/a".into() };
+    assert_eq!(
+        reconcile_job(&db_set_id(), sets_without_adopt).run(&mut host).status,
+        FileStatus::Unfit(conflict.to_string())
     );
     assert_eq!(host.files, host_with_admin_files().files);
 
@@ -172,7 +222,7 @@ fn files_of_an_admin_are_never_overwritten_silently() {
         (result.status, host.read_files_with_prefix("/etc/a"), host.backups),
         (FileStatus::Ready, "ours".into(), vec![file_entry("edit")])
     );
-    assert!(result.note.contains("kept as"));
+    expect!["/etc/a was edited by hand; the edit is kept as copy 1"].assert_eq(&result.note);
 }
 
 #[test]
@@ -329,7 +379,9 @@ fn a_failing_command_does_not_restore_files_that_name_a_lost_primary() {
 fn secrets_are_redacted_in_check_output() {
     let result = reconcile_job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/c", "\nmisspelt {{ secrets.admin }}")]))
         .run(&mut host_with_admin_files());
-    assert_eq!(result.status, FileStatus::Unfit("the check `/etc/` fails: misspelt (hidden)".into()));
+    let output = format!("misspelt {}", text::redact::REDACTED);
+    let check_failure = FileError::CheckFailed { program: "/etc/".into(), output };
+    assert_eq!(result.status, FileStatus::Unfit(check_failure.to_string()));
 }
 
 /// Runs a job, and then a reload as the plan would order it.

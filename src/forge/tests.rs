@@ -5,6 +5,8 @@
 //! slow, endless or incomplete. The files follow the documentation of the three forges.
 
 use super::*;
+use expect_test::expect;
+use hafen_model::text::redact::REDACTED;
 use hafen_model::{CommitState, CommitStatus, Revision};
 use serde_json::Value;
 use std::time::Duration;
@@ -174,7 +176,7 @@ async fn every_refusal_is_classified_and_never_shows_the_token() {
         ForgeError::Forbidden { status: 404, message: "Not Found".into() },
         ForgeError::Forbidden {
             status: 403,
-            message: "Resource not accessible by personal access token (hidden)".into(),
+            message: format!("Resource not accessible by personal access token {REDACTED}"),
         },
         ForgeError::Throttled { status: 403, retry_after: None },
         ForgeError::UnknownCommit { revision: Revision::from(REVISION) },
@@ -349,12 +351,16 @@ fn a_long_comment_is_cut_at_a_line_and_open_blocks_are_closed() {
     assert_eq!(comment::truncate_comment("short"), "short");
     let long_comment = format!("<details>\n```diff\n{}```\n</details>\n", "+ ä line\n".repeat(10_000));
     let truncated_comment = comment::truncate_comment(&long_comment);
-    assert!(
-        truncated_comment.len() < MAX_COMMENT_BYTES + 100
-            && truncated_comment.contains("+ ä line\n```\n</details>\n\n(cut here"),
-        "{}",
-        &truncated_comment[truncated_comment.len() - 99..]
-    );
+    assert!(truncated_comment.len() < MAX_COMMENT_BYTES + 100, "{} bytes", truncated_comment.len());
+    let last_kept_line_start = truncated_comment.rfind("+ ä").unwrap();
+    expect![[r#"
+        + ä line
+        ```
+        </details>
+
+        (cut here: the rest is in the log of the job)
+    "#]]
+    .assert_eq(&truncated_comment[last_kept_line_start..]);
     // A `-->` in the context must not close the HTML comment that serves as the marker.
     assert_eq!(comment::comment_marker("a --> b").matches("-->").count(), 1);
 }

@@ -178,16 +178,15 @@ fn format_rounded_up(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn the_defaults_hold_and_the_sum_prints_every_addend() {
         let inequality = LeaseTiming::DEFAULT.inequality(LeaseTiming::DEFAULT.timeout_in_whole_seconds());
         assert!(inequality.holds());
-        assert_eq!(
-            inequality.to_string(),
-            "(1s500ms selfStopAfter + 2s stopBudget + 2 x 3s watchdog time-out + 1s resetLatency) x (1 + 0.1%) + 1s \
-             margin = 11s511ms, within 12s leaseTtl x (1 - 0.1%) = 11s988ms"
-        );
+        expect![[r#"
+            (1s500ms selfStopAfter + 2s stopBudget + 2 x 3s watchdog time-out + 1s resetLatency) x (1 + 0.1%) + 1s margin = 11s511ms,
+            within 12s leaseTtl x (1 - 0.1%) = 11s988ms"#]].assert_eq(&inequality.to_string().replace(", ", ",\n"));
     }
 
     #[test]

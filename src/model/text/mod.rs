@@ -97,6 +97,7 @@ fn describe_confusable(previous_char: char, character: char, next_char: char) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn byte_order_marks_encodings_and_line_ends_decode_to_the_same_text() {
@@ -128,11 +129,15 @@ mod tests {
 
     #[test]
     fn confusable_characters_are_found_and_ordinary_unicode_is_accepted() {
-        let describe = |text: &str| first_confusable(text).map(|confusable| confusable.to_string()).unwrap_or_default();
-        assert_eq!(describe("40\u{A0}s"), "character 3 is U+00A0, which looks like a space");
-        assert_eq!(describe("ä\u{200B}"), "character 2 is U+200B, which is invisible");
-        assert_eq!(describe("“on”"), "character 1 is U+201C, which is no plain quote");
-        assert_eq!(describe("-a –o"), "character 4 is U+2013, which is no `-`");
+        let descriptions =
+            ["40\u{A0}s", "ä\u{200B}", "“on”", "-a –o"].map(|text| format!("{}\n", first_confusable(text).unwrap()));
+        expect![[r#"
+            character 3 is U+00A0, which looks like a space
+            character 2 is U+200B, which is invisible
+            character 1 is U+201C, which is no plain quote
+            character 4 is U+2013, which is no `-`
+        "#]]
+        .assert_eq(&descriptions.concat());
         for text in ["", "a b-c 'd'", "l’été – à 5 €", "Größe", "データ", "9–17"] {
             assert_eq!(first_confusable(text), None, "{text}");
         }

@@ -168,26 +168,30 @@ mod tests {
             ("pass", "ab"),
             ("ip", "one"),
         ]);
-        assert_eq!(secrets.redact_field("text", "one hunter2-long, hunter2 ab"), "one (hidden), (hidden) ab");
+        assert_eq!(
+            secrets.redact_field("text", "one hunter2-long, hunter2 ab"),
+            format!("one {REDACTED}, {REDACTED} ab")
+        );
     }
 
     #[test]
     fn passwords_within_texts_are_redacted_and_nothing_else_is() {
         for (text, expected) in [
-            ("https://bob:s3c:r@t@h.example/x?y=1", "https://bob:(hidden)@h.example/x?y=1"),
-            ("https://bob:s3/cret@h.example/x@y", "https://bob:(hidden)@h.example/x@y"),
-            ("https://bob:/s3//c@t@h.example", "https://bob:(hidden)@h.example"),
-            ("https://bob@corp:s3/cret@h.example", "https://bob@corp:(hidden)@h.example"),
+            ("https://bob:s3c:r@t@h.example/x?y=1", "https://bob:***@h.example/x?y=1"),
+            ("https://bob:s3/cret@h.example/x@y", "https://bob:***@h.example/x@y"),
+            ("https://bob:/s3//c@t@h.example", "https://bob:***@h.example"),
+            ("https://bob@corp:s3/cret@h.example", "https://bob@corp:***@h.example"),
             ("https://h.example:8443/@bob", "https://h.example:8443/@bob"),
             ("https://[2001:db8::1]/@bob", "https://[2001:db8::1]/@bob"),
             ("ssh://h.example:repo/x of bob@corp", "ssh://h.example:repo/x of bob@corp"),
             ("//nas/share", "//nas/share"),
-            ("username=bob,password=s3cret,vers=3.0", "username=bob,password=(hidden),vers=3.0"),
-            ("-e MYSQL_ROOT_PASSWORD=\"s3 cret\" -e A=b", "-e MYSQL_ROOT_PASSWORD=\"(hidden)\" -e A=b"),
+            ("username=bob,password=s3cret,vers=3.0", "username=bob,password=***,vers=3.0"),
+            ("-e MYSQL_ROOT_PASSWORD=\"s3 cret\" -e A=b", "-e MYSQL_ROOT_PASSWORD=\"***\" -e A=b"),
             ("password=", "password="),
             ("a==b", "a==b"),
             ("", ""),
         ] {
+            let expected = expected.replace("***", REDACTED);
             assert_eq!(redact(text), expected);
             assert_eq!(redact(&redact(text)), expected, "what is covered stays as it is");
         }

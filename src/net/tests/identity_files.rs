@@ -33,16 +33,23 @@ fn an_identity_round_trips_and_is_created_only_once() {
 fn keys_that_others_can_read_are_refused_with_the_command_that_helps() {
     let dir = tempfile::tempdir().unwrap();
     NodeIdentity::init(dir.path(), "prod", &"n1".into(), clock::wall_ms()).unwrap();
+    let mut messages = String::new();
     for (path, private_mode, open_mode) in
         [("identity/node.key", 0o600, 0o640), ("identity/ca.key", 0o600, 0o604), ("identity", 0o700, 0o755)]
     {
         let path = dir.path().join(path);
         fs::set_permissions(&path, fs::Permissions::from_mode(open_mode)).unwrap();
         let error = NodeIdentity::load(dir.path()).unwrap_err();
-        assert!(error.to_string().contains(&format!("chmod {private_mode:o} {}", path.display())), "{error}");
+        messages += &format!("{error}\n").replace(dir.path().to_str().unwrap(), "DIR");
         fs::set_permissions(&path, fs::Permissions::from_mode(private_mode)).unwrap();
         assert!(NodeIdentity::load(dir.path()).is_ok());
     }
+    expect![[r#"
+        `DIR/identity/node.key` can be read by others (mode 0640; run `chmod 600 DIR/identity/node.key`)
+        `DIR/identity/ca.key` can be read by others (mode 0604; run `chmod 600 DIR/identity/ca.key`)
+        `DIR/identity` can be read by others (mode 0755; run `chmod 700 DIR/identity`)
+    "#]]
+    .assert_eq(&messages);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use super::*;
 use axum::Router;
 use axum::body::Bytes;
 use axum::routing::{get, post};
+use expect_test::expect;
 use hafen_model::{Digest, NodeId};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -132,15 +133,15 @@ async fn a_joining_node_is_anonymous_and_talks_to_the_pinned_cluster_only() {
     let client_with_right_ca = pinned_client(n1.ca_fingerprint().unwrap(), address);
     let response = client_with_right_ca.post_json::<_, String>("/who", &(), TIMEOUT).await;
     // The answer `anonymous` is not JSON, so the client reports an unreadable answer.
-    assert!(
-        matches!(&response, Err(NetError::OutcomeUnknown { reason, .. }) if reason.contains("unreadable")),
-        "{response:?}"
-    );
+    let Err(NetError::OutcomeUnknown { reason, .. }) = response else { panic!("{response:?}") };
+    expect!["unreadable answer: expected value at line 1 column 1"].assert_eq(&reason);
     let response: serde_json::Value = client_with_right_ca.post_json("/echo", &[1, 2], TIMEOUT).await.unwrap();
     assert_eq!(response, serde_json::json!([1, 2]));
     let client_with_wrong_ca = pinned_client(Digest::of(b"another"), address);
     let error = client_with_wrong_ca.post_json::<_, String>("/who", &(), TIMEOUT).await.unwrap_err();
-    assert!(matches!(error, NetError::Join { .. }) && error.to_string().contains("not of the cluster"), "{error}");
+    let NetError::Join { reason } = error else { panic!("{error:?}") };
+    expect!["ADDRESS: client error (Connect): unexpected error: the server is not of the cluster that the token names"]
+        .assert_eq(&reason.replace(&address.to_string(), "ADDRESS"));
 }
 
 #[tokio::test]

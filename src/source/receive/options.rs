@@ -114,14 +114,17 @@ fn unknown_option_error(option: &str) -> ReceiveError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn the_path_option_must_stay_inside_the_repository() {
         let parse_path = |option| PushOptions::parse([option]).map(|options| options.path);
         assert_eq!(parse_path("path=./clusters//prod/").unwrap(), Some("clusters/prod".into()));
         for invalid_option in ["path=/etc", "path=../x", "path=a/../..", "path=a\nb"] {
-            assert!(parse_path(invalid_option).unwrap_err().to_string().contains("clusters/prod"), "{invalid_option}");
+            assert!(matches!(parse_path(invalid_option), Err(ReceiveError::BadDirectory { .. })), "{invalid_option}");
         }
+        expect!["`/etc` is not a folder of the repository: write it from the root on, such as `clusters/prod`"]
+            .assert_eq(&parse_path("path=/etc").unwrap_err().to_string());
     }
 
     #[test]
@@ -139,18 +142,20 @@ mod tests {
 
     #[test]
     fn unknown_options_are_refused_with_the_nearest_name() {
-        for (option, text) in [
-            ("allow-rewnd", "unknown push option `allow-rewnd`, did you mean `allow-rewind`?"),
-            ("allow_removals", "unknown push option `allow_removals`, did you mean `allow-removals`?"),
-            ("ci.skip", "unknown push option `ci.skip`"),
-            ("plan=1234", "`1234` is not the id of a plan; `hafen plan --out FILE` prints one"),
-            ("plan", "`` is not the id of a plan; `hafen plan --out FILE` prints one"),
-            ("abandon=false", "push option `abandon` takes no value"),
-            ("a\u{1b}[31m\nb", "unknown push option `a [31m b`"),
-            ("", "unknown push option ``"),
-        ] {
-            assert_eq!(PushOptions::parse([option]).unwrap_err().to_string(), text);
-        }
+        let options =
+            ["allow-rewnd", "allow_removals", "ci.skip", "plan=1234", "plan", "abandon=false", "a\u{1b}[31m\nb", ""];
+        let messages = options.map(|option| format!("{}\n", PushOptions::parse([option]).unwrap_err()));
+        expect![[r#"
+            unknown push option `allow-rewnd`, did you mean `allow-rewind`?
+            unknown push option `allow_removals`, did you mean `allow-removals`?
+            unknown push option `ci.skip`
+            `1234` is not the id of a plan; `hafen plan --out FILE` prints one
+            `` is not the id of a plan; `hafen plan --out FILE` prints one
+            push option `abandon` takes no value
+            unknown push option `a [31m b`
+            unknown push option ``
+        "#]]
+        .assert_eq(&messages.concat());
     }
 
     #[test]

@@ -134,6 +134,7 @@ fn revision_unless_zero(id: &str) -> Option<Revision> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     const OLD_ID: &str = "1111111111111111111111111111111111111111";
     const NEW_ID: &str = "2222222222222222222222222222222222222222";
@@ -170,22 +171,25 @@ mod tests {
 
     #[test]
     fn everything_else_is_refused_and_says_what_is_allowed() {
-        assert_eq!(
-            refusal_message(&format!("{ZERO_ID} {NEW_ID} refs/heads/test\n")),
-            "only the branch `main` is accepted, not `test`; to run that branch: `git push REMOTE test:main`"
-        );
-        assert_eq!(
-            refusal_message(&format!("{ZERO_ID} {NEW_ID} refs/tags/v1\n")),
-            "only the branch `main` is accepted, not the tag `v1`; push with `--no-follow-tags` and without `--tags`"
-        );
-        assert!(refusal_message(&format!("{OLD_ID} {ZERO_ID} {MAIN_REF}\n")).contains("cannot be deleted"));
-        assert!(refusal_message(&format!("{OLD_ID} {ZERO_ID} refs/heads/x\n")).contains("not `refs/heads/x`"));
-        assert!(
-            refusal_message(&format!("{ZERO_ID} {NEW_ID} refs/hafen/kept/{NEW_ID}\n"))
-                .contains("not `refs/hafen/kept/")
-        );
-        assert!(refusal_message(&format!("{ZERO_ID} {NEW_ID} \u{1b}[2J\n")).contains("not `[2J`"));
-        assert!(refusal_message("").contains("without refs"));
+        let pushes = [
+            format!("{ZERO_ID} {NEW_ID} refs/heads/test\n"),
+            format!("{ZERO_ID} {NEW_ID} refs/tags/v1\n"),
+            format!("{OLD_ID} {ZERO_ID} {MAIN_REF}\n"),
+            format!("{OLD_ID} {ZERO_ID} refs/heads/x\n"),
+            format!("{ZERO_ID} {NEW_ID} refs/hafen/kept/{NEW_ID}\n"),
+            format!("{ZERO_ID} {NEW_ID} \u{1b}[2J\n"),
+            String::new(),
+        ];
+        let messages = pushes.map(|lines| refusal_message(&lines) + "\n");
+        expect![[r#"
+            only the branch `main` is accepted, not `test`; to run that branch: `git push REMOTE test:main`
+            only the branch `main` is accepted, not the tag `v1`; push with `--no-follow-tags` and without `--tags`
+            `main` cannot be deleted: it is what the cluster runs; to stop everything push an empty tree with `git push -o allow-removals`
+            only the branch `main` is accepted, not `refs/heads/x`
+            only the branch `main` is accepted, not `refs/hafen/kept/2222222222222222222222222222222222222222`
+            only the branch `main` is accepted, not `[2J`
+            git sent something unexpected: a push without refs
+        "#]].assert_eq(&messages.concat());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::super::{Repo, SourceError};
 use super::GitFixture;
+use expect_test::expect;
 use hafen_model::Revision;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,6 +24,12 @@ fn as_root_a_full_disk_is_named_and_leaves_nothing_behind() {
     assert!(output.status.success(), "{}", super::combined_output(&output));
     assert!(super::combined_output(&output).contains("1 passed"), "{}", super::combined_output(&output));
     assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_full_disk_is_reported_with_the_operation_and_the_path() {
+    let error = SourceError::io("writing a pack", Path::new("/repo.git"), std::io::ErrorKind::StorageFull.into());
+    expect!["no space left on device while writing a pack (`/repo.git`)"].assert_eq(&error.to_string());
 }
 
 /// Returns pseudo-random bytes, which git cannot compress.
@@ -60,7 +67,7 @@ fn on_a_tiny_disk() {
     let assert_disk_full = |result: Result<(), SourceError>, step: &str| {
         let error = result.unwrap_err();
         assert!(matches!(error, SourceError::DiskFull { .. }), "{step}: {error:?}");
-        assert!(error.to_string().starts_with("no space left on device while "), "{error}");
+
         assert_eq!(disk_usage(&mount_point), usage_before, "{step}");
     };
 

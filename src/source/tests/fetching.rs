@@ -1,5 +1,6 @@
 //! Tests of fetches by url, and of the watcher that notices new commits in a local repository.
 
+use super::super::unreadable::UnreadableRepoCause;
 use super::super::{SourceError, watch_local_repo};
 use super::{GitFixture, git};
 use std::os::unix::fs::PermissionsExt;
@@ -130,35 +131,39 @@ fn the_ssh_command_in_the_settings_counts() {
     assert!(error.contains("our own ssh"), "{error}");
 }
 
+#[track_caller]
+fn assert_unreadable(error: SourceError, expected_cause: UnreadableRepoCause) {
+    assert!(matches!(error, SourceError::Unreadable { reason, .. } if reason == expected_cause), "{error:?}");
+}
+
 #[test]
 fn an_unreadable_repository_is_reported_with_its_cause() {
     let fixture = GitFixture::new();
     fixture.write("a.yaml", "1");
     let head = fixture.commit("first");
     let path_of = |name: &str| fixture.path().join(name);
-    let assert_mentions =
-        |error: SourceError, expected: &str| assert!(error.to_string().contains(expected), "{error:?}");
+
     let discover_repo = |name: &str| super::super::PathInWorkingTree::discover(&path_of(name));
     let fetch = |name: &str| fixture.repo().fetch(path_of(name).to_str().unwrap(), "main", TIMEOUT).unwrap_err();
 
     git(fixture.path(), &["init", "--quiet", "--initial-branch=main", "--object-format=sha256", "long"]);
     git(&path_of("long"), &["commit", "--quiet", "--allow-empty", "--message=first"]);
-    assert_mentions(discover_repo("long").unwrap_err(), "SHA-256");
-    assert_mentions(fetch("long"), "SHA-256");
+    assert_unreadable(discover_repo("long").unwrap_err(), UnreadableRepoCause::Sha256ObjectFormat);
+    assert_unreadable(fetch("long"), UnreadableRepoCause::Sha256ObjectFormat);
 
     git(&fixture.work_dir(), &["config", "uploadpack.allowFilter", "true"]);
     let url = format!("file://{}", fixture.work_dir().display());
     git(fixture.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
     let repo = discover_repo("partial").unwrap().repo;
-    assert_mentions(
+    assert_unreadable(
         repo.explain_partial_clone_error(repo.read_files(&head, "", Default::default()).unwrap_err()),
-        "partial clone",
+        UnreadableRepoCause::PartialClone,
     );
     git(&path_of("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
     assert!(repo.read_files(&head, "", Default::default()).is_ok(), "the hint does not help");
 
     git(&path_of("partial"), &["config", "extensions.refStorage", "reftable"]);
-    assert_mentions(discover_repo("partial").unwrap_err(), "reftable");
+    assert_unreadable(discover_repo("partial").unwrap_err(), UnreadableRepoCause::Reftable);
 }
 
 #[test]
@@ -166,5 +171,5 @@ fn as_root_a_repository_of_another_user_is_named_as_such() {
     let fixture = GitFixture::new();
     std::os::unix::fs::chown(fixture.work_dir(), Some(54_321), None).expect("this test needs root");
     let error = super::super::PathInWorkingTree::discover(&fixture.work_dir()).unwrap_err();
-    assert!(error.to_string().contains("another user"), "{error:?}");
+    assert_unreadable(error, UnreadableRepoCause::OwnedByOtherUser);
 }

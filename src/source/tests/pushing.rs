@@ -5,6 +5,7 @@
 use super::super::receive::{self, PushOptions, RefUpdateResult};
 use super::super::{ManifestReadLimits, Repo};
 use super::{GitFixture, combined_output, git};
+use expect_test::expect;
 use hafen_model::Revision;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -201,22 +202,29 @@ fn a_refusal_is_shown_with_its_reason_and_changes_nothing() {
     }
 }
 
+/// The message with which hafen refuses to move this ref from `old` to `new`.
+fn refusal_of_update(ref_name: &str, old: Option<&Revision>, new: Option<&Revision>) -> String {
+    let update = receive::RefUpdate { old: old.cloned(), new: new.cloned(), name: ref_name.to_owned() };
+    receive::validate_ref_updates(&[update]).unwrap_err().to_string()
+}
+
 #[test]
 fn what_pre_receive_refuses_leaves_no_objects() {
     let fixture = GitFixture::new();
     for git_bin_dir in &installed_git_dirs() {
         let pusher = Pusher::new(&fixture, git_bin_dir);
         let head = fixture.commit("first");
+        let unknown_option_error = PushOptions::parse(["allow-rewnd"]).unwrap_err();
         for (args, reason) in [
-            (&["main:test"][..], "only the branch `main` is accepted, not `test`"),
-            (&["main:refs/tags/v1"], "not the tag `v1`"),
-            (&["--push-option=dry-run", "main"], "dry run"),
-            (&["--push-option=allow-rewnd", "main"], "did you mean `allow-rewind`?"),
+            (&["main:test"][..], refusal_of_update("refs/heads/test", None, Some(&head))),
+            (&["main:refs/tags/v1"], refusal_of_update("refs/tags/v1", None, Some(&head))),
+            (&["--push-option=dry-run", "main"], "dry run".to_owned()),
+            (&["--push-option=allow-rewnd", "main"], unknown_option_error.to_string()),
         ] {
             let push_result = pusher.push(args);
             assert!(!push_result.has_succeeded);
             assert!(push_result.terminal_output.contains("remote: refused: "), "{}", push_result.terminal_output);
-            assert!(push_result.terminal_output.contains(reason), "{}", push_result.terminal_output);
+            assert!(push_result.terminal_output.contains(&reason), "{}", push_result.terminal_output);
             assert!(
                 push_result.terminal_output.contains("(pre-receive hook declined)"),
                 "{}",
@@ -225,9 +233,10 @@ fn what_pre_receive_refuses_leaves_no_objects() {
             assert!(!pusher.repo.has_commit(&head).unwrap());
         }
         assert!(pusher.push(&["main"]).has_succeeded);
+        let deletion_refusal = refusal_of_update("refs/heads/main", Some(&head), None);
         let push_result = pusher.push(&[":main"]);
         assert!(
-            !push_result.has_succeeded && push_result.terminal_output.contains("`main` cannot be deleted"),
+            !push_result.has_succeeded && push_result.terminal_output.contains(&deletion_refusal),
             "{}",
             push_result.terminal_output
         );
@@ -276,11 +285,10 @@ fn a_missing_binary_is_reported_to_the_pusher() {
     std::fs::remove_file(fixture.path().join("hafen stand-in")).unwrap();
     fixture.commit("first");
     let push_result = pusher.push(&["main"]);
-    assert!(
-        !push_result.has_succeeded && push_result.terminal_output.contains("hafen stand-in is missing: push refused"),
-        "{}",
-        push_result.terminal_output
-    );
+    assert!(!push_result.has_succeeded, "{}", push_result.terminal_output);
+    let terminal_output = push_result.terminal_output.replace(fixture.path().to_str().unwrap(), "DIR");
+    let hook_line = terminal_output.lines().find(|line| line.starts_with("remote: ")).expect(&terminal_output);
+    expect!["remote: DIR/hafen stand-in is missing: push refused"].assert_eq(hook_line.trim_end());
 }
 
 /// Prints the measured times. The limits are generous, for a debug build on a busy machine.

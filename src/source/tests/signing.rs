@@ -1,7 +1,10 @@
 //! Tests of the rules about signatures, with commits that the real git, ssh-keygen and gpg have signed.
 
-use super::super::{Repo, RevisionSignatureRules, SignatureStatus};
+use super::super::signatures::refusal::SignatureRefusal;
+use super::super::signatures::verify::SignatureRejection;
+use super::super::{Repo, RevisionSignatureRules, SignatureStatus, SourceError};
 use super::{GitFixture, combined_output, git, isolated_command};
+use expect_test::expect;
 use hafen_model::{Origin, Revision, SignatureKind, SignatureRule, Signers};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -76,16 +79,16 @@ impl SigningFixture {
         target_and_rules: Option<(&Revision, &[SignatureRule])>,
         tip: &Revision,
         tip_rules: &[SignatureRule],
-    ) -> Option<String> {
+    ) -> Option<SignatureRefusal> {
         let origin = Origin { file: CLUSTER_FILE.into(), line: 1, column: 1 };
         let with_origin = |rules| RevisionSignatureRules { rules, cluster: Some(&origin) };
         let (target, target_rules) =
             target_and_rules.map_or((None, &[][..]), |(target, target_rules)| (Some(target), target_rules));
-        self.repo().check_signatures(target, with_origin(target_rules), tip, with_origin(tip_rules)).unwrap()
+        self.repo().signature_refusal(target, with_origin(target_rules), tip, with_origin(tip_rules)).unwrap()
     }
 
     /// Like `check_signatures`, for a push that does not change the rules.
-    fn check_push(&self, target: &Revision, tip: &Revision, rules: &[SignatureRule]) -> Option<String> {
+    fn check_push(&self, target: &Revision, tip: &Revision, rules: &[SignatureRule]) -> Option<SignatureRefusal> {
         self.check_signatures(Some((target, rules)), tip, rules)
     }
 }
@@ -100,10 +103,28 @@ fn rule(paths: &[&str], signers: Signers) -> SignatureRule {
 }
 
 #[track_caller]
-fn assert_refused(refusal: Option<String>, expected_phrases: &[&str]) {
+fn assert_accepted(refusal: Option<SignatureRefusal>) {
+    assert!(refusal.is_none(), "{refusal:?}");
+}
+
+/// Asserts that a push was refused with a message that has these commit ids, paths and commands. Returns the refusal.
+#[track_caller]
+fn assert_refused(refusal: Option<SignatureRefusal>, expected_names: &[&str]) -> SignatureRefusal {
     let refusal = refusal.expect("it should have been refused");
-    for phrase in expected_phrases {
-        assert!(refusal.contains(phrase), "no `{phrase}` in: {refusal}");
+    for name in expected_names {
+        assert!(refusal.to_string().contains(name), "no `{name}` in: {refusal}");
+    }
+    refusal
+}
+
+/// Why the signature of the refused commit was not accepted. None if the commit is unsigned.
+#[track_caller]
+fn rejection_of(refusal: &SignatureRefusal) -> Option<&SignatureRejection> {
+    match refusal {
+        SignatureRefusal::Violation(violation)
+        | SignatureRefusal::ViolationWhileRulesChange(violation)
+        | SignatureRefusal::ViolationOfNewRules(violation) => violation.signature_rejection_reason.as_ref(),
+        _ => panic!("no commit violates a rule: {refusal:?}"),
     }
 }
 
@@ -113,26 +134,29 @@ fn a_commit_is_accepted_if_a_signer_of_every_rule_that_covers_it_signed_it() {
     let rules = [rule(&["**"], fixture.ssh_signers(&["ada", "bob"])), rule(&["db/"], fixture.ssh_signers(&["ada"]))];
     let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
     let web_commit = fixture.commit(Some("bob"), "web/a.yaml", "1");
-    assert_eq!(fixture.check_push(&start_commit, &web_commit, &rules), None);
+    assert_accepted(fixture.check_push(&start_commit, &web_commit, &rules));
     let db_commit = fixture.commit(Some("ada"), "db/a.yaml", "1");
-    assert_eq!(fixture.check_push(&start_commit, &db_commit, &rules), None);
+    assert_accepted(fixture.check_push(&start_commit, &db_commit, &rules));
     let commit_by_wrong_signer = fixture.commit(Some("bob"), "db/a.yaml", "2");
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_push(&db_commit, &commit_by_wrong_signer, &rules),
-        &[commit_by_wrong_signer.short(), "db/a.yaml", "cluster.yaml:6:7", "SHA256:", "not that of a signer"],
+        &[commit_by_wrong_signer.short(), "db/a.yaml", "cluster.yaml:6:7", "SHA256:"],
     );
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::UnknownSshKey { .. })), "{refusal:?}");
     // A later commit with a valid signature does not help, even if it reverts the wrong one.
     let reverting_commit = fixture.commit(Some("ada"), "db/a.yaml", "1");
     assert_refused(fixture.check_push(&db_commit, &reverting_commit, &rules), &[commit_by_wrong_signer.short()]);
     git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", db_commit.as_str()]);
     let unsigned_commit = fixture.commit(None, "web/a.yaml", "3");
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_push(&db_commit, &unsigned_commit, &rules),
-        &[unsigned_commit.short(), "is not signed", "commit --amend -S", "Ada Admin"],
+        &[unsigned_commit.short(), "commit --amend -S", "Ada Admin"],
     );
+    assert_eq!(rejection_of(&refusal), None);
     git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", db_commit.as_str()]);
     let commit_by_stranger = fixture.commit(Some("eve"), "web/a.yaml", "3");
-    assert_refused(fixture.check_push(&db_commit, &commit_by_stranger, &rules), &["not that of a signer"]);
+    let refusal = assert_refused(fixture.check_push(&db_commit, &commit_by_stranger, &rules), &[]);
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::UnknownSshKey { .. })), "{refusal:?}");
     assert!(
         !fixture.repo().path().join("hafen-signatures").read_dir().unwrap().any(|_| true),
         "nothing is left behind"
@@ -145,7 +169,7 @@ fn what_no_rule_covers_needs_no_signature() {
     let rules = [rule(&["db/", "*.yaml"], fixture.ssh_signers(&["ada"]))];
     let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
     let uncovered_commit = fixture.commit(None, "web/a.yaml", "1");
-    assert_eq!(fixture.check_push(&start_commit, &uncovered_commit, &rules), None);
+    assert_accepted(fixture.check_push(&start_commit, &uncovered_commit, &rules));
     git(&fixture.git_fixture.work_dir(), &["mv", "web/a.yaml", "b.yaml"]);
     let commit_moving_in = fixture.commit_all(None, &["-m", "moved"]);
     assert_refused(fixture.check_push(&uncovered_commit, &commit_moving_in, &rules), &["b.yaml"]);
@@ -164,10 +188,11 @@ fn the_rules_of_the_target_judge_a_change_of_the_rules() {
     let rules_of_eve = [rule(&["**"], fixture.ssh_signers(&["eve"]))];
     let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
     let takeover_commit = fixture.commit(Some("eve"), CLUSTER_FILE, "eve rules");
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_signatures(Some((&start_commit, &target_rules)), &takeover_commit, &rules_of_eve),
-        &["cluster.yaml", "not that of a signer"],
+        &["cluster.yaml"],
     );
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::UnknownSshKey { .. })), "{refusal:?}");
     assert_refused(
         fixture.check_signatures(Some((&start_commit, &target_rules)), &takeover_commit, &[]),
         &["cluster.yaml"],
@@ -176,11 +201,12 @@ fn the_rules_of_the_target_judge_a_change_of_the_rules() {
     // file.
     git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
     let commit_outside_rule_file = fixture.commit(Some("bob"), "web/patch.yaml", "the rules, patched from elsewhere");
-    assert_eq!(fixture.check_push(&start_commit, &commit_outside_rule_file, &target_rules), None);
-    assert_refused(
+    assert_accepted(fixture.check_push(&start_commit, &commit_outside_rule_file, &target_rules));
+    let refusal = assert_refused(
         fixture.check_signatures(Some((&start_commit, &target_rules)), &commit_outside_rule_file, &rules_of_eve),
-        &["cluster.yaml", "each of its commits"],
+        &["cluster.yaml"],
     );
+    assert!(matches!(refusal, SignatureRefusal::ViolationWhileRulesChange(_)), "{refusal:?}");
     let later_commit = fixture.commit(Some("ada"), "b.yaml", "1");
     assert_refused(
         fixture.check_signatures(Some((&start_commit, &target_rules)), &later_commit, &rules_of_eve),
@@ -190,31 +216,28 @@ fn the_rules_of_the_target_judge_a_change_of_the_rules() {
     // out.
     git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
     let mistyped_rules_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "typo");
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_signatures(Some((&start_commit, &target_rules)), &mistyped_rules_commit, &rules_of_eve),
-        &["locked out", "not that of a signer"],
+        &[],
     );
-    assert_refused(
+    assert!(matches!(refusal, SignatureRefusal::ViolationOfNewRules(_)), "{refusal:?}");
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::UnknownSshKey { .. })), "{refusal:?}");
+    let refusal = assert_refused(
         fixture.check_signatures(
             Some((&start_commit, &target_rules)),
             &mistyped_rules_commit,
             &[rule(&["db/"], fixture.ssh_signers(&["ada"]))],
         ),
-        &["no rule", "cluster.yaml"],
+        &["cluster.yaml"],
     );
-    assert_eq!(
-        fixture.check_signatures(
-            Some((&start_commit, &target_rules)),
-            &mistyped_rules_commit,
-            &[rule(&["**"], fixture.ssh_signers(&["eve", "ada"]))]
-        ),
-        None
-    );
-    assert_eq!(
-        fixture.check_signatures(Some((&start_commit, &target_rules)), &mistyped_rules_commit, &[]),
-        None,
-        "she may end them too"
-    );
+    assert!(matches!(refusal, SignatureRefusal::RuleFileNeedsNoSignature { .. }), "{refusal:?}");
+    assert_accepted(fixture.check_signatures(
+        Some((&start_commit, &target_rules)),
+        &mistyped_rules_commit,
+        &[rule(&["**"], fixture.ssh_signers(&["eve", "ada"]))],
+    ));
+    // Ada may also remove all rules.
+    assert_accepted(fixture.check_signatures(Some((&start_commit, &target_rules)), &mistyped_rules_commit, &[]));
 }
 
 #[test]
@@ -224,7 +247,7 @@ fn signers_in_a_file_of_the_repository_are_those_of_the_target() {
         || [rule(&["**"], Signers { files: vec!["keys/signers".into()], ..Signers::default() })];
     fixture.git_fixture.write("keys/signers", format!("# the team\n{}\n", fixture.allowed_signers_line("ada", "")));
     let start_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
-    assert_eq!(fixture.check_signatures(None, &start_commit, &rules_with_signers_file()), None);
+    assert_accepted(fixture.check_signatures(None, &start_commit, &rules_with_signers_file()));
     fixture.git_fixture.write("keys/signers", fixture.allowed_signers_line("eve", ""));
     let takeover_commit = fixture.commit(Some("eve"), "a.yaml", "1");
     assert_refused(
@@ -237,25 +260,30 @@ fn signers_in_a_file_of_the_repository_are_those_of_the_target() {
         fixture.allowed_signers_line("ada", "") + "\n" + &fixture.allowed_signers_line("bob", ""),
     );
     let commit_adding_bob = fixture.commit(Some("ada"), "a.yaml", "1");
-    assert_eq!(fixture.check_push(&start_commit, &commit_adding_bob, &rules_with_signers_file()), None);
+    assert_accepted(fixture.check_push(&start_commit, &commit_adding_bob, &rules_with_signers_file()));
     let commit_by_bob = fixture.commit(Some("bob"), "a.yaml", "2");
-    assert_eq!(fixture.check_push(&commit_adding_bob, &commit_by_bob, &rules_with_signers_file()), None);
+    assert_accepted(fixture.check_push(&commit_adding_bob, &commit_by_bob, &rules_with_signers_file()));
     assert_refused(
         fixture.check_push(&start_commit, &commit_by_bob, &rules_with_signers_file()),
         &[commit_by_bob.short()],
     );
     let rules_without_signers_file_path =
         [rule(&["*.yaml"], Signers { files: vec!["keys/signers".into()], ..Signers::default() })];
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_signatures(None, &commit_by_bob, &rules_without_signers_file_path),
-        &["no rule", "keys/signers"],
+        &["keys/signers"],
     );
+    assert!(matches!(refusal, SignatureRefusal::RuleFileNeedsNoSignature { .. }), "{refusal:?}");
     std::fs::remove_file(fixture.git_fixture.work_dir().join("keys/signers")).unwrap();
     let commit_removing_signers = fixture.commit(Some("ada"), "a.yaml", "3");
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_push(&commit_adding_bob, &commit_removing_signers, &rules_with_signers_file()),
-        &["keys/signers", "not in the repository"],
+        &["keys/signers"],
     );
+    let SignatureRefusal::UnreadablePushedRules(SourceError::InvalidSignersFile { reason, .. }) = refusal else {
+        panic!("{refusal:?}")
+    };
+    expect!["it is not in the repository"].assert_eq(&reason);
 }
 
 #[test]
@@ -264,17 +292,16 @@ fn the_first_push_is_judged_by_its_own_rules_and_its_last_commit_vouches_for_all
     let rules = [rule(&["**"], fixture.ssh_signers(&["ada"]))];
     fixture.commit(None, "db/a.yaml", "1");
     let unsigned_commit = fixture.commit(None, CLUSTER_FILE, "start");
-    assert_refused(
-        fixture.check_signatures(None, &unsigned_commit, &rules),
-        &[unsigned_commit.short(), "is not signed"],
-    );
+    let refusal = assert_refused(fixture.check_signatures(None, &unsigned_commit, &rules), &[unsigned_commit.short()]);
+    assert_eq!(rejection_of(&refusal), None);
     let signed_commit = fixture.commit(Some("ada"), "b.yaml", "1");
-    assert_eq!(fixture.check_signatures(None, &signed_commit, &rules), None);
-    assert_eq!(fixture.check_signatures(None, &unsigned_commit, &[]), None);
+    assert_accepted(fixture.check_signatures(None, &signed_commit, &rules));
+    assert_accepted(fixture.check_signatures(None, &unsigned_commit, &[]));
     // If there were no rules before, anybody who can satisfy the new rules may add them.
-    assert_eq!(fixture.check_signatures(Some((&unsigned_commit, &[])), &signed_commit, &rules), None);
+    assert_accepted(fixture.check_signatures(Some((&unsigned_commit, &[])), &signed_commit, &rules));
     let commit_by_bob = fixture.commit(Some("bob"), CLUSTER_FILE, "rules");
-    assert_refused(fixture.check_signatures(Some((&unsigned_commit, &[])), &commit_by_bob, &rules), &["locked out"]);
+    let refusal = assert_refused(fixture.check_signatures(Some((&unsigned_commit, &[])), &commit_by_bob, &rules), &[]);
+    assert!(matches!(refusal, SignatureRefusal::ViolationOfNewRules(_)), "{refusal:?}");
 }
 
 #[test]
@@ -291,7 +318,7 @@ fn a_merge_is_checked_for_its_own_changes_and_its_branch_commit_by_commit() {
     // Bob may merge his own changes, although `db/` has changed since his branch began.
     git(&work_dir, &["merge", "--quiet", "--no-ff", "--no-commit", "side"]);
     let merge_commit = fixture.commit_all(Some("bob"), &["-m", "merge"]);
-    assert_eq!(fixture.check_push(&target, &merge_commit, &rules), None);
+    assert_accepted(fixture.check_push(&target, &merge_commit, &rules));
     assert_refused(
         fixture.check_push(&start_commit, &merge_commit, &[rule(&["**"], fixture.ssh_signers(&["ada"]))]),
         &["web/a.yaml"],
@@ -324,14 +351,17 @@ fn going_back_needs_a_new_commit_where_a_rule_covers_what_changes() {
     let old_commit = fixture.commit(Some("ada"), CLUSTER_FILE, "start");
     let middle_commit = fixture.commit(Some("ada"), "db/a.yaml", "1");
     let target = fixture.commit(None, "web/a.yaml", "1");
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_push(&target, &old_commit, &rules),
-        &["going back", "db/a.yaml", "git revert", "cluster.yaml:6:7"],
+        &["db/a.yaml", "git revert", "cluster.yaml:6:7"],
     );
-    assert_eq!(fixture.check_push(&target, &middle_commit, &rules), None, "only what needs no signature changes");
+    assert!(matches!(refusal, SignatureRefusal::NonFastForwardPush { .. }), "{refusal:?}");
+    // This reset changes only paths that need no signature.
+    assert_accepted(fixture.check_push(&target, &middle_commit, &rules));
     git(&fixture.git_fixture.work_dir(), &["checkout", "--quiet", "-B", "main", old_commit.as_str()]);
     let diverging_commit = fixture.commit(Some("ada"), "db/b.yaml", "1");
-    assert_refused(fixture.check_push(&target, &diverging_commit, &rules), &["going back", "db/a.yaml"]);
+    let refusal = assert_refused(fixture.check_push(&target, &diverging_commit, &rules), &["db/a.yaml"]);
+    assert!(matches!(refusal, SignatureRefusal::NonFastForwardPush { .. }), "{refusal:?}");
 }
 
 #[test]
@@ -376,16 +406,15 @@ fn a_signature_of_another_commit_and_a_commit_changed_afterwards_do_not_count() 
     let forged_commit =
         git(&fixture.git_fixture.work_dir(), &["hash-object", "-t", "commit", "-w", file.to_str().unwrap()]);
     let forged_commit = Revision::new(forged_commit.trim());
-    assert_eq!(fixture.check_push(&start_commit, &signed_commit, &rules), None);
-    assert_refused(
-        fixture.check_push(&start_commit, &forged_commit, &rules),
-        &[forged_commit.short(), "not one of this commit"],
-    );
+    assert_accepted(fixture.check_push(&start_commit, &signed_commit, &rules));
+    let refusal = assert_refused(fixture.check_push(&start_commit, &forged_commit, &rules), &[forged_commit.short()]);
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::BadSshSignature { .. })), "{refusal:?}");
     // The git configuration of the repository and of the user has no influence.
     let accept_all_script = fixture.git_fixture.path().join("lax");
     std::fs::write(&accept_all_script, "#!/bin/sh\nexit 0\n").unwrap();
     git(&fixture.git_fixture.work_dir(), &["config", "gpg.ssh.program", accept_all_script.to_str().unwrap()]);
-    assert_refused(fixture.check_push(&start_commit, &forged_commit, &rules), &["not one of this commit"]);
+    let refusal = assert_refused(fixture.check_push(&start_commit, &forged_commit, &rules), &[]);
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::BadSshSignature { .. })), "{refusal:?}");
 }
 
 struct GpgFixture<'a> {
@@ -448,26 +477,26 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     let start_commit = fixture.commit(None, CLUSTER_FILE, "start");
     let commit_by_ada = gpg.commit("ada", "1");
     let rules_for = |signers: Signers| [rule(&["**"], signers)];
-    assert_eq!(fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&bob_key, &ada_key]))), None);
-    assert_refused(
-        fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&bob_key]))),
-        &["OpenPGP key", "not that of a signer"],
-    );
-    assert_refused(
+    assert_accepted(fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&bob_key, &ada_key]))));
+    let refusal =
+        assert_refused(fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&bob_key]))), &[]);
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::UnknownGpgKey { .. })), "{refusal:?}");
+    let refusal = assert_refused(
         fixture.check_push(&start_commit, &commit_by_ada, &rules_for(fixture.ssh_signers(&["ada"]))),
-        &["lists no OpenPGP key"],
+        &[],
     );
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::NoGpgSigners)), "{refusal:?}");
     let rules_requiring = |require| {
         [SignatureRule {
             require,
             ..rule(&["**"], Signers { gpg: vec![ada_key.clone()], ..fixture.ssh_signers(&["ada"]) })
         }]
     };
-    assert_eq!(fixture.check_push(&start_commit, &commit_by_ada, &rules_requiring(SignatureKind::Gpg)), None);
-    assert_refused(
-        fixture.check_push(&start_commit, &commit_by_ada, &rules_requiring(SignatureKind::Ssh)),
-        &["an SSH signature"],
-    );
+    assert_accepted(fixture.check_push(&start_commit, &commit_by_ada, &rules_requiring(SignatureKind::Gpg)));
+    let refusal =
+        assert_refused(fixture.check_push(&start_commit, &commit_by_ada, &rules_requiring(SignatureKind::Ssh)), &[]);
+    let SignatureRefusal::Violation(violation) = refusal else { panic!("{refusal:?}") };
+    assert_eq!(violation.required_signature_kind, SignatureKind::Ssh);
     let repo = fixture.repo();
     let signature_with = |signers: Signers| {
         let rules = rules_for(signers);
@@ -492,17 +521,24 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     std::fs::write(&file, text).unwrap();
     gpg.run(&["--import", file.to_str().unwrap()]);
     let revoked_key = gpg.run(&["--armor", "--export", "ada"]);
-    assert_refused(
+    let refusal = assert_refused(
         fixture.check_push(&start_commit, &commit_by_ada, &rules_for(gpg_signers(&[&revoked_key]))),
-        &["revoked"],
+        &[],
     );
+    assert!(matches!(rejection_of(&refusal), Some(SignatureRejection::RevokedGpgKey { .. })), "{refusal:?}");
     git(&fixture.git_fixture.work_dir(), &["reset", "--quiet", "--hard", start_commit.as_str()]);
     let expiring_key = gpg.generate_key("cyd", "seconds=2");
     let commit_by_cyd = gpg.commit("cyd", "2");
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     loop {
         match fixture.check_push(&start_commit, &commit_by_cyd, &rules_for(gpg_signers(&[&expiring_key]))) {
-            Some(reason) => break assert!(reason.contains("expired"), "{reason}"),
+            Some(refusal) => {
+                assert!(
+                    matches!(rejection_of(&refusal), Some(SignatureRejection::ExpiredGpgKey { .. })),
+                    "{refusal:?}"
+                );
+                break;
+            }
             None => assert!(std::time::Instant::now() < deadline, "it does not expire"),
         }
     }
