@@ -196,19 +196,13 @@ impl PeerClients {
         self.send(node, Method::GET, path, Bytes::new(), timeout, RequestRetryPolicy::Idempotent).await
     }
 
-    /// Sends a POST without a body over the best link, and returns the response as soon as it begins.
+    /// Sends a POST without a body over the best link, and returns a successful response as soon as it begins.
+    /// `timeout` does not apply to the body of that response. The request is sent at most once.
     pub async fn stream(&self, node: &NodeId, path: &str, timeout: Duration) -> Result<reqwest::Response, NetError> {
         let (port, links) = self.links_by_preference(node).unwrap_or_default();
         let (_, client) = links.first().ok_or_else(|| not_sent_error(node, "it is not a known peer"))?;
-        let request = client.post(format!("https://{}:{port}{path}", certificate::server_name(node))).send();
-        let response = tokio::time::timeout(timeout, request).await.map_err(|elapsed| not_sent_error(node, elapsed))?;
-        let response = response.map_err(|error| not_sent_error(node, error))?;
-        match response.status() {
-            status if status.is_success() => Ok(response),
-            status => {
-                Err(NetError::Status { code: status.as_u16(), body: response.bytes().await.unwrap_or_default().into() })
-            }
-        }
+        let request = client.post(format!("https://{}:{port}{path}", certificate::server_name(node)));
+        with_timeout(node, timeout, begin_response(node, request)).await
     }
 
     async fn send(
@@ -327,30 +321,57 @@ pub(super) async fn send_once(
     request: reqwest::RequestBuilder,
     timeout: Duration,
 ) -> Result<Bytes, NetError> {
-    match tokio::time::timeout(timeout, send_and_read(node, request)).await {
+    with_timeout(node, timeout, async { read_body(node, begin_response(node, request).await?).await }).await
+}
+
+/// Limits the time of a request to `node`.
+async fn with_timeout<T>(
+    node: &NodeId,
+    timeout: Duration,
+    exchange: impl Future<Output = Result<T, NetError>>,
+) -> Result<T, NetError> {
+    match tokio::time::timeout(timeout, exchange).await {
         Ok(result) => result,
         // The request may have reached the peer before the time ran out.
         Err(_) => Err(NetError::OutcomeUnknown { node: node.clone(), reason: format!("no answer within {timeout:?}") }),
     }
 }
 
-async fn send_and_read(node: &NodeId, request: reqwest::RequestBuilder) -> Result<Bytes, NetError> {
-    let mut response = request.send().await.map_err(|error| classify_delivery_error(node, &error))?;
+/// Sends a request and waits for the head of the response. A status other than 2xx becomes [`NetError::Status`].
+async fn begin_response(node: &NodeId, request: reqwest::RequestBuilder) -> Result<reqwest::Response, NetError> {
+    let response = request.send().await.map_err(|error| classify_delivery_error(node, &error))?;
     let status = response.status();
-    let max_body_bytes = if status.is_success() { MAX_RESPONSE_BYTES } else { MAX_ERROR_BODY_BYTES };
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| classify_delivery_error(node, &error))? {
-        let remaining_bytes = max_body_bytes - body.len();
-        body.extend_from_slice(&chunk[..chunk.len().min(remaining_bytes)]);
-        if chunk.len() > remaining_bytes {
-            if status.is_success() {
-                let reason = format!("its answer is longer than {MAX_RESPONSE_BYTES} bytes");
-                return Err(NetError::OutcomeUnknown { node: node.clone(), reason });
-            }
-            break;
-        }
+    if status.is_success() {
+        return Ok(response);
     }
-    if status.is_success() { Ok(Bytes::from(body)) } else { Err(NetError::Status { code: status.as_u16(), body }) }
+    let mut body = read_until_longer_than(node, response, MAX_ERROR_BODY_BYTES).await?;
+    body.truncate(MAX_ERROR_BODY_BYTES);
+    Err(NetError::Status { code: status.as_u16(), body })
+}
+
+/// Reads the whole body of a successful response. Fails if it exceeds [`MAX_RESPONSE_BYTES`].
+async fn read_body(node: &NodeId, response: reqwest::Response) -> Result<Bytes, NetError> {
+    let body = read_until_longer_than(node, response, MAX_RESPONSE_BYTES).await?;
+    if body.len() > MAX_RESPONSE_BYTES {
+        let reason = format!("its answer is longer than {MAX_RESPONSE_BYTES} bytes");
+        return Err(NetError::OutcomeUnknown { node: node.clone(), reason });
+    }
+    Ok(Bytes::from(body))
+}
+
+/// Reads the body of a response to its end, but stops as soon as more than `max_bytes` have arrived.
+async fn read_until_longer_than(
+    node: &NodeId,
+    mut response: reqwest::Response,
+    max_bytes: usize,
+) -> Result<Vec<u8>, NetError> {
+    let mut body = Vec::new();
+    while body.len() <= max_bytes
+        && let Some(chunk) = response.chunk().await.map_err(|error| classify_delivery_error(node, &error))?
+    {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(body)
 }
 
 /// Distinguishes a request that cannot have reached the peer from one that may have.

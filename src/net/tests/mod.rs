@@ -5,10 +5,12 @@ mod heartbeats;
 mod identity_files;
 mod trust;
 
+use super::peers::MAX_ERROR_BODY_BYTES;
 use super::token::{self, TokenRole};
 use super::*;
 use axum::Router;
 use axum::body::Bytes;
+use axum::http::StatusCode;
 use axum::routing::{get, post};
 use expect_test::expect;
 use hafen_model::{Digest, NodeId};
@@ -62,7 +64,11 @@ async fn listen(identity: &NodeIdentity, address: SocketAddr) -> (SocketAddr, Ca
     let listener = TcpListener::bind(address).await.unwrap();
     let address = listener.local_addr().unwrap();
     let echo_handler = |body: Bytes| async move { body };
-    let router = Router::new().route("/who", get(client_names).post(client_names)).route("/echo", post(echo_handler));
+    let router = Router::new()
+        .route("/who", get(client_names).post(client_names))
+        .route("/echo", post(echo_handler))
+        .route("/stuck", post(std::future::pending::<()>))
+        .route("/long-error", post(async || (StatusCode::CONFLICT, vec![b'x'; 2 * MAX_ERROR_BODY_BYTES])));
     let shutdown = CancellationToken::new();
     tokio::spawn(serve(listener, tls::server_config(identity).unwrap(), router, shutdown.clone()));
     (address, shutdown)
@@ -218,6 +224,36 @@ async fn a_refused_connection_and_a_timeout_are_different_errors() {
     assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
     let response = post_empty_body(&peer_clients(&n1, "n3", &[FIRST_LINK_IP], port)).await;
     assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
+}
+
+#[tokio::test]
+async fn a_stream_request_counts_as_not_sent_only_if_it_cannot_have_arrived() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP], address.port());
+    assert!(clients.stream(&"n2".into(), "/echo", TIMEOUT).await.is_ok());
+
+    let response = clients.stream(&"n2".into(), "/stuck", Duration::from_millis(100)).await;
+    assert!(matches!(response, Err(NetError::OutcomeUnknown { .. })), "{response:?}");
+
+    // The server is not n3, so the TLS handshake fails before the request is sent.
+    let clients = peer_clients(&n1, "n3", &[FIRST_LINK_IP], address.port());
+    let response = clients.stream(&"n3".into(), "/echo", TIMEOUT).await;
+    assert!(matches!(response, Err(NetError::NotSent { .. })), "{response:?}");
+}
+
+#[tokio::test]
+async fn the_body_of_an_error_response_is_truncated() {
+    let n1 = init_cluster("n1", clock::wall_ms());
+    let (address, _shutdown) = listen(&join_member(&n1, "n2"), SocketAddr::new(FIRST_LINK_IP, 0)).await;
+    let clients = peer_clients(&n1, "n2", &[FIRST_LINK_IP], address.port());
+    let n2 = NodeId::new("n2");
+    let post_result = clients.post(&n2, "/long-error", Bytes::new(), TIMEOUT, RequestRetryPolicy::Never).await;
+    let stream_result = clients.stream(&n2, "/long-error", TIMEOUT).await;
+    for error in [post_result.unwrap_err(), stream_result.unwrap_err()] {
+        let NetError::Status { code: 409, body } = error else { panic!("{error}") };
+        assert_eq!(body.len(), MAX_ERROR_BODY_BYTES);
+    }
 }
 
 /// Forwards connections from `from` to `to` until the token is cancelled. Then it keeps them open but forwards nothing,
