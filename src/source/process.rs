@@ -5,14 +5,18 @@
 //! that would point it to another repository (`GIT_DIR` and others, which are set when hafen itself runs in a hook).
 
 use super::error::{SourceError, is_disk_full_message};
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
@@ -20,9 +24,9 @@ use std::time::Duration;
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 /// The time between SIGTERM, at which git removes its lock files, and SIGKILL.
 const SIGTERM_GRACE: Duration = Duration::from_millis(500);
-/// How long to wait for EOF on a program's output after it has exited. A process outside its group may keep the pipe
-/// open.
-const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_millis(500);
+/// How often a thread that waits for a program's output checks whether the program has ended. This matters only if a
+/// process outside the program's group keeps the pipe open.
+const OUTPUT_POLL_INTERVAL_MS: u8 = 100;
 
 /// The `PATH` for programs if this process has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
@@ -152,12 +156,14 @@ fn wait_with_output(
     directory: &Path,
     timeout: Duration,
 ) -> Result<Option<ProgramOutput>, SourceError> {
-    let stdout = read_in_background(child.stdout.take());
-    let stderr = read_in_background(child.stderr.take());
-    let Some(status) = wait_and_kill_group(&mut child, directory, timeout)? else { return Ok(None) };
-    let stdout = stdout.recv_timeout(OUTPUT_EOF_TIMEOUT).unwrap_or_default();
-    let stderr = stderr.recv_timeout(OUTPUT_EOF_TIMEOUT).unwrap_or_default();
-    Ok(Some(ProgramOutput { status, stdout, stderr }))
+    let stdout_reader = OutputReader::spawn(child.stdout.take());
+    let stderr_reader = OutputReader::spawn(child.stderr.take());
+    let wait_result = wait_and_kill_group(&mut child, directory, timeout);
+    let stdout = stdout_reader.and_then(OutputReader::finish);
+    let stderr = stderr_reader.and_then(OutputReader::finish);
+    let Some(status) = wait_result? else { return Ok(None) };
+    let to_error = |error| SourceError::io("reading the output of a program", directory, error);
+    Ok(Some(ProgramOutput { status, stdout: stdout.map_err(to_error)?, stderr: stderr.map_err(to_error)? }))
 }
 
 /// Waits for the child to exit, and then kills the rest of its process group. Returns the child's status, or None if it
@@ -174,7 +180,7 @@ fn wait_and_kill_group(
     // WNOWAIT keeps the process as a zombie. So its id, which is also the id of the group, cannot be reused before the
     // kill below.
     let waiter_thread = thread::Builder::new().name("git-wait".into()).spawn(move || {
-        while let Err(nix::errno::Errno::EINTR) = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) {}
+        while let Err(Errno::EINTR) = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) {}
         let _ = exit_sender.send(());
     });
     let exited_in_time = waiter_thread.is_ok() && exit_receiver.recv_timeout(timeout).is_ok();
@@ -189,18 +195,88 @@ fn wait_and_kill_group(
     Ok(exited_in_time.then_some(status))
 }
 
-/// Reads a stream to its end on its own thread, and sends its first [`MAX_OUTPUT_BYTES`] to the receiver.
-fn read_in_background(stream: Option<impl Read + Send + 'static>) -> mpsc::Receiver<Vec<u8>> {
-    let (sender, receiver) = mpsc::channel();
-    let read_stream = move || {
-        let mut output = Vec::new();
-        if let Some(mut stream) = stream {
-            let _ = stream.by_ref().take(MAX_OUTPUT_BYTES as u64).read_to_end(&mut output);
-            let _ = io::copy(&mut stream, &mut io::sink());
+/// A thread that reads one output pipe of a program, so that the program never blocks on a full pipe.
+struct OutputReader {
+    has_program_ended: Arc<AtomicBool>,
+    thread: thread::JoinHandle<io::Result<Vec<u8>>>,
+}
+
+impl OutputReader {
+    fn spawn(pipe: Option<impl Read + AsFd + Send + 'static>) -> io::Result<Self> {
+        let has_program_ended = Arc::new(AtomicBool::new(false));
+        let shared_flag = Arc::clone(&has_program_ended);
+        let thread = thread::Builder::new().name("git-output".into()).spawn(move || match pipe {
+            Some(pipe) => read_output(pipe, &shared_flag),
+            None => Ok(Vec::new()),
+        })?;
+        Ok(Self { has_program_ended, thread })
+    }
+
+    /// Returns the first [`MAX_OUTPUT_BYTES`] of the output. Call it after the program has ended.
+    fn finish(self) -> io::Result<Vec<u8>> {
+        self.has_program_ended.store(true, Ordering::Release);
+        self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    }
+}
+
+/// Reads a pipe until EOF, or until the program has ended and the pipe is empty. EOF may never come, because the
+/// program can leave a process behind that holds the pipe open, such as the master of a shared ssh connection.
+fn read_output(mut pipe: impl Read + AsFd, has_program_ended: &AtomicBool) -> io::Result<Vec<u8>> {
+    let mut output = Vec::new();
+    let mut buffer = [0; 8192];
+    loop {
+        // Read the flag before polling. If it is set, all that the program wrote is already in the pipe.
+        let has_ended = has_program_ended.load(Ordering::Acquire);
+        if has_ended && output.len() == MAX_OUTPUT_BYTES {
+            return Ok(output);
         }
-        let _ = sender.send(output);
-    };
-    // If no thread can be started, the output is lost, and the caller treats it as empty.
-    let _ = thread::Builder::new().name("git-output".into()).spawn(read_stream);
-    receiver
+        let timeout_ms = if has_ended { 0 } else { OUTPUT_POLL_INTERVAL_MS };
+        match poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], timeout_ms) {
+            Ok(0) if has_ended => return Ok(output),
+            Ok(0) | Err(Errno::EINTR) => continue,
+            Ok(_) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let bytes_read = pipe.read(&mut buffer)?;
+        if bytes_read == 0 {
+            return Ok(output);
+        }
+        output.extend_from_slice(&buffer[..bytes_read.min(MAX_OUTPUT_BYTES - output.len())]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::OwnedFd;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn output_is_returned_although_its_pipe_stays_open() {
+        // The test keeps the writing ends, as a process would that the program has left behind.
+        let (stdout_reader, stdout_writer) = io::pipe().unwrap();
+        let (stderr_reader, stderr_writer) = io::pipe().unwrap();
+        let mut child = Command::new("sh")
+            .args(["-c", "echo out; echo err >&2"])
+            .stdout(stdout_writer.try_clone().unwrap())
+            .stderr(stderr_writer.try_clone().unwrap())
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        child.stdout = Some(OwnedFd::from(stdout_reader).into());
+        child.stderr = Some(OwnedFd::from(stderr_reader).into());
+        let output = wait_with_output(child, Path::new("/"), TIMEOUT).unwrap().unwrap();
+        assert_eq!(output.stdout, b"out\n");
+        assert_eq!(output.stderr, b"err\n");
+    }
+
+    #[test]
+    fn long_output_is_truncated_and_does_not_block_the_program() {
+        let args = ["-c", "1000000", "/dev/zero"];
+        let output =
+            run_with_clean_environment("head", &args, Path::new("/"), Stdio::null(), TIMEOUT).unwrap().unwrap();
+        assert!(output.status.success());
+        assert_eq!(output.stdout.len(), MAX_OUTPUT_BYTES);
+    }
 }
