@@ -1,8 +1,8 @@
 //! Renders all file sets of a commit without a cluster, to find their errors and to compute the digests of their
 //! inputs.
 //!
-//! The `inputs_digest` of a file set is a digest of everything in the commit that its files depend on. It changes when a commit
-//! changes the files.
+//! The `inputs_digest` of a file set is a digest of everything in the commit that its files depend on. It changes when
+//! a commit changes the files.
 
 use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, secret_placeholders};
 use hafen_model::{
@@ -98,8 +98,8 @@ impl FileSetAnalyzer<'_> {
                 let files = match self.renderer.render(id, RenderContext { role, ..context }) {
                     Ok(files) => files,
                     Err(error) if node_index == 0 => return Err(error),
-                    // The files rendered for the first node, so this error depends on the node. Name the node in the
-                    // message.
+                    // Rendering succeeded for the first node, so this error is specific to the current node. Name the
+                    // node in the message.
                     Err(error) => {
                         return Err(TemplateError { message: format!("{} on {node}", error.message), ..error });
                     }
@@ -120,8 +120,8 @@ impl FileSetAnalyzer<'_> {
             services.extend(reads.services);
         }
         analysis.templates = set.parts.iter().map(|part| self.used_template_names(part)).collect();
-        // The digest in `set.inputs_digest` covers the texts of the templates but not their names. The names depend on the
-        // directory from which the manifests were read.
+        // The digest in `set.inputs_digest` covers the texts of the templates but not their names. The names depend on
+        // the directory from which the manifests were read.
         let template_texts: BTreeSet<_> =
             analysis.templates.iter().flatten().map(|name| &self.file_sets.templates[name]).collect();
         let mut set_without_template_names = FileSet { inputs_digest: Digest::default(), ..set.clone() };

@@ -54,8 +54,8 @@ pub trait FileHost {
     /// Looks up the ids of a user and a group. The default for each is the daemon's own.
     fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<OwnerIds>;
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>>;
-    /// Runs a check command that sees the file system with the changes in `pending_changes` applied. No other process sees
-    /// them.
+    /// Runs a check command that sees the file system with the changes in `pending_changes` applied. No other process
+    /// sees them.
     fn run_check(&mut self, command: &[String], pending_changes: &PathChanges) -> FileResult;
     /// Runs the `onChange` command of a file set that belongs to no resource.
     fn run_on_change(&mut self, set: &FileSetId, command: &[String]) -> FileResult;

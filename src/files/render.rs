@@ -137,7 +137,8 @@ pub struct Renderer {
 
 impl Renderer {
     pub fn new(sets: &Arc<FileSets>) -> Self {
-        let mut values = TemplateVariables { sets: Arc::clone(sets), nodes: BTreeMap::new(), reads: Arc::default() };
+        let mut values =
+            TemplateVariables { sets: Arc::clone(sets), nodes: BTreeMap::new(), variable_reads: Arc::default() };
         for (name, node) in &sets.nodes {
             let fields = [
                 ("name", Some(name.as_str().into())),
@@ -156,7 +157,7 @@ impl Renderer {
 
     /// Returns which variables the templates have read since the last call, and resets that record.
     pub fn take_variable_reads(&self) -> TemplateVariableReads {
-        std::mem::take(&mut lock(&self.values.reads))
+        std::mem::take(&mut lock_variable_reads(&self.values.variable_reads))
     }
 
     /// Renders all files of a file set. Returns no files for an unknown `id`.
@@ -181,7 +182,7 @@ impl Renderer {
                     .render_file(source, &variables, MAX_FILE_SET_BYTES - total_bytes)
                     .map_err(|error| self.template_error(path, source, &error))?;
                 total_bytes += text.len();
-                let has_secret = std::mem::take(&mut lock(&values.reads).has_read_secret);
+                let has_secret = std::mem::take(&mut lock_variable_reads(&values.variable_reads).has_read_secret);
                 let mode = source.mode.unwrap_or(if has_secret { 0o600 } else { 0o644 });
                 let file =
                     RenderedFile { text, owner: source.owner.clone(), group: source.group.clone(), mode, has_secret };
@@ -242,22 +243,25 @@ impl Renderer {
         let line_prefix = text.get(..range.start).unwrap_or_default().rsplit('\n').next().unwrap_or_default();
         let error_span = text.get(range).unwrap_or_default().lines().next().unwrap_or_default();
         let detail = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
-        let (message, help) = match (error.kind(), lock(&self.values.reads).undefined_name.take()) {
-            (ErrorKind::UndefinedError, Some(undefined_name)) => {
-                (format!("`{}` is not defined", undefined_name.name), Some(undefined_name.help()))
-            }
-            (ErrorKind::OutOfFuel, _) => {
-                (format!("the template takes more than {MAX_TEMPLATE_INSTRUCTIONS} steps"), None)
-            }
-            (ErrorKind::TemplateNotFound, _) => {
-                (detail, Some("write a constant path, relative to this file".to_owned()))
-            }
-            (ErrorKind::SyntaxError, _) => {
-                (detail, Some("if the file has such braces itself, set `delimiters`".to_owned()))
-            }
-            (ErrorKind::UnknownMethod, _) => (detail, Some("use a filter, such as `| items` or `| upper`".to_owned())),
-            _ => (detail, None),
-        };
+        let (message, help) =
+            match (error.kind(), lock_variable_reads(&self.values.variable_reads).undefined_name.take()) {
+                (ErrorKind::UndefinedError, Some(undefined_name)) => {
+                    (format!("`{}` is not defined", undefined_name.name), Some(undefined_name.help()))
+                }
+                (ErrorKind::OutOfFuel, _) => {
+                    (format!("the template takes more than {MAX_TEMPLATE_INSTRUCTIONS} steps"), None)
+                }
+                (ErrorKind::TemplateNotFound, _) => {
+                    (detail, Some("write a constant path, relative to this file".to_owned()))
+                }
+                (ErrorKind::SyntaxError, _) => {
+                    (detail, Some("if the file has such braces itself, set `delimiters`".to_owned()))
+                }
+                (ErrorKind::UnknownMethod, _) => {
+                    (detail, Some("use a filter, such as `| items` or `| upper`".to_owned()))
+                }
+                _ => (detail, None),
+            };
         let line = error.line().unwrap_or(1).clamp(1, text.lines().count().max(1)) as u32;
         let column = line_prefix.chars().count() as u32 + 1;
         TemplateError {
@@ -276,7 +280,7 @@ impl Renderer {
 struct TemplateVariables {
     sets: Arc<FileSets>,
     nodes: BTreeMap<NodeId, Value>,
-    reads: Arc<Mutex<TemplateVariableReads>>,
+    variable_reads: Arc<Mutex<TemplateVariableReads>>,
 }
 
 impl TemplateVariables {
@@ -287,7 +291,7 @@ impl TemplateVariables {
         fields: impl IntoIterator<Item = (&'a str, Option<Value>)>,
     ) -> Value {
         let fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-        Value::from_object(ReadRecordingMap { kind, fields, reads: Arc::clone(&self.reads) })
+        Value::from_object(ReadRecordingMap { kind, fields, variable_reads: Arc::clone(&self.variable_reads) })
     }
 
     fn node_list(&self, names: &[NodeId]) -> Value {
@@ -318,7 +322,7 @@ impl TemplateVariables {
                 None => ServiceLookupError::Unknown(name),
             });
         };
-        lock(&self.reads).services.insert(name.clone());
+        lock_variable_reads(&self.variable_reads).services.insert(name.clone());
         let placement = placements.get(&service_facts.resource).cloned().unwrap_or_default();
         let local_node =
             own_placement.filter(|(own_resource, _)| *own_resource == service_facts.resource).map(|(_, node)| node);
@@ -344,7 +348,7 @@ impl TemplateVariables {
 struct ReadRecordingMap {
     kind: ReadRecordingMapKind,
     fields: BTreeMap<String, Value>,
-    reads: Arc<Mutex<TemplateVariableReads>>,
+    variable_reads: Arc<Mutex<TemplateVariableReads>>,
 }
 
 #[derive(Debug)]
@@ -357,21 +361,21 @@ enum ReadRecordingMapKind {
 impl Object for ReadRecordingMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
         let name = key.as_str()?;
-        let mut reads = lock(&self.reads);
+        let mut variable_reads = lock_variable_reads(&self.variable_reads);
         let Some(value) = self.fields.get(name) else {
             let defined_names = self.fields.keys().cloned().collect();
-            reads.undefined_name = Some(UndefinedName { name: name.to_owned(), defined_names });
+            variable_reads.undefined_name = Some(UndefinedName { name: name.to_owned(), defined_names });
             return None;
         };
         match (&self.kind, name) {
             (ReadRecordingMapKind::Template | ReadRecordingMapKind::Service { is_local: true, .. }, "node") => {
-                reads.depends_on_node = true
+                variable_reads.depends_on_node = true
             }
-            (ReadRecordingMapKind::Template, "secrets") => reads.has_read_secret = true,
+            (ReadRecordingMapKind::Template, "secrets") => variable_reads.has_read_secret = true,
             (ReadRecordingMapKind::Service { resource, .. }, "node" | "nodes") => {
-                reads.resources_with_placement_read.insert(resource.clone());
+                variable_reads.resources_with_placement_read.insert(resource.clone());
                 if value.is_none() {
-                    reads.resource_without_node = Some(resource.clone());
+                    variable_reads.resource_without_node = Some(resource.clone());
                 }
             }
             _ => {}
@@ -384,6 +388,6 @@ impl Object for ReadRecordingMap {
     }
 }
 
-fn lock(reads: &Mutex<TemplateVariableReads>) -> MutexGuard<'_, TemplateVariableReads> {
-    reads.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_variable_reads(variable_reads: &Mutex<TemplateVariableReads>) -> MutexGuard<'_, TemplateVariableReads> {
+    variable_reads.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -434,10 +434,16 @@ proptest! {
     /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. A commit without files
     /// removes the file set.
     #[test]
-    fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commit_strategy(), 1..30_u32, 0..4), 1..6)) {
+    fn files_and_their_reader_converge_after_interruptions(
+        is_service_set: bool,
+        interrupted_commits in prop::collection::vec((commit_strategy(), 1..30_u32, 0..4), 1..6),
+    ) {
         let id = if is_service_set { db_set_id() } else { FileSetId::Files("hosts".into()) };
         let activity = if is_service_set { ServiceActivity::Runs(Role::Started) } else { ServiceActivity::Idle };
-        let job_for_commit = |files: &[_]| Job { activity, ..reconcile_job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
+        let job_for_commit = |files: &[_]| {
+            let sets = if files.is_empty() { FileSets::default() } else { file_sets(&id, files) };
+            Job { activity, ..reconcile_job(&id, sets) }
+        };
         let mut host = host_with_admin_files();
         for (files, steps, fault_kind) in &interrupted_commits {
             host.steps_until_crash = Some(*steps);
@@ -452,7 +458,9 @@ proptest! {
         host.is_disk_full = false;
 
         let mut commits_newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
-        if let Some(last_good_files) = commits_newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
+        if let Some(last_good_files) =
+            commits_newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1))
+        {
             prop_assert_eq!(converge(&mut host, &job_for_commit(last_good_files)).unwrap(), FileStatus::Ready);
             let mut expected = host_with_admin_files();
             expected.files.extend(last_good_files.iter().map(|(path, text)| ((*path).into(), file_entry(text))));

@@ -30,7 +30,8 @@ pub enum ForgeError {
     Refused { status: u16, message: String },
     /// An HTTP redirect. It is not followed, because that would send the access token to the new address.
     #[error(
-        "the forge redirects to {host}, which hafen does not follow; write the present address of the forge and name of the project"
+        "the forge redirects to {host}, which hafen does not follow; write the present address of the forge and \
+         name of the project"
     )]
     Redirected { host: String },
     /// HTTP 5xx: the forge itself has a problem.

@@ -180,8 +180,8 @@ impl HeartbeatCodec {
             }
             entries_written += 1;
         }
-        let mac = hmac::sign(&self.key, &bytes);
-        bytes.extend_from_slice(mac.as_ref());
+        let signature = hmac::sign(&self.key, &bytes);
+        bytes.extend_from_slice(signature.as_ref());
         (bytes, entries_written)
     }
 
@@ -193,21 +193,21 @@ impl HeartbeatCodec {
             if payload.len().is_multiple_of(2) { VERSION_WITH_LOG_PROGRESS } else { VERSION_WITHOUT_LOG_PROGRESS };
         let mut bytes = vec![version];
         bytes.extend_from_slice(payload);
-        let mac = hmac::sign(&self.key, &bytes);
-        bytes.extend_from_slice(mac.as_ref());
+        let signature = hmac::sign(&self.key, &bytes);
+        bytes.extend_from_slice(signature.as_ref());
         self.decode(&bytes)
     }
 
     /// Verifies and decodes a datagram. Accepts any bytes as input.
     pub fn decode(&self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
-        let (signed_bytes, mac) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
+        let (signed_bytes, signature) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
         let (version, payload) = signed_bytes.split_first().ok_or(HeartbeatRefusal::TooShort)?;
         let has_progress = match *version {
             VERSION_WITHOUT_LOG_PROGRESS => false,
             VERSION_WITH_LOG_PROGRESS => true,
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
-        hmac::verify(&self.key, signed_bytes, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
+        hmac::verify(&self.key, signed_bytes, signature).map_err(|_| HeartbeatRefusal::BadSignature)?;
         let mut remaining_bytes = payload;
         let header: WireHeader = decode_next(&mut remaining_bytes)?;
         if header.cluster_id != self.cluster_id {
@@ -379,12 +379,13 @@ mod tests {
             let mut bytes = vec![VERSION_WITH_LOG_PROGRESS];
             // Half of the payloads begin with a valid heartbeat.
             if payload.len() % 2 == 0 {
-                bytes = codec.encode(&if payload.len() % 4 == 0 { sample_heartbeat() } else { heartbeat_with_progress() }).0;
+                let heartbeat = if payload.len() % 4 == 0 { sample_heartbeat() } else { heartbeat_with_progress() };
+                bytes = codec.encode(&heartbeat).0;
                 bytes.truncate(bytes.len() - MAC_BYTES);
             }
             bytes.extend(payload);
-            let mac = hmac::sign(&codec.key, &bytes);
-            bytes.extend_from_slice(mac.as_ref());
+            let signature = hmac::sign(&codec.key, &bytes);
+            bytes.extend_from_slice(signature.as_ref());
             match codec.decode(&bytes) {
                 Ok(_) | Err(HeartbeatRefusal::Malformed | HeartbeatRefusal::OtherCluster) => {}
                 Err(other) => proptest::prop_assert!(false, "{other}"),

@@ -199,9 +199,10 @@ mod tests {
     #[test]
     fn advice_of_released_versions_is_read_and_written() {
         let text = "unit web is enabled at boot: run `systemctl disable web` on this node";
-        let advice = ProblemWithFix { problem: "unit web is enabled at boot", command: Some("systemctl disable web") };
-        assert_eq!(ProblemWithFix::parse(text), advice);
-        assert_eq!(advice.to_string(), text);
+        let problem_with_fix =
+            ProblemWithFix { problem: "unit web is enabled at boot", command: Some("systemctl disable web") };
+        assert_eq!(ProblemWithFix::parse(text), problem_with_fix);
+        assert_eq!(problem_with_fix.to_string(), text);
     }
 
     #[test]

@@ -151,8 +151,8 @@ impl fmt::Display for LeaseInequality {
         let drift_percent = f64::from(timing.drift_ppm) / 10_000.0;
         write!(
             f,
-            "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) x (1 + {drift_percent}%) + {} \
-             margin = {}, {} {} leaseTtl x (1 - {drift_percent}%) = {}",
+            "({} selfStopAfter + {} stopBudget + 2 x {} watchdog time-out + {} resetLatency) \
+             x (1 + {drift_percent}%) + {} margin = {}, {} {} leaseTtl x (1 - {drift_percent}%) = {}",
             format_rounded_up(timing.self_stop_after),
             format_rounded_up(timing.stop_budget),
             format_rounded_up(self.timeout),
@@ -225,7 +225,10 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_timing_values_cause_a_panic(times in proptest::array::uniform6(0u64..=duration::MAX_DURATION.as_millis() as u64), drift_ppm: u32) {
+        fn no_timing_values_cause_a_panic(
+            times in proptest::array::uniform6(0u64..=duration::MAX_DURATION.as_millis() as u64),
+            drift_ppm: u32,
+        ) {
             let [lease_ttl, self_stop_after, stop_budget, timeout, reset_latency, margin] =
                 times.map(Duration::from_millis);
             let timing =

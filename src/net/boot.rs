@@ -69,19 +69,21 @@ fn choose_boot_id(kernel_boot_id: BootId, indicators: Option<ContainerIndicators
 
 impl ContainerIndicators {
     /// Reads the container indicators from the file system below `root`. None if one of them cannot be read.
-    fn read(root: &Path) -> Option<Self> {
-        let pid_namespace = fs::read_link(root.join("proc/self/ns/pid")).ok()?;
+    fn read(root_dir: &Path) -> Option<Self> {
+        let pid_namespace = fs::read_link(root_dir.join("proc/self/ns/pid")).ok()?;
         let pid_namespace = pid_namespace.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
-        let stat = fs::read_to_string(root.join("proc/1/stat")).ok()?;
+        let stat = fs::read_to_string(root_dir.join("proc/1/stat")).ok()?;
         // The second field is the name of the process, which may contain any character. The start time is the twentieth
         // field after it.
         let init_process_start_ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?.parse().ok()?;
-        let interfaces = fs::read_dir(root.join("sys/class/net")).ok()?;
+        let interfaces = fs::read_dir(root_dir.join("sys/class/net")).ok()?;
         let has_physical_nic = interfaces.flatten().any(|interface| interface.path().join("device").exists());
         Some(Self {
             pid_namespace,
             init_process_start_ticks,
-            has_container_marker_file: CONTAINER_MARKER_FILES.iter().any(|marker_file| root.join(marker_file).exists()),
+            has_container_marker_file: CONTAINER_MARKER_FILES
+                .iter()
+                .any(|marker_file| root_dir.join(marker_file).exists()),
             has_physical_nic,
         })
     }
@@ -174,20 +176,20 @@ mod tests {
 
     #[test]
     fn the_indicators_are_read_from_the_files_of_the_kernel() {
-        let root = tempfile::tempdir().unwrap();
+        let root_dir = tempfile::tempdir().unwrap();
         let write_file = |name: &str, text: &str| {
-            fs::create_dir_all(root.path().join(name).parent().unwrap()).unwrap();
-            fs::write(root.path().join(name), text).unwrap();
+            fs::create_dir_all(root_dir.path().join(name).parent().unwrap()).unwrap();
+            fs::write(root_dir.path().join(name), text).unwrap();
         };
-        assert_eq!(ContainerIndicators::read(root.path()), None);
+        assert_eq!(ContainerIndicators::read(root_dir.path()), None);
         let stat = "1 (odd ) name) S 0 0 0 0 -1 4194560 1 2 0 3 4 5 6 7 20 0 1 0 8812345 6667 45 18446744073709551615";
         write_file("proc/1/stat", stat);
-        fs::create_dir_all(root.path().join("proc/self/ns")).unwrap();
-        std::os::unix::fs::symlink("pid:[4026532567]", root.path().join("proc/self/ns/pid")).unwrap();
+        fs::create_dir_all(root_dir.path().join("proc/self/ns")).unwrap();
+        std::os::unix::fs::symlink("pid:[4026532567]", root_dir.path().join("proc/self/ns/pid")).unwrap();
         write_file(".dockerenv", "");
-        fs::create_dir_all(root.path().join("sys/class/net/eth0")).unwrap();
-        assert_eq!(ContainerIndicators::read(root.path()), Some(container_indicators()));
-        fs::create_dir_all(root.path().join("sys/class/net/eth1/device")).unwrap();
-        assert!(ContainerIndicators::read(root.path()).unwrap().has_physical_nic);
+        fs::create_dir_all(root_dir.path().join("sys/class/net/eth0")).unwrap();
+        assert_eq!(ContainerIndicators::read(root_dir.path()), Some(container_indicators()));
+        fs::create_dir_all(root_dir.path().join("sys/class/net/eth1/device")).unwrap();
+        assert!(ContainerIndicators::read(root_dir.path()).unwrap().has_physical_nic);
     }
 }

@@ -79,8 +79,8 @@ pub(super) fn new_node_certificate(
 /// other fields itself.
 pub(super) fn new_signing_request() -> Result<(String, String), NetError> {
     let key = KeyPair::generate().map_err(certificate_error)?;
-    let request = CertificateParams::default().serialize_request(&key).map_err(certificate_error)?;
-    Ok((key.serialize_pem(), request.pem().map_err(certificate_error)?))
+    let signing_request = CertificateParams::default().serialize_request(&key).map_err(certificate_error)?;
+    Ok((key.serialize_pem(), signing_request.pem().map_err(certificate_error)?))
 }
 
 /// Signs the key of a request as the key of `node`. The request proves that its sender has the private key.
@@ -88,11 +88,11 @@ pub(super) fn sign_certificate_request(
     ca_certificate: &str,
     ca_key: &str,
     node: &NodeId,
-    request: &str,
+    signing_request: &str,
     now_ms: u64,
 ) -> Result<String, NetError> {
-    let request = CertificateSigningRequestParams::from_pem(request).map_err(certificate_error)?;
-    sign(ca_certificate, ca_key, node, &request.public_key, now_ms)
+    let signing_request = CertificateSigningRequestParams::from_pem(signing_request).map_err(certificate_error)?;
+    sign(ca_certificate, ca_key, node, &signing_request.public_key, now_ms)
 }
 
 fn sign(
@@ -156,9 +156,9 @@ mod tests {
         let ca = new_ca("c", 0).unwrap();
         let key = KeyPair::generate().unwrap();
         let params_with_other_name = CertificateParams::new(vec![server_name(&NodeId::new("n1"))]).unwrap();
-        let request = params_with_other_name.serialize_request(&key).unwrap().pem().unwrap();
+        let signing_request = params_with_other_name.serialize_request(&key).unwrap().pem().unwrap();
         let certificate_pem =
-            sign_certificate_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &request, 0).unwrap();
+            sign_certificate_request(&ca.certificate, &ca.key, &NodeId::new("n2"), &signing_request, 0).unwrap();
         let names = dns_names(&CertificateDer::from_pem_slice(certificate_pem.as_bytes()).unwrap());
         assert_eq!(names, [server_name(&NodeId::new("n2"))]);
     }

@@ -235,7 +235,7 @@ impl HeartbeatWorker {
         }
     }
 
-    /// Takes over the addresses that [`HeartbeatService::set_links`] has set.
+    /// Switches to the sockets for the addresses that [`HeartbeatService::set_links`] has set.
     fn adopt_new_link_sockets(&mut self) {
         let (links, new_sockets) = {
             let mut state = self.shared.lock();

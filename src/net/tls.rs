@@ -76,10 +76,10 @@ pub fn pinned_client_config(ca_fingerprint: Digest) -> Result<ClientConfig, NetE
 /// Whether the certificate of an identity is signed by its CA.
 pub(super) fn is_signed_by_own_ca(identity: &NodeIdentity) -> Result<bool, NetError> {
     let chain = identity.certificate_chain_der()?;
-    let roots = root_store(identity)?;
+    let trusted_cas = root_store(identity)?;
     let algorithms = crypto_provider().signature_verification_algorithms;
     let certificate = ParsedCertificate::try_from(&chain[0]).map_err(tls_error)?;
-    let verify = |now| verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms.all);
+    let verify = |now| verify_server_cert_signed_by_trust_anchor(&certificate, &trusted_cas, &[], now, algorithms.all);
     Ok(verify_ignoring_validity_period(UnixTime::now(), verify).is_ok())
 }
 
@@ -206,10 +206,11 @@ impl ServerCertVerifier for PinnedCaVerifier {
         let Some(ca) = intermediates.iter().find(|der| Digest::of(der) == self.ca_fingerprint) else {
             return Err(rustls::Error::General("the server is not of the cluster that the token names".into()));
         };
-        let mut roots = RootCertStore::empty();
-        roots.add(ca.clone().into_owned())?;
+        let mut trusted_cas = RootCertStore::empty();
+        trusted_cas.add(ca.clone().into_owned())?;
         let server = ParsedCertificate::try_from(end_entity)?;
-        let verify = |now| verify_server_cert_signed_by_trust_anchor(&server, &roots, &[], now, self.algorithms.all);
+        let verify =
+            |now| verify_server_cert_signed_by_trust_anchor(&server, &trusted_cas, &[], now, self.algorithms.all);
         verify_ignoring_validity_period(now, verify).map(|()| ServerCertVerified::assertion())
     }
 
@@ -241,9 +242,9 @@ fn crypto_provider() -> Arc<CryptoProvider> {
 }
 
 fn root_store(identity: &NodeIdentity) -> Result<RootCertStore, NetError> {
-    let mut roots = RootCertStore::empty();
-    roots.add(identity.ca_der()?).map_err(tls_error)?;
-    Ok(roots)
+    let mut trusted_cas = RootCertStore::empty();
+    trusted_cas.add(identity.ca_der()?).map_err(tls_error)?;
+    Ok(trusted_cas)
 }
 
 fn tls_error(error: impl std::fmt::Display) -> NetError {

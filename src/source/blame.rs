@@ -39,7 +39,7 @@ impl Repo {
         let line_count = self.count_lines(revision, path)?;
         let range_args: Vec<String> = lines
             .iter()
-            // If one line does not exist, git refuses the whole call.
+            // Skip lines beyond the end of the file, because one of them would make `git blame` fail for all lines.
             .filter(|line| (1..=line_count).contains(*line))
             .take(MAX_BLAMED_LINES)
             .map(|line| format!("-L{line},{line}"))
@@ -51,7 +51,7 @@ impl Repo {
         args.extend(range_args.iter().map(String::as_str));
         args.extend([revision.as_str(), "--", path]);
         let git_dir = self.path();
-        let call = GitCall {
+        let git_call = GitCall {
             name: "blame",
             operation: "finding who wrote a line",
             git_dir,
@@ -59,7 +59,7 @@ impl Repo {
             env: &NO_USER_CONFIG_ENV,
             timeout,
         };
-        let stdout = process::run(&call)?;
+        let stdout = process::run(&git_call)?;
         let mut commits_by_line = BTreeMap::new();
         let mut commits: BTreeMap<Revision, CommitInfo> = BTreeMap::new();
         for (commit, first_line, count) in String::from_utf8_lossy(&stdout).lines().filter_map(parse_blame_entry) {
@@ -93,11 +93,11 @@ impl Repo {
     }
 
     fn count_lines(&self, revision: &Revision, path: &str) -> Result<u32, SourceError> {
-        let to_error = |error| self.git_error("reading a file of a revision", error);
+        let to_source_error = |error| self.git_error("reading a file of a revision", error);
         let git = self.open_libgit2()?;
-        let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
-        let entry = tree.get_path(path.as_ref()).map_err(to_error)?;
-        let blob = git.find_blob(entry.id()).map_err(to_error)?;
+        let tree = self.find_commit(&git, revision)?.tree().map_err(to_source_error)?;
+        let entry = tree.get_path(path.as_ref()).map_err(to_source_error)?;
+        let blob = git.find_blob(entry.id()).map_err(to_source_error)?;
         let text = blob.content();
         let newline_count = text.iter().filter(|byte| **byte == b'\n').count();
         let unterminated_line_count = usize::from(!text.is_empty() && !text.ends_with(b"\n"));

@@ -18,12 +18,12 @@ pub(super) fn check_all_objects_present(
     ref_target_commits: &[Oid],
     path: &Path,
 ) -> Result<(), SourceError> {
-    let to_error = |id: Oid, error: git2::Error| match error.code() {
+    let to_source_error = |id: Oid, error: git2::Error| match error.code() {
         ErrorCode::NotFound => SourceError::Incomplete { revision: revision.clone(), missing_object: id.to_string() },
         _ => SourceError::git("checking that a revision is complete", path, error),
     };
     let tip_id = parse_oid(revision)?;
-    let odb = git.odb().map_err(|error| to_error(tip_id, error))?;
+    let odb = git.odb().map_err(|error| to_source_error(tip_id, error))?;
     let mut visited_ids: BTreeSet<Oid> = ref_target_commits.iter().copied().collect();
     let mut pending_commits = vec![tip_id];
     let mut pending_trees = Vec::new();
@@ -31,14 +31,14 @@ pub(super) fn check_all_objects_present(
         if !visited_ids.insert(id) {
             continue;
         }
-        let commit = git.find_commit(id).map_err(|error| to_error(id, error))?;
+        let commit = git.find_commit(id).map_err(|error| to_source_error(id, error))?;
         pending_commits.extend(commit.parent_ids());
         pending_trees.push(commit.tree_id());
         while let Some(id) = pending_trees.pop() {
             if !visited_ids.insert(id) {
                 continue;
             }
-            let tree = git.find_tree(id).map_err(|error| to_error(id, error))?;
+            let tree = git.find_tree(id).map_err(|error| to_source_error(id, error))?;
             for entry in &tree {
                 match entry.kind() {
                     Some(ObjectType::Tree) => pending_trees.push(entry.id()),

@@ -95,9 +95,9 @@ impl Repo {
         // Remove the ref's lock file, which a killed git may have left.
         let _ = std::fs::remove_file(self.path().join(format!("{LAST_EDIT_REF}.lock")));
         let args = &["fast-import", "--quiet", "--force", "--done"];
-        let call =
+        let git_call =
             GitCall { name: "fast-import", operation, git_dir: self.path(), args, env: &[], timeout: COMMIT_TIMEOUT };
-        Ok(String::from_utf8_lossy(&process::run_with_stdin(&call, reader.into())?).trim().into())
+        Ok(String::from_utf8_lossy(&process::run_with_stdin(&git_call, reader.into())?).trim().into())
     }
 
     /// Pushes a revision to a branch of another repository, without force.

@@ -67,12 +67,12 @@ impl Repo {
         ];
         let env: Vec<_> = ssh_command.iter().map(|command| ("GIT_SSH_COMMAND", *command)).collect();
         let git_dir = self.path();
-        let call = GitCall { name: "fetch", operation: "fetching", git_dir, args: &args, env: &env, timeout };
+        let git_call = GitCall { name: "fetch", operation: "fetching", git_dir, args: &args, env: &env, timeout };
         let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         // Remove the ref's lock file, which a killed git may have left. This is safe, because no other process writes
         // this ref.
         let _ = fs::remove_file(git_dir.join(format!("{upstream_ref}.lock")));
-        if let Err(error) = process::run(&call) {
+        if let Err(error) = process::run(&git_call) {
             self.remove_temp_packs();
             if let SourceError::Command { stderr, .. } = &error
                 && let Some(cause) = UnreadableRepoCause::from_git_message(stderr)

@@ -12,13 +12,13 @@ use std::path::Path;
 pub(super) const HOOKS: [&str; 2] = ["pre-receive", "proc-receive"];
 
 /// Writes the hooks whose content or mode is wrong, each one atomically.
-pub(super) fn install_hooks(git_dir: &Path, binary: &Path, socket: &Path) -> Result<(), SourceError> {
+pub(super) fn install_hooks(git_dir: &Path, hafen_binary: &Path, socket: &Path) -> Result<(), SourceError> {
     let directory = git_dir.join("hooks");
     fs::create_dir_all(&directory)
         .map_err(|error| SourceError::io("making the directory of hooks", &directory, error))?;
     for name in HOOKS {
         let path = directory.join(name);
-        let expected_script = hook_script(name, binary, socket);
+        let expected_script = hook_script(name, hafen_binary, socket);
         let is_executable = fs::metadata(&path).is_ok_and(|meta| meta.permissions().mode() & 0o111 == 0o111);
         if is_executable && fs::read(&path).is_ok_and(|existing_script| existing_script == expected_script) {
             continue;
@@ -28,15 +28,15 @@ pub(super) fn install_hooks(git_dir: &Path, binary: &Path, socket: &Path) -> Res
     Ok(())
 }
 
-fn hook_script(name: &str, binary: &Path, socket: &Path) -> Vec<u8> {
-    let binary = shell_quote(binary);
+fn hook_script(name: &str, hafen_binary: &Path, socket: &Path) -> Vec<u8> {
+    let hafen_binary = shell_quote(hafen_binary);
     let mut text = b"#!/bin/sh\n# Written by hafen at every start; changes made here are lost.\n".to_vec();
     text.extend_from_slice(b"[ -x ");
-    text.extend_from_slice(&binary);
+    text.extend_from_slice(&hafen_binary);
     text.extend_from_slice(b" ] || { printf '%s is missing: push refused\\n' ");
-    text.extend_from_slice(&binary);
+    text.extend_from_slice(&hafen_binary);
     text.extend_from_slice(b" >&2; exit 1; }\nexec ");
-    text.extend_from_slice(&binary);
+    text.extend_from_slice(&hafen_binary);
     text.extend_from_slice(format!(" hook {name} --socket ").as_bytes());
     text.extend_from_slice(&shell_quote(socket));
     text.push(b'\n');
@@ -70,17 +70,17 @@ mod tests {
     #[test]
     fn an_unchanged_hook_is_left_alone_and_a_changed_one_replaced() {
         let directory = tempfile::tempdir().unwrap();
-        let binary = Path::new("/bin/hafen");
+        let hafen_binary = Path::new("/bin/hafen");
         let socket = Path::new("/run/hafen.sock");
-        install_hooks(directory.path(), binary, socket).unwrap();
+        install_hooks(directory.path(), hafen_binary, socket).unwrap();
         let hook = directory.path().join("hooks/proc-receive");
         let inode_of = |path: &Path| std::os::unix::fs::MetadataExt::ino(&fs::metadata(path).unwrap());
         let first_inode = inode_of(&hook);
-        install_hooks(directory.path(), binary, socket).unwrap();
+        install_hooks(directory.path(), hafen_binary, socket).unwrap();
         assert_eq!(inode_of(&hook), first_inode);
         fs::write(&hook, "#!/bin/sh\nexit 0\n").unwrap();
-        install_hooks(directory.path(), binary, socket).unwrap();
-        assert_eq!(fs::read(&hook).unwrap(), hook_script("proc-receive", binary, socket));
+        install_hooks(directory.path(), hafen_binary, socket).unwrap();
+        assert_eq!(fs::read(&hook).unwrap(), hook_script("proc-receive", hafen_binary, socket));
         assert_eq!(fs::metadata(&hook).unwrap().permissions().mode() & 0o777, 0o755);
     }
 }

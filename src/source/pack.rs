@@ -22,22 +22,22 @@ const INDEX_PACK_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) const MIN_PACK_BYTES: usize = 12 + 20;
 
 impl Repo {
-    /// Packs everything that is reachable from `wanted_revision` but not from `known_revisions`. Ignores revisions in `known_revisions` that are not in
-    /// this repository.
+    /// Packs everything that is reachable from `wanted_revision` but not from `known_revisions`. Ignores revisions in
+    /// `known_revisions` that are not in this repository.
     ///
     /// Empty if there is nothing to send. Fails if `wanted_revision` is not in this repository, or if the pack exceeds
     /// [`MAX_PACK_BYTES`].
     pub fn pack(&self, wanted_revision: &Revision, known_revisions: &[Revision]) -> Result<Vec<u8>, SourceError> {
-        let to_error = |error| self.git_error("packing objects", error);
+        let to_source_error = |error| self.git_error("packing objects", error);
         let git = self.open_libgit2()?;
-        let mut revwalk = git.revwalk().map_err(to_error)?;
-        revwalk.push(self.find_commit(&git, wanted_revision)?.id()).map_err(to_error)?;
+        let mut revwalk = git.revwalk().map_err(to_source_error)?;
+        revwalk.push(self.find_commit(&git, wanted_revision)?.id()).map_err(to_source_error)?;
         for id in commits_present_in_repo(&git, known_revisions) {
-            revwalk.hide(id).map_err(to_error)?;
+            revwalk.hide(id).map_err(to_source_error)?;
         }
-        let mut builder = git.packbuilder().map_err(to_error)?;
+        let mut builder = git.packbuilder().map_err(to_source_error)?;
         builder.set_threads(1);
-        builder.insert_walk(&mut revwalk).map_err(to_error)?;
+        builder.insert_walk(&mut revwalk).map_err(to_source_error)?;
         if builder.object_count() == 0 {
             return Ok(Vec::new());
         }
@@ -53,7 +53,7 @@ impl Repo {
         if !is_within_limit {
             return Err(SourceError::TooLarge { subject: "the pack", limit: MAX_PACK_BYTES });
         }
-        write_result.map_err(to_error)?;
+        write_result.map_err(to_source_error)?;
         Ok(bytes)
     }
 
@@ -109,13 +109,13 @@ pub(super) fn commits_present_in_repo(git: &git2::Repository, revisions: &[Revis
 
 /// The checksum at the end of a pack, which is its name. Git checks it when it indexes the pack.
 pub(super) fn read_pack_checksum(pack: &mut fs::File, path: &Path) -> Result<git2::Oid, SourceError> {
-    let to_error = |error| SourceError::io("reading a pack", path, error);
-    let length = pack.metadata().map_err(to_error)?.len();
+    let to_source_error = |error| SourceError::io("reading a pack", path, error);
+    let length = pack.metadata().map_err(to_source_error)?.len();
     if length < MIN_PACK_BYTES as u64 {
         return Err(SourceError::Corrupt { reason: format!("it has {length} bytes") });
     }
     let mut checksum = [0; 20];
-    pack.seek(SeekFrom::End(-20)).and_then(|_| pack.read_exact(&mut checksum)).map_err(to_error)?;
+    pack.seek(SeekFrom::End(-20)).and_then(|_| pack.read_exact(&mut checksum)).map_err(to_source_error)?;
     git2::Oid::from_bytes(&checksum).map_err(|error| SourceError::git("reading a pack's checksum", path, error))
 }
 
@@ -141,20 +141,20 @@ impl IncomingPackDir {
 
     /// Moves the pack into this directory with fsync, lets git check and index it, and returns its name.
     fn index_pack(&self, repo: &Repo, pack_path: &Path) -> Result<String, SourceError> {
-        let to_error = |error| SourceError::io("writing a pack", pack_path, error);
-        let mut file = fs::File::open(pack_path).map_err(to_error)?;
+        let to_source_error = |error| SourceError::io("writing a pack", pack_path, error);
+        let mut file = fs::File::open(pack_path).map_err(to_source_error)?;
         let name = format!("pack-{}", read_pack_checksum(&mut file, pack_path)?);
         let pack = self.packs_dir.join(format!("{name}.pack"));
         let index_path = self.packs_dir.join(format!("{name}.idx"));
-        file.sync_all().and_then(|()| fs::rename(pack_path, &pack)).map_err(to_error)?;
-        let timeout_factor = file.metadata().map_err(to_error)?.len() / MAX_PACK_BYTES + 1;
+        file.sync_all().and_then(|()| fs::rename(pack_path, &pack)).map_err(to_source_error)?;
+        let timeout_factor = file.metadata().map_err(to_source_error)?.len() / MAX_PACK_BYTES + 1;
         let pack_arg = pack.to_string_lossy();
         let index_arg = index_path.to_string_lossy();
         // With this setting, git streams files above 4 MiB instead of loading them into memory.
         let big_file_setting = ["-c", "core.bigFileThreshold=4m"];
         let options = ["index-pack", "--fsck-objects", "--no-rev-index", "-o", &index_arg, &pack_arg];
         let args = [&big_file_setting[..], &options[..]].concat();
-        let call = GitCall {
+        let git_call = GitCall {
             name: "index-pack",
             operation: "indexing a pack",
             git_dir: repo.path(),
@@ -162,7 +162,7 @@ impl IncomingPackDir {
             env: &[],
             timeout: INDEX_PACK_TIMEOUT.saturating_mul(u32::try_from(timeout_factor).unwrap_or(u32::MAX)),
         };
-        match process::run(&call) {
+        match process::run(&git_call) {
             Ok(_) => {}
             Err(SourceError::Command { stderr, .. }) => return Err(SourceError::Corrupt { reason: stderr }),
             Err(other) => return Err(other),
@@ -176,15 +176,15 @@ impl IncomingPackDir {
     /// Moves the pack into the repository. The index goes last, because git uses a pack as soon as its index exists.
     fn move_into_repo(&self, repo: &Repo, name: &str) -> Result<(), SourceError> {
         let repo_packs_dir = repo.path().join("objects/pack");
-        let to_error = |error| SourceError::io("installing a pack", &repo_packs_dir, error);
+        let to_source_error = |error| SourceError::io("installing a pack", &repo_packs_dir, error);
         if repo_packs_dir.join(format!("{name}.idx")).exists() {
             return Ok(());
         }
         for extension in ["pack", "idx"] {
             let file = format!("{name}.{extension}");
-            fs::rename(self.packs_dir.join(&file), repo_packs_dir.join(&file)).map_err(to_error)?;
+            fs::rename(self.packs_dir.join(&file), repo_packs_dir.join(&file)).map_err(to_source_error)?;
         }
-        sync_directory(&repo_packs_dir).map_err(to_error)
+        sync_directory(&repo_packs_dir).map_err(to_source_error)
     }
 }
 

@@ -89,9 +89,9 @@ impl<'a> PackPart<'a> {
 }
 
 impl Repo {
-    /// Builds the response for a node that needs the revision `wanted_revision` and already has the revisions `known_revisions`. The response
-    /// is the whole pack if that has at most `max_part_bytes` bytes, otherwise the part that follows `progress`. It is empty if
-    /// there is nothing to send. Fails if `wanted_revision` is not in this repository.
+    /// Builds the response for a node that needs `wanted_revision` and already has `known_revisions`. The response is
+    /// the whole pack if that has at most `max_part_bytes` bytes, otherwise the part that follows `progress`. It is
+    /// empty if there is nothing to send. Fails if `wanted_revision` is not in this repository.
     pub fn build_pack_part_response(
         &self,
         wanted_revision: &Revision,
@@ -101,9 +101,9 @@ impl Repo {
     ) -> Result<Vec<u8>, SourceError> {
         let _guard = PACK_REQUEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(path) = self.build_pack_file(wanted_revision, known_revisions)? else { return Ok(Vec::new()) };
-        let to_error = |error| SourceError::io("reading a pack", &path, error);
-        let mut file = File::open(&path).map_err(to_error)?;
-        let total_bytes = file.metadata().map_err(to_error)?.len();
+        let to_source_error = |error| SourceError::io("reading a pack", &path, error);
+        let mut file = File::open(&path).map_err(to_source_error)?;
+        let total_bytes = file.metadata().map_err(to_source_error)?.len();
         let mut response = Vec::new();
         let mut offset = 0;
         if total_bytes > max_part_bytes {
@@ -113,8 +113,8 @@ impl Repo {
             }
             response = PackPart { pack, total_bytes, offset, data: &[] }.header();
         }
-        file.seek(SeekFrom::Start(offset)).map_err(to_error)?;
-        file.take(max_part_bytes).read_to_end(&mut response).map_err(to_error)?;
+        file.seek(SeekFrom::Start(offset)).map_err(to_source_error)?;
+        file.take(max_part_bytes).read_to_end(&mut response).map_err(to_source_error)?;
         if offset.saturating_add(max_part_bytes) >= total_bytes {
             // This is the last part, so remove the pack file. If the response is lost, git builds the same pack again.
             let _ = fs::remove_file(&path);
@@ -147,11 +147,11 @@ impl Repo {
             return self.install_pack(response, expected_tip).map(|()| true);
         };
         let path = directory.join(part.pack.to_string());
-        let to_error = |error| SourceError::io("storing a part of a pack", &path, error);
+        let to_source_error = |error| SourceError::io("storing a part of a pack", &path, error);
         if part.offset == 0 {
             // Another pack begins, so the parts of an earlier one are of no use.
             self.discard_received_pack_parts();
-            fs::create_dir_all(&directory).map_err(to_error)?;
+            fs::create_dir_all(&directory).map_err(to_source_error)?;
         }
         let stored_bytes = fs::metadata(&path).map_or(0, |meta| meta.len());
         if stored_bytes != part.offset {
@@ -159,8 +159,8 @@ impl Repo {
             let reason = format!("a part begins at byte {}, and {stored_bytes} bytes are here", part.offset);
             return Err(SourceError::Corrupt { reason });
         }
-        let mut file = File::options().append(true).create(true).open(&path).map_err(to_error)?;
-        file.write_all(part.data).map_err(to_error)?;
+        let mut file = File::options().append(true).create(true).open(&path).map_err(to_source_error)?;
+        file.write_all(part.data).map_err(to_source_error)?;
         if part.offset + (part.data.len() as u64) < part.total_bytes {
             return Ok(false);
         }
@@ -175,7 +175,8 @@ impl Repo {
         let _ = fs::remove_dir_all(self.partial_pack_dir());
     }
 
-    /// A file with the pack of everything that is reachable from `wanted_revision` but not from `known_revisions`. None if there is nothing.
+    /// A file with the pack of everything that is reachable from `wanted_revision` but not from `known_revisions`. None
+    /// if there is nothing.
     fn build_pack_file(
         &self,
         wanted_revision: &Revision,
@@ -191,12 +192,12 @@ impl Repo {
         if path.exists() {
             return Ok(Some(path));
         }
-        let to_error = |error| SourceError::io("making room for a pack", &directory, error);
-        fs::create_dir_all(&directory).map_err(to_error)?;
+        let to_source_error = |error| SourceError::io("making room for a pack", &directory, error);
+        fs::create_dir_all(&directory).map_err(to_source_error)?;
         remove_unused_packs(&directory);
         let revision_list = directory.join("revisions");
         let revision_list =
-            fs::write(&revision_list, revisions).and_then(|()| File::open(&revision_list)).map_err(to_error)?;
+            fs::write(&revision_list, revisions).and_then(|()| File::open(&revision_list)).map_err(to_source_error)?;
         let base_name = directory.join("new");
         // These settings bound git's memory: it streams large files, and limits the window for delta compression. The
         // pack file is temporary, so it needs no fsync.
@@ -218,7 +219,7 @@ impl Repo {
             "--quiet",
             &base_name.to_string_lossy(),
         ];
-        let call = GitCall {
+        let git_call = GitCall {
             name: "pack-objects",
             operation: "packing objects",
             git_dir: self.path(),
@@ -228,13 +229,13 @@ impl Repo {
         };
         let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let name =
-            process::run_with_stdin(&call, Stdio::from(revision_list)).inspect_err(|_| self.remove_temp_packs())?;
+            process::run_with_stdin(&git_call, Stdio::from(revision_list)).inspect_err(|_| self.remove_temp_packs())?;
         let name = String::from_utf8_lossy(&name).trim().to_owned();
         if name.is_empty() {
             return Ok(None);
         }
         let _ = fs::remove_file(directory.join(format!("new-{name}.idx")));
-        fs::rename(directory.join(format!("new-{name}.pack")), &path).map_err(to_error)?;
+        fs::rename(directory.join(format!("new-{name}.pack")), &path).map_err(to_source_error)?;
         Ok(Some(path))
     }
 

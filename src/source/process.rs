@@ -71,14 +71,14 @@ pub(super) struct GitCall<'a> {
 }
 
 /// Runs git until it ends, and returns its standard output if it succeeded.
-pub(super) fn run(call: &GitCall<'_>) -> Result<GitStdout, SourceError> {
-    run_with_stdin(call, Stdio::null())
+pub(super) fn run(git_call: &GitCall<'_>) -> Result<GitStdout, SourceError> {
+    run_with_stdin(git_call, Stdio::null())
 }
 
 /// Like [`run`], with this standard input.
-pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdout, SourceError> {
+pub(super) fn run_with_stdin(git_call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdout, SourceError> {
     let mut command = Command::new("git");
-    command.arg("--git-dir").arg(call.git_dir).args(call.args).current_dir(call.git_dir);
+    command.arg("--git-dir").arg(git_call.git_dir).args(git_call.args).current_dir(git_call.git_dir);
     for name in REPO_SELECTING_ENV_VARS {
         command.env_remove(name);
     }
@@ -88,17 +88,18 @@ pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdo
         .env("LC_ALL", "C")
         .env("GIT_TERMINAL_PROMPT", "0")
         .env("SSH_ASKPASS_REQUIRE", "never")
-        .envs(call.env.iter().copied())
+        .envs(git_call.env.iter().copied())
         .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0);
     let child = command.spawn().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound if call.git_dir.is_dir() => SourceError::GitMissing,
-        _ => SourceError::io("starting git", call.git_dir, error),
+        io::ErrorKind::NotFound if git_call.git_dir.is_dir() => SourceError::GitMissing,
+        _ => SourceError::io("starting git", git_call.git_dir, error),
     })?;
-    let Some(ProgramOutput { status, stdout, stderr }) = wait_with_output(child, call.git_dir, call.timeout)? else {
-        return Err(SourceError::TimedOut { command: call.name, timeout: call.timeout });
+    let Some(ProgramOutput { status, stdout, stderr }) = wait_with_output(child, git_call.git_dir, git_call.timeout)?
+    else {
+        return Err(SourceError::TimedOut { command: git_call.name, timeout: git_call.timeout });
     };
     if status.success() {
         return Ok(stdout);
@@ -106,10 +107,10 @@ pub(super) fn run_with_stdin(call: &GitCall<'_>, stdin: Stdio) -> Result<GitStdo
     // Remove control characters: the remote side wrote a part of this text.
     let stderr = String::from_utf8_lossy(&stderr).trim().replace(|c: char| c.is_control() && c != '\n', " ");
     if is_disk_full_message(&stderr) {
-        return Err(SourceError::DiskFull { operation: call.operation, path: call.git_dir.to_owned() });
+        return Err(SourceError::DiskFull { operation: git_call.operation, path: git_call.git_dir.to_owned() });
     }
     let stderr = if stderr.is_empty() { status.to_string() } else { stderr };
-    Err(SourceError::Command { command: call.name, stderr })
+    Err(SourceError::Command { command: git_call.name, stderr })
 }
 
 /// The result of a program that ended by itself.
@@ -162,8 +163,12 @@ fn wait_with_output(
     let stdout = stdout_reader.and_then(OutputReader::finish);
     let stderr = stderr_reader.and_then(OutputReader::finish);
     let Some(status) = wait_result? else { return Ok(None) };
-    let to_error = |error| SourceError::io("reading the output of a program", directory, error);
-    Ok(Some(ProgramOutput { status, stdout: stdout.map_err(to_error)?, stderr: stderr.map_err(to_error)? }))
+    let to_source_error = |error| SourceError::io("reading the output of a program", directory, error);
+    Ok(Some(ProgramOutput {
+        status,
+        stdout: stdout.map_err(to_source_error)?,
+        stderr: stderr.map_err(to_source_error)?,
+    }))
 }
 
 /// Waits for the child to exit, and then kills the rest of its process group. Returns the child's status, or None if it
@@ -173,8 +178,9 @@ fn wait_and_kill_group(
     directory: &Path,
     timeout: Duration,
 ) -> Result<Option<ExitStatus>, SourceError> {
-    let to_error = |error| SourceError::io("waiting for a program", directory, error);
-    let pid = i32::try_from(child.id()).map_err(|_| to_error(io::Error::other("the process id is out of range")))?;
+    let to_source_error = |error| SourceError::io("waiting for a program", directory, error);
+    let pid =
+        i32::try_from(child.id()).map_err(|_| to_source_error(io::Error::other("the process id is out of range")))?;
     let pid = Pid::from_raw(pid);
     let (exit_sender, exit_receiver) = mpsc::channel();
     // WNOWAIT keeps the process as a zombie. So its id, which is also the id of the group, cannot be reused before the
@@ -190,8 +196,8 @@ fn wait_and_kill_group(
     }
     // This fails with ESRCH if no process of the group is left, which is the normal case.
     let _ = killpg(pid, Signal::SIGKILL);
-    let status = child.wait().map_err(to_error)?;
-    waiter_thread.map_err(to_error)?;
+    let status = child.wait().map_err(to_source_error)?;
+    waiter_thread.map_err(to_source_error)?;
     Ok(exited_in_time.then_some(status))
 }
 

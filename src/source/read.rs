@@ -82,9 +82,9 @@ impl Repo {
         subdir: &str,
         limits: ManifestReadLimits,
     ) -> Result<ManifestsAndSkippedFiles, SourceError> {
-        let to_error = |error| self.git_error("reading a revision's files", error);
+        let to_source_error = |error| self.git_error("reading a revision's files", error);
         let git = self.open_libgit2()?;
-        let root_tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
+        let root_tree = self.find_commit(&git, revision)?.tree().map_err(to_source_error)?;
         let mut reader = ManifestTreeReader {
             repo: self,
             git: &git,
@@ -92,7 +92,7 @@ impl Repo {
             root_tree: &root_tree,
             limits,
             files: Vec::new(),
-            skipped: Vec::new(),
+            skipped_files: Vec::new(),
             sniffed_file_count: 0,
             problems: Vec::new(),
             entry_count: 0,
@@ -106,7 +106,7 @@ impl Repo {
                 revision: revision.clone(),
                 directory: subdir.join("/"),
             })?;
-            tree = git.find_tree(id).map_err(to_error)?;
+            tree = git.find_tree(id).map_err(to_source_error)?;
         }
         let prefix: String = subdir.iter().map(|part| format!("{part}/")).collect();
         reader.read_directory(&tree, &prefix, 0)?;
@@ -120,21 +120,21 @@ impl Repo {
         revision: &Revision,
         limit: u64,
     ) -> Result<impl Fn(&str) -> FileContentResult, SourceError> {
-        let to_error = |error| self.git_error("reading a revision's files", error);
+        let to_source_error = |error| self.git_error("reading a revision's files", error);
         let git = self.open_libgit2()?;
         let root_tree = self.find_commit(&git, revision)?.tree_id();
         Ok(move |path: &str| {
-            let entry = git.find_tree(root_tree).map_err(to_error)?.get_path(path.as_ref()).ok();
+            let entry = git.find_tree(root_tree).map_err(to_source_error)?.get_path(path.as_ref()).ok();
             let Some(id) = entry.filter(is_regular_file).map(|entry| entry.id()) else { return Ok(None) };
             let unusable_file_error = |kind| SourceError::Unusable {
                 revision: revision.clone(),
                 problems: vec![FileProblem { path: path.to_owned(), kind }],
             };
-            let bytes = git.odb().and_then(|odb| odb.read_header(id)).map_err(to_error)?.0 as u64;
+            let bytes = git.odb().and_then(|odb| odb.read_header(id)).map_err(to_source_error)?.0 as u64;
             if bytes > limit {
                 return Err(unusable_file_error(FileProblemKind::TooLarge { bytes, limit }));
             }
-            let content = git.find_blob(id).map_err(to_error)?.content().to_vec();
+            let content = git.find_blob(id).map_err(to_source_error)?.content().to_vec();
             if content.starts_with(LFS_POINTER) {
                 Err(unusable_file_error(FileProblemKind::LfsPointer))
             } else {
@@ -151,14 +151,16 @@ impl Repo {
 
     /// The newest `count` commits (at most 1000) reachable from `from`, newest first, children before parents.
     pub fn log(&self, from: &Revision, count: usize) -> Result<Vec<CommitInfo>, SourceError> {
-        let to_error = |error| self.git_error("reading the history", error);
+        let to_source_error = |error| self.git_error("reading the history", error);
         let git = self.open_libgit2()?;
-        let mut revwalk = git.revwalk().map_err(to_error)?;
-        revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(to_error)?;
-        revwalk.push(self.find_commit(&git, from)?.id()).map_err(to_error)?;
+        let mut revwalk = git.revwalk().map_err(to_source_error)?;
+        revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::TIME).map_err(to_source_error)?;
+        revwalk.push(self.find_commit(&git, from)?.id()).map_err(to_source_error)?;
         revwalk
             .take(count.min(MAX_LOG_COMMITS))
-            .map(|id| id.and_then(|id| git.find_commit(id)).map(|commit| commit_info_of(&commit)).map_err(to_error))
+            .map(|id| {
+                id.and_then(|id| git.find_commit(id)).map(|commit| commit_info_of(&commit)).map_err(to_source_error)
+            })
             .collect()
     }
 
@@ -169,11 +171,12 @@ impl Repo {
         old_revision: Option<&Revision>,
         new_revision: &Revision,
     ) -> Result<Vec<String>, SourceError> {
-        let to_error = |error| self.git_error("comparing two revisions", error);
+        let to_source_error = |error| self.git_error("comparing two revisions", error);
         let git = self.open_libgit2()?;
-        let tree_of = |revision: &Revision| self.find_commit(&git, revision)?.tree().map_err(to_error);
+        let tree_of = |revision: &Revision| self.find_commit(&git, revision)?.tree().map_err(to_source_error);
         let old_tree = old_revision.map(tree_of).transpose()?;
-        let diff = git.diff_tree_to_tree(old_tree.as_ref(), Some(&tree_of(new_revision)?), None).map_err(to_error)?;
+        let diff =
+            git.diff_tree_to_tree(old_tree.as_ref(), Some(&tree_of(new_revision)?), None).map_err(to_source_error)?;
         let paths: BTreeSet<String> = diff
             .deltas()
             .flat_map(|delta| [delta.old_file().path_bytes(), delta.new_file().path_bytes()])
@@ -221,7 +224,7 @@ struct ManifestTreeReader<'a> {
     root_tree: &'a Tree<'a>,
     limits: ManifestReadLimits,
     files: Vec<(String, Vec<u8>)>,
-    skipped: Vec<SkippedFile>,
+    skipped_files: Vec<SkippedFile>,
     sniffed_file_count: usize,
     problems: Vec<FileProblem>,
     entry_count: usize,
@@ -264,7 +267,7 @@ impl ManifestTreeReader<'_> {
                         == FileKind::MisnamedManifest
                     {
                         let path = path.replace(is_unprintable, "\u{FFFD}");
-                        self.skipped.push(SkippedFile { path, reason: FileSkipReason::WrongName });
+                        self.skipped_files.push(SkippedFile { path, reason: FileSkipReason::WrongName });
                     }
                 }
                 // Git does not allow tags or objects of unknown type in a tree.
@@ -344,7 +347,7 @@ impl ManifestTreeReader<'_> {
             return Err(SourceError::Unusable { revision: self.revision.clone(), problems: self.problems });
         }
         self.files.sort();
-        Ok((self.files, self.skipped))
+        Ok((self.files, self.skipped_files))
     }
 
     fn add_problem(&mut self, path: String, kind: FileProblemKind) {

@@ -23,7 +23,7 @@ use std::time::Duration;
 pub(super) const MAIN_REF: &str = "refs/heads/main";
 const GC_PROTECTION_REF_PREFIX: &str = "refs/hafen/kept/";
 
-/// The largest push. Manifests are text, so a larger push contains something that was committed by mistake.
+/// The maximum size of a push. Manifests are text, so a larger push contains something that was committed by mistake.
 const MAX_PUSH_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The oldest supported git: `proc-receive` exists since 2.29, `core.fsync` since 2.36.
@@ -214,9 +214,9 @@ impl Repo {
     pub fn collect_garbage(&self, timeout: Duration) -> Result<(), SourceError> {
         let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let args = ["-c", "gc.auto=6700", "-c", "gc.autoDetach=false", "gc", "--auto", "--quiet"];
-        let call =
+        let git_call =
             GitCall { name: "gc", operation: "packing objects", git_dir: &self.path, args: &args, env: &[], timeout };
-        process::run(&call).inspect_err(|_| self.remove_temp_packs())?;
+        process::run(&git_call).inspect_err(|_| self.remove_temp_packs())?;
         Ok(())
     }
 
@@ -228,12 +228,12 @@ impl Repo {
     }
 
     pub(super) fn open_libgit2(&self) -> Result<Repository, SourceError> {
-        let to_error = |error| self.git_error("opening the repository", error);
-        let git = Repository::open_bare(&self.path).map_err(to_error)?;
+        let to_source_error = |error| self.git_error("opening the repository", error);
+        let git = Repository::open_bare(&self.path).map_err(to_source_error)?;
         let libgit2_config = self.path.join(LIBGIT2_CONFIG);
         if libgit2_config.exists() {
-            let mut config = git.config().map_err(to_error)?;
-            config.add_file(&libgit2_config, git2::ConfigLevel::App, true).map_err(to_error)?;
+            let mut config = git.config().map_err(to_source_error)?;
+            config.add_file(&libgit2_config, git2::ConfigLevel::App, true).map_err(to_source_error)?;
         }
         if let Some(objects_dir) = self.quarantine.as_deref().filter(|path| path.is_dir()) {
             let objects_dir = fs::canonicalize(objects_dir)
@@ -246,7 +246,7 @@ impl Repo {
                     return Err(SourceError::io("opening the quarantine of a push", &objects_dir, error));
                 }
             };
-            git.odb().and_then(|odb| odb.add_disk_alternate(text)).map_err(to_error)?;
+            git.odb().and_then(|odb| odb.add_disk_alternate(text)).map_err(to_source_error)?;
         }
         Ok(git)
     }
@@ -289,10 +289,10 @@ impl Repo {
 
     /// The commits that the refs point to. All objects that are reachable from them are known to be in the repository.
     pub(super) fn ref_target_commits(&self, git: &Repository) -> Result<Vec<Oid>, SourceError> {
-        let to_error = |error| self.git_error("listing refs", error);
+        let to_source_error = |error| self.git_error("listing refs", error);
         let mut tips = Vec::new();
-        for reference in git.references().map_err(to_error)? {
-            tips.extend(reference.map_err(to_error)?.target());
+        for reference in git.references().map_err(to_source_error)? {
+            tips.extend(reference.map_err(to_source_error)?.target());
         }
         Ok(tips)
     }
@@ -350,7 +350,7 @@ impl Repo {
 
     /// Fails if git is too old: an old git ignores `receive.procReceiveRefs` and would accept every push by itself.
     fn check_git_version(&self) -> Result<(), SourceError> {
-        let call = GitCall {
+        let git_call = GitCall {
             name: "version",
             operation: "asking git for its version",
             git_dir: &self.path,
@@ -358,7 +358,7 @@ impl Repo {
             env: &[],
             timeout: GIT_VERSION_TIMEOUT,
         };
-        let stdout = process::run(&call)?;
+        let stdout = process::run(&git_call)?;
         let version = String::from_utf8_lossy(&stdout).trim().replace("git version ", "");
         if is_git_version_supported(&version) {
             Ok(())
@@ -369,15 +369,17 @@ impl Repo {
 
     /// Corrects `HEAD` and the settings that the installed git reads.
     fn configure(&self) -> Result<(), SourceError> {
-        let to_error = |error| self.git_error("writing the settings of the repository", error);
+        let to_source_error = |error| self.git_error("writing the settings of the repository", error);
         // Write HEAD here, because libgit2 refuses to replace a HEAD that a power loss left empty.
         ensure_file_content(&self.path.join("HEAD"), &format!("ref: {MAIN_REF}\n"))?;
         let git = self.open_libgit2()?;
-        let mut config =
-            git.config().and_then(|all_levels| all_levels.open_level(git2::ConfigLevel::Local)).map_err(to_error)?;
+        let mut config = git
+            .config()
+            .and_then(|all_levels| all_levels.open_level(git2::ConfigLevel::Local))
+            .map_err(to_source_error)?;
         for (name, value) in git_settings() {
             if config.get_string(name).ok().as_deref() != Some(value.as_str()) {
-                config.set_multivar(name, ".*", &value).map_err(to_error)?;
+                config.set_multivar(name, ".*", &value).map_err(to_source_error)?;
             }
         }
         Ok(())

@@ -39,12 +39,12 @@ pub fn watch_local_repo(
             let _ = change_sender.send(());
         }
     };
-    let to_error = |source| SourceError::Watch { path: git_dir.clone(), source };
-    let mut watcher = notify::recommended_watcher(handler).map_err(to_error)?;
-    watcher.watch(&git_dir, RecursiveMode::NonRecursive).map_err(to_error)?;
+    let to_source_error = |source| SourceError::Watch { path: git_dir.clone(), source };
+    let mut watcher = notify::recommended_watcher(handler).map_err(to_source_error)?;
+    watcher.watch(&git_dir, RecursiveMode::NonRecursive).map_err(to_source_error)?;
     for directory in ["refs", "reftable"].map(|name| git_dir.join(name)) {
         if directory.is_dir() {
-            watcher.watch(&directory, RecursiveMode::Recursive).map_err(to_error)?;
+            watcher.watch(&directory, RecursiveMode::Recursive).map_err(to_source_error)?;
         }
     }
     thread::Builder::new()

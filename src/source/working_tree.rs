@@ -19,13 +19,13 @@ pub struct PathInWorkingTree {
 impl PathInWorkingTree {
     /// Searches for the repository in `path` and then upwards, like git.
     pub fn discover(path: &Path) -> Result<Self, SourceError> {
-        let to_error = |error: git2::Error| match error.code() {
+        let to_source_error = |error: git2::Error| match error.code() {
             git2::ErrorCode::NotFound => SourceError::NoRepository { path: path.to_owned() },
             _ => SourceError::git("looking for the repository of a folder", path, error),
         };
         let absolute_path =
             std::fs::canonicalize(path).map_err(|error| SourceError::io("finding the manifests", path, error))?;
-        let git = git2::Repository::discover(&absolute_path).map_err(to_error)?;
+        let git = git2::Repository::discover(&absolute_path).map_err(to_source_error)?;
         let root = git.workdir().and_then(|root| std::fs::canonicalize(root).ok());
         let relative_path = root.as_ref().and_then(|root| absolute_path.strip_prefix(root).ok());
         let path = relative_path.map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();

@@ -226,7 +226,8 @@ pub struct HeartbeatTable {
     change_count: u64,
     /// The sequence numbers and sending times of the newest heartbeats.
     send_times: VecDeque<(u64, Duration)>,
-    /// The heartbeat of each node that this node acknowledges. Only a leader has entries here.
+    /// For each node, the heartbeat that this node acknowledges, which renews the watchdog lease of that node. Only a
+    /// leader has entries here.
     acks: BTreeMap<NodeId, (Incarnation, u64)>,
     /// The log progress that this node's next heartbeats report. With None they use the format of the previous release,
     /// which has no such field.

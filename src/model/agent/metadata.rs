@@ -39,7 +39,8 @@ pub struct AgentTraits {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadSupport {
     /// Whether the agent reloads with the OCF 1.0 action `reload`. Otherwise it uses `reload-agent` from OCF 1.1.
-    pub legacy: bool,
+    #[serde(rename = "legacy")]
+    pub uses_legacy_action: bool,
     pub params: BTreeSet<String>,
 }
 
@@ -58,12 +59,12 @@ impl AgentMetadata {
 
     fn reload_support(&self, agent: &str) -> Option<ReloadSupport> {
         let reload_support = if self.ocf_1_1 && self.actions.contains_key("reload-agent") {
-            ReloadSupport { legacy: false, params: self.parameter_names(|parameter| parameter.reloadable) }
+            ReloadSupport { uses_legacy_action: false, params: self.parameter_names(|parameter| parameter.reloadable) }
         } else if !self.ocf_1_1
             && self.actions.contains_key("reload")
             && super::known_agents::reload_applies_parameters(agent)
         {
-            ReloadSupport { legacy: true, params: self.parameter_names(|parameter| !parameter.unique) }
+            ReloadSupport { uses_legacy_action: true, params: self.parameter_names(|parameter| !parameter.unique) }
         } else {
             return None;
         };
@@ -77,8 +78,8 @@ impl AgentMetadata {
 }
 
 impl AgentTraits {
-    /// How the agent can apply the change from the `old_params` to the `new_params` parameters without a restart. Returns `None` if
-    /// the instance must be stopped and started.
+    /// How the agent can apply the change from `old_params` to `new_params` without a restart. Returns `None` if the
+    /// instance must be stopped and started.
     pub fn reload_for_change(
         &self,
         old_params: &BTreeMap<String, String>,
@@ -240,13 +241,15 @@ mod tests {
         assert_eq!(
             ocf_1_1_traits
                 .reload_for_change(&params("ip=1 size=1"), &params("ip=1 size=2"))
-                .map(|reload| reload.legacy),
+                .map(|reload| reload.uses_legacy_action),
             Some(false)
         );
         assert_eq!(ocf_1_1_traits.reload_for_change(&params("ip=1"), &params("ip=1 log=2")), None);
         let ocf_1_0_traits = metadata(&["reload"], false).traits("ocf:linbit:drbd");
         assert_eq!(
-            ocf_1_0_traits.reload_for_change(&params("ip=1"), &params("ip=1 log=2")).map(|reload| reload.legacy),
+            ocf_1_0_traits
+                .reload_for_change(&params("ip=1"), &params("ip=1 log=2"))
+                .map(|reload| reload.uses_legacy_action),
             Some(true)
         );
         assert_eq!(ocf_1_0_traits.reload_for_change(&params("ip=1"), &params("ip=2")), None);

@@ -92,8 +92,8 @@ impl Guest {
         self.disks.iter().any(|(id, disk)| disk.location.source_path(id) == path)
     }
 
-    /// Describes the changes that take effect at the guest's next start. `running_guest` has the settings with which it was
-    /// started. Returns `None` if nothing has changed.
+    /// Describes the changes that take effect at the guest's next start. `running_guest` has the settings with which it
+    /// was started. Returns `None` if nothing has changed.
     pub fn pending_changes(&self, running_guest: &Self) -> Option<String> {
         let mut changes = Vec::new();
         if self.memory != running_guest.memory {

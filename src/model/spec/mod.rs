@@ -164,8 +164,8 @@ impl Spec {
         }
     }
 
-    /// How the agent can apply the change from `old_resource` to `new_resource` without a restart. Returns `None` if the instance must be
-    /// stopped and started.
+    /// How the agent can apply the change from `old_resource` to `new_resource` without a restart. Returns `None` if
+    /// the instance must be stopped and started.
     pub fn reload(&self, old_resource: &Resource, new_resource: &Resource) -> Option<&ReloadSupport> {
         if old_resource.agent != new_resource.agent {
             return None;

@@ -271,9 +271,9 @@ impl FencingDevice {
         }
     }
 
-    /// Finds fencing devices that would switch the same machine for two different nodes. `device_uses` has one entry for each
-    /// node and each of its devices. Each result is a pair of indexes into `device_uses`: an entry, and the earlier entry that
-    /// it conflicts with. `is_single_machine` says whether a device controls only one machine.
+    /// Finds fencing devices that would switch the same machine for two different nodes. `device_uses` has one entry
+    /// for each node and each of its devices. Each result is a pair of indexes into `device_uses`: an entry, and the
+    /// earlier entry that it conflicts with. `is_single_machine` says whether a device controls only one machine.
     pub fn find_conflicts(
         device_uses: &[(&NodeId, &DeviceId, &FencingDevice)],
         is_single_machine: impl Fn(&FencingDevice) -> bool,
@@ -368,8 +368,8 @@ impl Spec {
         device_uses
     }
 
-    /// Like [`Self::shared_devices`], but also detects a device that appears under different host names. `addresses_by_host` has
-    /// the IP addresses of each host name.
+    /// Like [`Self::shared_devices`], but also detects a device that appears under different host names.
+    /// `addresses_by_host` has the IP addresses of each host name.
     pub fn shared_devices_after_dns_lookup(
         &self,
         addresses_by_host: &BTreeMap<String, Vec<IpAddr>>,

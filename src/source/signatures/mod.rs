@@ -269,18 +269,18 @@ impl Repo {
     fn read_signers_file(&self, revision: &Revision, file: &str) -> Result<String, SourceError> {
         let invalid_file_error =
             |reason: &str| SourceError::InvalidSignersFile { file: file.to_owned(), reason: reason.to_owned() };
-        let to_error = |error| self.git_error("reading a file of signers", error);
+        let to_source_error = |error| self.git_error("reading a file of signers", error);
         let git = self.open_libgit2()?;
-        let tree = self.find_commit(&git, revision)?.tree().map_err(to_error)?;
+        let tree = self.find_commit(&git, revision)?.tree().map_err(to_source_error)?;
         let entry = tree.get_path(file.as_ref()).map_err(|_| invalid_file_error("it is not in the repository"))?;
         if !is_regular_file(&entry) {
             return Err(invalid_file_error("it is no file"));
         }
-        let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_error)?;
+        let (size, _) = git.odb().and_then(|odb| odb.read_header(entry.id())).map_err(to_source_error)?;
         if size > MAX_SIGNERS_FILE_BYTES {
             return Err(invalid_file_error("it is larger than 1 MiB"));
         }
-        let blob = git.find_blob(entry.id()).map_err(to_error)?;
+        let blob = git.find_blob(entry.id()).map_err(to_source_error)?;
         String::from_utf8(blob.content().to_vec()).map_err(|_| invalid_file_error("it is not text"))
     }
 
@@ -297,10 +297,10 @@ impl Repo {
         old_commit: Option<&git2::Commit<'_>>,
         new_commit: &git2::Commit<'_>,
     ) -> Result<TouchedPaths, SourceError> {
-        let to_error = |error| self.git_error("comparing two revisions", error);
-        let old_tree = old_commit.map(git2::Commit::tree).transpose().map_err(to_error)?;
-        let new_tree = new_commit.tree().map_err(to_error)?;
-        let diff = git.diff_tree_to_tree(old_tree.as_ref(), Some(&new_tree), None).map_err(to_error)?;
+        let to_source_error = |error| self.git_error("comparing two revisions", error);
+        let old_tree = old_commit.map(git2::Commit::tree).transpose().map_err(to_source_error)?;
+        let new_tree = new_commit.tree().map_err(to_source_error)?;
+        let diff = git.diff_tree_to_tree(old_tree.as_ref(), Some(&new_tree), None).map_err(to_source_error)?;
         let mut paths = TouchedPaths::new();
         for delta in diff.deltas() {
             for file in [delta.old_file(), delta.new_file()] {
@@ -388,16 +388,17 @@ impl SignatureChecker<'_> {
         target: &Revision,
         tip: &Revision,
     ) -> Result<Option<Vec<git2::Commit<'g>>>, SourceError> {
-        let to_error = |error| self.repo.git_error("reading the history", error);
-        let mut revwalk = git.revwalk().map_err(to_error)?;
-        revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(to_error)?;
-        revwalk.push(parse_oid(tip)?).map_err(to_error)?;
-        revwalk.hide(parse_oid(target)?).map_err(to_error)?;
-        let ids: Vec<Oid> = revwalk.take(MAX_COMMITS_PER_PUSH + 1).collect::<Result<_, _>>().map_err(to_error)?;
+        let to_source_error = |error| self.repo.git_error("reading the history", error);
+        let mut revwalk = git.revwalk().map_err(to_source_error)?;
+        revwalk.set_sorting(git2::Sort::TOPOLOGICAL | git2::Sort::REVERSE).map_err(to_source_error)?;
+        revwalk.push(parse_oid(tip)?).map_err(to_source_error)?;
+        revwalk.hide(parse_oid(target)?).map_err(to_source_error)?;
+        let ids: Vec<Oid> =
+            revwalk.take(MAX_COMMITS_PER_PUSH + 1).collect::<Result<_, _>>().map_err(to_source_error)?;
         if ids.len() > MAX_COMMITS_PER_PUSH {
             return Ok(None);
         }
-        ids.into_iter().map(|id| git.find_commit(id).map_err(to_error)).collect::<Result<_, _>>().map(Some)
+        ids.into_iter().map(|id| git.find_commit(id).map_err(to_source_error)).collect::<Result<_, _>>().map(Some)
     }
 
     /// The paths that a commit changes. If exactly one parent of a merge contains `target`, the merge is compared with
@@ -408,7 +409,7 @@ impl SignatureChecker<'_> {
         commit: &git2::Commit<'_>,
         target: &Revision,
     ) -> Result<TouchedPaths, SourceError> {
-        let to_error = |error| self.repo.git_error("reading the history", error);
+        let to_source_error = |error| self.repo.git_error("reading the history", error);
         let target = parse_oid(target)?;
         let parents: Vec<_> = commit.parents().collect();
         if parents.len() <= 1 {
@@ -416,7 +417,7 @@ impl SignatureChecker<'_> {
         }
         let mut parents_with_target = Vec::new();
         for parent in &parents {
-            if parent.id() == target || git.graph_descendant_of(parent.id(), target).map_err(to_error)? {
+            if parent.id() == target || git.graph_descendant_of(parent.id(), target).map_err(to_source_error)? {
                 parents_with_target.push(parent);
             }
         }

@@ -93,8 +93,8 @@ impl SignatureVerifier {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let verifier_id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let directory = repo.signature_temp_dir().join(format!("{}-{verifier_id}-{rule_index}", std::process::id()));
-        let to_error = |error| SourceError::io("looking at signatures", &directory, error);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(to_error)?;
+        let to_source_error = |error| SourceError::io("looking at signatures", &directory, error);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(to_source_error)?;
         let verifier = Self {
             repo: repo.clone(),
             directory: directory.clone(),
@@ -102,8 +102,8 @@ impl SignatureVerifier {
             has_gpg_keys: !gpg_keys.trim().is_empty(),
             is_keyring_imported: false.into(),
         };
-        fs::write(directory.join("allowed"), format!("{}\n", ssh_signers.trim())).map_err(to_error)?;
-        fs::write(directory.join("keys"), gpg_keys).map_err(to_error)?;
+        fs::write(directory.join("allowed"), format!("{}\n", ssh_signers.trim())).map_err(to_source_error)?;
+        fs::write(directory.join("keys"), gpg_keys).map_err(to_source_error)?;
         Ok(verifier)
     }
 

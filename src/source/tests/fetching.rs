@@ -140,7 +140,7 @@ fn assert_unreadable(error: SourceError, expected_cause: UnreadableRepoCause) {
 fn an_unreadable_repository_is_reported_with_its_cause() {
     let fixture = GitFixture::new();
     fixture.write("a.yaml", "1");
-    let head = fixture.commit("first");
+    let head_commit = fixture.commit("first");
     let path_of = |name: &str| fixture.path().join(name);
 
     let discover_repo = |name: &str| super::super::PathInWorkingTree::discover(&path_of(name));
@@ -156,11 +156,11 @@ fn an_unreadable_repository_is_reported_with_its_cause() {
     git(fixture.path(), &["clone", "--quiet", "--no-checkout", "--filter=blob:none", &url, "partial"]);
     let repo = discover_repo("partial").unwrap().repo;
     assert_unreadable(
-        repo.explain_partial_clone_error(repo.read_files(&head, "", Default::default()).unwrap_err()),
+        repo.explain_partial_clone_error(repo.read_files(&head_commit, "", Default::default()).unwrap_err()),
         UnreadableRepoCause::PartialClone,
     );
     git(&path_of("partial"), &["fetch", "--quiet", "--refetch", "--no-filter"]);
-    assert!(repo.read_files(&head, "", Default::default()).is_ok(), "the hint does not help");
+    assert!(repo.read_files(&head_commit, "", Default::default()).is_ok(), "the hint does not help");
 
     git(&path_of("partial"), &["config", "extensions.refStorage", "reftable"]);
     assert_unreadable(discover_repo("partial").unwrap_err(), UnreadableRepoCause::Reftable);

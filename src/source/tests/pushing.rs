@@ -213,11 +213,11 @@ fn what_pre_receive_refuses_leaves_no_objects() {
     let fixture = GitFixture::new();
     for git_bin_dir in &installed_git_dirs() {
         let pusher = Pusher::new(&fixture, git_bin_dir);
-        let head = fixture.commit("first");
+        let head_commit = fixture.commit("first");
         let unknown_option_error = PushOptions::parse(["allow-rewnd"]).unwrap_err();
         for (args, reason) in [
-            (&["main:test"][..], refusal_of_update("refs/heads/test", None, Some(&head))),
-            (&["main:refs/tags/v1"], refusal_of_update("refs/tags/v1", None, Some(&head))),
+            (&["main:test"][..], refusal_of_update("refs/heads/test", None, Some(&head_commit))),
+            (&["main:refs/tags/v1"], refusal_of_update("refs/tags/v1", None, Some(&head_commit))),
             (&["--push-option=dry-run", "main"], "dry run".to_owned()),
             (&["--push-option=allow-rewnd", "main"], unknown_option_error.to_string()),
         ] {
@@ -230,10 +230,10 @@ fn what_pre_receive_refuses_leaves_no_objects() {
                 "{}",
                 push_result.terminal_output
             );
-            assert!(!pusher.repo.has_commit(&head).unwrap());
+            assert!(!pusher.repo.has_commit(&head_commit).unwrap());
         }
         assert!(pusher.push(&["main"]).has_succeeded);
-        let deletion_refusal = refusal_of_update("refs/heads/main", Some(&head), None);
+        let deletion_refusal = refusal_of_update("refs/heads/main", Some(&head_commit), None);
         let push_result = pusher.push(&[":main"]);
         assert!(
             !push_result.has_succeeded && push_result.terminal_output.contains(&deletion_refusal),
@@ -242,7 +242,7 @@ fn what_pre_receive_refuses_leaves_no_objects() {
         );
         let push_result = pusher.push(&["main:refs/hafen/kept/x"]);
         assert!(!push_result.has_succeeded, "{}", push_result.terminal_output);
-        assert_eq!(pusher.repo.main_tip().unwrap(), Some(head));
+        assert_eq!(pusher.repo.main_tip().unwrap(), Some(head_commit));
     }
 }
 
@@ -325,7 +325,7 @@ fn the_settings_of_a_person_do_not_break_a_push() {
     let fixture = GitFixture::new();
     let config_path = fixture.path().join("gitconfig");
     std::fs::write(&config_path, "[core]\nhooksPath = /nonexistent\n[push]\nfollowTags = true\n").unwrap();
-    let head = fixture.commit("first");
+    let head_commit = fixture.commit("first");
     super::git(&fixture.work_dir(), &["tag", "--message=one", "v1"]);
     for git_bin_dir in &installed_git_dirs() {
         let pusher = Pusher::new(&fixture, git_bin_dir);
@@ -335,6 +335,10 @@ fn the_settings_of_a_person_do_not_break_a_push() {
             "{}",
             push_result.terminal_output
         );
-        assert_eq!(pusher.repo.protected_revisions().unwrap(), std::slice::from_ref(&head), "the hooks did not run");
+        assert_eq!(
+            pusher.repo.protected_revisions().unwrap(),
+            std::slice::from_ref(&head_commit),
+            "the hooks did not run"
+        );
     }
 }
