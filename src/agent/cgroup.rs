@@ -18,7 +18,7 @@
 //! Without cgroup v2, or without write access to it, everything works, but only the next monitor detects that a service
 //! died. The log says so once.
 
-use super::journal::ProcessInfo;
+use super::process_info::ProcessInfo;
 use hafen_model::{ActionKind, Digest, InstanceId};
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};

@@ -13,8 +13,8 @@
 #![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
 
 use crate::cgroup::{pids_in_cgroup, process_tree_root_pids};
-use crate::journal::ProcessInfo;
 use crate::process::pidfd_open;
+use crate::process_info::ProcessInfo;
 use hafen_model::InstanceId;
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -13,8 +13,9 @@
 //! The files are not synced to disk: the journal must outlive the daemon, not the machine. After a power cut nothing
 //! runs, and the remaining files belong to an earlier boot.
 
-use super::leftovers::{LeftoverProcesses, descendants_of};
+use super::leftovers::LeftoverProcesses;
 use super::process::pidfd_open;
+use super::process_info::{ProcessInfo, descendants_of};
 use hafen_model::{ActionKind, DeviceId, Epoch, InstanceId, NodeId};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -239,46 +240,6 @@ impl OpenJournalEntry {
     }
 }
 
-/// A process, identified by its id and its start time, because the kernel reuses ids.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProcessInfo {
-    pub pid: i32,
-    pub parent: i32,
-    /// The process has ended, but its parent has not reaped it yet.
-    pub is_zombie: bool,
-    /// Start time in clock ticks since the boot.
-    started: u64,
-}
-
-impl ProcessInfo {
-    /// Reads a line of `/proc/PID/stat` (proc(5)). The program's name may contain any character, so fields are counted
-    /// from the last `)`.
-    pub fn parse(line: &str) -> Option<Self> {
-        let pid = line.split(' ').next()?.parse().ok()?;
-        let fields: Vec<&str> = line.rsplit_once(')')?.1.split_whitespace().collect();
-        // The list begins with field 3, the state. Field 4 is the parent, and field 22 the start time.
-        let is_zombie = matches!(*fields.first()?, "Z" | "X");
-        Some(Self { pid, parent: fields.get(1)?.parse().ok()?, is_zombie, started: fields.get(19)?.parse().ok()? })
-    }
-
-    pub fn read(pid: i32) -> Option<Self> {
-        Self::parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-    }
-
-    /// Whether the process still runs. A zombie does not.
-    pub fn is_alive(self) -> bool {
-        Self::read(self.pid)
-            .is_some_and(|current_process| current_process.started == self.started && !current_process.is_zombie)
-    }
-
-    /// Sends a signal, unless the process id belongs to another process by now.
-    pub fn kill(self, signal: Signal) {
-        if self.pid > 1 && self.is_alive() {
-            let _ = nix::sys::signal::kill(Pid::from_raw(self.pid), signal);
-        }
-    }
-}
-
 /// Terminates the process group that this process leads. If the group leader has already exited, nothing is killed: the
 /// rest of the group is the service that it started, and must keep running.
 async fn terminate_group(process: ProcessInfo) -> InterruptedOpOutcome {
@@ -393,15 +354,5 @@ mod tests {
         fs::write(&entry.path, text).unwrap();
         assert_eq!(journal.terminate_interrupted_operations(&leftovers).await, []);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
-    }
-
-    #[test]
-    fn a_stat_line_is_parsed_whatever_the_process_name() {
-        let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 123456 0 0";
-        assert_eq!(
-            ProcessInfo::parse(line),
-            Some(ProcessInfo { pid: 42, parent: 7, is_zombie: false, started: 123_456 })
-        );
-        assert_eq!(ProcessInfo::parse("nonsense"), None);
     }
 }

@@ -11,7 +11,7 @@
 //! dropped.
 
 use super::cgroup;
-use super::journal::ProcessInfo;
+use super::process_info::{ProcessInfo, all_pids, descendants_of};
 use hafen_model::InstanceId;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
@@ -172,32 +172,10 @@ impl LeftoverProcesses {
     }
 }
 
-/// All descendants of these processes, without the processes themselves.
-pub fn descendants_of(root_pids: &[i32]) -> Vec<ProcessInfo> {
-    let mut children: BTreeMap<i32, Vec<ProcessInfo>> = BTreeMap::new();
-    for process in all_pids().into_iter().filter_map(ProcessInfo::read) {
-        children.entry(process.parent).or_default().push(process);
-    }
-    let mut descendants: Vec<ProcessInfo> = Vec::new();
-    let mut pending_pids: Vec<i32> = root_pids.to_vec();
-    while let Some(pid) = pending_pids.pop() {
-        for child in children.remove(&pid).unwrap_or_default() {
-            pending_pids.push(child.pid);
-            descendants.push(child);
-        }
-    }
-    descendants
-}
-
 /// Whether the environment of a process has all of these entries of the form `NAME=VALUE`.
 fn process_has_env_entries(pid: i32, variables: &[&str]) -> bool {
     let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     variables.iter().all(|variable| environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes()))
-}
-
-fn all_pids() -> Vec<i32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 fn describe_processes(processes: &[ProcessInfo]) -> String {

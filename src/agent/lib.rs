@@ -5,12 +5,13 @@
 //! [`FenceAgentRequest`] and returns a [`FenceReport`]. When processes or units end by themselves, a [`ProcessDeath`]
 //! arrives on a channel.
 //!
-//! Reading order: `process` (one child process: group, time-out, bounded output), `command` (helper programs),
-//! `journal` (records running operations on disk), `leftovers` (ends what interrupted operations leave behind),
-//! `presence` (which agents have run on this node), `cgroup` and `exit_watcher` (detect the end of a service at once),
-//! `ocf` (environment of an agent), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim`
-//! (Pacemaker's tools as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD),
-//! `runner` (connects all of these).
+//! Reading order: `process` (one child process: group, time-out, bounded output), `process_info` (what `/proc` says
+//! about a process), `command` (helper programs), `journal` (records running operations on disk), `leftovers` (ends
+//! what interrupted operations leave behind), `presence` (which agents have run on this node), `cgroup` and
+//! `exit_watcher` (detect the end of a service at once), `ocf` (environment of an agent), `redact` (removes secrets
+//! from output), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim` (Pacemaker's tools
+//! as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD), `runner` (connects
+//! all of these).
 //!
 //! Invariants: every action except a monitor is recorded on disk before its program runs. A time-out ends the whole
 //! process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a
@@ -33,6 +34,8 @@ pub mod metadata;
 mod ocf;
 mod presence;
 mod process;
+mod process_info;
+mod redact;
 mod redfish;
 mod runner;
 pub mod secrets;

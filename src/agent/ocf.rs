@@ -8,12 +8,10 @@
 //! `db:0` only if the clone is globally unique: agents use this name for cluster-wide attributes, which the replicas of
 //! an anonymous clone share.
 
-use super::process::TRUNCATION_MARKER;
 use super::secrets::DecryptedSecrets;
 use hafen_model::{ActionKind, AgentRequest, CHECK_LEVEL_VARIABLE, CloneMeta, NotifyData, NotifyPhase};
 use std::collections::BTreeMap;
 use std::path::Path;
-use zeroize::Zeroizing;
 
 /// The Pacemaker feature set that hafen reports to agents. From 3.10.0 on, agents set their promotion score with
 /// `crm_attribute --promotion`. With an older one they use `crm_master`.
@@ -220,58 +218,6 @@ fn join_names(names: impl Iterator<Item = String>) -> String {
     if joined_names.is_empty() { " ".to_owned() } else { joined_names }
 }
 
-/// The values of parameters whose names suggest a secret.
-pub fn secret_values<'a>(params: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<Zeroizing<String>> {
-    params
-        .into_iter()
-        .filter(|(name, _)| looks_like_secret(name))
-        .map(|(_, value)| Zeroizing::new(value.clone()))
-        .collect()
-}
-
-fn looks_like_secret(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    ["passw", "secret", "token", "credential", "apikey", "api_key"].iter().any(|keyword| name.contains(keyword))
-}
-
-/// Replaces each secret in a text with asterisks. If the text was truncated in the middle of a secret, the remaining
-/// fragment is replaced too. Very short secrets stay, because they occur in any text by chance.
-pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
-    let mut secrets: Vec<&str> = secrets.iter().map(|secret| secret.as_str()).collect();
-    // Replace longer secrets first. If one secret is part of another, the rest of the longer one would stay visible.
-    secrets.sort_unstable_by_key(|secret| std::cmp::Reverse(secret.len()));
-    secrets.retain(|secret| secret.len() >= MIN_REDACTED_SECRET_LENGTH);
-    secrets.into_iter().fold(text, |text, secret| redact_truncated_secret(text.replace(secret, REDACTED), secret))
-}
-
-/// Redacts a fragment of a secret at either end of the text. Such fragments occur because long output loses its
-/// beginning, and a killed program's output loses its end.
-fn redact_truncated_secret(mut text: String, secret: &str) -> String {
-    let split_points = secret.char_indices().map(|(index, _)| index).filter(|index| *index > 0);
-    let text_start = if text.starts_with(TRUNCATION_MARKER) { TRUNCATION_MARKER.len() } else { 0 };
-    // Skip the replacement character that is left where the cut went through a character.
-    let text_start = text_start + text[text_start..].len()
-        - text[text_start..].trim_start_matches(char::REPLACEMENT_CHARACTER).len();
-    let leading_fragment = split_points.clone().find(|index| {
-        secret.len() - index >= MIN_REDACTED_SECRET_LENGTH && text[text_start..].starts_with(&secret[*index..])
-    });
-    if text_start > 0
-        && let Some(index) = leading_fragment
-    {
-        text.replace_range(text_start..text_start + secret.len() - index, REDACTED);
-    }
-    let trailing_fragment =
-        split_points.rev().find(|index| *index >= MIN_REDACTED_SECRET_LENGTH && text.ends_with(&secret[..*index]));
-    if let Some(index) = trailing_fragment {
-        text.truncate(text.len() - index);
-        text.push_str(REDACTED);
-    }
-    text
-}
-
-const REDACTED: &str = "********";
-const MIN_REDACTED_SECRET_LENGTH: usize = 3;
-
 #[cfg(test)]
 pub mod tests {
     use super::*;
@@ -433,34 +379,5 @@ pub mod tests {
         let env = env_of(&request);
         assert_eq!(env["OCF_RESKEY_CRM_meta_notify_promote_uname"], "n1");
         assert!(!env.contains_key("OCF_RESKEY_CRM_meta_notify_type"));
-    }
-
-    #[test]
-    fn secrets_are_redacted() {
-        let params =
-            BTreeMap::from([("passwd".to_owned(), "hunter2".to_owned()), ("user".to_owned(), "admin".to_owned())]);
-        assert_eq!(redact("admin:hunter2 refused".into(), &secret_values(&params)), "admin:******** refused");
-    }
-
-    #[test]
-    fn a_secret_cut_off_at_either_end_of_a_text_is_redacted() {
-        let secrets = ["correct horse", "horse", "pässword"].map(|secret| Zeroizing::new(secret.to_owned()));
-        let redacted = |text: &str| redact(text.to_owned(), &secrets);
-        assert_eq!(redacted("a correct horse, a horse"), "a ********, a ********");
-        assert_eq!(
-            redacted(&format!("{TRUNCATION_MARKER}ect horse said no")),
-            format!("{TRUNCATION_MARKER}******** said no")
-        );
-        assert_eq!(redacted("killed at passwd=corre"), "killed at passwd=********");
-        assert_eq!(
-            redacted(&format!("{TRUNCATION_MARKER}ssword and pässw")),
-            format!("{TRUNCATION_MARKER}******** and ********")
-        );
-        assert_eq!(
-            redacted(&format!("{TRUNCATION_MARKER}\u{fffd}ssword")),
-            format!("{TRUNCATION_MARKER}\u{fffd}********")
-        );
-        assert_eq!(redacted("horses co"), "********s co", "two letters are there by chance");
-        assert_eq!(redacted("ect horse"), "ect ********", "nothing was cut off here");
     }
 }

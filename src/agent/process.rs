@@ -14,8 +14,7 @@
 #![allow(unsafe_code, reason = "std has no safe form of these system calls")]
 
 use super::cgroup::ActionCgroupHandle;
-use super::journal::ProcessInfo;
-use super::leftovers::descendants_of;
+use super::process_info::{ProcessInfo, descendants_of};
 use hafen_model::ExecStatus;
 use nix::libc;
 use nix::sys::signal::{Signal, killpg};

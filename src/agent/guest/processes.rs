@@ -1,7 +1,7 @@
 //! Finds the QEMU processes of this host without libvirt, and the processes that use a file.
 
 use super::{HostError, HostResult, with_path_context};
-use crate::journal::ProcessInfo;
+use crate::process_info::ProcessInfo;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use std::fs;

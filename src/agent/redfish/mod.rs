@@ -17,7 +17,7 @@ mod error;
 pub(crate) mod tls;
 
 use super::fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult};
-use super::ocf::redact;
+use super::redact::redact;
 use super::secrets::{DecryptedSecrets, values_to_redact};
 use error::{BmcErrorMessage, ConfigError, PermanentError, RedfishError, StatusError, TransientError};
 use hafen_model::{FencingDevice, NodeId};

@@ -17,13 +17,13 @@ use super::cgroup::Cgroups;
 use super::command;
 use super::fence::{self, FenceAgentRequest, FenceReport};
 use super::files::{FileSetStore, LocalFileHost};
-use super::journal::{
-    InterruptedOp, InterruptedOpOutcome, JournalPolicy, JournalledOperation, OperationJournal, ProcessInfo,
-};
+use super::journal::{InterruptedOp, InterruptedOpOutcome, JournalPolicy, JournalledOperation, OperationJournal};
 use super::leftovers::LeftoverProcesses;
 use super::ocf::{self, OcfNodeContext};
 use super::presence::AgentRunTracker;
 use super::process::{self, OutputCapture, Program};
+use super::process_info::ProcessInfo;
+use super::redact::{redact, secret_values};
 use super::secrets::{self, DecryptedSecrets, SecretError};
 use super::systemd::{ReloadMethod, Systemd};
 use crate::exit_watcher::{ExitWatchers, ProcessDeath};
@@ -293,9 +293,8 @@ impl RunnerInner {
             }
         };
         let (status, output) = self.handle_leftover_processes(&request, agent, result).await;
-        redacted_values.extend(ocf::secret_values(&request.definition.resource.params));
-        let outcome =
-            AgentOutcome { status, output: ocf::redact(output, &redacted_values), duration: started_at.elapsed() };
+        redacted_values.extend(secret_values(&request.definition.resource.params));
+        let outcome = AgentOutcome { status, output: redact(output, &redacted_values), duration: started_at.elapsed() };
         if action_changes_service_state(request.kind) {
             self.update_exit_watcher(&request, agent, &outcome, was_watched);
         }

@@ -8,7 +8,7 @@
 //! dropped. The sizes of secrets and key files are limited, which also bounds the time that decryption takes.
 //! Passphrases are not supported, because they are slow by design.
 //!
-//! Not here: SOPS files (`sops`); removing secrets from the output of agents (`ocf::redact`).
+//! Not here: SOPS files (`sops`); removing secrets from the output of agents (`redact`).
 
 mod error;
 pub(crate) mod sops;

@@ -1,0 +1,147 @@
+//! Fence agents: switch a node off or on, or read its power state.
+//!
+//! This module carries out a [`FenceAgentRequest`] and returns a [`FenceReport`]. The agents run unmodified
+//! (ClusterLabs, FenceAgentAPI). They get `key=value` lines on standard input. Secrets are read and decrypted just
+//! before the agent runs. `status` exits with 0 for on and with 2 for off.
+//!
+//! Invariants: `PoweredOff` means that `off` returned 0 in this run *and* that the device read off afterwards. A
+//! time-out is always `TimedOut`, whatever the device did. Nothing is kept between two requests. After `off` no memory
+//! of the machine may be left, neither in RAM nor saved to disk. So if the machine was off before, and may have been
+//! saved to disk, it is switched on first: resuming consumes the saved memory image, so the machine cannot resume from
+//! that image later.
+//!
+//! Not here: fencing levels, fencing attempts, how far a device is trusted, and what a power reading proves. Requests
+//! for the agent `redfish` go to the module `redfish`; `watchdog` is not a fence agent. Agents that leave the power on
+//! are refused, whatever they would answer.
+
+mod error;
+mod session;
+
+use super::catalogue::Catalogue;
+use super::journal::OperationJournal;
+use super::{redfish, secrets};
+use error::FenceError;
+use hafen_model::{DeviceId, FencingDevice, NodeId};
+use session::FenceAgentSession;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// One request to one device about one node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FenceAgentRequest {
+    pub device_id: DeviceId,
+    pub device: FencingDevice,
+    pub target: NodeId,
+    pub action: FenceAgentAction,
+    /// The time-out of the whole request, including retries. It starts after the device's `delay`, which applies only
+    /// to [`FenceAgentAction::Off`].
+    pub timeout: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FenceAgentAction {
+    On,
+    Off,
+    /// Reads whether the node is on.
+    Status,
+    /// Checks that the device answers.
+    Monitor,
+}
+
+impl FenceAgentAction {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::On => "on",
+            Self::Off => "off",
+            Self::Status => "status",
+            Self::Monitor => "monitor",
+        }
+    }
+}
+
+/// The result of a request to a device.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FenceDeviceResult {
+    /// The fencing device reports that the node's power is on.
+    PoweredOn,
+    /// The fencing device reports that the node's power is off. After [`FenceAgentAction::Off`] this also means that
+    /// `off` succeeded.
+    PoweredOff,
+    /// The request succeeded, and no power state was read.
+    Done,
+    Failed(String),
+    /// The time-out expired. It is unknown whether the device did anything.
+    TimedOut,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FenceReport {
+    pub reading: FenceDeviceResult,
+    /// The last part of the agent's output, with secrets redacted. It is not sent to other nodes.
+    pub output: String,
+    pub duration: Duration,
+}
+
+/// Carries out a fencing request. This may run the fence agent several times, to retry and to verify the power state.
+pub(super) async fn run(
+    request: FenceAgentRequest,
+    catalogue: &Catalogue,
+    journal: &Arc<OperationJournal>,
+    key_file: &Path,
+) -> FenceReport {
+    let started_at = Instant::now();
+    if request.device.agent == redfish::AGENT_NAME {
+        return run_redfish(request, started_at, key_file).await;
+    }
+    let mut session = match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file).await {
+        Ok(session) => session,
+        Err(error) => {
+            let reading = FenceDeviceResult::from(error);
+            log_result(&request, &reading, started_at);
+            return FenceReport { reading, output: String::new(), duration: started_at.elapsed() };
+        }
+    };
+    if request.action == FenceAgentAction::Off {
+        tokio::time::sleep(request.device.delay).await;
+    }
+    session.deadline = Instant::now() + request.timeout;
+    let reading = match request.action {
+        FenceAgentAction::Off => session.power_off().await,
+        FenceAgentAction::On => session.power_on().await,
+        FenceAgentAction::Status => session.read_power().await,
+        FenceAgentAction::Monitor => session.monitor().await,
+    };
+    log_result(&request, &reading, started_at);
+    FenceReport { reading, output: session.output, duration: started_at.elapsed() }
+}
+
+/// Carries out a request with the built-in Redfish client. Unlike an agent's process, an HTTP request cannot outlive
+/// the daemon, so it needs no entry in the operation journal.
+async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: &Path) -> FenceReport {
+    let (reading, output) = match secrets::decrypt_all(&request.device.secrets, key_file) {
+        Err(error) => (FenceError::Secret(error).into(), String::new()),
+        Ok(secrets) => {
+            if request.action == FenceAgentAction::Off {
+                tokio::time::sleep(request.device.delay).await;
+            }
+            redfish::run(&request, &secrets).await
+        }
+    };
+    log_result(&request, &reading, started_at);
+    FenceReport { reading, output, duration: started_at.elapsed() }
+}
+
+fn log_result(request: &FenceAgentRequest, reading: &FenceDeviceResult, started_at: Instant) {
+    tracing::info!(
+        device = %request.device_id,
+        target = %request.target,
+        op = request.action.as_str(),
+        ?reading,
+        ms = started_at.elapsed().as_millis() as u64,
+        "a fence agent ended"
+    );
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,339 @@
+//! Runs a fence agent for one request, as often as it takes to retry an action and to verify the power state.
+
+use super::error::{AgentFailure, FenceError};
+use super::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult};
+use crate::catalogue::Catalogue;
+use crate::journal::{JournalPolicy, JournalledOperation, OperationJournal};
+use crate::ocf::{SEARCH_PATH, inherited_env_variables};
+use crate::process::{self, OutputCapture, Program, ProgramResult};
+use crate::redact::{redact, secret_values};
+use crate::secrets::{self, DecryptedSecrets};
+use hafen_model::{AgentMetadata, ExecStatus, non_power_fencing_method};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use zeroize::Zeroizing;
+
+/// Pause between a failed run of a fence agent and its retry. Some BMCs allow one session at a time and need this long
+/// to close the previous session.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause between two queries of the power state while a machine is switched off or on. ACPI and BMCs take from a few
+/// milliseconds to seconds.
+const POWER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a device may still report the power as on after `off` succeeded, before `off` is sent again.
+const POWER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How many bytes of the fence agent's output are kept, for all its runs in one request together.
+pub(super) const MAX_OUTPUT_BYTES: usize = process::MAX_CAPTURED_OUTPUT_BYTES;
+/// The most characters of the agent's output that an error message quotes. The message is stored in the Raft log.
+const MAX_ERROR_CHARS: usize = 200;
+/// The parameters that configure a fence agent's own internal time-outs.
+const AGENT_TIMEOUT_PARAMS: [&str; 4] = ["power_timeout", "shell_timeout", "login_timeout", "disable_timeout"];
+
+/// The state that all runs of a fence agent for one request share.
+pub(super) struct FenceAgentSession<'a> {
+    request: &'a FenceAgentRequest,
+    journal: Arc<OperationJournal>,
+    path: PathBuf,
+    /// The agent's metadata. None if it prints none: it is then assumed to support all actions and parameters.
+    metadata: Option<Arc<AgentMetadata>>,
+    /// The lines for standard input, without `action`.
+    input: Zeroizing<String>,
+    secrets: Vec<Zeroizing<String>>,
+    pub deadline: Instant,
+    pub output: String,
+    /// The output of the fence agent's most recent run, with secrets redacted.
+    last_output: String,
+}
+
+impl<'a> FenceAgentSession<'a> {
+    /// Checks that the agent can prove that a node is off, and decrypts its secrets.
+    pub(super) async fn prepare(
+        request: &'a FenceAgentRequest,
+        catalogue: &Catalogue,
+        journal: Arc<OperationJournal>,
+        key_file: &Path,
+    ) -> Result<Self, FenceError> {
+        let agent = &request.device.agent;
+        let params = request.device.params.keys().chain(request.device.secrets.keys());
+        if let Some(effect) = non_power_fencing_method(agent, params) {
+            return Err(FenceError::DoesNotCutPower { agent: agent.clone(), effect: effect.to_string() });
+        }
+        let path = catalogue.agent_path(agent).ok_or_else(|| FenceError::NotInstalled { agent: agent.clone() })?;
+        let metadata = catalogue.metadata(agent).await;
+        // An agent without metadata is assumed to support `status`. If it does not, that action fails later.
+        if metadata.as_ref().is_some_and(|metadata| !metadata.can_read_power_state()) {
+            return Err(FenceError::NoStatusAction { agent: agent.clone() });
+        }
+        let secrets = secrets::decrypt_all(&request.device.secrets, key_file)?;
+        let input = build_stdin(request, metadata.as_deref(), &secrets)?;
+        let mut redacted_values = secret_values(&request.device.params);
+        redacted_values.extend(secrets::values_to_redact(&secrets));
+        let deadline = Instant::now();
+        Ok(Self {
+            request,
+            journal,
+            path,
+            metadata,
+            input,
+            secrets: redacted_values,
+            deadline,
+            output: String::new(),
+            last_output: String::new(),
+        })
+    }
+
+    pub(super) async fn power_off(&mut self) -> FenceDeviceResult {
+        let mut reading = FenceDeviceResult::TimedOut;
+        for _ in 0..=self.request.device.retries {
+            reading = match self.power_on_if_hibernated().await {
+                Ok(()) => self.try_power_off().await,
+                Err(failure) => failure,
+            };
+            match reading {
+                FenceDeviceResult::PoweredOff | FenceDeviceResult::TimedOut => return reading,
+                FenceDeviceResult::PoweredOn | FenceDeviceResult::Done | FenceDeviceResult::Failed(_) => {}
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        match reading {
+            FenceDeviceResult::PoweredOn => FenceError::StillPoweredOn.into(),
+            FenceDeviceResult::PoweredOff
+            | FenceDeviceResult::Done
+            | FenceDeviceResult::Failed(_)
+            | FenceDeviceResult::TimedOut => reading,
+        }
+    }
+
+    async fn try_power_off(&mut self) -> FenceDeviceResult {
+        match self.run_agent_once(FenceAgentAction::Off).await {
+            // `off` reports that the machine was off already, although it read on before. It may have been saved to
+            // disk in between.
+            ExecStatus::Exited(0)
+                if self.request.device.may_preserve_ram_when_off() && self.agent_reported_already_off() =>
+            {
+                FenceError::WentOffBeforeOffCommand.into()
+            }
+            ExecStatus::Exited(0) => self.verify_off().await,
+            status => self.fence_result_for_failure(FenceAgentAction::Off, status),
+        }
+    }
+
+    /// Whether the last run reported that the machine was off already. All agents of ClusterLabs use this text.
+    fn agent_reported_already_off(&self) -> bool {
+        self.last_output.to_ascii_lowercase().contains("success: already off")
+    }
+
+    /// Switches on a machine that is off but may be hibernated, so that the following `off` destroys its memory.
+    /// Otherwise the machine could later resume its services, after they were started elsewhere. Fails if the device
+    /// never reports the power as on.
+    async fn power_on_if_hibernated(&mut self) -> Result<(), FenceDeviceResult> {
+        if !self.request.device.may_preserve_ram_when_off() || self.read_power().await != FenceDeviceResult::PoweredOff
+        {
+            return Ok(());
+        }
+        match self.run_agent_once(FenceAgentAction::On).await {
+            ExecStatus::Exited(0) => {}
+            ExecStatus::TimedOut => return Err(FenceDeviceResult::TimedOut),
+            status => {
+                return Err(
+                    FenceError::HibernationWakeUpFailed(self.agent_failure(FenceAgentAction::On, status)).into()
+                );
+            }
+        }
+        let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
+        while self.read_power().await != FenceDeviceResult::PoweredOn {
+            if Instant::now() >= verify_deadline.min(self.deadline) {
+                return Err(FenceError::HibernationWakeUpHadNoEffect.into());
+            }
+            tokio::time::sleep(POWER_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Reads the power state until it is no longer on, or [`POWER_CHANGE_TIMEOUT`] has passed.
+    async fn verify_off(&mut self) -> FenceDeviceResult {
+        let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
+        loop {
+            let reading = self.read_power().await;
+            if reading != FenceDeviceResult::PoweredOn || Instant::now() >= verify_deadline {
+                return reading;
+            }
+            tokio::time::sleep(POWER_POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) async fn power_on(&mut self) -> FenceDeviceResult {
+        self.run_agent_with_retries(FenceAgentAction::On).await
+    }
+
+    pub(super) async fn read_power(&mut self) -> FenceDeviceResult {
+        match self.run_agent_once(FenceAgentAction::Status).await {
+            ExecStatus::Exited(0) => FenceDeviceResult::PoweredOn,
+            ExecStatus::Exited(2) => FenceDeviceResult::PoweredOff,
+            status => self.fence_result_for_failure(FenceAgentAction::Status, status),
+        }
+    }
+
+    pub(super) async fn monitor(&mut self) -> FenceDeviceResult {
+        if self.supports_action(FenceAgentAction::Monitor) {
+            return self.run_agent_with_retries(FenceAgentAction::Monitor).await;
+        }
+        match self.read_power().await {
+            FenceDeviceResult::PoweredOn | FenceDeviceResult::PoweredOff => FenceDeviceResult::Done,
+            other => other,
+        }
+    }
+
+    async fn run_agent_with_retries(&mut self, action: FenceAgentAction) -> FenceDeviceResult {
+        let mut status = self.run_agent_once(action).await;
+        for _ in 0..self.request.device.retries {
+            match status {
+                ExecStatus::Exited(0) | ExecStatus::TimedOut | ExecStatus::NotInstalled => break,
+                ExecStatus::Exited(_) | ExecStatus::Failed | ExecStatus::NotRun | ExecStatus::Lingering => {}
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+            status = self.run_agent_once(action).await;
+        }
+        if status == ExecStatus::Exited(0) {
+            FenceDeviceResult::Done
+        } else {
+            self.fence_result_for_failure(action, status)
+        }
+    }
+
+    fn supports_action(&self, action: FenceAgentAction) -> bool {
+        self.metadata.as_ref().is_none_or(|metadata| metadata.actions.contains_key(action.as_str()))
+    }
+
+    /// Runs the agent once.
+    async fn run_agent_once(&mut self, action: FenceAgentAction) -> ExecStatus {
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() {
+            return ExecStatus::TimedOut;
+        }
+        let op = JournalledOperation::Fence {
+            device: self.request.device_id.clone(),
+            target: self.request.target.clone(),
+            action: action.as_str().to_owned(),
+        };
+        let journal = match action {
+            FenceAgentAction::On | FenceAgentAction::Off => JournalPolicy::Write,
+            FenceAgentAction::Status | FenceAgentAction::Monitor => JournalPolicy::Skip,
+        };
+        let (entry, journal_file) = match self.journal.begin_entry_if_required(journal, op) {
+            Ok(entry_and_file) => entry_and_file.unzip(),
+            Err(error) => {
+                self.record_output(action, &error.to_string());
+                return ExecStatus::NotRun;
+            }
+        };
+        let ProgramResult { status, output, unkillable_child, .. } = process::run(Program {
+            path: self.path.clone(),
+            args: Vec::new(),
+            env: environment(),
+            stdin: Some(Zeroizing::new(format!("action={}\n{}", action.as_str(), self.input.as_str()))),
+            timeout: time_left,
+            capture: OutputCapture::StdoutAndStderr,
+            cgroup: None,
+            mount_namespace: None,
+            journal_file,
+        })
+        .await;
+        if let Some(entry) = entry {
+            entry.remove_after_process_exit(unkillable_child);
+        }
+        self.record_output(action, &output);
+        status
+    }
+
+    fn record_output(&mut self, action: FenceAgentAction, output: &str) {
+        self.last_output = redact(output.to_owned(), &self.secrets);
+        // Writing to a String does not fail.
+        let _ = writeln!(self.output, "{}: {}", action.as_str(), self.last_output);
+        if self.output.len() > MAX_OUTPUT_BYTES {
+            let cut_index = self.output.len() - MAX_OUTPUT_BYTES;
+            let cut_index =
+                (cut_index..self.output.len()).find(|index| self.output.is_char_boundary(*index)).unwrap_or(0);
+            self.output.drain(..cut_index);
+        }
+    }
+
+    fn fence_result_for_failure(&self, action: FenceAgentAction, status: ExecStatus) -> FenceDeviceResult {
+        if status == ExecStatus::TimedOut {
+            return FenceDeviceResult::TimedOut;
+        }
+        FenceError::Agent(self.agent_failure(action, status)).into()
+    }
+
+    fn agent_failure(&self, action: FenceAgentAction, status: ExecStatus) -> AgentFailure {
+        AgentFailure { action: action.as_str(), status, message: error_line_of_output(&self.last_output) }
+    }
+}
+
+/// The line of an agent's output that says why it failed: its first error, else its last line. Agents of ClusterLabs
+/// put the time and `ERROR: ` before an error, and end with a hint about `-h`.
+fn error_line_of_output(output: &str) -> String {
+    let line = match output.lines().find_map(|line| line.split_once("ERROR: ")) {
+        Some((_, error)) => error,
+        None => output.lines().rfind(|line| !line.trim().is_empty() && !line.contains("use '-h'")).unwrap_or_default(),
+    };
+    line.trim().chars().take(MAX_ERROR_CHARS).collect()
+}
+
+/// Whether an agent accepts a parameter. An agent without metadata is assumed to accept every parameter.
+fn agent_accepts_parameter(metadata: Option<&AgentMetadata>, name: &str) -> bool {
+    metadata.is_none_or(|metadata| metadata.parameters.contains_key(name))
+}
+
+/// Builds the `key=value` lines for the fence agent's standard input, except for `action`. The node's name goes into
+/// the parameter that the agent declares for it. Values from the manifest take precedence.
+pub(super) fn build_stdin(
+    request: &FenceAgentRequest,
+    metadata: Option<&AgentMetadata>,
+    secrets: &DecryptedSecrets,
+) -> Result<Zeroizing<String>, FenceError> {
+    let device = &request.device;
+    let plug = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
+    let mut lines: BTreeMap<&str, &str> = BTreeMap::new();
+
+    // Prefer the parameter `plug` to its deprecated name `port`. Agents that know `plug` declare both.
+    if let Some(name) = ["plug", "port"].into_iter().find(|name| agent_accepts_parameter(metadata, name)) {
+        lines.insert(name, plug);
+    }
+    if agent_accepts_parameter(metadata, "nodename") {
+        lines.insert("nodename", plug);
+    }
+    // Disable the agent's internal time-outs, as Pacemaker does: they are too short for slow BMCs. If the manifest sets
+    // one of these time-outs, do not disable them, because its value would be ignored.
+    let sets_agent_timeout =
+        device.params.keys().any(|name| AGENT_TIMEOUT_PARAMS.contains(&name.replace('-', "_").as_str()));
+    if metadata.is_some() && agent_accepts_parameter(metadata, "disable_timeout") && !sets_agent_timeout {
+        lines.insert("disable_timeout", "true");
+    }
+    lines.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    lines.extend(secrets.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    lines.remove("action");
+    let length = lines.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+    // Reserve the full length: a string that grows would leave copies of the secrets in memory.
+    let mut text = Zeroizing::new(String::with_capacity(length));
+    for (name, value) in lines {
+        if name.contains(['\n', '=']) || value.contains('\n') {
+            return Err(FenceError::LineBreakInParameter { name: name.to_owned() });
+        }
+        let _ = writeln!(text, "{name}={value}");
+    }
+    Ok(text)
+}
+
+fn environment() -> BTreeMap<String, String> {
+    let mut env = BTreeMap::from([
+        ("PATH".to_owned(), SEARCH_PATH.to_owned()),
+        ("LC_ALL".to_owned(), "C".to_owned()),
+        // Python's deprecation warnings would hide the agent's own output.
+        ("PYTHONWARNINGS".to_owned(), "ignore".to_owned()),
+    ]);
+    env.extend(inherited_env_variables());
+    env
+}

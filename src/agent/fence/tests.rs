@@ -1,0 +1,237 @@
+//! Tests fencing requests with a script as the fence agent, and a file as its device.
+
+use super::session::{MAX_OUTPUT_BYTES, build_stdin};
+use super::*;
+use crate::secrets::DecryptedSecrets;
+use hafen_model::AgentMetadata;
+use hafen_model::SecretRef;
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+/// A script in the style of fence-agents whose device is a file. The argument `off` is what the action `off` does.
+fn write_agent(dir: &Path, off_script: &str, actions: &str) {
+    let script = format!(
+        r#"#!/bin/sh
+D={folder}
+if [ "$1" = -o ]; then
+  cat <<XML
+<?xml version="1.0" ?>
+<resource-agent name="fence_test" shortdesc="test"><parameters>
+<parameter name="plug" obsoletes="port"><content type="string"/></parameter>
+<parameter name="port" deprecated="1"><content type="string"/></parameter></parameters>
+<actions>{actions}</actions></resource-agent>
+XML
+  exit 0
+fi
+cat >$D/input; . $D/input; echo "$action $plug" >>$D/log
+case $action in
+off) {off_script} ;;
+on) rm -f $D/isoff ;;
+status) [ -e $D/isoff ] && exit 2; exit 0 ;;
+monitor) exit 0 ;;
+esac
+"#,
+        folder = dir.display()
+    );
+    let path = dir.join("fence_test");
+    fs::write(&path, script).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+const ALL_ACTIONS: &str = r#"<action name="off"/><action name="on"/><action name="status"/><action name="monitor"/>"#;
+
+async fn run_fence(
+    dir: &Path,
+    action: FenceAgentAction,
+    timeout_ms: u64,
+    configure: impl FnOnce(&mut FencingDevice),
+) -> FenceReport {
+    let mut device = FencingDevice {
+        params: BTreeMap::from([("action".into(), "reboot".into()), ("ip".into(), "192.0.2.1".into())]),
+        retries: 1,
+        ..FencingDevice::new("fence_test")
+    };
+    configure(&mut device);
+    let timeout = Duration::from_millis(timeout_ms);
+    let request = FenceAgentRequest { device_id: "pdu".into(), device, target: "n2".into(), action, timeout };
+    let catalogue = Catalogue::new("/usr/lib/ocf".into(), vec![dir.into(), "/usr/sbin".into()]);
+    let journal = Arc::new(OperationJournal::open(dir.join("journal")).unwrap());
+    run(request, &catalogue, &journal, Path::new("/nowhere/age.key")).await
+}
+
+fn logged_calls(dir: &Path) -> Vec<String> {
+    fs::read_to_string(dir.join("log")).unwrap_or_default().lines().map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn off_is_verified_and_the_other_actions_report_their_result() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+    let mut readings = Vec::new();
+    for action in [
+        FenceAgentAction::Status,
+        FenceAgentAction::Off,
+        FenceAgentAction::Status,
+        FenceAgentAction::On,
+        FenceAgentAction::Status,
+        FenceAgentAction::Monitor,
+    ] {
+        readings.push(run_fence(dir.path(), action, 20_000, |_| {}).await.reading);
+    }
+    use FenceDeviceResult::{Done, PoweredOff, PoweredOn};
+    assert_eq!(readings, [PoweredOn, PoweredOff, PoweredOff, Done, PoweredOn, Done]);
+    assert_eq!(logged_calls(dir.path())[1..4], ["status n2", "off n2", "status n2"]);
+    assert_eq!(fs::read_dir(dir.path().join("journal")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_failed_off_is_tried_again() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "[ -e $D/once ] && touch $D/isoff || { touch $D/once; exit 1; }", ALL_ACTIONS);
+    assert_eq!(
+        run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading,
+        FenceDeviceResult::PoweredOff
+    );
+    assert_eq!(logged_calls(dir.path()), ["status n2", "off n2", "status n2", "off n2", "status n2"]);
+}
+
+#[tokio::test]
+async fn a_possibly_hibernated_machine_is_powered_on_before_it_is_fenced() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+    fs::write(dir.path().join("isoff"), "").unwrap();
+    assert_eq!(
+        run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading,
+        FenceDeviceResult::PoweredOff
+    );
+    assert_eq!(logged_calls(dir.path()), ["status n2", "on n2", "status n2", "off n2", "status n2"]);
+}
+
+#[tokio::test]
+async fn a_device_that_never_reads_on_proves_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    // Behaves like `fence_virsh` when `virsh` is not in its path: everything reads off, and nothing can be switched
+    // on.
+    write_agent(dir.path(), "exit 0 ;; on) exit 1", ALL_ACTIONS);
+    fs::write(dir.path().join("isoff"), "").unwrap();
+    let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+    let FenceDeviceResult::Failed(reason) = reading else { panic!("{reading:?}") };
+    assert!(reason.contains("may have been saved to disk, and `on` exited with 1"), "{reason}");
+    assert!(!logged_calls(dir.path()).contains(&"off n2".to_owned()));
+    // The machine read on a moment ago, and its host saved it to disk in between.
+    write_agent(dir.path(), "echo 'Success: Already OFF'", ALL_ACTIONS);
+    fs::remove_file(dir.path().join("isoff")).unwrap();
+    let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+    assert!(
+        matches!(&reading, FenceDeviceResult::Failed(reason) if reason.contains("went off by itself")),
+        "{reading:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_machine_that_went_off_by_itself_is_noticed_after_long_output() {
+    let dir = tempfile::tempdir().unwrap();
+    // The first `off` fails and fills the output. The machine is saved to disk before the second one.
+    let off_script = format!(
+        "[ -e $D/once ] || {{ touch $D/once; yes | head -c {MAX_OUTPUT_BYTES}; exit 1; }}; \
+     touch $D/isoff; echo 'Success: Already OFF'"
+    );
+    write_agent(dir.path(), &off_script, ALL_ACTIONS);
+    let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+    assert_eq!(reading, FenceError::WentOffBeforeOffCommand.into());
+}
+
+#[tokio::test]
+async fn a_lying_or_slow_device_is_never_off() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "true", ALL_ACTIONS);
+    assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceDeviceResult::TimedOut);
+    write_agent(dir.path(), "touch $D/isoff; exit 1", ALL_ACTIONS);
+    let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+    assert_eq!(reading, FenceDeviceResult::Failed("`off` exited with 1".into()));
+    write_agent(
+        dir.path(),
+        "echo '2026-01-01 10:00:00,123 ERROR: Unable to connect'; echo \"use '-h' for help\"; exit 1",
+        ALL_ACTIONS,
+    );
+    let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+    assert_eq!(reading, FenceDeviceResult::Failed("`off` exited with 1: Unable to connect".into()));
+    write_agent(dir.path(), "touch $D/isoff; sleep 60", ALL_ACTIONS);
+    assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceDeviceResult::TimedOut);
+}
+
+#[tokio::test]
+async fn an_agent_that_cannot_read_the_power_is_not_run() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff", r#"<action name="off"/><action name="monitor"/>"#);
+    for action in [FenceAgentAction::Off, FenceAgentAction::Monitor] {
+        let reading = run_fence(dir.path(), action, 20_000, |_| {}).await.reading;
+        let FenceDeviceResult::Failed(reason) = reading else { panic!("{action:?}: {reading:?}") };
+        assert!(reason.contains("has no action `status`"), "{reason}");
+    }
+    assert!(logged_calls(dir.path()).is_empty());
+}
+
+#[tokio::test]
+async fn an_agent_that_leaves_the_power_on_is_not_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let report = run_fence(dir.path(), FenceAgentAction::Off, 4_000, |device| {
+        device.agent = "fence_azure_arm".into();
+        device.params = BTreeMap::from([("network_fencing".into(), "0".into())]);
+    })
+    .await;
+    assert!(
+        matches!(&report.reading, FenceDeviceResult::Failed(reason) if reason.contains("blocks the network")),
+        "{report:?}"
+    );
+}
+
+#[tokio::test]
+async fn secrets_reach_the_agent_and_nobody_else() {
+    let dir = tempfile::tempdir().unwrap();
+    write_agent(dir.path(), "touch $D/isoff; echo \"tried $password\"", ALL_ACTIONS);
+    let file = dir.path().join("secret");
+    fs::write(&file, "hunter2\n").unwrap();
+    let secret = SecretRef::File { file: file.display().to_string() };
+    let report = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |device| {
+        device.secrets.insert("password".into(), secret);
+        device.targets.insert("n2".into(), "outlet-7".into());
+    })
+    .await;
+    assert_eq!(report.reading, FenceDeviceResult::PoweredOff);
+    assert!(report.output.contains("tried ********"), "{}", report.output);
+    let input = fs::read_to_string(dir.path().join("input")).unwrap();
+    assert_eq!(input, "action=status\nip=192.0.2.1\npassword=hunter2\nplug=outlet-7\n");
+    let missing_secret = SecretRef::File { file: "/nowhere/secret".into() };
+    let report = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |device| {
+        device.secrets.insert("password".into(), missing_secret);
+    })
+    .await;
+    assert!(matches!(report.reading, FenceDeviceResult::Failed(reason) if reason.contains("/nowhere/secret")));
+}
+
+#[tokio::test]
+async fn a_real_agent_without_its_device_fails_or_times_out() {
+    let dir = tempfile::tempdir().unwrap();
+    let report = run_fence(dir.path(), FenceAgentAction::Status, 4_000, |device| {
+        device.agent = "fence_ipmilan".into();
+        device.params = BTreeMap::from([("ip".into(), "127.0.0.1".into()), ("username".into(), "u".into())]);
+        device.params.extend([("password".into(), "p".into()), ("ipport".into(), "1".into())]);
+    })
+    .await;
+    assert!(matches!(report.reading, FenceDeviceResult::Failed(_) | FenceDeviceResult::TimedOut), "{report:?}");
+}
+
+#[test]
+fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
+    let mut metadata = AgentMetadata::default();
+    metadata.parameters.insert("disable_timeout".into(), Default::default());
+    let (name, device, target) = ("bmc".into(), FencingDevice::new("fence_ipmilan"), "n2".into());
+    let mut request =
+        FenceAgentRequest { device_id: name, device, target, action: FenceAgentAction::Off, timeout: Duration::ZERO };
+    assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "disable_timeout=true\n");
+    request.device.params.insert("login_timeout".into(), "9".into());
+    assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "login_timeout=9\n");
+}

@@ -1,0 +1,88 @@
+//! Tests units without systemd, and with the real systemd on a node of the lab.
+
+use super::*;
+use std::fs;
+use std::path::Path;
+
+#[tokio::test]
+async fn without_systemd_a_unit_is_not_installed() {
+    let systemd = Systemd { unit_dir: "/nonexistent".into(), ..Systemd::new() };
+    let (status, output) = systemd.run_action(ActionKind::Start, "nginx", Duration::from_secs(5)).await;
+    assert_eq!(status, ExecStatus::NotInstalled);
+    assert!(output.starts_with("systemd is not running on this node"), "{output}");
+}
+
+/// The tests with real units write unit files and enable them, so they run on a node of the lab, not on this host.
+#[test]
+fn as_root_real_units_run_on_a_lab_node() {
+    let lab = hafen_harness::lab::Lab::with_systemd(1);
+    fs::copy(std::env::current_exe().unwrap(), lab.shared().join("tests")).unwrap();
+    let command = "/srv/shared/tests systemd::tests::a_real_unit --ignored --test-threads=1";
+    let output = lab.node("n1").sh_for(command, Duration::from_secs(120)).ok();
+    assert!(output.contains("2 passed"), "{output}");
+}
+
+fn assert_is_lab_node() {
+    assert!(Path::new("/.hafen-lab-root").exists(), "this test must not change the units of a real host");
+}
+
+#[tokio::test]
+#[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
+async fn a_real_unit_is_run() {
+    assert_is_lab_node();
+    let unit = format!("hafen-test-{}.service", std::process::id());
+    let file = Path::new(RUNTIME_UNIT_DIR).join(&unit);
+    fs::write(&file, "[Service]\nExecStart=/bin/sleep 1000\nRestart=always\nRestartSec=100ms\n").unwrap();
+    let systemd = Systemd::new();
+    let timeout = Duration::from_secs(20);
+    let (missing, _) = systemd.run_action(ActionKind::Probe, "hafen-no-such-unit", timeout).await;
+    assert_eq!(missing, ExecStatus::NotInstalled);
+    let act = async |kind| systemd.run_action(kind, &unit, timeout).await;
+    let assert_monitor_exits = async |code| assert_eq!(act(ActionKind::Monitor).await.0, ExecStatus::Exited(code));
+    assert_monitor_exits(7).await;
+    let started = act(ActionKind::Start).await;
+    assert_eq!(started.0, ExecStatus::Exited(0), "{}", started.1);
+    assert_monitor_exits(0).await;
+    let (deaths, mut death_receiver) = mpsc::channel(4);
+    let watching = systemd.watch(InstanceId::plain("u"), &unit, deaths);
+    let killing = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let kill = ["kill", "-s", "KILL", &unit];
+        assert!(std::process::Command::new("systemctl").args(kill).status().unwrap().success());
+    };
+    tokio::join!(watching, killing);
+    assert!(death_receiver.try_recv().unwrap().description.contains("failed"));
+    assert_monitor_exits(1).await;
+    assert_eq!(act(ActionKind::Stop).await.0, ExecStatus::Exited(0));
+    assert_monitor_exits(7).await;
+    fs::remove_file(file).unwrap();
+    fs::remove_dir_all(Path::new(RUNTIME_UNIT_DIR).join(format!("{unit}.d"))).unwrap();
+}
+
+#[tokio::test]
+#[ignore = "run by `as_root_real_units_run_on_a_lab_node`"]
+async fn a_real_unit_that_hangs_times_out_and_one_that_is_enabled_bans_the_node() {
+    assert_is_lab_node();
+    let unit = format!("hafen-test-hang-{}.service", std::process::id());
+    let file = Path::new(RUNTIME_UNIT_DIR).join(&unit);
+    let text = "[Service]\nType=notify\nExecStart=/bin/sleep 1000\n[Install]\nWantedBy=multi-user.target\n";
+    fs::write(&file, text).unwrap();
+    let systemctl = |args: &[&str]| {
+        assert!(std::process::Command::new("systemctl").args(args).arg(&unit).status().unwrap().success());
+    };
+    let systemd = Systemd::new();
+    let timeout = Duration::from_secs(20);
+    assert_eq!(systemd.run_action(ActionKind::Start, &unit, Duration::from_secs(1)).await.0, ExecStatus::TimedOut);
+    systemd.wait_for_pending_job(&unit).await;
+    assert_eq!(systemd.run_action(ActionKind::Stop, &unit, timeout).await.0, ExecStatus::Exited(0));
+    assert_eq!(systemd.run_action(ActionKind::Probe, &unit, timeout).await.0, ExecStatus::Exited(7));
+    systemctl(&["--runtime", "enable"]);
+    for kind in [ActionKind::Probe, ActionKind::Start] {
+        let (status, output) = systemd.run_action(kind, &unit, timeout).await;
+        assert_eq!(status, ExecStatus::NotInstalled);
+        assert!(output.contains("is enabled at boot"), "{output}");
+    }
+    systemctl(&["--runtime", "disable"]);
+    let _ = fs::remove_file(file);
+    fs::remove_dir_all(Path::new(RUNTIME_UNIT_DIR).join(format!("{unit}.d"))).unwrap();
+}

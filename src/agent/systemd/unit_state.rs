@@ -1,0 +1,139 @@
+//! Reads the state of a unit from systemd, and translates it to the exit codes of OCF.
+
+use super::UnitActionResult;
+use super::dbus::{PROPERTIES_INTERFACE, SYSTEMD_BUS_NAME, UNIT_INTERFACE, load_unit};
+use super::error::SystemdError;
+use hafen_model::compat::{ProblemWithFix, THIS_NODE_PHRASE};
+use hafen_model::{ActionKind, ExecStatus};
+use std::collections::HashMap;
+use zbus::{Connection, OwnedObjectPath, OwnedVariant};
+
+/// systemd's description of a unit.
+#[derive(Default)]
+pub(super) struct SystemdUnitState {
+    pub load_state: String,
+    pub active_state: String,
+    sub_state: String,
+    unit_file_state: String,
+    wanted_by: Vec<String>,
+    pub invocation_id: String,
+}
+
+impl std::fmt::Display for SystemdUnitState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} ({})", self.active_state, self.sub_state)
+    }
+}
+
+impl SystemdUnitState {
+    pub(super) async fn load(bus: &Connection, unit: &str) -> Result<Self, SystemdError> {
+        Self::read(bus, &load_unit(bus, unit).await?).await
+    }
+
+    pub(super) async fn read(bus: &Connection, path: &OwnedObjectPath) -> Result<Self, SystemdError> {
+        let reply = bus
+            .call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "GetAll", &(UNIT_INTERFACE,))
+            .await?;
+        let mut properties: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
+        let wanted_by = properties.remove("WantedBy").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
+        let id: Vec<u8> =
+            properties.remove("InvocationID").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
+        let mut take_string =
+            |name: &str| properties.remove(name).and_then(|value| String::try_from(value).ok()).unwrap_or_default();
+        Ok(Self {
+            load_state: take_string("LoadState"),
+            active_state: take_string("ActiveState"),
+            sub_state: take_string("SubState"),
+            unit_file_state: take_string("UnitFileState"),
+            wanted_by,
+            invocation_id: id.iter().map(|byte| format!("{byte:02x}")).collect(),
+        })
+    }
+
+    /// The result of an action whose systemd job (start, reload or restart) should have left the unit running.
+    pub(super) fn action_result_after_job(&self, action: &str, unit: &str, result: &str) -> UnitActionResult {
+        match (result, self.active_state.as_str()) {
+            ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
+            _ => (ExecStatus::Exited(1), format!("{action} of {unit}: job {result}, now {self}")),
+        }
+    }
+
+    /// The "not installed" result for a unit that is missing, masked or enabled at boot. None if the cluster can run
+    /// the unit on this node.
+    pub(super) fn result_if_unit_unusable(&self, unit: &str) -> Option<UnitActionResult> {
+        let reason = match self.load_state.as_str() {
+            "not-found" => format!("unit {unit} is not on {THIS_NODE_PHRASE}"),
+            "masked" => format!("unit {unit} is masked on {THIS_NODE_PHRASE}"),
+            _ => self.enabled_at_boot_warning(unit)?,
+        };
+        Some((ExecStatus::NotInstalled, reason))
+    }
+
+    /// The message if systemd starts the unit at boot, without asking the cluster.
+    fn enabled_at_boot_warning(&self, unit: &str) -> Option<String> {
+        // For a SysV init script, `UnitFileState` is always `generated`. So `WantedBy` must show whether it is enabled.
+        let is_enabled_init_script =
+            self.unit_file_state == "generated" && self.wanted_by.iter().any(|target| target == "multi-user.target");
+        if !is_enabled_init_script && !matches!(self.unit_file_state.as_str(), "enabled" | "enabled-runtime") {
+            return None;
+        }
+        let problem = format!("unit {unit} is enabled at boot, so systemd would start it beside the cluster");
+        Some(ProblemWithFix { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string())
+    }
+
+    /// The answer of a monitor or probe. None while the unit is starting or stopping.
+    pub(super) fn monitor_result(&self, unit: &str, kind: ActionKind) -> Option<UnitActionResult> {
+        match self.active_state.as_str() {
+            // A running unit counts as healthy even if it is enabled at boot. The output then only warns about that.
+            "active" | "reloading" => {
+                Some((ExecStatus::Exited(0), self.enabled_at_boot_warning(unit).unwrap_or_default()))
+            }
+            "activating" | "deactivating" | "maintenance" | "refreshing" => None,
+            // A failed unit has no processes, so a probe reports it as stopped. A monitor reports the failure.
+            "failed" if kind == ActionKind::Monitor => Some((ExecStatus::Exited(1), format!("unit {unit} is {self}"))),
+            _ => self
+                .result_if_unit_unusable(unit)
+                .or_else(|| Some((ExecStatus::Exited(7), format!("unit {unit} is {self}")))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unit_state(load: &str, active: &str, file: &str) -> SystemdUnitState {
+        SystemdUnitState {
+            load_state: load.into(),
+            active_state: active.into(),
+            sub_state: "x".into(),
+            unit_file_state: file.into(),
+            ..SystemdUnitState::default()
+        }
+    }
+
+    #[test]
+    fn unit_states_map_to_ocf_exit_codes() {
+        for (load, active, file, kind, expected) in [
+            ("loaded", "active", "disabled", ActionKind::Monitor, Some(ExecStatus::Exited(0))),
+            ("loaded", "active", "enabled", ActionKind::Probe, Some(ExecStatus::Exited(0))),
+            ("loaded", "inactive", "disabled", ActionKind::Probe, Some(ExecStatus::Exited(7))),
+            ("loaded", "inactive", "enabled", ActionKind::Probe, Some(ExecStatus::NotInstalled)),
+            ("not-found", "inactive", "", ActionKind::Probe, Some(ExecStatus::NotInstalled)),
+            ("loaded", "failed", "disabled", ActionKind::Probe, Some(ExecStatus::Exited(7))),
+            ("loaded", "failed", "disabled", ActionKind::Monitor, Some(ExecStatus::Exited(1))),
+            ("loaded", "deactivating", "disabled", ActionKind::Monitor, None),
+        ] {
+            let result = unit_state(load, active, file).monitor_result("a.service", kind).map(|(status, _)| status);
+            assert_eq!(result, expected, "{load} {active} {file} {kind}");
+        }
+    }
+
+    #[test]
+    fn a_running_unit_that_is_enabled_at_boot_causes_a_warning() {
+        let monitor_output =
+            |file| unit_state("loaded", "active", file).monitor_result("a.service", ActionKind::Monitor).unwrap().1;
+        assert_eq!(ProblemWithFix::parse(&monitor_output("enabled")).command, Some("systemctl disable a.service"));
+        assert_eq!(monitor_output("disabled"), "");
+    }
+}
