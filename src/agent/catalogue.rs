@@ -53,10 +53,10 @@ impl Catalogue {
             let metadata = self.metadata(&name).await?;
             Some((name, (*metadata).clone()))
         });
-        let results: Vec<_> =
+        let metadata_by_agent: Vec<_> =
             futures_util::stream::iter(queries).buffered(MAX_CONCURRENT_METADATA_QUERIES).collect().await;
         AgentCatalogue {
-            metadata: results.into_iter().flatten().collect(),
+            metadata: metadata_by_agent.into_iter().flatten().collect(),
             installed: self.list_installed_agents(),
             ..AgentCatalogue::default()
         }
@@ -76,7 +76,7 @@ impl Catalogue {
         Some(metadata)
     }
 
-    /// The file of an agent, if it is installed.
+    /// The path of an agent's executable. None if the agent is not installed.
     pub fn agent_path(&self, name: &str) -> Option<PathBuf> {
         match name.parse::<AgentRef>() {
             Ok(AgentRef::Ocf { provider, name }) => {
@@ -130,14 +130,14 @@ impl Catalogue {
             journal_file: None,
         })
         .await;
-        let why = match program_result.status {
+        let failure_reason = match program_result.status {
             ExecStatus::Exited(0) => match metadata::parse(&program_result.output) {
                 Ok(metadata) => return Some(metadata),
                 Err(error) => error.to_string(),
             },
             status => format!("it ended with {status:?}"),
         };
-        tracing::debug!(agent = name, why, "an agent printed no metadata");
+        tracing::debug!(agent = name, why = failure_reason, "an agent printed no metadata");
         None
     }
 
@@ -152,12 +152,13 @@ fn is_fence_agent_name(name: &str) -> bool {
 }
 
 fn is_executable(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
+    fs::metadata(path)
+        .is_ok_and(|file_metadata| file_metadata.is_file() && file_metadata.permissions().mode() & 0o111 != 0)
 }
 
 fn mtime_and_size(path: &Path) -> Option<MtimeAndSize> {
-    let meta = fs::metadata(path).ok()?;
-    Some((meta.modified().ok()?, meta.len()))
+    let file_metadata = fs::metadata(path).ok()?;
+    Some((file_metadata.modified().ok()?, file_metadata.len()))
 }
 
 fn file_names_in(dir: &Path) -> Vec<String> {

@@ -6,17 +6,17 @@
 //! digits of a hash of the data directory's path, so that several daemons on one kernel do not collide. Actions that
 //! start or change a service (start, promote, demote, migrate_from, notify, reload) run in `run`, and the service's
 //! processes stay there. All other actions run in `op`, so that the process of a monitor is never taken for the
-//! service. The directory is at the root of the hierarchy and not below the daemon's own unit: systemd empties a unit's
-//! cgroup when the unit stops or restarts, and a restart of hafen must not disturb the services. systemd does not touch
-//! cgroups that it did not create. hafen enables no controllers in its cgroups.
+//! service. The directory `hafen` is at the root of the hierarchy and not below the daemon's own unit: systemd empties
+//! a unit's cgroup when the unit stops or restarts, and a restart of hafen must not disturb the services. systemd does
+//! not touch cgroups that it did not create. hafen enables no controllers in its cgroups.
 //!
 //! `su` and `runuser` move a service into the scope of a login session, and may clear its environment. hafen leaves the
 //! service in that scope, because logind removes the shared memory of a user without a session. hafen recognises such a
 //! service by its timer slack (prctl(2)), which every child inherits and PAM does not change. The processes of each
 //! cgroup get their own timer slack, a little above the kernel's default.
 //!
-//! Without cgroup v2, or without write access to it, everything works, but only the next monitor detects that a service
-//! died. The log says so once.
+//! Without cgroup v2, or without write access to it, all actions still work, but only the next monitor detects that a
+//! service died. The daemon logs one warning about that.
 
 use super::process_info::ProcessInfo;
 use hafen_model::{ActionKind, Digest, InstanceId};
@@ -41,7 +41,7 @@ pub struct ActionCgroupHandle {
     pub procs_file: File,
     /// The timer slack (prctl(2)) in nanoseconds that the process sets for itself. The value identifies the process and
     /// its children even after `su` has moved them to another cgroup.
-    pub timer_slack: u32,
+    pub timer_slack_ns: u32,
 }
 
 /// The cgroups of all instances on this node.
@@ -84,7 +84,7 @@ impl Cgroups {
         let open_result =
             fs::create_dir_all(&dir).and_then(|()| OpenOptions::new().write(true).open(dir.join("cgroup.procs")));
         let procs_file = open_result.inspect_err(|error| self.warn_no_cgroup_v2_once(Some(&dir), error)).ok()?;
-        Some(ActionCgroupHandle { procs_file, timer_slack: identifying_timer_slack(&dir) })
+        Some(ActionCgroupHandle { procs_file, timer_slack_ns: identifying_timer_slack(&dir) })
     }
 
     /// The cgroup that holds the long-lived processes of the instance.
@@ -108,10 +108,10 @@ impl Cgroups {
         Some(self.base_dir.as_ref()?.join(instance.to_string()))
     }
 
-    fn warn_no_cgroup_v2_once(&self, folder: Option<&Path>, error: &io::Error) {
+    fn warn_no_cgroup_v2_once(&self, dir: Option<&Path>, error: &io::Error) {
         self.no_cgroup_v2_warning.call_once(|| {
-            let folder = folder.map(|folder| folder.display().to_string());
-            tracing::warn!(folder, %error, "no cgroup v2: a service that dies is noticed by its next monitor only");
+            let dir = dir.map(|dir| dir.display().to_string());
+            tracing::warn!(folder = dir, %error, "no cgroup v2: a service that dies is noticed by its next monitor only");
         });
     }
 }
@@ -162,7 +162,8 @@ pub fn pids_in_cgroup(dir: &Path) -> BTreeSet<i32> {
 }
 
 /// The timer slack that marks the processes of the cgroup `dir`, derived from a hash of the path. Two cgroups may get
-/// the same value. So the value is used only to trigger a monitor, and never to choose processes to kill.
+/// the same value. A match may therefore be a process of another instance, so it only triggers a monitor, and never
+/// selects a process to kill.
 fn identifying_timer_slack(dir: &Path) -> u32 {
     let [high, low, ..] = Digest::of(dir.as_os_str().as_encoded_bytes()).0;
     DEFAULT_TIMER_SLACK_NS + 1 + u32::from(u16::from_be_bytes([high, low]))
@@ -170,10 +171,10 @@ fn identifying_timer_slack(dir: &Path) -> u32 {
 
 /// The processes that started in the cgroup `dir` and were then moved to a login session, for example by `su`.
 fn pids_moved_to_login_sessions(dir: &Path) -> BTreeSet<i32> {
-    let timer_slack = identifying_timer_slack(dir).to_string();
+    let timer_slack_ns = identifying_timer_slack(dir).to_string();
     let mut pids = mount_point().map(|mount| pids_in_cgroup(&mount.join(LOGIN_SESSIONS_CGROUP))).unwrap_or_default();
     pids.retain(|pid| {
-        fs::read_to_string(format!("/proc/{pid}/timerslack_ns")).is_ok_and(|slack| slack.trim() == timer_slack)
+        fs::read_to_string(format!("/proc/{pid}/timerslack_ns")).is_ok_and(|slack| slack.trim() == timer_slack_ns)
     });
     pids
 }
@@ -183,19 +184,19 @@ fn pids_moved_to_login_sessions(dir: &Path) -> BTreeSet<i32> {
 pub fn process_tree_root_pids(dir: &Path) -> BTreeSet<i32> {
     let pids = &pids_in_cgroup(dir) | &pids_moved_to_login_sessions(dir);
     let processes = pids.iter().filter_map(|pid| ProcessInfo::read(*pid));
-    processes.filter(|process| !pids.contains(&process.parent)).map(|process| process.pid).collect()
+    processes.filter(|process| !pids.contains(&process.parent_pid)).map(|process| process.pid).collect()
 }
 
-fn collect_pids(dir: &Path, depth: u32, pids: &mut BTreeSet<i32>) {
+fn collect_pids(dir: &Path, remaining_depth: u32, pids: &mut BTreeSet<i32>) {
     if let Ok(text) = fs::read_to_string(dir.join("cgroup.procs")) {
         pids.extend(text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
     }
-    if depth == 0 {
+    if remaining_depth == 0 {
         return;
     }
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect_pids(&entry.path(), depth - 1, pids);
+            collect_pids(&entry.path(), remaining_depth - 1, pids);
         }
     }
 }
@@ -206,10 +207,10 @@ mod tests {
 
     #[test]
     fn the_cgroup2_mount_is_found_among_v1_hierarchies() {
-        let mounts = "31 23 0:28 / /sys/fs/cgroup rw,relatime - tmpfs tmpfs rw,mode=755\n\
+        let mountinfo = "31 23 0:28 / /sys/fs/cgroup rw,relatime - tmpfs tmpfs rw,mode=755\n\
                       32 31 0:29 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu\n\
                       41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n";
-        assert_eq!(parse_mount_point(mounts), Some("/sys/fs/cgroup/unified".into()));
+        assert_eq!(parse_mount_point(mountinfo), Some("/sys/fs/cgroup/unified".into()));
         assert_eq!(parse_mount_point("23 1 0:1 / / rw - ext4 /dev/vda rw\n"), None);
     }
 }

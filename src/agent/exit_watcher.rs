@@ -7,8 +7,8 @@
 //! watched. Instances that are systemd units are watched by `systemd`.
 //!
 //! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. The first exit
-//! is reported at once, later ones at most every [`MIN_EXIT_EVENT_INTERVAL`], and none is lost. If process 1 reaps
-//! slowly, an exit is reported twice: at once, and when the process id is free.
+//! is reported at once, later ones at most every [`MIN_EXIT_EVENT_INTERVAL`], and none is lost. If the init process is
+//! slow to reap the exited process, an exit is reported twice: at once, and when the process id is free.
 
 #![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
 
@@ -33,13 +33,14 @@ const EXIT_DEBOUNCE_DELAY: Duration = Duration::from_millis(3);
 /// The shortest time between two [`ProcessDeath`] events of one instance. A service whose processes exit all the time
 /// then causes at most five monitors a second.
 const MIN_EXIT_EVENT_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a [`ProcessDeath`] event is delayed until the exited process has been reaped, usually by process 1.
+/// How long a [`ProcessDeath`] event is delayed until the exited process has been reaped, usually by the init process.
 const REAP_WAIT_BEFORE_EXIT_EVENT: Duration = Duration::from_millis(8);
 /// If a process was still a zombie when its exit was reported, a second event is sent once it has been reaped. This is
 /// how long hafen waits for that.
 const REAP_WAIT_AFTER_EXIT_EVENT: Duration = Duration::from_secs(5);
 const MAX_ZOMBIE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How many main processes of an instance are watched. Most services have one; `cgroup.events` covers the rest.
+/// How many main processes of an instance are watched. Most services have one. If there are more than this,
+/// `cgroup.events` still reports when all of them have exited.
 const MAX_WATCHED_ROOT_PROCESSES: usize = 256;
 
 /// A process of an instance has ended, so the instance must be monitored at once. Only the monitor decides whether the
@@ -53,13 +54,13 @@ pub struct ProcessDeath {
 
 /// The tasks that wait for the processes of instances to exit, at most one task per instance.
 pub struct ExitWatchers {
-    deaths: mpsc::Sender<ProcessDeath>,
+    death_sender: mpsc::Sender<ProcessDeath>,
     tasks: Mutex<BTreeMap<InstanceId, JoinHandle<()>>>,
 }
 
 impl ExitWatchers {
-    pub fn new(deaths: mpsc::Sender<ProcessDeath>) -> Self {
-        Self { deaths, tasks: Mutex::default() }
+    pub fn new(death_sender: mpsc::Sender<ProcessDeath>) -> Self {
+        Self { death_sender, tasks: Mutex::default() }
     }
 
     /// Watches the processes in a cgroup. Replaces an earlier watch of the instance.
@@ -68,7 +69,7 @@ impl ExitWatchers {
         let watched_processes = WatchedProcesses::open(&cgroup_dir);
         self.replace_watcher_task(
             instance,
-            report_process_exits(instance.clone(), cgroup_dir, watched_processes, self.deaths.clone()),
+            report_process_exits(instance.clone(), cgroup_dir, watched_processes, self.death_sender.clone()),
         );
     }
 
@@ -78,7 +79,7 @@ impl ExitWatchers {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.replace_watcher_task(instance, watch(self.deaths.clone()));
+        self.replace_watcher_task(instance, watch(self.death_sender.clone()));
     }
 
     /// Stops watching the processes of an instance. Returns whether they were being watched.
@@ -185,7 +186,8 @@ impl WatchedProcesses {
     }
 }
 
-/// Reads `populated` of `cgroup.events`. Reading also re-arms the notification (kernel: cgroup-v2, "cgroup.events").
+/// Whether a cgroup has any process, according to its open file `cgroup.events`. Reading also re-arms the notification
+/// (kernel: cgroup-v2, "cgroup.events").
 fn is_populated(mut file: &File) -> bool {
     use std::io::{Read, Seek};
     let mut text = String::new();
@@ -196,7 +198,7 @@ async fn report_process_exits(
     instance: InstanceId,
     cgroup_dir: PathBuf,
     watched_processes: Option<WatchedProcesses>,
-    deaths: mpsc::Sender<ProcessDeath>,
+    death_sender: mpsc::Sender<ProcessDeath>,
 ) {
     let mut watched_processes = watched_processes;
     let mut last_reported_at: Option<Instant> = None;
@@ -211,16 +213,19 @@ async fn report_process_exits(
         // Open pidfds for the remaining processes before the event is sent, so that no exit in between is missed.
         watched_processes = WatchedProcesses::open(&cgroup_dir);
         let remaining_count = pids_in_cgroup(&cgroup_dir).len();
-        let what = match pid {
+        let description = match pid {
             Some(pid) => format!("main process {pid} ended; {remaining_count} left"),
             None => format!("the last process ended; {remaining_count} left"),
         };
-        tracing::info!(%instance, what, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
-        let death = ProcessDeath { instance: instance.clone(), description: what };
-        if deaths.send(death.clone()).await.is_err() {
+        tracing::info!(%instance, what = description, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
+        let death = ProcessDeath { instance: instance.clone(), description };
+        if death_sender.send(death.clone()).await.is_err() {
             return;
         }
-        if !is_reaped && wait_until_reaped(pid, REAP_WAIT_AFTER_EXIT_EVENT).await && deaths.send(death).await.is_err() {
+        if !is_reaped
+            && wait_until_reaped(pid, REAP_WAIT_AFTER_EXIT_EVENT).await
+            && death_sender.send(death).await.is_err()
+        {
             return;
         }
         last_reported_at = Some(Instant::now());
@@ -232,13 +237,13 @@ async fn report_process_exits(
 async fn wait_until_reaped(pid: Option<i32>, timeout: Duration) -> bool {
     let Some(pid) = pid else { return true };
     let deadline = Instant::now() + timeout;
-    let mut pause = Duration::from_millis(1);
+    let mut poll_interval = Duration::from_millis(1);
     while ProcessInfo::read(pid).is_some_and(|process| process.is_zombie) {
         if Instant::now() >= deadline {
             return false;
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(MAX_ZOMBIE_POLL_INTERVAL);
+        tokio::time::sleep(poll_interval).await;
+        poll_interval = (poll_interval * 2).min(MAX_ZOMBIE_POLL_INTERVAL);
     }
     true
 }

@@ -1,9 +1,9 @@
 //! A record on disk of the operations that run on this node. After a restart, the daemon reads it to find the programs
 //! that are still running.
 //!
-//! Each action except monitors has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line of JSON
-//! that describes the operation, written before the program starts, and the program's own `/proc` line (process id,
-//! start time). The child writes the second line itself before it executes the program.
+//! Each action except monitors and probes has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line
+//! of JSON that describes the operation, written before the program starts, and the program's own `/proc` line (process
+//! id, start time). The child writes the second line itself before it executes the program.
 //! [`OperationJournal::terminate_interrupted_operations`] ends the operations of earlier runs of the daemon, waits for
 //! their end, and returns their entries.
 //!
@@ -51,7 +51,7 @@ pub enum JournalledOperation {
         target: NodeId,
         action: String,
     },
-    /// The `onChange` of a Files document.
+    /// The `onChange` command of a Files document, which runs after its files have changed.
     Reaction {
         set: hafen_model::FileSetId,
     },
@@ -59,15 +59,15 @@ pub enum JournalledOperation {
 
 /// An operation that was still in the journal when this daemon started.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InterruptedOp {
-    pub op: JournalledOperation,
-    pub fate: InterruptedOpOutcome,
+pub struct InterruptedOperation {
+    pub operation: JournalledOperation,
+    pub outcome: InterruptedOperationOutcome,
 }
 
 /// What happened to an operation that was running when the daemon died. Except for `NeverRan`, it is unknown whether
 /// the operation had its effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum InterruptedOpOutcome {
+pub enum InterruptedOperationOutcome {
     /// The daemon died before the program was executed.
     NeverRan,
     /// The program had ended by itself before this daemon looked for it.
@@ -115,8 +115,10 @@ pub struct OpenJournalEntry {
 struct JournalHeader {
     /// The kernel's boot id, which may differ from the boot id that the node reports. Process ids are valid only on the
     /// same kernel boot.
-    boot: String,
-    op: JournalledOperation,
+    #[serde(rename = "boot")]
+    boot_id: String,
+    #[serde(rename = "op")]
+    operation: JournalledOperation,
 }
 
 impl OperationJournal {
@@ -131,23 +133,23 @@ impl OperationJournal {
         &self.boot_id
     }
 
-    /// Like [`Self::begin`], for an operation that may need no entry.
+    /// Like [`Self::begin`], but creates no entry and returns None for [`JournalPolicy::Skip`].
     pub fn begin_entry_if_required(
         &self,
-        journal: JournalPolicy,
-        op: JournalledOperation,
+        policy: JournalPolicy,
+        operation: JournalledOperation,
     ) -> Result<Option<(OpenJournalEntry, File)>, JournalWriteError> {
-        match journal {
-            JournalPolicy::Write => self.begin(op).map(Some).map_err(JournalWriteError),
+        match policy {
+            JournalPolicy::Write => self.begin(operation).map(Some).map_err(JournalWriteError),
             JournalPolicy::Skip => Ok(None),
         }
     }
 
     /// Creates the journal entry of an operation. Also returns the entry's file, to which the child process must append
     /// its `/proc/self/stat` line.
-    pub fn begin(&self, op: JournalledOperation) -> io::Result<(OpenJournalEntry, File)> {
-        let header =
-            serde_json::to_string(&JournalHeader { boot: self.boot_id.clone(), op }).map_err(io::Error::other)?;
+    pub fn begin(&self, operation: JournalledOperation) -> io::Result<(OpenJournalEntry, File)> {
+        let header = serde_json::to_string(&JournalHeader { boot_id: self.boot_id.clone(), operation })
+            .map_err(io::Error::other)?;
         loop {
             let sequence_number = self.next_sequence_number.fetch_add(1, Ordering::Relaxed);
             let path = self.dir.join(format!("{}-{sequence_number}.json", std::process::id()));
@@ -166,7 +168,7 @@ impl OperationJournal {
 
     /// Ends all operations of earlier runs of the daemon in parallel and waits for their end. Call it before the first
     /// [`Self::begin`]. Processes that an operation on an instance left behind are noted in `leftovers`.
-    pub async fn terminate_interrupted_operations(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOp> {
+    pub async fn terminate_interrupted_operations(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOperation> {
         let mut paths: Vec<PathBuf> = match fs::read_dir(&self.dir) {
             Ok(entries) => entries.flatten().map(|entry| entry.path()).collect(),
             Err(error) => {
@@ -175,46 +177,51 @@ impl OperationJournal {
             }
         };
         paths.sort();
-        let interrupted_ops =
+        let interrupted_operations =
             futures_util::future::join_all(paths.iter().map(|path| self.terminate_operation_of_entry(path, leftovers)))
                 .await;
-        interrupted_ops.into_iter().flatten().collect()
+        interrupted_operations.into_iter().flatten().collect()
     }
 
-    async fn terminate_operation_of_entry(&self, path: &Path, leftovers: &LeftoverProcesses) -> Option<InterruptedOp> {
+    async fn terminate_operation_of_entry(
+        &self,
+        path: &Path,
+        leftovers: &LeftoverProcesses,
+    ) -> Option<InterruptedOperation> {
         let text = fs::read_to_string(path).unwrap_or_default();
         let mut lines = text.lines();
         let header: Option<JournalHeader> = lines.next().and_then(|line| serde_json::from_str(line).ok());
-        let Some(header) = header.filter(|header| header.boot == self.boot_id) else {
+        let Some(header) = header.filter(|header| header.boot_id == self.boot_id) else {
             // The entry is from another boot, or a crash of the machine cut it off. Its program cannot be running.
             remove_entry_file(path);
             return None;
         };
-        let fate = match lines.next().and_then(ProcessInfo::parse) {
+        let outcome = match lines.next().and_then(ProcessInfo::parse) {
             Some(process) => {
-                // List the descendants before the process is killed. As a subreaper it adopts orphaned descendants.
-                // Once it is dead, they get another parent and can no longer be traced to it.
+                // List the descendants before the process is killed. While the process lives, it adopts their orphans
+                // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came
+                // from.
                 let descendants = if process.is_alive() { descendants_of(&[process.pid]) } else { Vec::new() };
-                let fate = terminate_group(process).await;
-                if let JournalledOperation::Action { instance, kind, .. } = &header.op
+                let outcome = terminate_group(process).await;
+                if let JournalledOperation::Action { instance, kind, .. } = &header.operation
                     && *kind != ActionKind::Notify
                 {
                     leftovers.record(instance, &descendants);
                 }
-                fate
+                outcome
             }
-            None => match header.op {
-                JournalledOperation::Unit { .. } => InterruptedOpOutcome::AlreadyExited,
+            None => match header.operation {
+                JournalledOperation::Unit { .. } => InterruptedOperationOutcome::AlreadyExited,
                 JournalledOperation::Action { .. }
                 | JournalledOperation::Fence { .. }
-                | JournalledOperation::Reaction { .. } => InterruptedOpOutcome::NeverRan,
+                | JournalledOperation::Reaction { .. } => InterruptedOperationOutcome::NeverRan,
             },
         };
-        tracing::warn!(op = ?header.op, ?fate, "settled an operation of an earlier daemon");
-        if fate != InterruptedOpOutcome::Stuck {
+        tracing::warn!(op = ?header.operation, fate = ?outcome, "settled an operation of an earlier daemon");
+        if outcome != InterruptedOperationOutcome::Stuck {
             remove_entry_file(path);
         }
-        Some(InterruptedOp { op: header.op, fate })
+        Some(InterruptedOperation { operation: header.operation, outcome })
     }
 }
 
@@ -242,23 +249,23 @@ impl OpenJournalEntry {
 
 /// Terminates the process group that this process leads. If the group leader has already exited, nothing is killed: the
 /// rest of the group is the service that it started, and must keep running.
-async fn terminate_group(process: ProcessInfo) -> InterruptedOpOutcome {
+async fn terminate_group(process: ProcessInfo) -> InterruptedOperationOutcome {
     // Open the descriptor before the check: it keeps referring to this process even if the id is reused.
-    let Ok(pidfd) = pidfd_open(process.pid) else { return InterruptedOpOutcome::AlreadyExited };
+    let Ok(pidfd) = pidfd_open(process.pid) else { return InterruptedOperationOutcome::AlreadyExited };
     if !process.is_alive() || process.pid <= 1 {
-        return InterruptedOpOutcome::AlreadyExited;
+        return InterruptedOperationOutcome::AlreadyExited;
     }
-    let group = Pid::from_raw(process.pid);
+    let process_group_id = Pid::from_raw(process.pid);
     for (signal, timeout) in [(Signal::SIGTERM, SIGTERM_GRACE), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
-        let _ = killpg(group, signal);
+        let _ = killpg(process_group_id, signal);
         if tokio::time::timeout(timeout, pidfd.readable()).await.is_ok() {
             // Kill the rest of the group, which may have ignored SIGTERM. The kernel does not reuse the group's id
             // while a member lives.
-            let _ = killpg(group, Signal::SIGKILL);
-            return InterruptedOpOutcome::Killed;
+            let _ = killpg(process_group_id, Signal::SIGKILL);
+            return InterruptedOperationOutcome::Killed;
         }
     }
-    InterruptedOpOutcome::Stuck
+    InterruptedOperationOutcome::Stuck
 }
 
 fn remove_entry_file(path: &Path) {
@@ -273,7 +280,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    fn start_op() -> JournalledOperation {
+    fn start_operation() -> JournalledOperation {
         JournalledOperation::Action {
             instance: InstanceId::numbered("db", 1),
             kind: ActionKind::Start,
@@ -281,7 +288,7 @@ mod tests {
         }
     }
 
-    fn program(script: &str, journal: File) -> Program {
+    fn program(script: &str, journal_file: File) -> Program {
         Program {
             path: "/bin/sh".into(),
             args: vec!["-c".into(), script.into()],
@@ -291,7 +298,7 @@ mod tests {
             capture: OutputCapture::StdoutAndStderr,
             cgroup: None,
             mount_namespace: None,
-            journal_file: Some(journal),
+            journal_file: Some(journal_file),
         }
     }
 
@@ -301,7 +308,7 @@ mod tests {
         let leftovers =
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();
-        let (entry, file) = journal.begin(start_op()).unwrap();
+        let (entry, file) = journal.begin(start_operation()).unwrap();
         // Nothing reads the result of this task, just as if the daemon that started the program had died.
         let path = entry.path.clone();
         let orphaned_run = tokio::spawn(run(program("sleep 60", file)));
@@ -311,7 +318,7 @@ mod tests {
         let next_journal = OperationJournal::open(dir.path().into()).unwrap();
         assert_eq!(
             next_journal.terminate_interrupted_operations(&leftovers).await,
-            [InterruptedOp { op: start_op(), fate: InterruptedOpOutcome::Killed }]
+            [InterruptedOperation { operation: start_operation(), outcome: InterruptedOperationOutcome::Killed }]
         );
         assert_eq!(orphaned_run.await.unwrap().status, hafen_model::ExecStatus::Failed);
         assert_eq!(next_journal.terminate_interrupted_operations(&leftovers).await, []);
@@ -323,19 +330,22 @@ mod tests {
         let leftovers =
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();
-        let mut bystander = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let pid = bystander.id();
+        let mut unrelated_process = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = unrelated_process.id();
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
         let process = ProcessInfo::parse(&stat).unwrap();
-        let (_, mut file) = journal.begin(start_op()).unwrap();
-        file.write_all(stat.replace(&format!(" {} ", process.started), " 1 ").as_bytes()).unwrap();
+        let (_, mut file) = journal.begin(start_operation()).unwrap();
+        file.write_all(stat.replace(&format!(" {} ", process.start_time_ticks), " 1 ").as_bytes()).unwrap();
         assert_eq!(
             journal.terminate_interrupted_operations(&leftovers).await,
-            [InterruptedOp { op: start_op(), fate: InterruptedOpOutcome::AlreadyExited }]
+            [InterruptedOperation {
+                operation: start_operation(),
+                outcome: InterruptedOperationOutcome::AlreadyExited
+            }]
         );
-        assert!(bystander.try_wait().unwrap().is_none(), "it still runs");
-        bystander.kill().unwrap();
-        bystander.wait().unwrap();
+        assert!(unrelated_process.try_wait().unwrap().is_none(), "it still runs");
+        unrelated_process.kill().unwrap();
+        unrelated_process.wait().unwrap();
     }
 
     #[tokio::test]
@@ -344,12 +354,12 @@ mod tests {
         let leftovers =
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();
-        let (_, _) = journal.begin(start_op()).unwrap();
+        let (_, _) = journal.begin(start_operation()).unwrap();
         assert_eq!(
             journal.terminate_interrupted_operations(&leftovers).await,
-            [InterruptedOp { op: start_op(), fate: InterruptedOpOutcome::NeverRan }]
+            [InterruptedOperation { operation: start_operation(), outcome: InterruptedOperationOutcome::NeverRan }]
         );
-        let (entry, _) = journal.begin(start_op()).unwrap();
+        let (entry, _) = journal.begin(start_operation()).unwrap();
         let text = fs::read_to_string(&entry.path).unwrap().replace(&journal.boot_id, "another");
         fs::write(&entry.path, text).unwrap();
         assert_eq!(journal.terminate_interrupted_operations(&leftovers).await, []);

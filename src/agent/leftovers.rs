@@ -1,13 +1,13 @@
 //! Finds and ends the processes that an interrupted operation leaves behind, such as a server that is still starting.
 //!
-//! An operation is noted here if it timed out, was killed or outlived its daemon, together with its known processes.
-//! Before the instance counts as stopped, [`LeftoverProcesses::terminate`] searches for all remaining processes, ends
-//! them, and reports those that it cannot end.
+//! If an operation timed out, was killed or outlived its daemon, this module records its instance and its known
+//! processes. Before the instance counts as stopped, [`LeftoverProcesses::terminate`] searches for all remaining
+//! processes, ends them, and reports those that it cannot end.
 //!
-//! Processes are found in three ways, because a process can escape each single one: as descendants of known processes,
-//! in the cgroups of the instance, and by the environment variables that hafen gives to the agent.
+//! Processes are found in three ways, because no single way finds all of them: as descendants of known processes, in
+//! the cgroups of the instance, and by the environment variables that hafen gives to the agent.
 //!
-//! The notes are files below the run directory, because they must outlive the daemon. Notes of another boot are
+//! The records are files below the run directory, because they must outlive the daemon. Records of another boot are
 //! dropped.
 
 use super::cgroup;
@@ -45,7 +45,8 @@ pub struct LeftoverProcesses {
 
 #[derive(Serialize, Deserialize)]
 struct LeftoverProcessRecord {
-    boot: String,
+    #[serde(rename = "boot")]
+    boot_id: String,
     instance: InstanceId,
     processes: Vec<ProcessInfo>,
 }
@@ -59,8 +60,8 @@ impl LeftoverProcesses {
         for entry in fs::read_dir(&dir)?.flatten() {
             let text = fs::read(entry.path()).unwrap_or_default();
             match serde_json::from_slice::<LeftoverProcessRecord>(&text) {
-                Ok(record) if record.boot == boot_id => {
-                    _ = processes_by_instance.insert(record.instance, record.processes)
+                Ok(stored_record) if stored_record.boot_id == boot_id => {
+                    _ = processes_by_instance.insert(stored_record.instance, stored_record.processes)
                 }
                 Ok(_) | Err(_) => _ = fs::remove_file(entry.path()),
             }
@@ -78,12 +79,12 @@ impl LeftoverProcesses {
                 instance_processes.push(*process);
             }
         }
-        let record = LeftoverProcessRecord {
-            boot: self.boot_id.clone(),
+        let stored_record = LeftoverProcessRecord {
+            boot_id: self.boot_id.clone(),
             instance: instance.clone(),
             processes: instance_processes.clone(),
         };
-        let record_json = serde_json::to_vec(&record).map_err(std::io::Error::other);
+        let record_json = serde_json::to_vec(&stored_record).map_err(std::io::Error::other);
         if let Err(error) = record_json.and_then(|text| fs::write(self.record_path(instance), text)) {
             // The record is still in memory. After a restart, the daemon can find the processes only by their cgroup
             // and environment.
@@ -98,14 +99,14 @@ impl LeftoverProcesses {
 
     /// Ends the processes that interrupted operations left behind for this instance. The error names the processes that
     /// still live.
-    pub async fn terminate(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Result<(), UnkillableProcesses> {
+    pub async fn terminate(&self, instance: &InstanceId, cgroup_dir: Option<&Path>) -> Result<(), UnkillableProcesses> {
         if !self.has_interrupted_operation(instance) {
             return Ok(());
         }
         for (signal, timeout) in [(Signal::SIGTERM, SIGTERM_GRACE), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
             let deadline = tokio::time::Instant::now() + timeout;
             loop {
-                let survivors = self.find_processes(instance, cgroup);
+                let survivors = self.find_processes(instance, cgroup_dir);
                 if survivors.is_empty() {
                     self.forget(instance);
                     return Ok(());
@@ -126,7 +127,7 @@ impl LeftoverProcesses {
                 }
             }
         }
-        let survivors = self.find_processes(instance, cgroup);
+        let survivors = self.find_processes(instance, cgroup_dir);
         if survivors.is_empty() {
             self.forget(instance);
             return Ok(());
@@ -135,10 +136,9 @@ impl LeftoverProcesses {
     }
 
     fn find_processes(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Vec<ProcessInfo> {
-        let processes_by_instance =
+        let recorded_processes =
             self.processes_by_instance.lock().unwrap_or_else(PoisonError::into_inner).get(instance).cloned();
-        let living_processes =
-            processes_by_instance.unwrap_or_default().into_iter().filter(|process| process.is_alive());
+        let living_processes = recorded_processes.unwrap_or_default().into_iter().filter(|process| process.is_alive());
         let mut root_pids: BTreeSet<i32> = living_processes.map(|process| process.pid).collect();
         root_pids.extend(cgroup.map(cgroup::pids_in_cgroup).unwrap_or_default());
         root_pids.extend(self.pids_by_environment(instance));
@@ -210,33 +210,36 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket").display().to_string();
         let (db, web) = (InstanceId::plain("db"), InstanceId::plain("web"));
-        let mut processes_by_instance = spawn_sleeper(&[]);
-        let mut marked = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", &socket)]);
-        let mut other = spawn_sleeper(&[("HAFEN_INSTANCE", "web"), ("HAFEN_SOCKET", &socket)]);
-        let mut foreign = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", "/elsewhere")]);
-        open_leftovers(dir.path()).record(&db, &[ProcessInfo::read(processes_by_instance.id() as i32).unwrap()]);
-        let reopened = open_leftovers(dir.path());
+        let mut recorded_process = spawn_sleeper(&[]);
+        let mut process_with_instance_env = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", &socket)]);
+        let mut other_instance_process = spawn_sleeper(&[("HAFEN_INSTANCE", "web"), ("HAFEN_SOCKET", &socket)]);
+        let mut other_daemon_process = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", "/elsewhere")]);
+        open_leftovers(dir.path()).record(&db, &[ProcessInfo::read(recorded_process.id() as i32).unwrap()]);
+        let reopened_leftovers = open_leftovers(dir.path());
         assert!(
-            reopened.has_interrupted_operation(&db) && !reopened.has_interrupted_operation(&web),
+            reopened_leftovers.has_interrupted_operation(&db) && !reopened_leftovers.has_interrupted_operation(&web),
             "the next daemon knows it, too"
         );
-        reopened.terminate(&web, None).await.unwrap();
-        reopened.terminate(&db, None).await.unwrap();
-        assert!(processes_by_instance.wait().is_ok() && marked.wait().is_ok());
-        for child in [&mut other, &mut foreign] {
+        reopened_leftovers.terminate(&web, None).await.unwrap();
+        reopened_leftovers.terminate(&db, None).await.unwrap();
+        assert!(recorded_process.wait().is_ok() && process_with_instance_env.wait().is_ok());
+        for child in [&mut other_instance_process, &mut other_daemon_process] {
             assert!(child.try_wait().unwrap().is_none(), "it is not this instance's");
             child.kill().unwrap();
             child.wait().unwrap();
         }
-        assert!(!reopened.has_interrupted_operation(&db) && !open_leftovers(dir.path()).has_interrupted_operation(&db));
+        assert!(
+            !reopened_leftovers.has_interrupted_operation(&db)
+                && !open_leftovers(dir.path()).has_interrupted_operation(&db)
+        );
     }
 
     #[test]
     fn records_of_another_boot_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
         open_leftovers(dir.path()).record(&InstanceId::plain("db"), &[]);
-        let reopened = LeftoverProcesses::open(dir.path().into(), "b2".into(), Path::new("s")).unwrap();
-        assert!(!reopened.has_interrupted_operation(&InstanceId::plain("db")));
+        let reopened_leftovers = LeftoverProcesses::open(dir.path().into(), "b2".into(), Path::new("s")).unwrap();
+        assert!(!reopened_leftovers.has_interrupted_operation(&InstanceId::plain("db")));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Agents: run one action, return one outcome.
+//! Runs the actions of OCF, systemd and fence agents on this node, and returns their outcomes.
 //!
 //! [`AgentRunner::run`] carries out an [`AgentRequest`](hafen_model::AgentRequest), such as a start, stop, monitor or
 //! promotion, and returns an [`AgentOutcome`](hafen_model::AgentOutcome). [`AgentRunner::fence`] carries out a
@@ -13,12 +13,12 @@
 //! as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD), `runner` (connects
 //! all of these).
 //!
-//! Invariants: every action except a monitor is recorded on disk before its program runs. A time-out ends the whole
-//! process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a
+//! Invariants: every action except a monitor or probe is recorded on disk before its program runs. A time-out ends the
+//! whole process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a
 //! secret.
 //!
-//! Deliberately absent: decisions. The caller decides whether an action may run (claims), when it runs, and what
-//! follows from its outcome. For each instance the caller runs at most one action at a time, apart from monitors.
+//! This crate makes no decisions. The caller decides whether an action may run (claims), when it runs, and what follows
+//! from its outcome. For each instance the caller runs at most one action at a time, apart from monitors.
 
 pub mod catalogue;
 mod cgroup;
@@ -49,7 +49,7 @@ pub use catalogue::{Catalogue, read_catalogue};
 pub use exit_watcher::ProcessDeath;
 pub use fence::{FenceAgentAction, FenceAgentRequest, FenceDeviceResult, FenceReport};
 pub use files::FILE_SET_STORE_DIR as FILE_SET_DIRECTORY;
-pub use journal::{InterruptedOp, InterruptedOpOutcome, JournalledOperation};
+pub use journal::{InterruptedOperation, InterruptedOperationOutcome, JournalledOperation};
 pub use runner::{AgentRunner, FENCE_DIRS_VARIABLE, OCF_ROOT_VARIABLE, RunnerConfig};
 pub use shim::{ShimRequest, ShimResponse, install_shims};
 pub use watchdog::{Watchdog, WatchdogError};

@@ -84,8 +84,8 @@ fn parse_parameter_kind(content: Node<'_, '_>, default: Option<&str>) -> Paramet
 
 /// Whether the element `version` says OCF 1.1 or later. Older agents put their own version there, mostly 1.0.
 fn is_ocf_1_1_or_later(version: &str) -> bool {
-    let mut parts = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-    (parts.next().unwrap_or(0), parts.next().unwrap_or(0)) >= (1, 1)
+    let mut version_numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
+    (version_numbers.next().unwrap_or(0), version_numbers.next().unwrap_or(0)) >= (1, 1)
 }
 
 fn is_attribute_true(node: Node<'_, '_>, name: &str) -> bool {
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn both_kinds_of_metadata_are_read() {
-        let ocf = r#"noise
+        let ocf_xml = r#"noise
             <?xml version="1.0"?>
             <!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">
             <resource-agent name="IPaddr2" version="1.0"><shortdesc lang="en">An
@@ -131,17 +131,21 @@ mod tests {
             <parameters><parameter name="ip" unique="1" required="1"><content type="string" default="" /></parameter></parameters>
             <actions><action name="monitor" depth="0" timeout="20s" interval="10s"/><action name="monitor" timeout="5"/>
             <action name="start" timeout="2000ms"/></actions></resource-agent>"#;
-        let ocf = parse(ocf).unwrap();
-        assert_eq!((ocf.name.as_str(), ocf.shortdesc.as_str()), ("IPaddr2", "An address"));
-        assert!(ocf.parameters["ip"].must_be_set() && ocf.parameters["ip"].unique && !ocf.ocf_1_1);
-        assert_eq!(ocf.actions["monitor"].interval, Some(Duration::from_secs(10)));
-        assert_eq!(ocf.actions["start"].timeout, Some(Duration::from_secs(2)));
-        let fence = r#"<?xml version="1.0" ?><resource-agent name="fence_x" shortdesc="Switch"><parameters>
+        let ocf_metadata = parse(ocf_xml).unwrap();
+        assert_eq!((ocf_metadata.name.as_str(), ocf_metadata.shortdesc.as_str()), ("IPaddr2", "An address"));
+        assert!(
+            ocf_metadata.parameters["ip"].must_be_set()
+                && ocf_metadata.parameters["ip"].unique
+                && !ocf_metadata.ocf_1_1
+        );
+        assert_eq!(ocf_metadata.actions["monitor"].interval, Some(Duration::from_secs(10)));
+        assert_eq!(ocf_metadata.actions["start"].timeout, Some(Duration::from_secs(2)));
+        let fence_xml = r#"<?xml version="1.0" ?><resource-agent name="fence_x" shortdesc="Switch"><parameters>
             <parameter name="plug" unique="0" required="0"><content type="string"/></parameter></parameters>
             <actions><action name="off"/><action name="status"/></actions></resource-agent>"#;
-        let fence = parse(fence).unwrap();
-        assert!(fence.parameters.contains_key("plug") && fence.actions.contains_key("status"));
-        assert_eq!(fence.shortdesc, "Switch");
+        let fence_metadata = parse(fence_xml).unwrap();
+        assert!(fence_metadata.parameters.contains_key("plug") && fence_metadata.actions.contains_key("status"));
+        assert_eq!(fence_metadata.shortdesc, "Switch");
     }
 
     #[test]

@@ -20,7 +20,7 @@ const CRM_FEATURE_SET: &str = "3.16.2";
 /// Pacemaker's tools in front.
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The directories and files of this node that an agent needs to know.
+/// The paths and settings of this node that go into an OCF agent's environment.
 pub struct OcfNodeContext<'a> {
     pub ocf_root: &'a Path,
     pub shim_dir: &'a Path,
@@ -66,18 +66,18 @@ pub fn environment(
     request: &AgentRequest,
     provider: &str,
     name: &str,
-    ctx: &OcfNodeContext<'_>,
+    node_context: &OcfNodeContext<'_>,
     secrets: &DecryptedSecrets,
 ) -> BTreeMap<String, String> {
-    let mut env = base_environment(ctx.ocf_root, ctx.shim_dir);
+    let mut env = base_environment(node_context.ocf_root, node_context.shim_dir);
     let mut set_var = |name: &str, value: String| {
         env.insert(name.to_owned(), value);
     };
     set_var("OCF_RESOURCE_INSTANCE", instance_name(request));
     set_var("OCF_RESOURCE_TYPE", name.to_owned());
     set_var("OCF_RESOURCE_PROVIDER", provider.to_owned());
-    set_var("HA_RSCTMP", ctx.scratch_dir.display().to_string());
-    set_var("HAFEN_SOCKET", ctx.socket.display().to_string());
+    set_var("HA_RSCTMP", node_context.scratch_dir.display().to_string());
+    set_var("HAFEN_SOCKET", node_context.socket.display().to_string());
     set_var("HAFEN_NODE", request.node.to_string());
     set_var("HAFEN_INSTANCE", request.instance.to_string());
     if let Some(epoch) = request.epoch {
@@ -99,15 +99,15 @@ pub fn environment(
     };
     set_meta("name", action_argument(request).to_owned());
     set_meta("timeout", request.timeout.as_millis().to_string());
-    let interval = if request.kind == ActionKind::Monitor { request.interval.as_millis() } else { 0 };
-    set_meta("interval", interval.to_string());
+    let interval_ms = if request.kind == ActionKind::Monitor { request.interval.as_millis() } else { 0 };
+    set_meta("interval", interval_ms.to_string());
     set_meta("on_node", request.node.to_string());
     set_meta("on_node_uuid", request.node.to_string());
     if let Some(clone) = &request.definition.clone {
         set_clone_variables(clone, request.instance.number, &mut set_meta);
     }
-    if let Some(notice) = &request.notice {
-        set_notify_variables(notice, &mut set_meta);
+    if let Some(notify_data) = &request.notice {
+        set_notify_variables(notify_data, &mut set_meta);
     }
     if let Some(peer) = &request.peer {
         let (source, target) = match request.kind {
@@ -125,7 +125,7 @@ pub fn environment(
         set_meta("migrate_source", source.to_string());
         set_meta("migrate_target", target.to_string());
     }
-    env.extend(ctx.extra_ocf_env.iter().cloned());
+    env.extend(node_context.extra_ocf_env.iter().cloned());
     env
 }
 
@@ -139,8 +139,8 @@ pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, St
         // Agents call `${HA_SBIN_DIR}/crm_attribute`. This variable makes them find hafen's replacements for
         // Pacemaker's tools.
         ("HA_SBIN_DIR".to_owned(), shim_dir.display().to_string()),
-        // Debug lines are off. Without a log facility and a log file, ocf_log writes to standard error, which hafen
-        // captures.
+        // Turn off the debug output of agents. Without a log facility and a log file, ocf_log writes to standard error,
+        // which hafen captures.
         ("HA_debug".to_owned(), "0".to_owned()),
         ("LC_ALL".to_owned(), "C".to_owned()),
         // ocf-shellfuncs calls `crm_mon` through this shell, in the syntax of bash.
@@ -167,7 +167,8 @@ fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, set_meta: &mut im
     set_meta("ordered", clone.ordered.to_string());
     set_meta("promotable", clone.promoted_max.is_some().to_string());
     if let Some(max) = clone.promoted_max {
-        // Set both names: those of OCF 1.1, and those that older agents read.
+        // Set each limit under its name in OCF 1.1 (`promoted_…`), and under the name that older agents read
+        // (`master_…`).
         for name in ["promoted_max", "master_max"] {
             set_meta(name, max.to_string());
         }
@@ -179,8 +180,8 @@ fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, set_meta: &mut im
 
 /// Sets the `notify_*` variables, which list the replicas of a clone that are active or about to change (Pacemaker
 /// Explained, "Clone notifications").
-fn set_notify_variables(notice: &NotifyData, set_meta: &mut impl FnMut(&str, String)) {
-    if let Some((phase, operation)) = notice.announced_action {
+fn set_notify_variables(notify_data: &NotifyData, set_meta: &mut impl FnMut(&str, String)) {
+    if let Some((phase, operation)) = notify_data.announced_action {
         let phase = match phase {
             NotifyPhase::Before => "pre",
             NotifyPhase::After => "post",
@@ -188,8 +189,8 @@ fn set_notify_variables(notice: &NotifyData, set_meta: &mut impl FnMut(&str, Str
         set_meta("notify_type", phase.to_owned());
         set_meta("notify_operation", action_name(operation).to_owned());
     }
-    let instances = &notice.instances;
-    let lists = [
+    let instances = &notify_data.instances;
+    let replica_lists = [
         ("start", &instances.start),
         ("stop", &instances.stop),
         ("promote", &instances.promote),
@@ -200,7 +201,7 @@ fn set_notify_variables(notice: &NotifyData, set_meta: &mut impl FnMut(&str, Str
         ("unpromoted", &instances.unpromoted),
         ("slave", &instances.unpromoted),
     ];
-    for (name, list) in lists {
+    for (name, list) in replica_lists {
         set_meta(&format!("notify_{name}_resource"), join_names(list.iter().map(|(instance, _)| instance.to_string())));
         set_meta(&format!("notify_{name}_uname"), join_names(list.iter().map(|(_, node)| node.to_string())));
     }
@@ -270,14 +271,14 @@ pub mod tests {
     }
 
     fn env_of(request: &AgentRequest) -> BTreeMap<String, String> {
-        let ctx = OcfNodeContext {
+        let node_context = OcfNodeContext {
             ocf_root: Path::new("/usr/lib/ocf"),
             shim_dir: Path::new("/run/hafen/shims"),
             socket: Path::new("/var/lib/hafen/hafen.sock"),
             scratch_dir: Path::new("/run/hafen/scratch"),
             extra_ocf_env: &[],
         };
-        environment(request, "heartbeat", "Stateful", &ctx, &DecryptedSecrets::new())
+        environment(request, "heartbeat", "Stateful", &node_context, &DecryptedSecrets::new())
     }
 
     #[test]
@@ -334,9 +335,9 @@ pub mod tests {
 
     #[test]
     fn only_a_globally_unique_instance_has_its_number_in_its_name() {
-        let unique = CloneMeta { globally_unique: true, ..promotable_clone() };
+        let unique_clone = CloneMeta { globally_unique: true, ..promotable_clone() };
         let resource = resource("ocf:heartbeat:IPaddr2", &[]);
-        let env = env_of(&request(ActionKind::Start, InstanceId::numbered("ip", 1), resource, Some(unique)));
+        let env = env_of(&request(ActionKind::Start, InstanceId::numbered("ip", 1), resource, Some(unique_clone)));
         assert_eq!(env["OCF_RESOURCE_INSTANCE"], "ip:1");
     }
 
@@ -373,7 +374,7 @@ pub mod tests {
         ] {
             assert_eq!(env[&format!("OCF_RESKEY_CRM_meta_notify_{name}")], value, "{name}");
         }
-        // The promotion itself gets the same lists, but it is not a notification.
+        // The action `promote` also gets the lists of replicas, but no `notify_type`.
         request.kind = ActionKind::Promote;
         request.notice = Some(Arc::new(NotifyData { announced_action: None, instances }));
         let env = env_of(&request);

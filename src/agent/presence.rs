@@ -1,8 +1,8 @@
 //! Remembers whether an agent whose file is missing has ever run on this node.
 //!
 //! If an agent was never installed on a node, its service cannot run there. If the agent's directory is only unmounted
-//! for a moment, the service may well run. Both cases look the same: the file is missing. So this module records, for
-//! each boot, which agents have run.
+//! for a moment, the service may well run. In both cases the file is missing. To tell them apart, this module records
+//! which agents have run since the boot.
 
 use hafen_model::{ActionKind, AgentRequest, ExecStatus};
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ pub struct AgentRunTracker {
     /// One file for each agent that has run. The file contains the boot id.
     dir: PathBuf,
     boot_id: String,
-    agents: Mutex<BTreeMap<String, AgentRunHistory>>,
+    history_by_agent: Mutex<BTreeMap<String, AgentRunHistory>>,
 }
 
 #[derive(Default, Clone, Copy)]
@@ -27,13 +27,13 @@ struct AgentRunHistory {
 impl AgentRunTracker {
     pub fn open(dir: PathBuf, boot_id: String) -> std::io::Result<Self> {
         fs::create_dir_all(&dir)?;
-        Ok(Self { dir, boot_id, agents: Mutex::default() })
+        Ok(Self { dir, boot_id, history_by_agent: Mutex::default() })
     }
 
     /// Records that the agent exists and runs.
     pub fn record_run(&self, agent: &str) {
-        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
-        let history = agents.entry(agent.to_owned()).or_default();
+        let mut history_by_agent = self.history_by_agent.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = history_by_agent.entry(agent.to_owned()).or_default();
         if !history.has_run_since_boot
             && let Err(error) = fs::write(self.dir.join(agent), &self.boot_id)
         {
@@ -44,8 +44,8 @@ impl AgentRunTracker {
 
     /// The status to report for an agent whose file is missing.
     pub fn status_for_missing_agent_file(&self, agent: &str, request: &AgentRequest) -> ExecStatus {
-        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
-        let history = agents.entry(agent.to_owned()).or_default();
+        let mut history_by_agent = self.history_by_agent.lock().unwrap_or_else(PoisonError::into_inner);
+        let history = history_by_agent.entry(agent.to_owned()).or_default();
         let file_missing_since = *history.file_missing_since.get_or_insert_with(Instant::now);
         history.has_run_since_boot |= fs::read_to_string(self.dir.join(agent)).is_ok_and(|boot| boot == self.boot_id);
         missing_agent_status(request, history.has_run_since_boot, file_missing_since.elapsed())
@@ -74,14 +74,18 @@ mod tests {
     fn a_missing_agent_proves_a_stop_only_if_it_never_ran_or_stays_missing() {
         let request_for = |kind| request(kind, InstanceId::plain("db"), resource("ocf:custom:Svc", &[]), None);
         let probe = request_for(ActionKind::Probe);
-        let claimed = AgentRequest { epoch: Some(Epoch(1)), ..probe.clone() };
-        let (short, long) = (Duration::from_secs(19), Duration::from_secs(20));
+        let probe_under_claim = AgentRequest { epoch: Some(Epoch(1)), ..probe.clone() };
+        let (below_timeout, full_timeout) = (Duration::from_secs(19), Duration::from_secs(20));
         assert_eq!(missing_agent_status(&probe, false, Duration::ZERO), ExecStatus::NotInstalled);
-        assert_eq!(missing_agent_status(&probe, true, short), ExecStatus::NotRun);
-        assert_eq!(missing_agent_status(&probe, true, long), ExecStatus::NotInstalled);
-        assert_eq!(missing_agent_status(&claimed, false, long), ExecStatus::NotRun, "this look is to prove a stop");
+        assert_eq!(missing_agent_status(&probe, true, below_timeout), ExecStatus::NotRun);
+        assert_eq!(missing_agent_status(&probe, true, full_timeout), ExecStatus::NotInstalled);
+        assert_eq!(
+            missing_agent_status(&probe_under_claim, false, full_timeout),
+            ExecStatus::NotRun,
+            "this look is to prove a stop"
+        );
         for kind in [ActionKind::Start, ActionKind::Stop, ActionKind::Monitor] {
-            assert_eq!(missing_agent_status(&request_for(kind), false, long), ExecStatus::NotRun, "{kind}");
+            assert_eq!(missing_agent_status(&request_for(kind), false, full_timeout), ExecStatus::NotRun, "{kind}");
         }
     }
 

@@ -9,7 +9,7 @@
 //! [`MAX_CAPTURED_OUTPUT_BYTES`] bytes are kept ([`MAX_METADATA_BYTES`] for metadata). After a time-out every process
 //! of the group has been sent SIGKILL, and [`ProgramResult::survivors`] names the processes that had left the group.
 //!
-//! Not here: what the exit code means, secrets, environment.
+//! The callers choose the environment, interpret the exit code, and remove secrets from the output.
 
 #![allow(unsafe_code, reason = "std has no safe form of these system calls")]
 
@@ -37,7 +37,8 @@ use zeroize::Zeroizing;
 pub const MAX_CAPTURED_OUTPUT_BYTES: usize = 64 * 1024;
 /// Marks output whose beginning was dropped.
 pub const TRUNCATION_MARKER: &str = "… (cut)\n";
-/// The limit for metadata, which is XML and must be complete. The longest metadata of Debian's agents has 40 KiB.
+/// The most bytes of standard output that are kept with [`OutputCapture::StdoutOnly`]. An agent's metadata is XML, and
+/// must be complete. The longest metadata of Debian's agents has 40 KiB.
 pub const MAX_METADATA_BYTES: usize = 1024 * 1024;
 /// Time between SIGTERM and SIGKILL for a process group that has timed out. It is long enough for a shell's trap
 /// handler. It is kept short because fencing follows a stop that timed out, so this delay adds to the outage.
@@ -74,7 +75,7 @@ pub struct Program {
     pub mount_namespace: Option<File>,
 }
 
-/// Which output is kept.
+/// Which output streams of a program are captured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputCapture {
     /// Standard output and standard error in one stream: the last [`MAX_CAPTURED_OUTPUT_BYTES`] bytes.
@@ -94,7 +95,7 @@ pub struct ProgramResult {
     pub survivors: Vec<ProcessInfo>,
 }
 
-/// Why there is no process to wait for.
+/// Why starting a program did not give a running child process.
 enum SpawnError {
     /// Nothing was executed.
     NotExecuted(io::Error),
@@ -106,34 +107,35 @@ enum SpawnError {
 /// Runs a program until it ends or its time is up.
 pub async fn run(program: Program) -> ProgramResult {
     let timeout = program.timeout;
-    let limit = match program.capture {
+    let max_bytes = match program.capture {
         OutputCapture::StdoutAndStderr => MAX_CAPTURED_OUTPUT_BYTES,
         OutputCapture::StdoutOnly => MAX_METADATA_BYTES,
     };
-    let input = program.stdin.clone();
+    let stdin_text = program.stdin.clone();
     let path = program.path.clone();
     // Run this on a thread that may block: the child opens files before it executes the program, and `spawn` waits for
     // that.
-    let spawned = match tokio::task::spawn_blocking(move || spawn(program)).await {
-        Ok(spawned) => spawned,
+    let spawn_result = match tokio::task::spawn_blocking(move || spawn(program)).await {
+        Ok(spawn_result) => spawn_result,
         Err(error) => Err(SpawnError::Killed(io::Error::other(error))),
     };
-    let (mut child, mut pipe, pidfd) = match spawned {
-        Ok(spawned) => spawned,
+    let (mut child, mut pipe, pidfd) = match spawn_result {
+        Ok(spawned_child) => spawned_child,
         Err(error) => return result_of_spawn_failure(&path, error),
     };
-    if let Some(input) = input {
-        feed_stdin(&mut child, input);
+    if let Some(stdin_text) = stdin_text {
+        feed_stdin(&mut child, stdin_text);
     }
-    let mut output_tail = OutputTail::new(limit);
+    let mut output_tail = OutputTail::new(max_bytes);
     let (status, unkillable_child) = match wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await {
         WaitOutcome::Exited => (child.wait().await, None),
         WaitOutcome::TimedOut => {
-            // List the descendants before the program is killed. As a subreaper it adopts orphaned descendants. Once it
-            // is dead, they get another parent and can no longer be traced to it.
+            // List the descendants before the program is killed. While the program lives, it adopts their orphans
+            // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came
+            // from.
             let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
             let unkillable_child = terminate_group(child, &pidfd).await;
-            drain(pipe, &mut output_tail);
+            read_remaining_output(pipe, &mut output_tail);
             let survivors = processes_alive_after_wait(descendants).await;
             return ProgramResult {
                 status: ExecStatus::TimedOut,
@@ -143,7 +145,7 @@ pub async fn run(program: Program) -> ProgramResult {
             };
         }
     };
-    drain(pipe, &mut output_tail);
+    read_remaining_output(pipe, &mut output_tail);
     let status = match status.map(|status| (status.code(), status)) {
         Ok((Some(code), _)) => ExecStatus::Exited(code),
         Ok((None, status)) => {
@@ -203,13 +205,18 @@ fn spawn_child_process(program: Program) -> io::Result<(Child, io::PipeReader)> 
         OutputCapture::StdoutOnly => command.stderr(Stdio::null()),
     };
     command.stdout(writer);
-    let cgroup = program.cgroup.as_ref().map(|handle| (handle.procs_file.as_raw_fd(), handle.timer_slack));
-    let journal = program.journal_file.as_ref().map(AsRawFd::as_raw_fd);
-    let mount_namespace = program.mount_namespace.as_ref().map(AsRawFd::as_raw_fd);
+    let cgroup_fd_and_timer_slack =
+        program.cgroup.as_ref().map(|handle| (handle.procs_file.as_raw_fd(), handle.timer_slack_ns));
+    let journal_fd = program.journal_file.as_ref().map(AsRawFd::as_raw_fd);
+    let mount_namespace_fd = program.mount_namespace.as_ref().map(AsRawFd::as_raw_fd);
     let parent_pid = std::process::id() as i32;
     // SAFETY: between fork and exec, `set_up_child_before_exec` makes only async-signal-safe system calls and does not
     // allocate.
-    unsafe { command.pre_exec(move || set_up_child_before_exec(parent_pid, cgroup, journal, mount_namespace)) };
+    unsafe {
+        command.pre_exec(move || {
+            set_up_child_before_exec(parent_pid, cgroup_fd_and_timer_slack, journal_fd, mount_namespace_fd)
+        })
+    };
     Ok((spawn_retrying_if_busy(&mut command)?, reader))
 }
 
@@ -234,9 +241,9 @@ fn spawn_retrying_if_busy(command: &mut tokio::process::Command) -> io::Result<C
 /// killed if the daemon dies. So no program runs that a restarted daemon could not find.
 fn set_up_child_before_exec(
     parent_pid: i32,
-    cgroup: Option<(i32, u32)>,
-    journal: Option<i32>,
-    mount_namespace: Option<i32>,
+    cgroup_fd_and_timer_slack: Option<(i32, u32)>,
+    journal_fd: Option<i32>,
+    mount_namespace_fd: Option<i32>,
 ) -> io::Result<()> {
     // SAFETY: these are plain system calls, and every buffer outlives the call that uses it.
     unsafe {
@@ -245,7 +252,8 @@ fn set_up_child_before_exec(
             return Err(io::Error::from_raw_os_error(libc::EOWNERDEAD));
         }
         if libc::setsid() < 0
-            || mount_namespace.is_some_and(|mount_namespace| libc::setns(mount_namespace, libc::CLONE_NEWNS) < 0)
+            || mount_namespace_fd
+                .is_some_and(|mount_namespace_fd| libc::setns(mount_namespace_fd, libc::CLONE_NEWNS) < 0)
         {
             return Err(io::Error::last_os_error());
         }
@@ -258,19 +266,22 @@ fn set_up_child_before_exec(
         // would kill everything else before a service that leaks memory.
         let oom_score_fd = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
         libc::write(oom_score_fd, c"0".as_ptr().cast(), 1);
-        if let Some((cgroup, timer_slack)) = cgroup {
-            libc::prctl(libc::PR_SET_TIMERSLACK, libc::c_ulong::from(timer_slack));
+        if let Some((cgroup_procs_fd, timer_slack_ns)) = cgroup_fd_and_timer_slack {
+            libc::prctl(libc::PR_SET_TIMERSLACK, libc::c_ulong::from(timer_slack_ns));
             // Ignore a failure: without a cgroup the next monitor detects the end of the service.
-            libc::write(cgroup, c"0".as_ptr().cast(), 1);
+            libc::write(cgroup_procs_fd, c"0".as_ptr().cast(), 1);
         }
-        if let Some(journal) = journal {
+        if let Some(journal_fd) = journal_fd {
             // Copy `/proc/self/stat`, which holds the process id and the start time. The kernel keeps the order of
             // these fields stable.
             let stat_fd = libc::open(c"/proc/self/stat".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
-            let mut line = [0_u8; 1024];
-            let length = libc::read(stat_fd, line.as_mut_ptr().cast(), line.len());
-            if length <= 0 || libc::write(journal, line.as_ptr().cast(), length as usize) != length {
-                // Use an error code that cannot be mistaken for a missing program.
+            let mut stat_line = [0_u8; 1024];
+            let stat_line_length = libc::read(stat_fd, stat_line.as_mut_ptr().cast(), stat_line.len());
+            if stat_line_length <= 0
+                || libc::write(journal_fd, stat_line.as_ptr().cast(), stat_line_length as usize) != stat_line_length
+            {
+                // Return EPROTO instead of the real error: the caller would take ENOENT to mean that the program is not
+                // installed.
                 return Err(io::Error::from_raw_os_error(libc::EPROTO));
             }
             libc::close(stat_fd);
@@ -292,11 +303,11 @@ fn result_of_spawn_failure(path: &std::path::Path, error: SpawnError) -> Program
 }
 
 /// Writes the input in the background, because the program may print before it reads, or read nothing.
-fn feed_stdin(child: &mut Child, input: Zeroizing<String>) {
+fn feed_stdin(child: &mut Child, stdin_text: Zeroizing<String>) {
     if let Some(mut stdin) = child.stdin.take() {
         tokio::spawn(async move {
             // Ignore a failure: a program may end without reading all of its input.
-            let _ = stdin.write_all(input.as_bytes()).await;
+            let _ = stdin.write_all(stdin_text.as_bytes()).await;
         });
     }
 }
@@ -352,7 +363,7 @@ fn read_available_output(pipe: &pipe::Receiver, output_tail: &mut OutputTail) ->
 
 /// Reads what is left in the pipe. If a daemon that the agent started still holds the pipe, a task keeps it open and
 /// empties it: closing it would kill that daemon with SIGPIPE at its next write.
-fn drain(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
+fn read_remaining_output(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
     let Some(pipe) = pipe else { return };
     let mut bytes_read = 0;
     while bytes_read < MAX_OUTPUT_BYTES_AFTER_EXIT {
@@ -376,15 +387,15 @@ fn drain(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
 
 /// Terminates the child's process group. Returns the child if even SIGKILL did not end it in time.
 async fn terminate_group(mut child: Child, pidfd: &AsyncFd<OwnedFd>) -> Option<Child> {
-    let group = Pid::from_raw(child.id().map_or(0, |pid| pid as i32));
-    if group.as_raw() <= 1 {
+    let process_group_id = Pid::from_raw(child.id().map_or(0, |pid| pid as i32));
+    if process_group_id.as_raw() <= 1 {
         return None;
     }
     // Do not reap the child before the last signal is sent, so that the kernel cannot reuse the id of its process
     // group.
-    let _ = killpg(group, Signal::SIGTERM);
+    let _ = killpg(process_group_id, Signal::SIGTERM);
     let _ = tokio::time::timeout(SIGTERM_GRACE, pidfd.readable()).await;
-    let _ = killpg(group, Signal::SIGKILL);
+    let _ = killpg(process_group_id, Signal::SIGKILL);
     match tokio::time::timeout(SIGKILL_TIMEOUT, child.wait()).await {
         Ok(_) => None,
         Err(_) => Some(child),
@@ -406,30 +417,30 @@ async fn processes_alive_after_wait(mut descendants: Vec<ProcessInfo>) -> Vec<Pr
 /// The last bytes of a stream.
 struct OutputTail {
     buffer: Vec<u8>,
-    limit: usize,
+    max_bytes: usize,
     is_truncated: bool,
 }
 
 impl OutputTail {
-    fn new(limit: usize) -> Self {
-        Self { buffer: Vec::new(), limit, is_truncated: false }
+    fn new(max_bytes: usize) -> Self {
+        Self { buffer: Vec::new(), max_bytes, is_truncated: false }
     }
 
     fn push(&mut self, bytes: &[u8]) {
-        if self.limit == 0 {
+        if self.max_bytes == 0 {
             return;
         }
         self.buffer.extend_from_slice(bytes);
         // Dropping old bytes shifts the whole buffer, so do it rarely: only when the buffer has grown to twice the
         // limit.
-        if self.buffer.len() > self.limit * 2 {
+        if self.buffer.len() > self.max_bytes * 2 {
             self.trim();
         }
     }
 
     fn trim(&mut self) {
-        if self.buffer.len() > self.limit {
-            self.buffer.drain(..self.buffer.len() - self.limit);
+        if self.buffer.len() > self.max_bytes {
+            self.buffer.drain(..self.buffer.len() - self.max_bytes);
             self.is_truncated = true;
         }
     }
@@ -447,7 +458,7 @@ mod tests {
     use super::*;
     use std::time::Instant;
 
-    fn sh(script: &str, timeout_ms: u64) -> Program {
+    fn shell_program(script: &str, timeout_ms: u64) -> Program {
         Program {
             path: "/bin/sh".into(),
             args: vec!["-c".into(), script.into()],
@@ -463,8 +474,8 @@ mod tests {
 
     #[tokio::test]
     async fn both_outputs_and_the_exit_code_are_kept() {
-        let finished = run(sh("echo out; echo err >&2; exit 7", 10_000)).await;
-        assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::Exited(7), "out\nerr"));
+        let program_result = run(shell_program("echo out; echo err >&2; exit 7", 10_000)).await;
+        assert_eq!((program_result.status, program_result.output.as_str()), (ExecStatus::Exited(7), "out\nerr"));
     }
 
     #[tokio::test]
@@ -477,10 +488,10 @@ mod tests {
             pid_file.display()
         );
         let started_at = Instant::now();
-        let finished = run(sh(&script, 300)).await;
-        assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::TimedOut, "hung"));
-        assert!(finished.survivors.is_empty());
-        assert!(finished.unkillable_child.is_none());
+        let program_result = run(shell_program(&script, 300)).await;
+        assert_eq!((program_result.status, program_result.output.as_str()), (ExecStatus::TimedOut, "hung"));
+        assert!(program_result.survivors.is_empty());
+        assert!(program_result.unkillable_child.is_none());
         assert!(started_at.elapsed() < Duration::from_secs(4), "{:?}", started_at.elapsed());
         let pid: i32 = std::fs::read_to_string(pid_file).unwrap().trim().parse().unwrap();
         if let Ok(grandchild) = pidfd_open(pid) {
@@ -493,16 +504,18 @@ mod tests {
         // The `sleep` is a grandchild in a session of its own, and its parents have ended. Only its adoption by the
         // agent connects the two.
         let script = "setsid sh -c 'sh -c \"sleep 61\" & exit 0' >/dev/null 2>&1 & wait; echo alone; sleep 60";
-        let finished = run(sh(script, 500)).await;
-        assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::TimedOut, "alone"));
-        assert!(!finished.survivors.is_empty() && finished.survivors.iter().all(|process| process.is_alive()));
-        finished.survivors.iter().for_each(|process| process.kill(Signal::SIGKILL));
+        let program_result = run(shell_program(script, 500)).await;
+        assert_eq!((program_result.status, program_result.output.as_str()), (ExecStatus::TimedOut, "alone"));
+        assert!(
+            !program_result.survivors.is_empty() && program_result.survivors.iter().all(|process| process.is_alive())
+        );
+        program_result.survivors.iter().for_each(|process| process.kill(Signal::SIGKILL));
     }
 
     #[tokio::test]
     async fn a_program_that_cannot_be_executed_was_not_run() {
         let dir = tempfile::tempdir().unwrap();
-        let mut program = sh("", 1_000);
+        let mut program = shell_program("", 1_000);
         program.path = dir.path().join("agent");
         std::fs::write(&program.path, "no program").unwrap();
         assert_eq!(run(program).await.status, ExecStatus::NotRun);
@@ -511,23 +524,27 @@ mod tests {
     #[tokio::test]
     async fn a_daemon_that_keeps_the_pipe_open_delays_nothing_and_lives_on() {
         let started_at = Instant::now();
-        let finished = run(sh("(sleep 30; echo late) & echo $!", 10_000)).await;
+        let program_result = run(shell_program("(sleep 30; echo late) & echo $!", 10_000)).await;
         assert!(started_at.elapsed() < Duration::from_secs(5), "{:?}", started_at.elapsed());
-        let daemon = Pid::from_raw(finished.output.parse().unwrap());
-        nix::sys::signal::kill(daemon, Signal::SIGKILL).expect("it lives on");
+        let background_pid = Pid::from_raw(program_result.output.parse().unwrap());
+        nix::sys::signal::kill(background_pid, Signal::SIGKILL).expect("it lives on");
     }
 
     #[tokio::test]
     async fn only_the_end_of_a_large_output_is_kept() {
-        let finished = run(sh("head -c 5000000 /dev/zero | tr '\\0' x; echo the end", 30_000)).await;
-        assert_eq!(finished.status, ExecStatus::Exited(0));
-        assert!(finished.output.ends_with("the end") && finished.output.len() <= MAX_CAPTURED_OUTPUT_BYTES + 20);
+        let program_result = run(shell_program("head -c 5000000 /dev/zero | tr '\\0' x; echo the end", 30_000)).await;
+        assert_eq!(program_result.status, ExecStatus::Exited(0));
+        assert!(
+            program_result.output.ends_with("the end") && program_result.output.len() <= MAX_CAPTURED_OUTPUT_BYTES + 20
+        );
     }
 
     #[tokio::test]
     async fn input_is_given_and_nothing_is_inherited() {
-        let mut program =
-            sh("cat; env | cut -d= -f1 | sort | tr '\\n' ' '; ps -o sid= -p $$ | tr -d ' '; echo $$", 10_000);
+        let mut program = shell_program(
+            "cat; env | cut -d= -f1 | sort | tr '\\n' ' '; ps -o sid= -p $$ | tr -d ' '; echo $$",
+            10_000,
+        );
         program.stdin = Some("action=off\n".to_owned().into());
         let output = run(program).await.output;
         let lines: Vec<&str> = output.lines().collect();
@@ -541,13 +558,16 @@ mod tests {
 
     #[tokio::test]
     async fn an_end_by_a_signal_is_no_exit_code() {
-        let finished = run(sh("echo word; kill -9 $$", 10_000)).await;
-        assert_eq!((finished.status, finished.output.as_str()), (ExecStatus::Failed, "word\n\n(ended by signal 9)"));
+        let program_result = run(shell_program("echo word; kill -9 $$", 10_000)).await;
+        assert_eq!(
+            (program_result.status, program_result.output.as_str()),
+            (ExecStatus::Failed, "word\n\n(ended by signal 9)")
+        );
     }
 
     #[tokio::test]
     async fn a_missing_program_is_not_installed() {
-        let mut program = sh("", 1_000);
+        let mut program = shell_program("", 1_000);
         program.path = "/nowhere/agent".into();
         assert_eq!(run(program).await.status, ExecStatus::NotInstalled);
     }

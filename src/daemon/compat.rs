@@ -27,9 +27,9 @@ impl NodeExclusionReason {
         if body.starts_with(MACHINE_REPLACED_PREFIX) {
             return Some(Self::Replaced);
         }
-        let rest = body.strip_prefix(EXCLUDED_BY_RECOVERY_PREFIX)?;
-        let digit_count = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
-        Some(Self::LeftBehind { generation: rest[..digit_count].parse().ok()? })
+        let after_prefix = body.strip_prefix(EXCLUDED_BY_RECOVERY_PREFIX)?;
+        let digit_count = after_prefix.find(|c: char| !c.is_ascii_digit()).unwrap_or(after_prefix.len());
+        Some(Self::LeftBehind { generation: after_prefix[..digit_count].parse().ok()? })
     }
 }
 
@@ -57,10 +57,10 @@ mod tests {
 
     #[test]
     fn the_generation_is_read_from_the_answers_of_this_and_the_last_release() {
-        let released =
+        let released_body =
             "the cluster goes on in generation 12, without this node: it was stated to be off, or was not there";
-        assert_eq!(NodeExclusionReason::parse(released), Some(NodeExclusionReason::LeftBehind { generation: 12 }));
-        assert!(excluded_by_recovery_body(12).starts_with(released));
+        assert_eq!(NodeExclusionReason::parse(released_body), Some(NodeExclusionReason::LeftBehind { generation: 12 }));
+        assert!(excluded_by_recovery_body(12).starts_with(released_body));
         assert_eq!(
             NodeExclusionReason::parse(&short_excluded_by_recovery_body(3)),
             Some(NodeExclusionReason::LeftBehind { generation: 3 })
@@ -72,8 +72,8 @@ mod tests {
 
     #[test]
     fn a_replaced_machine_is_answered_as_in_the_last_release() {
-        let released = "another machine has taken the place of n2";
-        assert_eq!(machine_replaced_body(&"n2".into()), released);
-        assert_eq!(NodeExclusionReason::parse(released), Some(NodeExclusionReason::Replaced));
+        let released_body = "another machine has taken the place of n2";
+        assert_eq!(machine_replaced_body(&"n2".into()), released_body);
+        assert_eq!(NodeExclusionReason::parse(released_body), Some(NodeExclusionReason::Replaced));
     }
 }

@@ -51,8 +51,8 @@ pub enum DaemonError {
         #[source]
         source: std::io::Error,
     },
-    #[error("`{path}` is damaged: {why}", path = path.display())]
-    Damaged { path: PathBuf, why: String },
+    #[error("`{path}` is damaged: {reason}", path = path.display())]
+    Damaged { path: PathBuf, reason: String },
     #[error("cannot listen on {address}: {source}")]
     Listen {
         address: std::net::SocketAddr,
@@ -169,7 +169,7 @@ fn hint_for(error: &DaemonError) -> Option<String> {
     if has_io_cause(error, &[ErrorKind::StorageFull, ErrorKind::QuotaExceeded]) {
         return Some("`df` shows what is full: free some space, then repeat the command".into());
     }
-    let text = match error {
+    let hint = match error {
         DaemonError::Net(NetError::NoIdentity { .. }) => "`hafen init --help` and `hafen join --help` show examples",
         DaemonError::Net(NetError::IdentityExists { .. }) => {
             "this machine is a node already: `hafen leave` takes it out of its cluster, `--data-dir DIR` makes another \
@@ -210,7 +210,7 @@ fn hint_for(error: &DaemonError) -> Option<String> {
         | DaemonError::NoAddressGiven
         | DaemonError::OwnNodeDeclaredOff { .. } => return None,
     };
-    Some(text.into())
+    Some(hint.into())
 }
 
 /// Whether any cause of the error is an I/O error of one of these kinds.

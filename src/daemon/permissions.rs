@@ -18,8 +18,8 @@ pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
     for entry in fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))?.flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
         let forbidden_bits = if metadata.gid() == nix::unistd::getegid().as_raw() { 0o077 } else { 0o007 };
-        let is_data = (metadata.is_file() || metadata.is_dir()) && entry.file_name() != RUN_DIR;
-        if is_data
+        let must_be_private = (metadata.is_file() || metadata.is_dir()) && entry.file_name() != RUN_DIR;
+        if must_be_private
             && metadata.mode() & forbidden_bits != 0
             && let Err(error) =
                 fs::set_permissions(entry.path(), Permissions::from_mode(metadata.mode() & !forbidden_bits))

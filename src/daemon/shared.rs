@@ -37,7 +37,7 @@ pub(super) struct DaemonParts {
     pub heartbeats: Arc<HeartbeatService>,
     pub runner: AgentRunner,
     pub repo: Repo,
-    pub outputs: AgentOutputs,
+    pub agent_outputs: AgentOutputs,
     pub reconciler_status: watch::Receiver<ReconcilerStatus>,
     pub events: mpsc::UnboundedSender<reconcile::NodeEvent>,
     pub shutdown: CancellationToken,
@@ -48,7 +48,7 @@ pub(super) struct Daemon {
     pub(super) parts: DaemonParts,
     pub(super) event_store: EventStore,
     /// The current problems that `hafen status` shows, as one message per topic.
-    pub(super) conditions: Mutex<BTreeMap<&'static str, String>>,
+    pub(super) status_problems: Mutex<BTreeMap<&'static str, String>>,
     push_lock: tokio::sync::Mutex<()>,
     /// Wakes the task that fetches `source.url`.
     fetch_request_sender: OnceLock<mpsc::Sender<()>>,
@@ -60,7 +60,7 @@ pub(super) struct Daemon {
     /// The writes of node attributes that agents have asked to delay, as with Pacemaker's dampening.
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
-    pub(super) leaves_permanently: AtomicBool,
+    pub(super) is_leaving_permanently: AtomicBool,
 }
 
 impl Daemon {
@@ -68,7 +68,7 @@ impl Daemon {
         Self {
             parts,
             event_store: EventStore::default(),
-            conditions: Mutex::default(),
+            status_problems: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
             fetch_request_sender: OnceLock::new(),
             blame_cache: tokio::sync::Mutex::default(),
@@ -77,7 +77,7 @@ impl Daemon {
             api_cache: ApiCache::default(),
             consoles: Default::default(),
             dampening: Arc::default(),
-            leaves_permanently: AtomicBool::new(false),
+            is_leaving_permanently: AtomicBool::new(false),
         }
     }
     pub fn log(&self) -> &RaftLog<PeerTransport> {
@@ -95,7 +95,7 @@ impl Daemon {
     pub fn node_config(&self) -> &LocalNodeConfig {
         &self.parts.node_config
     }
-    /// Where this node listened when its daemon started.
+    /// The addresses and the port on which this node listened when its daemon started.
     pub fn own_address(&self) -> PeerAddr {
         PeerAddr::new(self.node_config().addresses.clone(), self.node_config().port)
     }
@@ -117,37 +117,37 @@ impl Daemon {
     }
     /// The newest action graph of this node.
     pub fn graph(&self) -> Arc<hafen_plan::Graph> {
-        self.parts.reconciler_status.borrow().graph.clone()
+        self.parts.reconciler_status.borrow().action_graph.clone()
     }
     pub fn is_leaving_permanently(&self) -> bool {
-        self.leaves_permanently.load(Ordering::SeqCst)
+        self.is_leaving_permanently.load(Ordering::SeqCst)
     }
     pub fn is_isolated(&self) -> bool {
         self.parts.reconciler_status.borrow().is_isolated
     }
-    pub fn set_fetch_request_sender(&self, hint: mpsc::Sender<()>) {
-        let _ = self.fetch_request_sender.set(hint);
+    pub fn set_fetch_request_sender(&self, sender: mpsc::Sender<()>) {
+        let _ = self.fetch_request_sender.set(sender);
     }
     /// Makes this node fetch `source.url`, or asks the leader to fetch it. Does nothing if such a request is already
     /// pending.
     pub fn request_fetch(&self) {
-        if let Some(hint) = self.fetch_request_sender.get() {
-            let _ = hint.try_send(());
+        if let Some(sender) = self.fetch_request_sender.get() {
+            let _ = sender.try_send(());
         }
     }
     /// Sets the message about a problem that `hafen status` shows under `key`, or clears it if `text` is `None`. While
     /// any message is set, the cluster is not shown as healthy.
     pub fn set_status_problem(&self, key: &'static str, text: Option<String>) {
-        let mut conditions = lock(&self.conditions);
+        let mut status_problems = lock(&self.status_problems);
         match text {
             Some(text) => {
-                if conditions.get(key) != Some(&text) {
+                if status_problems.get(key) != Some(&text) {
                     tracing::warn!("{text}");
                 }
-                conditions.insert(key, text);
+                status_problems.insert(key, text);
             }
             None => {
-                conditions.remove(key);
+                status_problems.remove(key);
             }
         }
     }
@@ -164,9 +164,9 @@ impl Daemon {
     /// the clock of a single node.
     pub fn log_clock_ms(&self) -> u64 {
         let state = self.log().state();
-        let (seen_ms, seen_at) = self.parts.reconciler_status.borrow().agreed_time;
-        let elapsed = if seen_ms == state.now_ms {
-            net::clock::time_since_boot().saturating_sub(seen_at)
+        let (sampled_log_clock_ms, sampled_at) = self.parts.reconciler_status.borrow().log_clock_sample;
+        let elapsed = if sampled_log_clock_ms == state.now_ms {
+            net::clock::time_since_boot().saturating_sub(sampled_at)
         } else {
             Duration::ZERO
         };
@@ -175,21 +175,21 @@ impl Daemon {
 
     /// Commits commands as one entry. Fails if the state machine refuses any of them.
     pub async fn commit(&self, commands: Vec<Command>) -> Result<Applied, ApiError> {
-        let applied = self.log().propose(commands).await?;
-        match applied.answers.iter().find_map(|result| result.as_ref().err()) {
+        let applied_entry = self.log().propose(commands).await?;
+        match applied_entry.answers.iter().find_map(|result| result.as_ref().err()) {
             Some(refusal) => Err(refusal.clone().into()),
-            None => Ok(applied),
+            None => Ok(applied_entry),
         }
     }
 }
 
-/// Collects events for `hafen events`.
+/// Adds the events of each committed log entry to the event store, which `hafen events` reads, until the daemon ends.
 pub(super) async fn collect_events(daemon: Arc<Daemon>) {
-    let mut committed = daemon.log().subscribe_committed();
+    let mut committed_entries = daemon.log().subscribe_committed();
     loop {
         let batch = tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            batch = committed.recv() => batch,
+            batch = committed_entries.recv() => batch,
         };
         match batch {
             Ok(batch) => {
@@ -198,8 +198,8 @@ pub(super) async fn collect_events(daemon: Arc<Daemon>) {
                 }
                 daemon.event_store.append(&batch.events, batch.state.index);
             }
-            Err(tokio::sync::broadcast::error::RecvError::Lagged(lost)) => {
-                tracing::warn!(lost, "events were lost: this node was too slow to take them");
+            Err(tokio::sync::broadcast::error::RecvError::Lagged(lost_count)) => {
+                tracing::warn!(lost = lost_count, "events were lost: this node was too slow to take them");
             }
             Err(tokio::sync::broadcast::error::RecvError::Closed) => return,
         }

@@ -8,8 +8,8 @@ use hafen_model::compat::THIS_NODE_PHRASE;
 /// Why a request to a fence agent failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FenceError {
-    #[error("`{agent}` {effect} and does not cut power: it proves nothing, and is not run")]
-    DoesNotCutPower { agent: String, effect: String },
+    #[error("`{agent}` {actual_effect} and does not cut power: it proves nothing, and is not run")]
+    DoesNotCutPower { agent: String, actual_effect: String },
     #[error("fence agent `{agent}` is not installed on {}", THIS_NODE_PHRASE)]
     NotInstalled { agent: String },
     #[error(

@@ -6,13 +6,13 @@
 //!
 //! Invariants: `PoweredOff` means that `off` returned 0 in this run *and* that the device read off afterwards. A
 //! time-out is always `TimedOut`, whatever the device did. Nothing is kept between two requests. After `off` no memory
-//! of the machine may be left, neither in RAM nor saved to disk. So if the machine was off before, and may have been
-//! saved to disk, it is switched on first: resuming consumes the saved memory image, so the machine cannot resume from
-//! that image later.
+//! of the machine may be left, neither in RAM nor saved to disk. A machine that already reads off may be hibernated,
+//! and could resume its services later. Such a machine is switched on first, which uses up its saved memory image, and
+//! is then switched off.
 //!
-//! Not here: fencing levels, fencing attempts, how far a device is trusted, and what a power reading proves. Requests
-//! for the agent `redfish` go to the module `redfish`; `watchdog` is not a fence agent. Agents that leave the power on
-//! are refused, whatever they would answer.
+//! Fencing levels, fencing attempts, and the question of what a power reading proves belong to other crates. Requests
+//! for the agent `redfish` go to the module `redfish`; `watchdog` is not a fence agent. Agents that isolate a node
+//! without cutting its power, such as `fence_scsi`, are never run.
 
 mod error;
 mod session;
@@ -27,7 +27,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// One request to one device about one node.
+/// A request to one fencing device to switch one node off or on, or to read its power state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceAgentRequest {
     pub device_id: DeviceId,

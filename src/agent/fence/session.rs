@@ -35,12 +35,13 @@ const AGENT_TIMEOUT_PARAMS: [&str; 4] = ["power_timeout", "shell_timeout", "logi
 pub(super) struct FenceAgentSession<'a> {
     request: &'a FenceAgentRequest,
     journal: Arc<OperationJournal>,
-    path: PathBuf,
+    agent_path: PathBuf,
     /// The agent's metadata. None if it prints none: it is then assumed to support all actions and parameters.
     metadata: Option<Arc<AgentMetadata>>,
     /// The lines for standard input, without `action`.
-    input: Zeroizing<String>,
-    secrets: Vec<Zeroizing<String>>,
+    stdin_parameters: Zeroizing<String>,
+    /// The secrets to remove from the output.
+    redacted_values: Vec<Zeroizing<String>>,
     pub deadline: Instant,
     pub output: String,
     /// The output of the fence agent's most recent run, with secrets redacted.
@@ -56,28 +57,29 @@ impl<'a> FenceAgentSession<'a> {
         key_file: &Path,
     ) -> Result<Self, FenceError> {
         let agent = &request.device.agent;
-        let params = request.device.params.keys().chain(request.device.secrets.keys());
-        if let Some(effect) = non_power_fencing_method(agent, params) {
-            return Err(FenceError::DoesNotCutPower { agent: agent.clone(), effect: effect.to_string() });
+        let parameter_names = request.device.params.keys().chain(request.device.secrets.keys());
+        if let Some(actual_effect) = non_power_fencing_method(agent, parameter_names) {
+            return Err(FenceError::DoesNotCutPower { agent: agent.clone(), actual_effect: actual_effect.to_string() });
         }
-        let path = catalogue.agent_path(agent).ok_or_else(|| FenceError::NotInstalled { agent: agent.clone() })?;
+        let agent_path =
+            catalogue.agent_path(agent).ok_or_else(|| FenceError::NotInstalled { agent: agent.clone() })?;
         let metadata = catalogue.metadata(agent).await;
         // An agent without metadata is assumed to support `status`. If it does not, that action fails later.
         if metadata.as_ref().is_some_and(|metadata| !metadata.can_read_power_state()) {
             return Err(FenceError::NoStatusAction { agent: agent.clone() });
         }
         let secrets = secrets::decrypt_all(&request.device.secrets, key_file)?;
-        let input = build_stdin(request, metadata.as_deref(), &secrets)?;
+        let stdin_parameters = build_stdin(request, metadata.as_deref(), &secrets)?;
         let mut redacted_values = secret_values(&request.device.params);
         redacted_values.extend(secrets::values_to_redact(&secrets));
         let deadline = Instant::now();
         Ok(Self {
             request,
             journal,
-            path,
+            agent_path,
             metadata,
-            input,
-            secrets: redacted_values,
+            stdin_parameters,
+            redacted_values,
             deadline,
             output: String::new(),
             last_output: String::new(),
@@ -108,8 +110,8 @@ impl<'a> FenceAgentSession<'a> {
 
     async fn try_power_off(&mut self) -> FenceDeviceResult {
         match self.run_agent_once(FenceAgentAction::Off).await {
-            // `off` reports that the machine was off already, although it read on before. It may have been saved to
-            // disk in between.
+            // `off` reports that the machine was off already, although it read on before. The machine may have been
+            // hibernated in between, so its memory may still exist.
             ExecStatus::Exited(0)
                 if self.request.device.may_preserve_ram_when_off() && self.agent_reported_already_off() =>
             {
@@ -207,22 +209,22 @@ impl<'a> FenceAgentSession<'a> {
         self.metadata.as_ref().is_none_or(|metadata| metadata.actions.contains_key(action.as_str()))
     }
 
-    /// Runs the agent once.
+    /// Runs the agent with one action, without a retry, and appends its output to `self.output`.
     async fn run_agent_once(&mut self, action: FenceAgentAction) -> ExecStatus {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
         if time_left.is_zero() {
             return ExecStatus::TimedOut;
         }
-        let op = JournalledOperation::Fence {
+        let operation = JournalledOperation::Fence {
             device: self.request.device_id.clone(),
             target: self.request.target.clone(),
             action: action.as_str().to_owned(),
         };
-        let journal = match action {
+        let journal_policy = match action {
             FenceAgentAction::On | FenceAgentAction::Off => JournalPolicy::Write,
             FenceAgentAction::Status | FenceAgentAction::Monitor => JournalPolicy::Skip,
         };
-        let (entry, journal_file) = match self.journal.begin_entry_if_required(journal, op) {
+        let (journal_entry, journal_file) = match self.journal.begin_entry_if_required(journal_policy, operation) {
             Ok(entry_and_file) => entry_and_file.unzip(),
             Err(error) => {
                 self.record_output(action, &error.to_string());
@@ -230,10 +232,10 @@ impl<'a> FenceAgentSession<'a> {
             }
         };
         let ProgramResult { status, output, unkillable_child, .. } = process::run(Program {
-            path: self.path.clone(),
+            path: self.agent_path.clone(),
             args: Vec::new(),
             env: environment(),
-            stdin: Some(Zeroizing::new(format!("action={}\n{}", action.as_str(), self.input.as_str()))),
+            stdin: Some(Zeroizing::new(format!("action={}\n{}", action.as_str(), self.stdin_parameters.as_str()))),
             timeout: time_left,
             capture: OutputCapture::StdoutAndStderr,
             cgroup: None,
@@ -241,15 +243,15 @@ impl<'a> FenceAgentSession<'a> {
             journal_file,
         })
         .await;
-        if let Some(entry) = entry {
-            entry.remove_after_process_exit(unkillable_child);
+        if let Some(journal_entry) = journal_entry {
+            journal_entry.remove_after_process_exit(unkillable_child);
         }
         self.record_output(action, &output);
         status
     }
 
     fn record_output(&mut self, action: FenceAgentAction, output: &str) {
-        self.last_output = redact(output.to_owned(), &self.secrets);
+        self.last_output = redact(output.to_owned(), &self.redacted_values);
         // Writing to a String does not fail.
         let _ = writeln!(self.output, "{}: {}", action.as_str(), self.last_output);
         if self.output.len() > MAX_OUTPUT_BYTES {
@@ -295,30 +297,30 @@ pub(super) fn build_stdin(
     secrets: &DecryptedSecrets,
 ) -> Result<Zeroizing<String>, FenceError> {
     let device = &request.device;
-    let plug = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
-    let mut lines: BTreeMap<&str, &str> = BTreeMap::new();
+    let device_port_name = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
+    let mut parameters: BTreeMap<&str, &str> = BTreeMap::new();
 
     // Prefer the parameter `plug` to its deprecated name `port`. Agents that know `plug` declare both.
     if let Some(name) = ["plug", "port"].into_iter().find(|name| agent_accepts_parameter(metadata, name)) {
-        lines.insert(name, plug);
+        parameters.insert(name, device_port_name);
     }
     if agent_accepts_parameter(metadata, "nodename") {
-        lines.insert("nodename", plug);
+        parameters.insert("nodename", device_port_name);
     }
     // Disable the agent's internal time-outs, as Pacemaker does: they are too short for slow BMCs. If the manifest sets
     // one of these time-outs, do not disable them, because its value would be ignored.
     let sets_agent_timeout =
         device.params.keys().any(|name| AGENT_TIMEOUT_PARAMS.contains(&name.replace('-', "_").as_str()));
     if metadata.is_some() && agent_accepts_parameter(metadata, "disable_timeout") && !sets_agent_timeout {
-        lines.insert("disable_timeout", "true");
+        parameters.insert("disable_timeout", "true");
     }
-    lines.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    lines.extend(secrets.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-    lines.remove("action");
-    let length = lines.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+    parameters.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    parameters.extend(secrets.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    parameters.remove("action");
+    let stdin_length = parameters.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
     // Reserve the full length: a string that grows would leave copies of the secrets in memory.
-    let mut text = Zeroizing::new(String::with_capacity(length));
-    for (name, value) in lines {
+    let mut text = Zeroizing::new(String::with_capacity(stdin_length));
+    for (name, value) in parameters {
         if name.contains(['\n', '=']) || value.contains('\n') {
             return Err(FenceError::LineBreakInParameter { name: name.to_owned() });
         }

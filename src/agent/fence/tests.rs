@@ -10,7 +10,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// A script in the style of fence-agents whose device is a file. The argument `off` is what the action `off` does.
+/// Writes the fence agent `fence_test`, which reads "off" while the file `isoff` exists. `off_script` is the shell code
+/// of its action `off`, and `actions` are the `<action>` elements of its metadata.
 fn write_agent(dir: &Path, off_script: &str, actions: &str) {
     let script = format!(
         r#"#!/bin/sh
@@ -133,7 +134,8 @@ async fn a_device_that_never_reads_on_proves_nothing() {
 #[tokio::test]
 async fn a_machine_that_went_off_by_itself_is_noticed_after_long_output() {
     let dir = tempfile::tempdir().unwrap();
-    // The first `off` fails and fills the output. The machine is saved to disk before the second one.
+    // The first `off` fails, and prints as much as hafen keeps of the output. The second `off` finds the machine off
+    // already.
     let off_script = format!(
         "[ -e $D/once ] || {{ touch $D/once; yes | head -c {MAX_OUTPUT_BYTES}; exit 1; }}; \
      touch $D/isoff; echo 'Success: Already OFF'"

@@ -2,7 +2,7 @@
 //!
 //! The directories of a path are opened one by one. A file is created, chowned and renamed relative to its open
 //! directory. A symbolic link in the path is followed only if no other user can write to the directory that contains
-//! it. So nobody can redirect a write to another path.
+//! it. Another user therefore cannot redirect a write by replacing a part of the path with a link.
 
 use hafen_files::{Durability, FileEntry};
 use nix::errno::Errno;
@@ -50,21 +50,21 @@ pub fn open_dir(path: &Path, missing_dirs: MissingDirPolicy) -> io::Result<File>
             Err(Errno::ENOENT) if missing_dirs == MissingDirPolicy::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
                 current_dir = open_child_dir(&current_dir, &name)?;
-                // Set mode 0755 on the new directory. It was created with mode 0700, so a service that runs as another
-                // user could not enter it.
+                // The new directory has mode 0700. Change that to 0755, so that a service that runs as another user can
+                // enter it.
                 if only_root_or_daemon_can_write(&current_dir)? {
                     current_dir.set_permissions(Permissions::from_mode(0o755))?;
                 }
             }
             Err(error @ (Errno::ELOOP | Errno::ENOTDIR)) if symlinks_followed < MAX_SYMLINKS => {
-                let target = readlinkat(&current_dir, name.as_os_str()).map_err(|_| error)?;
+                let link_target = readlinkat(&current_dir, name.as_os_str()).map_err(|_| error)?;
                 if !only_root_or_daemon_can_write(&current_dir)? {
                     return Err(io::Error::other(format!(
                         "`{}` is a link in a folder that others may write to",
                         name.display()
                     )));
                 }
-                remaining_components.extend(reversed_components(Path::new(&target)));
+                remaining_components.extend(reversed_components(Path::new(&link_target)));
                 symlinks_followed += 1;
             }
             Err(error) => return Err(error.into()),
@@ -136,7 +136,7 @@ impl FileInDir {
         })
     }
 
-    pub fn stage(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
+    pub fn write_temp_file(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
         none_if_missing(self.discard_temp_file())?;
         let temp_file_name = self.temp_file_name();
         let name = temp_file_name.as_os_str();
@@ -161,7 +161,7 @@ impl FileInDir {
 
     /// Replaces the file atomically.
     pub fn write(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
-        self.stage(entry, durability)?;
+        self.write_temp_file(entry, durability)?;
         self.rename_temp_file_into_place(durability)
     }
 
@@ -192,7 +192,7 @@ fn sync(file: &File, durability: Durability) -> io::Result<()> {
     }
 }
 
-/// Identifies the mount that an open file is on.
+/// Identifies the mount that an open file is on, by its line `mnt_id` in `/proc/self/fdinfo`.
 fn mount_id(file: &File) -> io::Result<Option<String>> {
     let fdinfo =
         std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).map_err(io::Error::other)?;
@@ -209,26 +209,26 @@ mod tests {
     #[test]
     fn a_swapped_in_symlink_cannot_redirect_a_write() {
         let root = tempfile::tempdir().unwrap();
-        let (shared, victim) = (root.path().join("shared"), root.path().join("victim"));
-        fs::create_dir(&victim).unwrap();
-        fs::write(victim.join("a"), "precious").unwrap();
-        let path = shared.join("conf/a");
+        let (shared_dir, victim_dir) = (root.path().join("shared"), root.path().join("victim"));
+        fs::create_dir(&victim_dir).unwrap();
+        fs::write(victim_dir.join("a"), "precious").unwrap();
+        let path = shared_dir.join("conf/a");
         let file = FileInDir::open(&path, MissingDirPolicy::Create).unwrap();
-        fs::set_permissions(&shared, Permissions::from_mode(0o777)).unwrap();
+        fs::set_permissions(&shared_dir, Permissions::from_mode(0o777)).unwrap();
 
-        symlink(victim.join("a"), &path).unwrap();
-        symlink(victim.join("a"), shared.join("conf/.a.hafen~")).unwrap();
+        symlink(victim_dir.join("a"), &path).unwrap();
+        symlink(victim_dir.join("a"), shared_dir.join("conf/.a.hafen~")).unwrap();
         assert!(file.read().unwrap().is_link);
-        fs::rename(shared.join("conf"), shared.join("moved")).unwrap();
-        symlink(&victim, shared.join("conf")).unwrap();
+        fs::rename(shared_dir.join("conf"), shared_dir.join("moved")).unwrap();
+        symlink(&victim_dir, shared_dir.join("conf")).unwrap();
         file.write(&owner_only_file_entry(b"new".to_vec()), Durability::Synced).unwrap();
-        assert_eq!(fs::read_to_string(shared.join("moved/a")).unwrap(), "new");
-        assert_eq!(fs::read_to_string(victim.join("a")).unwrap(), "precious");
+        assert_eq!(fs::read_to_string(shared_dir.join("moved/a")).unwrap(), "new");
+        assert_eq!(fs::read_to_string(victim_dir.join("a")).unwrap(), "precious");
 
         assert!(
             FileInDir::open(&path, MissingDirPolicy::Create).err().unwrap().to_string().contains("others may write")
         );
-        fs::set_permissions(&shared, Permissions::from_mode(0o755)).unwrap();
+        fs::set_permissions(&shared_dir, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(
             FileInDir::open(&path, MissingDirPolicy::Fail).unwrap().read().unwrap().bytes,
             b"precious",

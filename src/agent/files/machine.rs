@@ -35,7 +35,7 @@ pub struct LocalFileHost {
     pub key_file: PathBuf,
 }
 
-/// Why a step on this node failed. A message includes its cause, because it is stored as one line.
+/// Why an operation on the files of this node failed. A message includes its cause, because it is stored as one line.
 #[derive(Debug, thiserror::Error)]
 enum FileHostError {
     #[error("{path}: {cause}")]
@@ -78,7 +78,7 @@ impl std::fmt::Display for AccountKind {
 }
 
 impl LocalFileHost {
-    /// Creates a mount namespace in which these changes are visible.
+    /// Creates a mount namespace in which the files look as if `changes` were installed.
     fn create_mount_namespace(&self, changes: &PathChanges) -> io::Result<File> {
         namespace::create_mount_namespace(changes, &self.store.scratch_dir()?)
     }
@@ -120,7 +120,7 @@ impl FileHost for LocalFileHost {
 
     fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
         let file = with_path_context(path, FileInDir::open(Path::new(path), MissingDirPolicy::Create))?;
-        with_path_context(path, file.stage(entry, durability))
+        with_path_context(path, file.write_temp_file(entry, durability))
     }
 
     fn rename_temp_file(&mut self, path: &str, durability: Durability) -> FileResult {
@@ -169,8 +169,8 @@ impl FileHost for LocalFileHost {
     }
 
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>> {
-        let decrypted = secrets::decrypt_all(secrets, &self.key_file).map_err(FileError::host)?;
-        Ok(decrypted.into_iter().map(|(name, text)| (name, text.to_string())).collect())
+        let decrypted_secrets = secrets::decrypt_all(secrets, &self.key_file).map_err(FileError::host)?;
+        Ok(decrypted_secrets.into_iter().map(|(name, text)| (name, text.to_string())).collect())
     }
 
     fn run_check(&mut self, command: &[String], changes: &PathChanges) -> FileResult {
@@ -183,12 +183,12 @@ impl FileHost for LocalFileHost {
     }
 
     fn run_on_change(&mut self, file_set: &FileSetId, command: &[String]) -> FileResult {
-        let op = JournalledOperation::Reaction { set: file_set.clone() };
-        let (entry, journal_file) =
-            self.journal.begin(op).map_err(|cause| FileError::host(JournalWriteError(cause)))?;
+        let operation = JournalledOperation::Reaction { set: file_set.clone() };
+        let (journal_entry, journal_file) =
+            self.journal.begin(operation).map_err(|cause| FileError::host(JournalWriteError(cause)))?;
         let result =
             run_blocking(Program { journal_file: Some(journal_file), ..command::program(command, ON_CHANGE_TIMEOUT) });
-        entry.finish();
+        journal_entry.finish();
         result
     }
 

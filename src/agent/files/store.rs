@@ -1,8 +1,9 @@
 //! Stores what this node knows about each file set: its ledger (rendered versions and replaced files) and its
 //! installation progress. Both are on disk and cached in memory. They hold secrets, so only root can read them.
 //!
-//! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is next to it, or for a service in `RUN_DIR/files`, which
-//! a boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
+//! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is in the same directory for a Files document. For a
+//! resource it is in `RUN_DIR/files`, which a reboot empties. `DATA_DIR/files/edits` has the copies of files that were
+//! edited by hand; nothing removes them.
 
 use super::disk::{FileInDir, MissingDirPolicy, none_if_missing};
 use hafen_files::{Durability, FileEntry, FileLedger, FileSetRecords, InstallProgress};
@@ -138,8 +139,8 @@ fn parse_ledger_file_name(name: &str) -> Option<FileSetId> {
 }
 
 fn read_json_or_default<T: serde::de::DeserializeOwned + Default>(path: PathBuf) -> Result<T, ReadRecordsError> {
-    let parsed = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-    match none_if_missing(parsed) {
+    let parse_result = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    match none_if_missing(parse_result) {
         Ok(value) => Ok(value.unwrap_or_default()),
         Err(cause) => Err(ReadRecordsError { path, cause }),
     }

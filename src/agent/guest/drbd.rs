@@ -1,5 +1,5 @@
-//! Runs DRBD's tools. Each replicated disk is a resource in a file of its own, because one bad file in `/etc/drbd.d`
-//! stops `drbdadm` for all resources of a host.
+//! Runs DRBD's tools. Each replicated disk is a DRBD resource with its own configuration file outside of `/etc/drbd.d`,
+//! because one bad file in `/etc/drbd.d` stops `drbdadm` for all resources of a host.
 
 use super::{
     HostError, HostResult, LocalGuestHost, create_world_readable_dir, read_if_exists, remove_if_exists,
@@ -63,11 +63,11 @@ impl DrbdResourceEvents<'_> {
     /// Parses the status of the DRBD resource. `allows_two_primaries` is always false, because the events do not show
     /// it.
     fn status(&self) -> Option<DrbdStatus> {
-        let connection = self.field("connection", "connection");
-        let peer_disk = self.field("peer-device", "peer-disk");
-        let peer = if connection == Some("Connected") && peer_disk != Some("DUnknown") {
+        let connection_state = self.field("connection", "connection");
+        let peer_disk_state = self.field("peer-device", "peer-disk");
+        let peer = if connection_state == Some("Connected") && peer_disk_state != Some("DUnknown") {
             let is_primary = self.field("connection", "role") == Some("Primary");
-            Some(DrbdPeer { is_primary, disk_state: parse_disk_state(peer_disk) })
+            Some(DrbdPeer { is_primary, disk_state: parse_disk_state(peer_disk_state) })
         } else {
             None
         };
@@ -75,7 +75,7 @@ impl DrbdResourceEvents<'_> {
             is_primary: self.field("resource", "role")? == "Primary",
             disk_state: parse_disk_state(self.field("device", "disk")),
             peer,
-            is_standalone: connection.is_none_or(|connection| connection == "StandAlone"),
+            is_standalone: connection_state.is_none_or(|connection_state| connection_state == "StandAlone"),
             is_suspended: self.field("resource", "suspended").is_some_and(|state| state != "no"),
             allows_two_primaries: false,
         })
@@ -94,7 +94,7 @@ fn parse_disk_state(name: Option<&str>) -> DrbdDiskState {
         Some("Consistent") => DrbdDiskState::Consistent,
         Some("Outdated") => DrbdDiskState::Outdated,
         Some("Diskless" | "Failed") | None => DrbdDiskState::Diskless,
-        // This includes the transient states `Attaching` and `Negotiating`.
+        // All other states count as inconsistent, including the transient states `Attaching` and `Negotiating`.
         Some(_) => DrbdDiskState::Inconsistent,
     }
 }
@@ -102,7 +102,7 @@ fn parse_disk_state(name: Option<&str>) -> DrbdDiskState {
 impl LocalGuestHost {
     pub(super) fn run_drbd_request(&self, volume: &GuestVolume, request: DrbdRequest) -> HostResult {
         let name = drbd_resource_name(volume);
-        let minor = volume.record.port.to_string();
+        let device_minor = volume.record.port.to_string();
         match request {
             DrbdRequest::Format => self.drbdadm(volume, &["create-md", "--force"]),
             DrbdRequest::Up => {
@@ -119,10 +119,10 @@ impl LocalGuestHost {
                 remove_if_exists(volume.record.place.source_path(&volume.id))
             }
             DrbdRequest::Demote if is_drbd_9()? => self.run_with_journal_entry(&["drbdsetup", "secondary", &name]),
-            DrbdRequest::Demote => self.run_with_journal_entry(&["drbdsetup", "secondary", &minor]),
-            DrbdRequest::ResumeWrites => self.run_with_journal_entry(&["drbdsetup", "resume-io", &minor]),
+            DrbdRequest::Demote => self.run_with_journal_entry(&["drbdsetup", "secondary", &device_minor]),
+            DrbdRequest::ResumeWrites => self.run_with_journal_entry(&["drbdsetup", "resume-io", &device_minor]),
             DrbdRequest::Abandon => {
-                self.run_with_journal_entry(&["drbdsetup", "detach", &minor, "--force"])?;
+                self.run_with_journal_entry(&["drbdsetup", "detach", &device_minor, "--force"])?;
                 self.run_drbd_request(volume, DrbdRequest::ResumeWrites)
             }
             DrbdRequest::Connect { discard: true } => self.drbdadm(volume, &["connect", "--discard-my-data"]),
@@ -138,8 +138,10 @@ impl LocalGuestHost {
 
     /// Runs `drbdadm` on the resource of a disk, with a freshly written resource file.
     fn drbdadm(&self, volume: &GuestVolume, args: &[&str]) -> HostResult {
-        let file = self.write_drbd_resource_file(volume)?;
-        self.run_with_journal_entry(&[&["drbdadm", "-c", &file][..], args, &[&drbd_resource_name(volume)]].concat())
+        let resource_file = self.write_drbd_resource_file(volume)?;
+        self.run_with_journal_entry(
+            &[&["drbdadm", "-c", &resource_file][..], args, &[&drbd_resource_name(volume)]].concat(),
+        )
     }
 
     fn resize_drbd_device(&self, volume: &GuestVolume, size: SizeMib) -> HostResult {
@@ -172,41 +174,44 @@ impl LocalGuestHost {
         }
         let name = drbd_resource_name(volume);
         let port = volume.record.port;
-        let handler = &self.drbd_fence_peer_command;
-        let disk = volumes::activate_volume(self, volume, group)?;
+        let fence_peer_command = &self.drbd_fence_peer_command;
+        let logical_volume = volumes::activate_volume(self, volume, group)?;
         let mut address_lines = String::new();
         for node in nodes {
             let address = SocketAddr::new(self.address_of(node)?, port);
-            let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
-            address_lines.push_str(&format!("  floating {family} {address};\n"));
+            let address_family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+            address_lines.push_str(&format!("  floating {address_family} {address};\n"));
         }
         // DRBD 8 has this option in the section `disk`, and DRBD 9 in `net`.
-        let fencing = "fencing resource-and-stonith;";
-        let (disk_options, net_options, options) =
-            if is_drbd_9()? { ("", fencing, "  options { auto-promote no; }\n") } else { (fencing, "", "") };
+        let fencing_option = "fencing resource-and-stonith;";
+        let (disk_options, net_options, options_section) = if is_drbd_9()? {
+            ("", fencing_option, "  options { auto-promote no; }\n")
+        } else {
+            (fencing_option, "", "")
+        };
         // With the time-outs below, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the initial resync going
         // while the guest is busy.
         let text = format!(
-            "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{disk};\n  \
-             meta-disk internal;\n{options}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
+            "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{logical_volume};\n  \
+             meta-disk internal;\n{options_section}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
              net {{ protocol C; timeout 30; ping-int 4; ping-timeout 10; connect-int 4; verify-alg crc32c;\n    \
              after-sb-0pri discard-zero-changes; after-sb-1pri consensus; {net_options} }}\n  \
-             handlers {{ fence-peer \"{handler}\"; }}\n{address_lines}}}\n"
+             handlers {{ fence-peer \"{fence_peer_command}\"; }}\n{address_lines}}}\n"
         );
-        let file = format!("{}.res", volume.id);
-        self.write_state_file(&file, &text)?;
-        Ok(self.state_file(&file).to_string_lossy().into_owned())
+        let file_name = format!("{}.res", volume.id);
+        self.write_state_file(&file_name, &text)?;
+        Ok(self.state_file(&file_name).to_string_lossy().into_owned())
     }
 }
 
 /// Links the path under which the guest opens a disk to DRBD's device.
 fn symlink_drbd_device(volume: &GuestVolume) -> HostResult {
-    let link = volume.record.place.source_path(&volume.id);
-    if let Some(dir) = Path::new(&link).parent() {
+    let link_path = volume.record.place.source_path(&volume.id);
+    if let Some(dir) = Path::new(&link_path).parent() {
         create_world_readable_dir(dir)?;
     }
-    remove_if_exists(&link)?;
-    with_path_context(&link, std::os::unix::fs::symlink(format!("/dev/drbd{}", volume.record.port), &link))
+    remove_if_exists(&link_path)?;
+    with_path_context(&link_path, std::os::unix::fs::symlink(format!("/dev/drbd{}", volume.record.port), &link_path))
 }
 
 /// Whether DRBD's device has at least this size.

@@ -11,7 +11,7 @@ pub(super) type HostResult<T = ()> = Result<T, HostError>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    // Files and programs.
+    // Errors of files and helper programs.
     #[error("{}: {cause}", path.display())]
     Io { path: PathBuf, cause: io::Error },
     #[error("{path}: {cause}")]
@@ -27,7 +27,7 @@ pub enum HostError {
     #[error(transparent)]
     Task(tokio::task::JoinError),
 
-    // libvirt.
+    // Errors of libvirt and the domain XML.
     #[error("libvirt does not answer: {0}")]
     LibvirtUnavailable(Box<HostError>),
     #[error("virsh dumpxml: {0}")]
@@ -47,7 +47,7 @@ pub enum HostError {
     #[error("a domain `{guest}` exists here; write `uuid: {uuid}` to take it over")]
     DomainNameTaken { guest: String, uuid: String },
 
-    // Migration.
+    // Errors of live migration.
     #[error(transparent)]
     Migration(#[from] MigrationError),
     #[error("{node} has no address for `hosts.link: {link}`")]
@@ -59,7 +59,7 @@ pub enum HostError {
     #[error("`virsh migrate` was killed")]
     VirshMigrateKilled,
 
-    // Images.
+    // Errors of disk images.
     #[error("{origin} has the SHA-256 {digest}, not the one that the Cluster names")]
     WrongImageChecksum { origin: String, digest: String },
     #[error("its image has the format `{format}`; convert it to one of {}", super::images::SUPPORTED_IMAGE_FORMATS.join(", "))]
@@ -67,7 +67,7 @@ pub enum HostError {
     #[error("its image refers to the file {file}; make one file of it with `qemu-img convert`")]
     ImageReferencesOtherFile { file: serde_json::Value },
 
-    // Volumes.
+    // Errors of the volumes that store disks.
     #[error("{0} is used as it is")]
     DeviceNotManagedByHafen(String),
     #[error("it is not {0}")]

@@ -20,7 +20,7 @@ use std::time::Duration;
 pub(super) const SUPPORTED_IMAGE_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
 /// How often the progress of writing a disk image is reported. Each report is an entry in the Raft log.
 const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(3);
-/// Where libvirt keeps the state of each TPM.
+/// The directory in which libvirt keeps the state of each guest's emulated TPM.
 const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
 
 #[derive(Debug, PartialEq, Eq)]
@@ -33,23 +33,26 @@ pub struct ImageInfo {
 /// Reads the format and size of an image. Refuses one that refers to another file, because `qemu-img` would copy that
 /// file of the host into the disk.
 pub fn inspect(path: &str) -> HostResult<ImageInfo> {
-    let info = run_for_json_output(&["qemu-img", "info", "--output", "json", path])?;
-    let format = info["format"].as_str().unwrap_or_default().to_owned();
+    let image_info = run_for_json_output(&["qemu-img", "info", "--output", "json", path])?;
+    let format = image_info["format"].as_str().unwrap_or_default().to_owned();
     if !SUPPORTED_IMAGE_FORMATS.contains(&format.as_str()) {
         return Err(HostError::UnsupportedImageFormat { format });
     }
-    if let Some(file) = referenced_files(&info).find(|name| *name != path) {
+    if let Some(file) = referenced_files(&image_info).find(|name| *name != path) {
         return Err(HostError::ImageReferencesOtherFile { file: file.clone() });
     }
-    let bytes = info["virtual-size"].as_u64().ok_or(HostError::NoSizeInOutput { program: "qemu-img" })?;
+    let bytes = image_info["virtual-size"].as_u64().ok_or(HostError::NoSizeInOutput { program: "qemu-img" })?;
     Ok(ImageInfo { format, size: SizeMib::from_bytes_ceil(bytes) })
 }
 
 /// The backing file, the data file and the extents in the output of `qemu-img info`.
-fn referenced_files(info: &Value) -> impl Iterator<Item = &Value> {
-    let details = &info["format-specific"]["data"];
-    let extents = details["extents"].as_array().into_iter().flatten().map(|extent| &extent["filename"]);
-    [&info["backing-filename"], &details["data-file"]].into_iter().chain(extents).filter(|name| !name.is_null())
+fn referenced_files(image_info: &Value) -> impl Iterator<Item = &Value> {
+    let format_specific_data = &image_info["format-specific"]["data"];
+    let extents = format_specific_data["extents"].as_array().into_iter().flatten().map(|extent| &extent["filename"]);
+    [&image_info["backing-filename"], &format_specific_data["data-file"]]
+        .into_iter()
+        .chain(extents)
+        .filter(|name| !name.is_null())
 }
 
 fn verify_image_checksum(path: &str, image: &DiskImage) -> HostResult {
@@ -140,8 +143,8 @@ impl LocalGuestHost {
         image: &DiskImage,
         report_progress: &dyn Fn(u8),
     ) -> HostResult {
-        let source = if is_local_file(image) { image.from.clone() } else { image.path() };
-        let format = inspect(&source)?.format;
+        let source_path = if is_local_file(image) { image.from.clone() } else { image.path() };
+        let format = inspect(&source_path)?.format;
         let disk_location = &volume.record.place;
         let progress_file = self.state_file("progress").to_string_lossy().into_owned();
         let destination = match disk_location {
@@ -154,7 +157,7 @@ impl LocalGuestHost {
         if disk_location.nodes().is_empty() {
             args.push("--target-is-zero");
         }
-        args.extend(["-t", "writeback", "-f", &format, "-O", "raw", &source, &destination]);
+        args.extend(["-t", "writeback", "-f", &format, "-O", "raw", &source_path, &destination]);
         self.write_state_file("progress", "")?;
         let runtime = tokio::runtime::Handle::current();
         let mut write_task = runtime.spawn(self.spawn_with_journal_entry(&args, IMAGE_OPERATION_TIMEOUT));
@@ -190,17 +193,23 @@ impl LocalGuestHost {
     /// Makes libvirt keep the state of the guest's TPM below `dir`.
     fn link_tpm_state(&self, guest: &Guest, dir: &str) -> HostResult {
         let state_dir = format!("{dir}/{}.tpm", self.guest_name());
-        let link = format!("{TPM_STATE_DIR}/{}", guest.uuid);
+        let link_path = format!("{TPM_STATE_DIR}/{}", guest.uuid);
         with_path_context(&state_dir, fs::create_dir_all(&state_dir))?;
         create_world_readable_dir(TPM_STATE_DIR)?;
         // If the guest existed before hafen managed it, its TPM state is in libvirt's own directory. Copy the state,
         // and keep the original directory under another name.
-        if fs::symlink_metadata(&link).is_ok_and(|metadata| metadata.is_dir()) {
-            self.run_with_journal_entry(&["cp", "--archive", "--backup=numbered", &format!("{link}/."), &state_dir])?;
-            with_path_context(&link, fs::rename(&link, format!("{link}.taken-over")))?;
+        if fs::symlink_metadata(&link_path).is_ok_and(|metadata| metadata.is_dir()) {
+            self.run_with_journal_entry(&[
+                "cp",
+                "--archive",
+                "--backup=numbered",
+                &format!("{link_path}/."),
+                &state_dir,
+            ])?;
+            with_path_context(&link_path, fs::rename(&link_path, format!("{link_path}.taken-over")))?;
         }
-        remove_if_exists(&link)?;
-        with_path_context(&link, symlink(&state_dir, &link))
+        remove_if_exists(&link_path)?;
+        with_path_context(&link_path, symlink(&state_dir, &link_path))
     }
 
     /// Creates the ISO image from which cloud-init reads its configuration.
@@ -208,19 +217,19 @@ impl LocalGuestHost {
         let name = self.guest_name();
         self.write_state_file("meta-data", &format!("instance-id: {}\nlocal-hostname: \"{name}\"\n", guest.uuid))?;
         create_world_readable_dir(GUEST_MEDIA_DIR)?;
-        let seed = cloud_init_seed_path(name);
+        let seed_path = cloud_init_seed_path(name);
         let meta_data_arg = format!("meta-data={}", self.state_file("meta-data").display());
-        let user_data = user_data_path(name);
-        let user_data_arg = format!("user-data={user_data}");
+        let user_data_file = user_data_path(name);
+        let user_data_arg = format!("user-data={user_data_file}");
         // The cloud-init ISO image can hold secrets, so only root may read it. libvirt opens it for the guest.
         let mut args = vec!["sh", "-c", r#"umask 077; exec "$@""#, "sh", "xorrisofs", "-quiet", "-V", "cidata"];
-        args.extend(["-J", "-r", "-o", &seed, "-graft-points", &meta_data_arg]);
+        args.extend(["-J", "-r", "-o", &seed_path, "-graft-points", &meta_data_arg]);
         // The user data may be missing: the guest may have been started with a `cloudInit` that its manifest no longer
         // has.
-        if Path::new(&user_data).exists() {
+        if Path::new(&user_data_file).exists() {
             args.push(&user_data_arg);
         }
-        remove_if_exists(&seed)?;
+        remove_if_exists(&seed_path)?;
         self.run_with_journal_entry(&args)
     }
 }
@@ -233,17 +242,24 @@ mod tests {
     async fn an_image_that_reads_another_file_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let create_and_inspect = |name: &str, options: &str| {
-            let line = format!("qemu-img create -q {options} {name} 3M");
-            assert!(std::process::Command::new("sh").args(["-c", &line]).current_dir(&dir).status().unwrap().success());
+            let command_line = format!("qemu-img create -q {options} {name} 3M");
+            assert!(
+                std::process::Command::new("sh")
+                    .args(["-c", &command_line])
+                    .current_dir(&dir)
+                    .status()
+                    .unwrap()
+                    .success()
+            );
             let path = dir.path().join(name).display().to_string();
             tokio::task::block_in_place(|| inspect(&path))
         };
-        let info = |format: &str| ImageInfo { format: format.into(), size: SizeMib(3) };
-        assert_eq!(create_and_inspect("secret", "-f raw").unwrap(), info("raw"));
-        assert_eq!(create_and_inspect("plain.qcow2", "-f qcow2").unwrap(), info("qcow2"));
-        assert_eq!(create_and_inspect("plain.vmdk", "-f vmdk").unwrap(), info("vmdk"));
-        let data = format!("-f qcow2 -o data_file={}/data", dir.path().display());
-        for options in ["-f qcow2 -F raw -b secret", &data, "-f vmdk -o subformat=monolithicFlat"] {
+        let image_info = |format: &str| ImageInfo { format: format.into(), size: SizeMib(3) };
+        assert_eq!(create_and_inspect("secret", "-f raw").unwrap(), image_info("raw"));
+        assert_eq!(create_and_inspect("plain.qcow2", "-f qcow2").unwrap(), image_info("qcow2"));
+        assert_eq!(create_and_inspect("plain.vmdk", "-f vmdk").unwrap(), image_info("vmdk"));
+        let data_file_options = format!("-f qcow2 -o data_file={}/data", dir.path().display());
+        for options in ["-f qcow2 -F raw -b secret", &data_file_options, "-f vmdk -o subformat=monolithicFlat"] {
             assert!(
                 matches!(create_and_inspect("image", options), Err(HostError::ImageReferencesOtherFile { .. })),
                 "{options}"

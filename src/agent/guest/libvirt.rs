@@ -28,7 +28,8 @@ const DOMAIN_ALREADY_ACTIVE_MESSAGE: &str = "already active";
 /// What `virsh undefine` before 8.9 prints about the option `--keep-tpm`, which it does not know.
 const KEEP_TPM_UNSUPPORTED_MESSAGE: &str = "keep-tpm";
 
-/// The state file with the id of the last migration. This file is locked for as long as `virsh migrate` runs.
+/// The name of the file in the guest's run directory that holds the id of the last migration. This file is locked for
+/// as long as `virsh migrate` runs.
 pub const MIGRATION_ID_FILE: &str = "move";
 /// The state files to which [`RUN_IN_BACKGROUND_SCRIPT`] writes the output and the exit code of `virsh migrate`.
 const MIGRATION_OUTPUT_FILE: &str = "move.said";
@@ -107,8 +108,9 @@ pub(super) fn check_host_can_run_guest(guest: &Guest, start_kind: GuestStartKind
 }
 
 fn available_memory_mib(meminfo: &str) -> Option<u64> {
-    let kib = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next())?;
-    Some(kib.parse::<u64>().ok()? >> 10)
+    let available_kib =
+        meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next())?;
+    Some(available_kib.parse::<u64>().ok()? >> 10)
 }
 
 impl LocalGuestHost {
@@ -214,30 +216,38 @@ impl LocalGuestHost {
     }
 
     /// Starts `virsh migrate` in the background. [`Self::read_last_migration`] returns the result later.
-    pub(super) fn migrate(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> HostResult {
+    pub(super) fn migrate(&self, guest: &Guest, destination: &NodeId, migration_id: LogIndex) -> HostResult {
         if matches!(self.read_last_migration()?, Some((_, MigrationProgress::Running))) {
             return Err(MigrationError::PreviousMigrationStillRuns.into());
         }
         if guest.has_custom_domain && tpm::lacks_persistent_tpm_state(&virsh_on_guest(guest, "dumpxml")?) {
             return Err(HostError::MigrationWouldDeleteTpmState { guest: self.guest_name().to_owned() });
         }
-        let host = match self.address_of(to)? {
+        let destination_host = match self.address_of(destination)? {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("[{address}]"),
         };
-        let connect = self.network().connect;
-        let scheme = match connect {
+        let transport = self.network().connect;
+        let scheme = match transport {
             Connect::Ssh => "ssh",
             Connect::Tls => "tls",
             Connect::Tcp => "tcp",
         };
-        let uri = format!("qemu+{scheme}://{host}/system");
-        let data_uri = format!("tcp://{host}");
+        let libvirt_uri = format!("qemu+{scheme}://{destination_host}/system");
+        let migration_data_uri = format!("tcp://{destination_host}");
         let lock_file = self.state_file(MIGRATION_ID_FILE).to_string_lossy().into_owned();
 
         let mut args = [&["sh", "-c", RUN_IN_BACKGROUND_SCRIPT, &lock_file][..], &VIRSH].concat();
-        args.extend(["migrate", "--live", "--p2p", "--suspend", "--auto-converge", "--migrateuri", &data_uri]);
-        if connect == Connect::Tls {
+        args.extend([
+            "migrate",
+            "--live",
+            "--p2p",
+            "--suspend",
+            "--auto-converge",
+            "--migrateuri",
+            &migration_data_uri,
+        ]);
+        if transport == Connect::Tls {
             args.push("--tls");
         }
         // libvirt recognizes only some kinds of shared storage, and refuses to migrate with others. Skipping its check
@@ -245,7 +255,7 @@ impl LocalGuestHost {
         if has_only_manifest_disks(guest)? {
             args.push("--unsafe");
         }
-        args.extend([guest.uuid.as_str(), &uri]);
+        args.extend([guest.uuid.as_str(), &libvirt_uri]);
 
         remove_if_exists(self.state_file(MIGRATION_EXIT_CODE_FILE))?;
         self.write_state_file(MIGRATION_ID_FILE, &migration_id.0.to_string())?;

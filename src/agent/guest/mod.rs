@@ -82,13 +82,13 @@ fn create_world_readable_dir(path: impl AsRef<Path>) -> HostResult {
 
 /// Runs a program, and returns its output if it succeeds.
 async fn run_for_output(program: Program) -> HostResult<String> {
-    let name = program.path.display().to_string();
+    let program_name = program.path.display().to_string();
     let program_result = command::run(program).await;
     match program_result.status {
         ExecStatus::Exited(0) => Ok(program_result.output),
-        ExecStatus::NotInstalled => Err(HostError::NotInstalled { program: name }),
+        ExecStatus::NotInstalled => Err(HostError::NotInstalled { program: program_name }),
         status => Err(HostError::ProgramFailed {
-            program: name,
+            program: program_name,
             failure: CommandFailure::new(status, &program_result.output),
         }),
     }
@@ -133,12 +133,13 @@ impl LocalGuestHost {
         args: &[&str],
         timeout: Duration,
     ) -> impl Future<Output = HostResult> + Send + 'static + use<> {
-        let op = JournalledOperation::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
+        let operation =
+            JournalledOperation::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
         let mut program = command::program(args, timeout);
-        let entry = match self.journal.begin(op) {
-            Ok((entry, journal_file)) => {
+        let journal_entry = match self.journal.begin(operation) {
+            Ok((journal_entry, journal_file)) => {
                 program.journal_file = Some(journal_file);
-                Some(entry)
+                Some(journal_entry)
             }
             // Run the program without a journal entry: a full disk must not prevent stopping a guest or demoting a DRBD
             // device.
@@ -149,8 +150,8 @@ impl LocalGuestHost {
         };
         async move {
             let result = run_for_output(program).await;
-            if let Some(entry) = entry {
-                entry.finish();
+            if let Some(journal_entry) = journal_entry {
+                journal_entry.finish();
             }
             result.map(drop)
         }
@@ -167,9 +168,9 @@ impl LocalGuestHost {
     /// The address of a node on the link that carries migrations and replication.
     fn address_of(&self, node: &NodeId) -> HostResult<IpAddr> {
         let state = self.cluster.state();
-        let link = self.network().link;
-        let address = state.spec().and_then(|spec| spec.nodes.get(node)?.addresses.get(link).copied());
-        address.ok_or_else(|| HostError::NoAddressOnLink { node: node.clone(), link })
+        let link_index = self.network().link;
+        let address = state.spec().and_then(|spec| spec.nodes.get(node)?.addresses.get(link_index).copied());
+        address.ok_or_else(|| HostError::NoAddressOnLink { node: node.clone(), link: link_index })
     }
 }
 
@@ -212,8 +213,8 @@ impl GuestHost for LocalGuestHost {
         Ok(read_if_exists(self.state_file(NEVER_RESUMED_MARKER_FILE))?.is_some())
     }
 
-    fn set_never_resumed_marker(&self, marked: bool) -> GuestResult {
-        if marked {
+    fn set_never_resumed_marker(&self, is_never_resumed: bool) -> GuestResult {
+        if is_never_resumed {
             self.write_state_file(NEVER_RESUMED_MARKER_FILE, "")?;
         } else {
             remove_if_exists(self.state_file(NEVER_RESUMED_MARKER_FILE))?;
@@ -247,29 +248,30 @@ impl GuestHost for LocalGuestHost {
     }
 
     fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>> {
-        Ok(self.storage(volume)?.find()?)
+        Ok(self.volume_storage(volume)?.find()?)
     }
 
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
-        Ok(self.storage(volume)?.create(size)?)
+        Ok(self.volume_storage(volume)?.create(size)?)
     }
 
     fn set_volume_creation_stage(&self, volume: &GuestVolume, stage: VolumeCreationStage) -> GuestResult {
-        Ok(self.storage(volume)?.set_volume_creation_stage(stage)?)
+        Ok(self.volume_storage(volume)?.set_volume_creation_stage(stage)?)
     }
 
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
-        let storage = self.storage(volume)?;
-        let existing_volume = storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.place.clone()))?;
+        let volume_storage = self.volume_storage(volume)?;
+        let existing_volume =
+            volume_storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.place.clone()))?;
         if existing_volume.size >= size {
             return Ok(());
         }
         self.save_drbd_metadata_location(volume)?;
-        Ok(storage.extend(size)?)
+        Ok(volume_storage.extend(size)?)
     }
 
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult {
-        Ok(self.storage(volume)?.remove()?)
+        Ok(self.volume_storage(volume)?.remove()?)
     }
 
     fn describe_volume_user(

@@ -33,8 +33,8 @@ pub fn list_qemu_processes() -> HostResult<Vec<QemuProcess>> {
     for entry in with_path_context("/proc", fs::read_dir("/proc"))? {
         let entry = with_path_context("/proc", entry)?;
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        let program = read_process_file(&entry.path(), "comm")?;
-        if program.starts_with(b"qemu") || program.starts_with(b"kvm") {
+        let program_name = read_process_file(&entry.path(), "comm")?;
+        if program_name.starts_with(b"qemu") || program_name.starts_with(b"kvm") {
             let command_line = read_process_file(&entry.path(), "cmdline")?;
             processes.extend(parse_command_line(pid, &String::from_utf8_lossy(&command_line)));
         }
@@ -96,26 +96,26 @@ pub fn process_has_live_threads(pid_and_start_time: &str) -> bool {
 /// Fails if a file is in use: a process of this host has it open under any name, or a process of any host has locked
 /// it. QEMU locks the disk files that it uses.
 pub fn check_file_not_in_use(path: &str) -> HostResult {
-    let target = with_path_context(path, fs::metadata(path))?;
+    let file_metadata = with_path_context(path, fs::metadata(path))?;
     for process in with_path_context("/proc", fs::read_dir("/proc"))?.flatten() {
-        if has_file_open(&process.path(), &target) {
+        if has_file_open(&process.path(), &file_metadata) {
             let program = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
             let pid = process.file_name().display().to_string();
             return Err(HostError::InUse { path: path.to_owned(), program: program.trim().to_owned(), pid });
         }
     }
     // Check the lock only for a regular file: opening a DRBD device could promote it automatically.
-    if target.is_file() && is_locked(&with_path_context(path, fs::File::open(path))?) {
+    if file_metadata.is_file() && is_locked(&with_path_context(path, fs::File::open(path))?) {
         return Err(HostError::Locked { path: path.to_owned() });
     }
     Ok(())
 }
 
-fn has_file_open(process_dir: &Path, target: &fs::Metadata) -> bool {
+fn has_file_open(process_dir: &Path, file_metadata: &fs::Metadata) -> bool {
     // Errors are expected: most entries of `/proc` are not processes, and a process may end at any time.
     let Ok(descriptors) = fs::read_dir(process_dir.join("fd")) else { return false };
     let mut open_files = descriptors.flatten().filter_map(|descriptor| fs::metadata(descriptor.path()).ok());
-    open_files.any(|file| file.dev() == target.dev() && file.ino() == target.ino())
+    open_files.any(|file| file.dev() == file_metadata.dev() && file.ino() == file_metadata.ino())
 }
 
 /// Whether any process holds a lock on a file. On a file system without locks, the answer is no.

@@ -37,9 +37,10 @@ mod tests {
 
     #[test]
     fn an_emulated_tpm_gets_persistent_state() {
-        let changed = with_persistent_state(&domain("<tpm><backend type='emulator' version='2.0'/></tpm>")).unwrap();
-        assert_eq!(changed, domain("<tpm><backend persistent_state='yes' type='emulator' version='2.0'/></tpm>"));
-        assert!(!lacks_persistent_tpm_state(&changed));
+        let changed_xml =
+            with_persistent_state(&domain("<tpm><backend type='emulator' version='2.0'/></tpm>")).unwrap();
+        assert_eq!(changed_xml, domain("<tpm><backend persistent_state='yes' type='emulator' version='2.0'/></tpm>"));
+        assert!(!lacks_persistent_tpm_state(&changed_xml));
     }
 
     #[test]

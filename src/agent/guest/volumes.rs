@@ -26,12 +26,12 @@ pub(super) trait VolumeStorage {
 }
 
 impl LocalGuestHost {
-    pub(super) fn storage<'a>(&'a self, volume: &'a GuestVolume) -> HostResult<Box<dyn VolumeStorage + 'a>> {
-        let source = volume.record.place.source_path(&volume.id);
+    pub(super) fn volume_storage<'a>(&'a self, volume: &'a GuestVolume) -> HostResult<Box<dyn VolumeStorage + 'a>> {
+        let source_path = volume.record.place.source_path(&volume.id);
         Ok(match &volume.record.place {
-            DiskLocation::Folder(_) => Box::new(FileStorage { host: self, volume, path: source }),
+            DiskLocation::Folder(_) => Box::new(FileStorage { host: self, volume, path: source_path }),
             DiskLocation::Volume { group, .. } => Box::new(LvmStorage { host: self, volume, volume_group: group }),
-            DiskLocation::Rbd(_) => Box::new(RbdStorage { host: self, image: source }),
+            DiskLocation::Rbd(_) => Box::new(RbdStorage { host: self, image: source_path }),
             DiskLocation::Device(path) => return Err(HostError::DeviceNotManagedByHafen(path.clone())),
         })
     }
@@ -53,7 +53,7 @@ impl LocalGuestHost {
     }
 }
 
-/// The path of a small file next to a disk file.
+/// The path of a file in which hafen keeps data about a disk file: the disk file's path, followed by `.extension`.
 pub fn sidecar_file_path(volume: &GuestVolume, extension: &str) -> String {
     format!("{}.{extension}", volume.record.place.source_path(&volume.id))
 }
@@ -99,8 +99,8 @@ impl VolumeStorage for FileStorage<'_> {
                 size: SizeMib::from_bytes_ceil(file.len()),
             }));
         }
-        let partial_file = incomplete_file_path(self.volume);
-        let file = with_path_context(&partial_file, none_if_missing(fs::metadata(&partial_file)))?;
+        let incomplete_file = incomplete_file_path(self.volume);
+        let file = with_path_context(&incomplete_file, none_if_missing(fs::metadata(&incomplete_file)))?;
         Ok(file.map(|file| VolumeInfo {
             stage: Some(VolumeCreationStage::Allocated),
             size: SizeMib::from_bytes_ceil(file.len()),
@@ -114,14 +114,14 @@ impl VolumeStorage for FileStorage<'_> {
 
     fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
         write_synced(&sidecar_file_path(self.volume, "mark"), &self.host.creation_stage_marker(stage))?;
-        let partial_file = incomplete_file_path(self.volume);
-        if stage != VolumeCreationStage::Ready || !Path::new(&partial_file).exists() {
+        let incomplete_file = incomplete_file_path(self.volume);
+        if stage != VolumeCreationStage::Ready || !Path::new(&incomplete_file).exists() {
             return Ok(());
         }
         if Path::new(&self.path).exists() {
-            return remove_if_exists(partial_file);
+            return remove_if_exists(incomplete_file);
         }
-        with_path_context(&self.path, fs::rename(&partial_file, &self.path))?;
+        with_path_context(&self.path, fs::rename(&incomplete_file, &self.path))?;
         with_path_context(&self.path, hafen_fs::sync_parent(Path::new(&self.path)))
     }
 
@@ -173,31 +173,31 @@ impl LvmStorage<'_> {
 
     /// The size of a logical volume that has room for a disk and DRBD's metadata, as an argument for LVM.
     fn size_arg_including_metadata(&self, size: SizeMib) -> String {
-        let mut gross_mib = size.0 + self.drbd_metadata_mib(size);
+        let mut total_mib = size.0 + self.drbd_metadata_mib(size);
         if self.volume.record.place.is_drbd_pair() {
             // Round up, so that the usable size that `find` computes is never below the requested size.
-            gross_mib += 1 + size.0 / 1_000_000;
+            total_mib += 1 + size.0 / 1_000_000;
         }
-        format!("{gross_mib}m")
+        format!("{total_mib}m")
     }
 }
 
 impl VolumeStorage for LvmStorage<'_> {
     fn find(&self) -> HostResult<Option<VolumeInfo>> {
         let options = ["--units", "b", "--nosuffix", "--options", "lv_full_name,lv_size,lv_tags", self.volume_group];
-        let report = run_for_json_output(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
-        let volumes = report["report"][0]["lv"].as_array().ok_or(HostError::LvsOutputLacksVolumes)?;
+        let lvs_report = run_for_json_output(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
+        let volumes = lvs_report["report"][0]["lv"].as_array().ok_or(HostError::LvsOutputLacksVolumes)?;
         let Some(volume) = volumes.iter().find(|lv| lv["lv_full_name"] == self.full_name()) else { return Ok(None) };
         let bytes: u64 = volume["lv_size"]
             .as_str()
             .and_then(|size| size.parse().ok())
             .ok_or(HostError::NoSizeInOutput { program: "lvs" })?;
-        let gross_size = SizeMib(bytes >> 20);
+        let total_size = SizeMib(bytes >> 20);
         let stage = self.host.parse_creation_stage(volume["lv_tags"].as_str().unwrap_or_default());
         if stage.is_some() {
             activate_volume(self.host, self.volume, self.volume_group)?;
         }
-        Ok(Some(VolumeInfo { stage, size: SizeMib(gross_size.0.saturating_sub(self.drbd_metadata_mib(gross_size))) }))
+        Ok(Some(VolumeInfo { stage, size: SizeMib(total_size.0.saturating_sub(self.drbd_metadata_mib(total_size))) }))
     }
 
     fn create(&self, size: SizeMib) -> HostResult {
@@ -217,11 +217,17 @@ impl VolumeStorage for LvmStorage<'_> {
     }
 
     fn set_volume_creation_stage(&self, stage: VolumeCreationStage) -> HostResult {
-        let [allocated, formatted, ready] = VOLUME_CREATION_STAGES.map(|tagged_stage| {
+        let [allocated_tag_arg, formatted_tag_arg, ready_tag_arg] = VOLUME_CREATION_STAGES.map(|tagged_stage| {
             let option = if tagged_stage == stage { "addtag" } else { "deltag" };
             format!("--{option}={}", self.host.creation_stage_marker(tagged_stage))
         });
-        self.host.run_with_journal_entry(&["lvchange", &allocated, &formatted, &ready, &self.full_name()])?;
+        self.host.run_with_journal_entry(&[
+            "lvchange",
+            &allocated_tag_arg,
+            &formatted_tag_arg,
+            &ready_tag_arg,
+            &self.full_name(),
+        ])?;
         activate_volume(self.host, self.volume, self.volume_group).map(drop)
     }
 

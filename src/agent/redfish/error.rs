@@ -58,10 +58,10 @@ pub(super) enum PermanentError {
     NoSystemAtPath { path: String, system_paths: Vec<String> },
     #[error("system `{path}` offers no way to change its power")]
     NoResetAction { path: String },
-    #[error("system `{path}` cannot do `{}`, only {}", power.reset_type(), allowed.join(", "))]
-    ResetTypeNotAllowed { path: String, power: PowerState, allowed: Vec<String> },
-    #[error("`{}` was refused, and the system reads `{state}`: {cause}", power.reset_type())]
-    ResetRefused { power: PowerState, state: String, cause: Box<PermanentError> },
+    #[error("system `{path}` cannot do `{}`, only {}", requested_power.reset_type(), allowed_reset_types.join(", "))]
+    ResetTypeNotAllowed { path: String, requested_power: PowerState, allowed_reset_types: Vec<String> },
+    #[error("`{}` was refused, and the system reads `{state}`: {cause}", requested_power.reset_type())]
+    ResetRefused { requested_power: PowerState, state: String, cause: Box<PermanentError> },
 }
 
 /// An error after which a retry may succeed: there was no connection, or the BMC was busy.

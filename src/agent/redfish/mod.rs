@@ -87,7 +87,7 @@ impl PowerState {
         }
     }
 
-    fn reading(self) -> FenceDeviceResult {
+    fn to_device_result(self) -> FenceDeviceResult {
         match self {
             Self::On => FenceDeviceResult::PoweredOn,
             Self::Off => FenceDeviceResult::PoweredOff,
@@ -107,7 +107,7 @@ struct BmcClient {
     request_log: String,
 }
 
-/// One system, as the BMC describes it.
+/// A machine (`ComputerSystem` in Redfish), as its BMC describes it.
 struct RedfishSystem {
     path: String,
     name: Option<String>,
@@ -151,11 +151,11 @@ impl BmcClient {
     }
 
     /// Changes the power state, and tries again after transient errors.
-    async fn switch_power(&mut self, power: PowerState) -> Result<FenceDeviceResult, RedfishError> {
+    async fn switch_power(&mut self, requested_power: PowerState) -> Result<FenceDeviceResult, RedfishError> {
         let mut retries_left = self.retries;
         loop {
-            match self.try_switch_power(power).await {
-                Ok(()) => return Ok(power.reading()),
+            match self.try_switch_power(requested_power).await {
+                Ok(()) => return Ok(requested_power.to_device_result()),
                 Err(RedfishError::Transient(_)) if retries_left > 0 => retries_left -= 1,
                 Err(error) => return Err(error),
             }
@@ -165,15 +165,17 @@ impl BmcClient {
 
     /// Sends one request for a change of power, and reads the state until it has changed or [`POWER_CHANGE_TIMEOUT`]
     /// has passed.
-    async fn try_switch_power(&mut self, power: PowerState) -> Result<(), RedfishError> {
-        let RedfishSystem { path, reset_action_path, allowed_reset_types: allowed, .. } = self.find_system().await?;
+    async fn try_switch_power(&mut self, requested_power: PowerState) -> Result<(), RedfishError> {
+        let RedfishSystem { path, reset_action_path, allowed_reset_types, .. } = self.find_system().await?;
         let Some(reset_action_path) = reset_action_path else {
             return Err(PermanentError::NoResetAction { path }.into());
         };
-        if !allowed.is_empty() && !allowed.iter().any(|reset_type| reset_type == power.reset_type()) {
-            return Err(PermanentError::ResetTypeNotAllowed { path, power, allowed }.into());
+        if !allowed_reset_types.is_empty()
+            && !allowed_reset_types.iter().any(|reset_type| reset_type == requested_power.reset_type())
+        {
+            return Err(PermanentError::ResetTypeNotAllowed { path, requested_power, allowed_reset_types }.into());
         }
-        let body = serde_json::json!({ "ResetType": power.reset_type() });
+        let body = serde_json::json!({ "ResetType": requested_power.reset_type() });
         let refusal = match self.request_json(Method::POST, &reset_action_path, Some(&body)).await {
             Ok(_) => None,
             // Many BMCs refuse to switch off a system that is off already. So keep the refusal, and report it only if
@@ -183,16 +185,16 @@ impl BmcClient {
         };
         let deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
         loop {
-            // Read the same path again: a new search could find another system.
+            // Read the system by its path, because another call of `find_system` could select a different system.
             let state = self.read_system(&path).await?.power_state;
-            if state == power.power_state() {
+            if state == requested_power.power_state() {
                 return Ok(());
             }
             if let Some(refusal) = refusal {
-                return Err(PermanentError::ResetRefused { power, state, cause: Box::new(refusal) }.into());
+                return Err(PermanentError::ResetRefused { requested_power, state, cause: Box::new(refusal) }.into());
             }
             if Instant::now() >= deadline {
-                return Err(TransientError::ResetHadNoEffect(power).into());
+                return Err(TransientError::ResetHadNoEffect(requested_power).into());
             }
             self.sleep(POLL_INTERVAL).await?;
         }
@@ -201,7 +203,7 @@ impl BmcClient {
     /// Finds the Redfish system of the node to fence, by its configured path, id or name. If none is configured, the
     /// BMC must have exactly one system.
     async fn find_system(&mut self) -> Result<RedfishSystem, RedfishError> {
-        let Some(selector) = self.system_path_id_or_name.clone() else {
+        let Some(path_id_or_name) = self.system_path_id_or_name.clone() else {
             let system_paths = self.list_systems().await?;
             return match system_paths.len() {
                 0 => Err(PermanentError::NoSystems.into()),
@@ -209,14 +211,14 @@ impl BmcClient {
                 _ => Err(PermanentError::SeveralSystems { system_paths }.into()),
             };
         };
-        if selector.starts_with('/') {
-            return self.read_system(&selector).await;
+        if path_id_or_name.starts_with('/') {
+            return self.read_system(&path_id_or_name).await;
         }
         let system_paths = self.list_systems().await?;
-        if let Some(path) = system_paths.iter().find(|path| system_id(path) == selector) {
+        if let Some(path) = system_paths.iter().find(|path| system_id(path) == path_id_or_name) {
             return self.read_system(path).await;
         }
-        self.find_by_name(system_paths, selector).await
+        self.find_by_name(system_paths, path_id_or_name).await
     }
 
     /// Finds a system by its `Name`, which is what people see. Fails if several systems have this name.
@@ -252,13 +254,13 @@ impl BmcClient {
         let Some(power_state) = json["PowerState"].as_str() else {
             return Err(TransientError::NoPowerState { path: path.to_owned() }.into());
         };
-        let reset = &json["Actions"]["#ComputerSystem.Reset"];
-        let allowed_reset_types = reset["ResetType@Redfish.AllowableValues"].as_array().into_iter().flatten();
+        let reset_action = &json["Actions"]["#ComputerSystem.Reset"];
+        let allowed_reset_types = reset_action["ResetType@Redfish.AllowableValues"].as_array().into_iter().flatten();
         Ok(RedfishSystem {
             path: path.to_owned(),
             name: json["Name"].as_str().map(str::to_owned),
             power_state: power_state.to_owned(),
-            reset_action_path: reset["target"].as_str().map(str::to_owned),
+            reset_action_path: reset_action["target"].as_str().map(str::to_owned),
             allowed_reset_types: allowed_reset_types.filter_map(Value::as_str).map(str::to_owned).collect(),
         })
     }
@@ -320,9 +322,10 @@ impl BmcClient {
             request = request.json(body);
         }
         let response = send_and_read(request).await;
-        let message = response.as_ref().map_or_else(root_cause, |response| response.status.as_u16().to_string());
+        let status_or_error =
+            response.as_ref().map_or_else(root_cause, |response| response.status.as_u16().to_string());
         // Writing to a String does not fail.
-        let _ = writeln!(self.request_log, "{method} {}: {message}", url.path());
+        let _ = writeln!(self.request_log, "{method} {}: {status_or_error}", url.path());
         response.map_err(|error| self.connection_error(&error))
     }
 
@@ -418,7 +421,7 @@ fn base_url(url: Option<&str>, ip: Option<&str>, port: Option<&str>) -> Result<U
         (Some(url), _) => url.to_owned(),
         (None, Some(ip)) => {
             let host = match ip.parse::<std::net::Ipv6Addr>() {
-                Ok(v6) => format!("[{v6}]"),
+                Ok(ipv6_address) => format!("[{ipv6_address}]"),
                 Err(_) => ip.to_owned(),
             };
             format!("https://{host}{}", port.map(|port| format!(":{port}")).unwrap_or_default())

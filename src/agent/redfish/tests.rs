@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 struct MockBmc {
     systems: Vec<(&'static str, &'static str)>,
     power_state: &'static str,
-    /// After how many readings a change shows. None: never.
+    /// How many readings still show the old power state after a reset request. With None, the state never changes.
     readings_until_change: Option<u32>,
-    /// The HTTP status of the answer to a change.
+    /// The HTTP status of the response to a reset request.
     reset_status: u16,
     pending_change: Option<(u32, &'static str)>,
     reset_requests: Vec<String>,
@@ -75,11 +75,11 @@ async fn get_system(State(bmc): State<SharedMockBmc>, Path(id): Path<String>) ->
     let target = bmc
         .reset_action_path
         .map_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"), Into::into);
-    let mut reset = json!({ "target": target });
+    let mut reset_action = json!({ "target": target });
     if let Some(allowed) = &bmc.allowed_reset_types {
-        reset["ResetType@Redfish.AllowableValues"] = json!(allowed);
+        reset_action["ResetType@Redfish.AllowableValues"] = json!(allowed);
     }
-    Json(json!({ "Name": name, "PowerState": bmc.power_state, "Actions": { "#ComputerSystem.Reset": reset } }))
+    Json(json!({ "Name": name, "PowerState": bmc.power_state, "Actions": { "#ComputerSystem.Reset": reset_action } }))
         .into_response()
 }
 
@@ -99,39 +99,40 @@ async fn reset_system(
 }
 
 async fn start_bmc(behaviour: MockBmc) -> (SharedMockBmc, String) {
-    let shared = Arc::new(Mutex::new(behaviour));
+    let bmc = Arc::new(Mutex::new(behaviour));
     let routes = Router::new()
         .route("/redfish/v1/Systems", get(list_systems))
         .route("/redfish/v1/Systems/{id}", get(get_system))
         .route("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset", post(reset_system))
-        .with_state(shared.clone());
+        .with_state(bmc.clone());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, routes).await });
-    (shared, url)
+    (bmc, url)
 }
 
-fn request(verb: FenceAgentAction, timeout_ms: u64, params: &[(&str, &str)]) -> FenceAgentRequest {
+fn request(action: FenceAgentAction, timeout_ms: u64, params: &[(&str, &str)]) -> FenceAgentRequest {
     let params = params.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let device = FencingDevice { params, retries: 1, ..FencingDevice::new(AGENT_NAME) };
     FenceAgentRequest {
         device_id: "bmc".into(),
         device,
         target: "n2".into(),
-        action: verb,
+        action,
         timeout: Duration::from_millis(timeout_ms),
     }
 }
 
 async fn run_action(
     url: &str,
-    verb: FenceAgentAction,
+    action: FenceAgentAction,
     timeout_ms: u64,
     extra_params: &[(&str, &str)],
 ) -> (FenceDeviceResult, String) {
     let mut params = vec![("url", url), ("username", "admin")];
     params.extend_from_slice(extra_params);
-    run(&request(verb, timeout_ms, &params), &BTreeMap::from([("password".into(), "hunter2".to_owned().into())])).await
+    run(&request(action, timeout_ms, &params), &BTreeMap::from([("password".into(), "hunter2".to_owned().into())]))
+        .await
 }
 
 fn failure_reason(reading: FenceDeviceResult) -> String {
@@ -145,7 +146,7 @@ fn failure_reason(reading: FenceDeviceResult) -> String {
 async fn power_is_read_back_after_every_change() {
     let (bmc, url) = start_bmc(MockBmc { readings_until_change: Some(2), ..single_system() }).await;
     let mut readings = Vec::new();
-    for verb in [
+    for action in [
         FenceAgentAction::Status,
         FenceAgentAction::Off,
         FenceAgentAction::Status,
@@ -153,7 +154,7 @@ async fn power_is_read_back_after_every_change() {
         FenceAgentAction::Status,
         FenceAgentAction::Monitor,
     ] {
-        readings.push(run_action(&url, verb, 20_000, &[]).await.0);
+        readings.push(run_action(&url, action, 20_000, &[]).await.0);
     }
     use FenceDeviceResult::{Done, PoweredOff, PoweredOn};
     assert_eq!(readings, [PoweredOn, PoweredOff, PoweredOff, PoweredOn, PoweredOn, Done]);
@@ -183,9 +184,10 @@ async fn a_refused_reset_succeeds_only_if_the_power_state_already_matches() {
     let (_, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 400, ..single_system() }).await;
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
     assert!(reason.contains("the system reads `On`") && reason.contains("not in this state"), "{reason}");
-    let (busy, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 503, ..single_system() }).await;
+    let (busy_bmc, url) =
+        start_bmc(MockBmc { readings_until_change: None, reset_status: 503, ..single_system() }).await;
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
-    assert!(reason.contains("503") && busy.lock().unwrap().reset_requests.len() == 2, "tried again: {reason}");
+    assert!(reason.contains("503") && busy_bmc.lock().unwrap().reset_requests.len() == 2, "tried again: {reason}");
 }
 
 #[tokio::test]
@@ -202,9 +204,9 @@ async fn a_silent_bmc_times_out_and_a_missing_one_fails() {
 #[tokio::test]
 async fn errors_name_what_would_help() {
     let (_, url) = start_bmc(single_system()).await;
-    let wrong = BTreeMap::from([("password".to_owned(), "wrong-secret".to_owned().into())]);
+    let wrong_secrets = BTreeMap::from([("password".to_owned(), "wrong-secret".to_owned().into())]);
     let fence_request = request(FenceAgentAction::Off, 5_000, &[("url", &url), ("username", "admin")]);
-    let (reading, output) = run(&fence_request, &wrong).await;
+    let (reading, output) = run(&fence_request, &wrong_secrets).await;
     let reason = failure_reason(reading);
     assert!(reason.contains("401") && reason.contains("`admin`") && reason.contains("login required"), "{reason}");
     assert!(!output.contains("wrong-secret") && output.contains("GET /redfish/v1/Systems: 401"), "{output}");
@@ -296,14 +298,14 @@ async fn a_self_signed_bmc_is_trusted_by_its_file_or_on_request_and_never_by_def
         (key, certificate, file.display().to_string())
     };
     let (key, certificate, file) = make_certificate("own.pem");
-    let (_, _, other) = make_certificate("other.pem");
+    let (_, _, other_certificate_file) = make_certificate("other.pem");
     let port = tls_server(&key, &certificate).await.to_string();
     let address_params = [("ip", "127.0.0.1"), ("ipport", port.as_str()), ("username", "admin")];
     let status_error = async |extra_params: &[(&str, &str)]| {
         let params: Vec<_> = address_params.iter().chain(extra_params).copied().collect();
         failure_reason(run(&request(FenceAgentAction::Status, 5_000, &params), &BTreeMap::new()).await.0)
     };
-    for extra_params in [&[][..], &[("ca", other.as_str())], &[("insecure", "false")]] {
+    for extra_params in [&[][..], &[("ca", other_certificate_file.as_str())], &[("insecure", "false")]] {
         let reason = status_error(extra_params).await;
         assert!(reason.contains("is not trusted") && reason.contains("`ca`"), "{extra_params:?}: {reason}");
     }
@@ -354,7 +356,7 @@ async fn redirects_are_followed_on_the_same_host_only() {
 #[tokio::test]
 async fn a_bmc_with_old_ciphers_gets_the_name_of_an_agent_that_has_them() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    /// RFC 5246, 7.2: what a server says that shares no cipher with its client.
+    /// The TLS alert of a server that has no cipher in common with its client (RFC 5246, 7.2).
     const HANDSHAKE_FAILURE: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://{}", listener.local_addr().unwrap());

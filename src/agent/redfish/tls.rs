@@ -31,11 +31,11 @@ pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, C
         // Use a new connection for each request: BMCs allow few connections, and some answer wrongly on a reused one.
         .pool_max_idle_per_host(0);
     if insecure {
-        builder = builder.tls_backend_preconfigured(tls_config(AcceptedBmcCertificates::AnyCertificate)?);
+        builder = builder.tls_backend_preconfigured(tls_config(BmcCertificateTrust::AnyCertificate)?);
     } else if let Some(path) = ca {
         let certificates =
             read_certificates(path).map_err(|cause| ConfigError::ReadCertificates { path: path.to_owned(), cause })?;
-        builder = builder.tls_backend_preconfigured(tls_config(AcceptedBmcCertificates::Certificates(certificates))?);
+        builder = builder.tls_backend_preconfigured(tls_config(BmcCertificateTrust::Certificates(certificates))?);
     }
     builder.build().map_err(|error| ConfigError::Tls(error.into()))
 }
@@ -63,8 +63,10 @@ fn tls_error(error: &reqwest::Error) -> Option<&rustls::Error> {
             return Some(tls);
         }
         // `source()` of an I/O error skips the error that it wraps, so take the wrapped error first.
-        let wrapped = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
-        cause = wrapped.map(|wrapped| wrapped as &(dyn std::error::Error + 'static)).or_else(|| error.source());
+        let wrapped_error = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
+        cause = wrapped_error
+            .map(|wrapped_error| wrapped_error as &(dyn std::error::Error + 'static))
+            .or_else(|| error.source());
     }
     None
 }
@@ -78,10 +80,10 @@ fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, Certifi
     Ok(certificates)
 }
 
-fn tls_config(trust: AcceptedBmcCertificates) -> Result<ClientConfig, ConfigError> {
+fn tls_config(trust: BmcCertificateTrust) -> Result<ClientConfig, ConfigError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
-    if let AcceptedBmcCertificates::Certificates(certificates) = &trust {
+    if let BmcCertificateTrust::Certificates(certificates) = &trust {
         // The file may hold a BMC's own certificate, which need not be valid as a CA certificate. Skip such
         // certificates here.
         let _ = roots.add_parsable_certificates(certificates.iter().cloned());
@@ -93,14 +95,14 @@ fn tls_config(trust: AcceptedBmcCertificates) -> Result<ClientConfig, ConfigErro
 }
 
 #[derive(Debug)]
-enum AcceptedBmcCertificates {
+enum BmcCertificateTrust {
     AnyCertificate,
     Certificates(Vec<CertificateDer<'static>>),
 }
 
 #[derive(Debug)]
 struct BmcCertVerifier {
-    trust: AcceptedBmcCertificates,
+    trust: BmcCertificateTrust,
     roots: RootCertStore,
     provider: Arc<CryptoProvider>,
 }
@@ -115,14 +117,20 @@ impl ServerCertVerifier for BmcCertVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         match &self.trust {
-            AcceptedBmcCertificates::AnyCertificate => {}
-            AcceptedBmcCertificates::Certificates(certificates)
+            BmcCertificateTrust::AnyCertificate => {}
+            BmcCertificateTrust::Certificates(certificates)
                 if certificates.iter().any(|trusted| trusted == end_entity) => {}
-            AcceptedBmcCertificates::Certificates(_) => {
-                let server = ParsedCertificate::try_from(end_entity)?;
+            BmcCertificateTrust::Certificates(_) => {
+                let server_certificate = ParsedCertificate::try_from(end_entity)?;
                 let algorithms = self.provider.signature_verification_algorithms.all;
-                verify_server_cert_signed_by_trust_anchor(&server, &self.roots, intermediates, now, algorithms)?;
-                verify_server_name(&server, server_name)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &server_certificate,
+                    &self.roots,
+                    intermediates,
+                    now,
+                    algorithms,
+                )?;
+                verify_server_name(&server_certificate, server_name)?;
             }
         }
         Ok(ServerCertVerified::assertion())

@@ -1,4 +1,4 @@
-//! Runs the actions of resources that have files, and the jobs and checks of file sets.
+//! Installs the file set of a resource before its action runs. Also updates and checks file sets between actions.
 
 use super::locks::spawn_blocking_with_lock;
 use super::{ActionResult, AgentRunner, RunnerInner};
@@ -139,7 +139,7 @@ impl RunnerInner {
             Err(error) => return ActionResult::not_run(error),
         };
         if let Some(command) = &files.rejoin
-            && let Err(failure) = self.rejoin(request, command).await
+            && let Err(failure) = self.run_rejoin_command(request, command).await
         {
             return failure;
         }
@@ -230,7 +230,7 @@ impl RunnerInner {
     }
 
     /// Runs the `rejoin` command of a service, while the service is stopped.
-    async fn rejoin(&self, request: &AgentRequest, command: &[String]) -> Result<(), ActionResult> {
+    async fn run_rejoin_command(&self, request: &AgentRequest, command: &[String]) -> Result<(), ActionResult> {
         // An earlier run of the daemon may have started the service already.
         let mut outcome = self.stop(request).await;
         if outcome.succeeded(ActionKind::Stop) {

@@ -59,9 +59,13 @@ impl AgentRunner {
     }
 
     /// Answers another node's request about a guest, such as the request to prepare for an incoming migration.
-    pub async fn answer_guest_peer_request(&self, guest: &ResourceId, question: GuestPeerRequest) -> GuestPeerResponse {
+    pub async fn answer_guest_peer_request(
+        &self,
+        guest: &ResourceId,
+        peer_request: GuestPeerRequest,
+    ) -> GuestPeerResponse {
         self.inner
-            .run_guest_operation(guest, None, move |work| work.answer(&question))
+            .run_guest_operation(guest, None, move |work| work.answer(&peer_request))
             .await
             .map_err(GuestError::from)?
     }
@@ -100,7 +104,7 @@ impl RunnerInner {
     }
 
     fn local_guest_host(&self, cluster: &ClusterViewAndId, guest: &ResourceId) -> LocalGuestHost {
-        let handler = self.config.shim_dir.join(FENCE_PEER_HANDLER);
+        let fence_peer_script_path = self.config.shim_dir.join(FENCE_PEER_HANDLER);
         LocalGuestHost {
             instance: InstanceId::plain(guest.clone()),
             cluster: Arc::clone(&cluster.view),
@@ -109,7 +113,7 @@ impl RunnerInner {
             drbd_fence_peer_command: format!(
                 "HAFEN_SOCKET='{}' sh '{}'",
                 self.config.socket.display(),
-                handler.display()
+                fence_peer_script_path.display()
             ),
             journal: Arc::clone(&self.journal),
             migration_cgroup: None.into(),

@@ -1,4 +1,4 @@
-//! Runs actions: the entry point of this module.
+//! Runs the actions of agents. [`AgentRunner`] is the entry point of this crate.
 //!
 //! The runner carries out an [`AgentRequest`] and returns an [`AgentOutcome`]. Either an OCF agent does the work, in
 //! its cgroup and with a journal entry, or systemd does. After a start, promotion, demotion, reload or `migrate_from`,
@@ -17,7 +17,9 @@ use super::cgroup::Cgroups;
 use super::command;
 use super::fence::{self, FenceAgentRequest, FenceReport};
 use super::files::{FileSetStore, LocalFileHost};
-use super::journal::{InterruptedOp, InterruptedOpOutcome, JournalPolicy, JournalledOperation, OperationJournal};
+use super::journal::{
+    InterruptedOperation, InterruptedOperationOutcome, JournalPolicy, JournalledOperation, OperationJournal,
+};
 use super::leftovers::LeftoverProcesses;
 use super::ocf::{self, OcfNodeContext};
 use super::presence::AgentRunTracker;
@@ -44,7 +46,7 @@ pub const OCF_ROOT_VARIABLE: &str = "HAFEN_OCF_ROOT";
 /// Environment variable with the directories of fence agents, separated by colons, if they are not in `/usr/sbin`.
 pub const FENCE_DIRS_VARIABLE: &str = "HAFEN_FENCE_DIRS";
 
-/// The directories and files of this node.
+/// The name of this node, and the paths that the runner and its agents use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunnerConfig {
     pub data_dir: PathBuf,
@@ -106,7 +108,7 @@ struct RunnerInner {
     systemd: Arc<Systemd>,
     catalogue: Catalogue,
     leftovers: LeftoverProcesses,
-    presence: AgentRunTracker,
+    agent_run_tracker: AgentRunTracker,
     file_host: LocalFileHost,
     guests: guests::GuestRunnerState,
     /// Allows one operation at a time on each file set.
@@ -140,7 +142,7 @@ impl ActionResult {
 /// The secrets with which an action runs.
 #[derive(Default)]
 struct ActionSecrets {
-    decrypted: DecryptedSecrets,
+    decrypted_secrets: DecryptedSecrets,
     /// A line that names the missing secrets, and is put before the agent's output. Empty if none is missing.
     warning: String,
 }
@@ -155,9 +157,9 @@ enum ActionSecretsError {
 }
 
 impl AgentRunner {
-    /// Creates a runner. `deaths` receives an event when a process of an instance exits unexpectedly. The channel may
-    /// be bounded: an event waits until there is room, and none is lost.
-    pub fn new(config: RunnerConfig, deaths: mpsc::Sender<ProcessDeath>) -> Result<Self, AgentError> {
+    /// Creates a runner. `death_sender` receives an event when a process of an instance exits unexpectedly. The channel
+    /// may be bounded: an event waits until there is room, and none is lost.
+    pub fn new(config: RunnerConfig, death_sender: mpsc::Sender<ProcessDeath>) -> Result<Self, AgentError> {
         let scratch_dir = config.scratch_dir();
         fs::create_dir_all(&scratch_dir)
             .map_err(|source| AgentError::CreateDir { path: scratch_dir.clone(), source })?;
@@ -168,9 +170,9 @@ impl AgentRunner {
         let leftovers_dir = config.run_dir.join("leftovers");
         let leftovers = LeftoverProcesses::open(leftovers_dir.clone(), boot_id.clone(), &config.socket)
             .map_err(|source| AgentError::CreateDir { path: leftovers_dir, source })?;
-        let presence_dir = config.run_dir.join("agents");
-        let presence = AgentRunTracker::open(presence_dir.clone(), boot_id)
-            .map_err(|source| AgentError::CreateDir { path: presence_dir, source })?;
+        let agent_runs_dir = config.run_dir.join("agents");
+        let agent_run_tracker = AgentRunTracker::open(agent_runs_dir.clone(), boot_id)
+            .map_err(|source| AgentError::CreateDir { path: agent_runs_dir, source })?;
         let journal = Arc::new(journal);
         let systemd = Arc::new(Systemd::new());
         let store = Arc::new(FileSetStore::new(&config.data_dir, &config.run_dir));
@@ -184,10 +186,10 @@ impl AgentRunner {
             file_set_locks: Default::default(),
             guests: Default::default(),
             leftovers,
-            presence,
+            agent_run_tracker,
             cgroups: Cgroups::new(config.cgroup_dir.clone(), &config.data_dir),
             journal,
-            exit_watchers: ExitWatchers::new(deaths),
+            exit_watchers: ExitWatchers::new(death_sender),
             systemd,
             catalogue: Catalogue::new(config.ocf_root.clone(), config.fence_dirs.clone()),
             config,
@@ -197,22 +199,24 @@ impl AgentRunner {
 
     /// Ends the operations that an earlier run of the daemon left running, and waits for their end. Call it before
     /// anything else runs.
-    pub async fn clean_up_interrupted_ops(&self) -> Vec<InterruptedOp> {
-        let entries = self.inner.journal.terminate_interrupted_operations(&self.inner.leftovers).await;
-        let pending_job_waits = entries.iter().filter_map(|entry| match &entry.op {
+    pub async fn clean_up_interrupted_operations(&self) -> Vec<InterruptedOperation> {
+        let interrupted_operations = self.inner.journal.terminate_interrupted_operations(&self.inner.leftovers).await;
+        let pending_job_waits = interrupted_operations.iter().filter_map(|interrupted| match &interrupted.operation {
             JournalledOperation::Unit { unit, .. } => Some(self.inner.systemd.wait_for_pending_job(unit)),
             JournalledOperation::Action { .. }
             | JournalledOperation::Fence { .. }
             | JournalledOperation::Reaction { .. } => None,
         });
         futures_util::future::join_all(pending_job_waits).await;
-        if let Some(stuck) = entries.iter().find(|entry| entry.fate == InterruptedOpOutcome::Stuck) {
-            tracing::error!(op = ?stuck.op, "an operation of an earlier daemon cannot be ended");
+        if let Some(stuck_operation) =
+            interrupted_operations.iter().find(|interrupted| interrupted.outcome == InterruptedOperationOutcome::Stuck)
+        {
+            tracing::error!(op = ?stuck_operation.operation, "an operation of an earlier daemon cannot be ended");
         }
-        entries
+        interrupted_operations
     }
 
-    /// Runs one action to its end.
+    /// Runs one action, and returns when it has ended or timed out. The action goes on if the caller drops the future.
     pub async fn run(&self, request: AgentRequest) -> AgentOutcome {
         let inner = self.inner.clone();
         // Use a separate task: if the caller drops its future, the action and its journal entry must go on.
@@ -277,9 +281,9 @@ impl RunnerInner {
             }
             _ if agent.is_guest() => self.run_guest_action(&request).await,
             (AgentRef::Ocf { provider, name }, _) => match self.decrypt_secrets(&request).await {
-                Ok(ActionSecrets { decrypted, warning }) => {
-                    redacted_values = secrets::values_to_redact(&decrypted);
-                    let result = self.run_ocf(&request, provider, name, decrypted).await;
+                Ok(ActionSecrets { decrypted_secrets, warning }) => {
+                    redacted_values = secrets::values_to_redact(&decrypted_secrets);
+                    let result = self.run_ocf(&request, provider, name, decrypted_secrets).await;
                     ActionResult { output: warning + &result.output, ..result }
                 }
                 Err(error) => ActionResult::not_run(error),
@@ -349,21 +353,21 @@ impl RunnerInner {
         }
         let definition = request.definition.clone();
         let key_file = self.config.key_file.clone();
-        let (decrypted, errors) = tokio::task::spawn_blocking(move || {
+        let (decrypted_secrets, errors) = tokio::task::spawn_blocking(move || {
             secrets::decrypt_as_many_as_possible(&definition.resource.secrets, &key_file)
         })
         .await?;
         if errors.is_empty() {
-            return Ok(ActionSecrets { decrypted, warning: String::new() });
+            return Ok(ActionSecrets { decrypted_secrets, warning: String::new() });
         }
         let error = ActionSecretsError::Unavailable(errors);
-        let faults = error.to_string();
+        let error_message = error.to_string();
         if !matches!(request.kind, ActionKind::Probe | ActionKind::Stop) {
-            tracing::warn!(resource = %request.instance, op = %request.kind, faults, "not run: no secrets");
+            tracing::warn!(resource = %request.instance, op = %request.kind, faults = error_message, "not run: no secrets");
             return Err(error);
         }
-        tracing::debug!(resource = %request.instance, op = %request.kind, faults, "run without its secrets");
-        Ok(ActionSecrets { decrypted, warning: format!("(without its secrets: {faults})\n") })
+        tracing::debug!(resource = %request.instance, op = %request.kind, faults = error_message, "run without its secrets");
+        Ok(ActionSecrets { decrypted_secrets, warning: format!("(without its secrets: {error_message})\n") })
     }
 
     async fn run_ocf(
@@ -376,7 +380,7 @@ impl RunnerInner {
         let path = self.config.ocf_root.join("resource.d").join(provider).join(name);
         let agent = format!("{provider}:{name}");
         if !path.is_file() {
-            let status = self.presence.status_for_missing_agent_file(&agent, request);
+            let status = self.agent_run_tracker.status_for_missing_agent_file(&agent, request);
             return ActionResult::new(status, format!("agent `{}` is not on {THIS_NODE_PHRASE}", path.display()));
         }
         let program = Program {
@@ -393,10 +397,10 @@ impl RunnerInner {
         let program_result = self.run_program(request, JournalPolicy::for_action(request.kind), program).await;
         let status = match program_result.status {
             // The agent's interpreter is missing.
-            ExecStatus::NotInstalled => self.presence.status_for_missing_agent_file(&agent, request),
+            ExecStatus::NotInstalled => self.agent_run_tracker.status_for_missing_agent_file(&agent, request),
             ExecStatus::NotRun => ExecStatus::NotRun,
             exit_status => {
-                self.presence.record_run(&agent);
+                self.agent_run_tracker.record_run(&agent);
                 exit_status
             }
         };
@@ -404,20 +408,25 @@ impl RunnerInner {
     }
 
     /// Runs the program of an action in the cgroup of its instance.
-    async fn run_program(&self, request: &AgentRequest, journal: JournalPolicy, program: Program) -> ActionResult {
-        let op = JournalledOperation::Action {
+    async fn run_program(
+        &self,
+        request: &AgentRequest,
+        journal_policy: JournalPolicy,
+        program: Program,
+    ) -> ActionResult {
+        let operation = JournalledOperation::Action {
             instance: request.instance.clone(),
             kind: request.kind,
             epoch: request.epoch,
         };
-        let (entry, journal_file) = match self.journal.begin_entry_if_required(journal, op) {
+        let (journal_entry, journal_file) = match self.journal.begin_entry_if_required(journal_policy, operation) {
             Ok(entry_and_file) => entry_and_file.unzip(),
             Err(error) => return ActionResult::not_run(error),
         };
         let cgroup = self.cgroups.open_cgroup_for_action(&request.instance, request.kind);
         let program_result = process::run(Program { cgroup, journal_file, ..program }).await;
-        if let Some(entry) = entry {
-            entry.remove_after_process_exit(program_result.unkillable_child);
+        if let Some(journal_entry) = journal_entry {
+            journal_entry.remove_after_process_exit(program_result.unkillable_child);
         }
         ActionResult {
             status: program_result.status,
@@ -427,23 +436,24 @@ impl RunnerInner {
     }
 
     async fn run_unit(&self, request: &AgentRequest, unit: &str, on_change: Option<&OnChange>) -> ActionResult {
-        let op = JournalledOperation::Unit {
+        let operation = JournalledOperation::Unit {
             instance: request.instance.clone(),
             kind: request.kind,
             epoch: request.epoch,
             unit: unit.to_owned(),
         };
-        let entry = match self.journal.begin_entry_if_required(JournalPolicy::for_action(request.kind), op) {
-            Ok(entry_and_file) => entry_and_file,
-            Err(error) => return ActionResult::not_run(error),
-        };
+        let journal_entry =
+            match self.journal.begin_entry_if_required(JournalPolicy::for_action(request.kind), operation) {
+                Ok(entry_and_file) => entry_and_file,
+                Err(error) => return ActionResult::not_run(error),
+            };
         let (status, output) = match on_change {
             Some(OnChange::Reload) => self.systemd.reload_or_restart(unit, ReloadMethod::Reload, request.timeout).await,
             Some(_) => self.systemd.reload_or_restart(unit, ReloadMethod::Restart, request.timeout).await,
             None => self.systemd.run_action(request.kind, unit, request.timeout).await,
         };
-        if let Some((entry, _)) = entry {
-            entry.finish();
+        if let Some((journal_entry, _)) = journal_entry {
+            journal_entry.finish();
         }
         let is_promotable = request.definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
         if is_promotable
@@ -457,20 +467,20 @@ impl RunnerInner {
 
     /// Watches the instance again if it may still run after an action, and removes its cgroup after a stop.
     fn update_exit_watcher(&self, request: &AgentRequest, agent: &AgentRef, outcome: &AgentOutcome, was_watched: bool) {
-        let succeeded = outcome.succeeded(request.kind);
+        let has_succeeded = outcome.succeeded(request.kind);
         let is_running = match request.kind {
             ActionKind::Start
             | ActionKind::Promote
             | ActionKind::Demote
             | ActionKind::MigrateFrom
-            | ActionKind::Reload => succeeded,
+            | ActionKind::Reload => has_succeeded,
             // A failed stop or `migrate_to` may have left the service running.
-            ActionKind::Stop | ActionKind::MigrateTo => !succeeded && was_watched,
+            ActionKind::Stop | ActionKind::MigrateTo => !has_succeeded && was_watched,
             ActionKind::Probe | ActionKind::Monitor | ActionKind::Notify => return,
         };
-        if is_running || (was_watched && !succeeded) {
+        if is_running || (was_watched && !has_succeeded) {
             self.watch(&request.instance, agent);
-        } else if request.kind == ActionKind::Stop && succeeded {
+        } else if request.kind == ActionKind::Stop && has_succeeded {
             self.cgroups.remove(&request.instance);
         }
     }
@@ -488,8 +498,8 @@ impl RunnerInner {
                 let systemd = Arc::clone(&self.systemd);
                 let unit = unit.clone();
                 let watched_instance = instance.clone();
-                self.exit_watchers.watch_with_custom_task(instance, |deaths| async move {
-                    systemd.watch(watched_instance, &unit, deaths).await
+                self.exit_watchers.watch_with_custom_task(instance, |death_sender| async move {
+                    systemd.watch(watched_instance, &unit, death_sender).await
                 });
             }
         }
@@ -523,10 +533,10 @@ fn action_changes_service_state(kind: ActionKind) -> bool {
 /// Logs one line per run. Monitors and probes are frequent, so they are logged at level `debug`.
 fn log_outcome(request: &AgentRequest, outcome: &AgentOutcome) {
     let resource = &request.instance;
-    let op = request.kind;
+    let action = request.kind;
     let epoch = request.epoch.map(|epoch| epoch.0);
-    let ms = outcome.duration.as_millis() as u64;
-    let rc = match outcome.status {
+    let duration_ms = outcome.duration.as_millis() as u64;
+    let status_text = match outcome.status {
         ExecStatus::Exited(code) => code.to_string(),
         ExecStatus::TimedOut => "timed out".to_owned(),
         ExecStatus::NotInstalled => "not installed".to_owned(),
@@ -534,9 +544,9 @@ fn log_outcome(request: &AgentRequest, outcome: &AgentOutcome) {
         ExecStatus::NotRun => "not run".to_owned(),
         ExecStatus::Lingering => "leftovers live on".to_owned(),
     };
-    if matches!(op, ActionKind::Monitor | ActionKind::Probe) {
-        tracing::debug!(%resource, %op, epoch, rc, ms, "an agent ended");
+    if matches!(action, ActionKind::Monitor | ActionKind::Probe) {
+        tracing::debug!(%resource, op = %action, epoch, rc = status_text, ms = duration_ms, "an agent ended");
     } else {
-        tracing::info!(%resource, %op, epoch, rc, ms, "an agent ended");
+        tracing::info!(%resource, op = %action, epoch, rc = status_text, ms = duration_ms, "an agent ended");
     }
 }

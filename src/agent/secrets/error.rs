@@ -66,7 +66,7 @@ pub enum DecryptError {
     )]
     WrongRecipient { recipients: Vec<String>, own_recipients: Vec<String>, key_file: PathBuf },
 
-    // SOPS files.
+    // The remaining variants apply only to secrets in SOPS files.
     #[error("its file was left out of this copy")]
     SopsDocumentOmitted,
     #[error("its data key for {recipient}: {cause}")]

@@ -8,7 +8,7 @@
 //! dropped. The sizes of secrets and key files are limited, which also bounds the time that decryption takes.
 //! Passphrases are not supported, because they are slow by design.
 //!
-//! Not here: SOPS files (`sops`); removing secrets from the output of agents (`redact`).
+//! The module `sops` decrypts SOPS files, and `redact` removes secrets from the output of agents.
 
 mod error;
 pub(crate) mod sops;
@@ -173,33 +173,33 @@ fn prepend_new_key(path: &Path) -> io::Result<()> {
 /// Reads or decrypts all of these secrets, and stops at the first error.
 pub fn decrypt_all(secrets: &SecretRefs, key_file: &Path) -> Result<DecryptedSecrets, SecretError> {
     let mut reader = SecretReader { key_file, keys: None };
-    let mut decrypted = DecryptedSecrets::new();
+    let mut decrypted_secrets = DecryptedSecrets::new();
     for (name, secret) in secrets {
-        decrypted.insert(name.clone(), reader.read(name, secret)?);
+        decrypted_secrets.insert(name.clone(), reader.read(name, secret)?);
     }
-    Ok(decrypted)
+    Ok(decrypted_secrets)
 }
 
 /// Reads or decrypts as many of these secrets as possible, and returns the errors of the others.
 pub fn decrypt_as_many_as_possible(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSecrets, Vec<SecretError>) {
     let mut reader = SecretReader { key_file, keys: None };
-    let mut decrypted = DecryptedSecrets::new();
+    let mut decrypted_secrets = DecryptedSecrets::new();
     let mut errors = Vec::new();
     for (name, secret) in secrets {
         match reader.read(name, secret) {
             Ok(text) => {
-                decrypted.insert(name.clone(), text);
+                decrypted_secrets.insert(name.clone(), text);
             }
             Err(error) => errors.push(error),
         }
     }
-    (decrypted, errors)
+    (decrypted_secrets, errors)
 }
 
 /// The texts that output must not show: each secret, and each long line of a secret with several lines.
-pub(super) fn values_to_redact(decrypted: &DecryptedSecrets) -> Vec<Zeroizing<String>> {
+pub(super) fn values_to_redact(decrypted_secrets: &DecryptedSecrets) -> Vec<Zeroizing<String>> {
     let mut values = Vec::new();
-    for secret in decrypted.values() {
+    for secret in decrypted_secrets.values() {
         values.push(secret.clone());
         for line in secret.lines() {
             if line.len() >= MIN_REDACTED_LINE_LENGTH && line != secret.as_str() {

@@ -1,4 +1,4 @@
-//! Opens secrets that the real `age` and `sops` encrypted (`testdata/README.md`), also after changes to the files.
+//! Tests decryption with files that the real `age` and `sops` wrote (`testdata/README.md`), and with tampered copies.
 
 use super::*;
 use hafen_manifest::{SourceFile, load};
@@ -29,8 +29,8 @@ fn load_secrets(secret: &str, files: &[(&str, &str)]) -> SecretRefs {
     let mut files: Vec<SourceFile> =
         files.iter().map(|(path, text)| SourceFile { path: (*path).into(), bytes: text.as_bytes().to_vec() }).collect();
     files.push(SourceFile { path: "pdu.yaml".into(), bytes: text.into_bytes() });
-    let loaded = load(&files, &AgentCatalogue::default());
-    let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
+    let loaded_manifests = load(&files, &AgentCatalogue::default());
+    let spec = loaded_manifests.spec.unwrap_or_else(|| panic!("{:#?}", loaded_manifests.diagnostics));
     spec.devices["pdu"].secrets.clone()
 }
 
@@ -63,9 +63,11 @@ fn only_the_recipient_node_decrypts_an_age_secret() {
         assert!(error.contains(part), "{part}: {error}");
     }
     // Change one letter of the payload.
-    let last = ENCRYPTED_FOR_NODE.lines().rev().nth(1).unwrap();
-    let error =
-        decrypt_password(&age_secret(&ENCRYPTED_FOR_NODE.replace(last, &last.replace("alvU", "alvV")))).unwrap_err();
+    let last_payload_line = ENCRYPTED_FOR_NODE.lines().rev().nth(1).unwrap();
+    let error = decrypt_password(&age_secret(
+        &ENCRYPTED_FOR_NODE.replace(last_payload_line, &last_payload_line.replace("alvU", "alvV")),
+    ))
+    .unwrap_err();
     assert!(!matches!(decrypt_cause(&error), DecryptError::WrongRecipient { .. }), "{error}");
 }
 
@@ -73,7 +75,7 @@ fn only_the_recipient_node_decrypts_an_age_secret() {
 fn sops_values_of_every_type_and_format_are_decrypted() {
     let yaml = include_str!("testdata/both.enc.yaml");
     let json = include_str!("testdata/both.enc.json");
-    let mac_only = include_str!("testdata/mac-only.enc.yaml");
+    let mac_only_yaml = include_str!("testdata/mac-only.enc.yaml");
     for (file, text, key, expected) in [
         ("s/db.enc.yaml", yaml, "db.password", "correct horse"),
         ("db.yaml", yaml, "db.port", "3306"),
@@ -82,13 +84,13 @@ fn sops_values_of_every_type_and_format_are_decrypted() {
         ("db.yaml", yaml, "key", "-----BEGIN KEY-----\nseveral lines of a key\n-----END KEY-----"),
         ("db.enc.json", json, "db.password", "correct horse"),
         ("db.sops.json", json, "db.ratio", "1.5"),
-        ("db.enc.yaml", mac_only, "db.password", "correct horse"),
+        ("db.enc.yaml", mac_only_yaml, "db.password", "correct horse"),
     ] {
         assert_eq!(decrypt_password(&sops_secret(file, text, key)).unwrap(), expected, "{file} {key}");
     }
 }
 
-/// Opens the same secret after `change` has modified its file.
+/// Decrypts the value `key` of the SOPS file `text`, after `change` has modified the parsed file.
 fn decrypt_after_change(text: &str, key: &str, change: impl FnOnce(&mut SopsDocument)) -> Result<String, SecretError> {
     let mut secrets = sops_secret("db.enc.yaml", text, key);
     let Some(SecretRef::Sops(SopsSecret { document, .. })) = secrets.get_mut("password") else { panic!() };
@@ -118,8 +120,8 @@ fn a_tampered_sops_file_reveals_no_value() {
         ),
         (
             |document, index_of| {
-                let size = index_of(document, "size_unencrypted");
-                document.values[size].text = SopsText::Clear("17".into());
+                let size_index = index_of(document, "size_unencrypted");
+                document.values[size_index].text = SopsText::Clear("17".into());
             },
             "authentication code does not fit",
         ),
@@ -150,14 +152,14 @@ fn a_tampered_sops_file_reveals_no_value() {
     }
     // With `mac_only_encrypted` the authentication code does not cover the clear values, so a change of them is not
     // detected.
-    let mac_only = include_str!("testdata/mac-only.enc.yaml");
+    let mac_only_yaml = include_str!("testdata/mac-only.enc.yaml");
     let change_clear_value = |document: &mut SopsDocument| {
-        let size = value_index(document, "size_unencrypted");
-        document.values[size].text = SopsText::Clear("17".into());
+        let size_index = value_index(document, "size_unencrypted");
+        document.values[size_index].text = SopsText::Clear("17".into());
     };
-    assert_eq!(decrypt_after_change(mac_only, "db.password", change_clear_value).unwrap(), "correct horse");
+    assert_eq!(decrypt_after_change(mac_only_yaml, "db.password", change_clear_value).unwrap(), "correct horse");
     let error =
-        decrypt_after_change(mac_only, "db.password", |document| document.mac_only_encrypted = false).unwrap_err();
+        decrypt_after_change(mac_only_yaml, "db.password", |document| document.mac_only_encrypted = false).unwrap_err();
     assert!(matches!(decrypt_cause(&error), DecryptError::MacMismatch), "{error}");
 }
 
@@ -191,8 +193,8 @@ fn a_new_key_comes_first_and_old_keys_still_decrypt() {
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
     assert_eq!(generate_key(&path, false).unwrap().recipients(), recipients, "one that is there is kept");
     let (_dir, path) = write_key_file(NODE_KEY, 0o600);
-    let both = generate_key(&path, true).unwrap().recipients();
-    assert_eq!((both.len(), both[1].as_str()), (2, NODE_RECIPIENT));
+    let both_recipients = generate_key(&path, true).unwrap().recipients();
+    assert_eq!((both_recipients.len(), both_recipients[1].as_str()), (2, NODE_RECIPIENT));
     assert_eq!(*decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), &path).unwrap()["password"], "Pl4nted");
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
     assert!(generate_key(&path, true).is_err(), "what is there is not overwritten");

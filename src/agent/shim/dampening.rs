@@ -1,7 +1,7 @@
 //! Holds back changes of attributes (`attrd_updater --delay`), so that a short loss of a link moves no service.
 //!
-//! The first change begins the delay. When that is over, the newest value is written. A change back to the written
-//! value ends the delay. This module has no timer: the caller waits for the delay to end.
+//! The first change of an attribute starts its delay. When the delay is over, the newest value is written. A change
+//! back to the stored value cancels the delay. This module has no timer: the caller waits for the delay to end.
 
 use hafen_model::{NodeId, duration};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ type NodeAttributeKey = (NodeId, String);
 pub struct Dampening {
     /// The delayed change of each attribute: the id of its delay, and the newest value. A value of None deletes the
     /// attribute.
-    pending: BTreeMap<NodeAttributeKey, (u64, Option<String>)>,
+    pending_changes: BTreeMap<NodeAttributeKey, (u64, Option<String>)>,
     last_delay_id: u64,
 }
 
@@ -29,24 +29,25 @@ pub enum AttributeWriteTiming {
 }
 
 impl Dampening {
-    /// Decides when a change from the `current` value to a `new` one is written. The first value of an attribute is
-    /// written at once, because placement rules exclude a node that lacks the attribute.
+    /// Decides when a change from `current_value` to `new_value` is written. The first value of an attribute is written
+    /// at once, because placement rules exclude a node that lacks the attribute.
     pub fn on_change(
         &mut self,
         key: &NodeAttributeKey,
-        current: Option<&str>,
-        new: Option<&str>,
+        current_value: Option<&str>,
+        new_value: Option<&str>,
         delay: Duration,
     ) -> AttributeWriteTiming {
-        let pending_delay_id = self.pending.remove(key).map(|(delay_id, _)| delay_id);
-        if new == current {
+        let pending_delay_id = self.pending_changes.remove(key).map(|(delay_id, _)| delay_id);
+        if new_value == current_value {
             return AttributeWriteTiming::Skip;
         }
-        if delay.is_zero() || current.is_none() {
+        if delay.is_zero() || current_value.is_none() {
             return AttributeWriteTiming::Now;
         }
         self.last_delay_id += 1;
-        self.pending.insert(key.clone(), (pending_delay_id.unwrap_or(self.last_delay_id), new.map(str::to_owned)));
+        self.pending_changes
+            .insert(key.clone(), (pending_delay_id.unwrap_or(self.last_delay_id), new_value.map(str::to_owned)));
         if pending_delay_id.is_some() {
             AttributeWriteTiming::Skip
         } else {
@@ -57,13 +58,13 @@ impl Dampening {
     /// Removes and returns the value to write when a delay ends. Returns None if the change was cancelled in the
     /// meantime, and `Some(None)` if the attribute is to be deleted.
     pub fn take_value_after_delay(&mut self, key: &NodeAttributeKey, delay_id: u64) -> Option<Option<String>> {
-        self.pending.get(key).filter(|(pending_id, _)| *pending_id == delay_id)?;
-        self.pending.remove(key).map(|(_, value)| value)
+        self.pending_changes.get(key).filter(|(pending_id, _)| *pending_id == delay_id)?;
+        self.pending_changes.remove(key).map(|(_, value)| value)
     }
 
     /// The delayed value of an attribute, if there is one. `Some(None)` means that the attribute is to be deleted.
     pub fn pending_value(&self, key: &NodeAttributeKey) -> Option<Option<String>> {
-        self.pending.get(key).map(|(_, value)| value.clone())
+        self.pending_changes.get(key).map(|(_, value)| value.clone())
     }
 }
 
@@ -80,7 +81,9 @@ mod tests {
     #[test]
     fn a_short_change_is_never_written_and_a_lasting_one_is() {
         let (mut dampening, key) = (Dampening::default(), ("n1".into(), "pingd".into()));
-        let mut change = |current, new| dampening.on_change(&key, current, Some(new), Duration::from_secs(5));
+        let mut change = |current_value, new_value| {
+            dampening.on_change(&key, current_value, Some(new_value), Duration::from_secs(5))
+        };
         assert_eq!(change(None, "2"), AttributeWriteTiming::Now);
         let AttributeWriteTiming::Later(short_change) = change(Some("2"), "0") else { panic!("it does not wait") };
         assert_eq!(change(Some("2"), "2"), AttributeWriteTiming::Skip);

@@ -7,7 +7,7 @@ pub(super) enum UsageError {
     #[error("`{0}` needs a value")]
     MissingValue(String),
 
-    // crm_mon and cibadmin.
+    // Errors of `crm_mon` and `cibadmin`.
     #[error("only `--output-as=xml` is supported; people use `hafen status`")]
     UnsupportedOutputFormat,
     #[error("only `--query` is supported: the configuration is in git")]
@@ -15,7 +15,7 @@ pub(super) enum UsageError {
     #[error("`{0}` is not supported, only `//node_state//nvpair[@name='NAME']`")]
     UnsupportedXpath(String),
 
-    // Attributes.
+    // Errors of `crm_attribute`, `crm_master` and `attrd_updater`.
     #[error("utilization is declared in git: `capacity` of nodes, `utilization` of resources")]
     NodeUtilizationUnsupported,
     #[error("patterns and all nodes at once are not supported")]
@@ -31,7 +31,7 @@ pub(super) enum UsageError {
     #[error("attributes of type `{0}` are not supported")]
     UnsupportedAttributeType(String),
 
-    // crm_node.
+    // Errors of `crm_node`.
     #[error("`{0}` is not the number of a node")]
     InvalidNodeNumber(String),
     #[error("nodes are removed by taking their document out of git")]
@@ -39,7 +39,7 @@ pub(super) enum UsageError {
     #[error("no command is given")]
     NoCommand,
 
-    // crm_resource.
+    // Errors of `crm_resource`.
     #[error("no resource is named")]
     NoResource,
     /// The agents VirtualDomain and Xen look for the words "not connected", and then give up without a warning.

@@ -29,7 +29,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The tools that agents find in their search path.
-pub const TOOLS: [&str; 7] =
+pub const PACEMAKER_TOOLS: [&str; 7] =
     ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater", "crm_mon", "cibadmin"];
 /// A stand-in for `pacemakerd`. The agents' function `ocf_local_nodename` asks `crm_node` for the node's name only if
 /// this program exists.
@@ -57,7 +57,7 @@ pub enum AttributeLifetime {
 pub enum AttributeOwner {
     /// The attribute belongs to a node. If `node` is None, that is the node on which the tool runs.
     Node { node: Option<NodeId>, lifetime: AttributeLifetime },
-    /// The whole cluster.
+    /// The attribute belongs to the whole cluster.
     Cluster,
 }
 
@@ -77,7 +77,7 @@ pub enum ShimRequest {
         owner: AttributeOwner,
         name: String,
         default: Option<String>,
-        style: AttributeFormat,
+        output_format: AttributeFormat,
     },
     /// Asks for the name of this node (`crm_node --name`).
     NodeName,
@@ -97,7 +97,7 @@ pub enum ShimRequest {
         resource: ResourceId,
         node: Option<NodeId>,
     },
-    /// A question about what runs where.
+    /// Asks for the status of nodes or resources (`crm_mon`, `cibadmin --query`, `crm_resource --locate`).
     Status(ShimStatusQuery),
     /// The call needs no change, such as deleting a value that cannot exist. The tool just succeeds.
     NoOp,
@@ -139,10 +139,10 @@ pub enum ShimResponse {
 pub struct ShimNode {
     pub number: u32,
     pub name: NodeId,
-    pub online: bool,
+    pub is_online: bool,
     /// The node is unreachable, and there is no proof yet that it is off.
-    pub unclean: bool,
-    pub drained: bool,
+    pub is_unclean: bool,
+    pub is_drained: bool,
     /// The node's transient attributes, which are cleared when it reboots.
     pub attributes: BTreeMap<String, String>,
 }
@@ -200,12 +200,12 @@ fn parse_tool_command_line(
 }
 
 /// The output and exit code that Pacemaker's real tool would have for this request and response.
-pub fn render(call: &ShimRequest, response: &ShimResponse) -> ShimOutput {
-    match (call, response) {
+pub fn render(request: &ShimRequest, response: &ShimResponse) -> ShimOutput {
+    match (request, response) {
         (ShimRequest::Unsupported { reason }, _) => ShimOutput::failure(EXIT_USAGE, reason),
         (_, ShimResponse::Failed(reason)) => ShimOutput::failure(EXIT_UNAVAILABLE, reason),
-        (ShimRequest::GetAttribute { owner, name, default, style }, ShimResponse::Value { node, value }) => {
-            render_attribute(owner, name, value.as_ref().or(default.as_ref()), *style, node.as_ref())
+        (ShimRequest::GetAttribute { owner, name, default, output_format }, ShimResponse::Value { node, value }) => {
+            render_attribute(owner, name, value.as_ref().or(default.as_ref()), *output_format, node.as_ref())
         }
         (ShimRequest::Status(query), ShimResponse::Status(status)) => match status.render(query) {
             Some(text) => ShimOutput::success(text),
@@ -217,8 +217,8 @@ pub fn render(call: &ShimRequest, response: &ShimResponse) -> ShimOutput {
         (_, ShimResponse::Number(number)) => ShimOutput::success(format!("{number}\n")),
         (_, ShimResponse::Quorate(quorate)) => ShimOutput::success(format!("{}\n", u8::from(*quorate))),
         (ShimRequest::Partition, ShimResponse::Nodes(nodes)) => {
-            let online = nodes.iter().filter(|node| node.online).map(|node| format!("{} ", node.name));
-            ShimOutput::success(online.collect::<String>() + "\n")
+            let online_names = nodes.iter().filter(|node| node.is_online).map(|node| format!("{} ", node.name));
+            ShimOutput::success(online_names.collect::<String>() + "\n")
         }
         (_, ShimResponse::Nodes(nodes)) => ShimOutput::success(nodes.iter().map(crm_node_list_line).collect()),
     }
@@ -226,7 +226,7 @@ pub fn render(call: &ShimRequest, response: &ShimResponse) -> ShimOutput {
 
 /// A line of `crm_node --list`.
 fn crm_node_list_line(node: &ShimNode) -> String {
-    let state = if node.online { "member" } else { "lost" };
+    let state = if node.is_online { "member" } else { "lost" };
     format!("{} {} {state}\n", node.number, node.name)
 }
 
@@ -234,28 +234,28 @@ fn crm_node_list_line(node: &ShimNode) -> String {
 /// few agents expect in the same directory. Replaces existing files of the tools' names.
 pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentError> {
     fs::create_dir_all(shim_dir).map_err(|source| AgentError::CreateDir { path: shim_dir.into(), source })?;
-    let binary = hafen_binary.display().to_string().replace('\'', r"'\''");
-    for tool in TOOLS {
-        write_script(shim_dir, tool, &tool_script(&binary, tool))?;
+    let escaped_binary_path = hafen_binary.display().to_string().replace('\'', r"'\''");
+    for tool in PACEMAKER_TOOLS {
+        write_script(shim_dir, tool, &tool_script(&escaped_binary_path, tool))?;
     }
     write_script(shim_dir, "pacemakerd", PACEMAKERD_STUB_SCRIPT)?;
-    write_script(shim_dir, super::guest::FENCE_PEER_HANDLER, &super::guest::fence_peer_script(&binary))?;
+    write_script(shim_dir, super::guest::FENCE_PEER_HANDLER, &super::guest::fence_peer_script(&escaped_binary_path))?;
     for name in SBIN_PROGRAMS_TO_SYMLINK {
         let real_path = Path::new("/usr/sbin").join(name);
-        let link = shim_dir.join(name);
-        if real_path.exists() && !link.exists() {
-            symlink(real_path, &link).map_err(|source| AgentError::Write { path: link, source })?;
+        let link_path = shim_dir.join(name);
+        if real_path.exists() && !link_path.exists() {
+            symlink(real_path, &link_path).map_err(|source| AgentError::Write { path: link_path, source })?;
         }
     }
     Ok(())
 }
 
-/// The script that stands in for a tool. `binary` is hafen's path, escaped for single quotes.
-fn tool_script(binary: &str, tool: &str) -> String {
+/// The script that stands in for a tool. `escaped_binary_path` is hafen's path, escaped for single quotes.
+fn tool_script(escaped_binary_path: &str, tool: &str) -> String {
     // `crm_node -n` answers from the environment, because agents need their node's name even while the daemon restarts.
     let node_name_shortcut = "[ \"$*\" != -n ] || [ -z \"$HAFEN_NODE\" ] || { echo \"$HAFEN_NODE\"; exit; }\n";
     let preamble = if tool == "crm_node" { node_name_shortcut } else { "" };
-    format!("#!/bin/sh\n{preamble}exec '{binary}' shim {tool} \"$@\"\n")
+    format!("#!/bin/sh\n{preamble}exec '{escaped_binary_path}' shim {tool} \"$@\"\n")
 }
 
 fn write_script(shim_dir: &Path, name: &str, text: &str) -> Result<(), AgentError> {
@@ -269,11 +269,11 @@ fn render_attribute(
     owner: &AttributeOwner,
     name: &str,
     value: Option<&String>,
-    style: AttributeFormat,
+    output_format: AttributeFormat,
     node: Option<&NodeId>,
 ) -> ShimOutput {
     let is_missing = value.is_none();
-    let stdout = match (style, value) {
+    let stdout = match (output_format, value) {
         (AttributeFormat::ValueOnly, Some(value)) => format!("{value}\n"),
         (AttributeFormat::CrmAttribute, value) => {
             let scope = match owner {
@@ -346,14 +346,14 @@ fn parse_attribute_call(
     {
         return Ok(ShimRequest::SetAttribute { owner, name, value: Some(value.into()), delay });
     }
-    let style = match tool {
+    let output_format = match tool {
         AttributeTool::AttrdUpdater => AttributeFormat::AttrdUpdaterOutput,
         AttributeTool::CrmAttribute | AttributeTool::CrmMaster if has_option(options, 'q') => {
             AttributeFormat::ValueOnly
         }
         AttributeTool::CrmAttribute | AttributeTool::CrmMaster => AttributeFormat::CrmAttribute,
     };
-    Ok(ShimRequest::GetAttribute { owner, name, default, style })
+    Ok(ShimRequest::GetAttribute { owner, name, default, output_format })
 }
 
 fn is_promotion_score(options: &[ParsedOption], tool: AttributeTool) -> bool {
@@ -419,7 +419,7 @@ fn parse_crm_resource(options: &[ParsedOption]) -> Result<ShimRequest, UsageErro
     match "BWz".chars().find(|short| has_option(options, *short)) {
         Some('B') => Ok(ShimRequest::Ban { resource: resource?, node: option_value(options, 'N').map(NodeId::from) }),
         Some('W') => Ok(ShimRequest::Status(ShimStatusQuery::Locate(resource?))),
-        // Agents cannot set a utilization under hafen, so deleting one has nothing to do.
+        // Agents cannot set a utilization under hafen, so there is never one to delete.
         Some(_) if has_option(options, 'd') => Ok(ShimRequest::NoOp),
         Some(_) => Err(UsageError::ResourceUtilizationUnsupported),
         None => Err(UsageError::UnsupportedCrmResourceCommand),

@@ -5,13 +5,13 @@ use super::error::UsageError;
 /// An option from the command line: its short name, and its value if it has one.
 pub(super) type ParsedOption = (char, Option<String>);
 
-pub(super) fn has_option(options: &[ParsedOption], short: char) -> bool {
-    options.iter().any(|(name, _)| *name == short)
+pub(super) fn has_option(options: &[ParsedOption], short_name: char) -> bool {
+    options.iter().any(|(name, _)| *name == short_name)
 }
 
 /// The value of an option. If it is given several times, the last one counts.
-pub(super) fn option_value(options: &[ParsedOption], short: char) -> Option<&str> {
-    options.iter().rev().find(|(name, _)| *name == short).and_then(|(_, value)| value.as_deref())
+pub(super) fn option_value(options: &[ParsedOption], short_name: char) -> Option<&str> {
+    options.iter().rev().find(|(name, _)| *name == short_name).and_then(|(_, value)| value.as_deref())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,61 +112,61 @@ pub(super) fn option_table_of(tool: &str) -> Option<OptionTable> {
 /// Reads options as getopt_long(3) does. Skips arguments that are not options, as the tools do: some agents give a bare
 /// delay to `attrd_updater`.
 pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<ParsedOption>, UsageError> {
-    let mut parser = OptionParser { table, args: args.iter().peekable(), parsed: Vec::new() };
+    let mut parser = OptionParser { table, args: args.iter().peekable(), parsed_options: Vec::new() };
     while let Some(arg) = parser.args.next() {
-        if let Some(long) = arg.strip_prefix("--") {
-            parser.parse_long_option(arg, long)?;
+        if let Some(long_option) = arg.strip_prefix("--") {
+            parser.parse_long_option(arg, long_option)?;
         } else if let Some(short_options) = arg.strip_prefix('-') {
             parser.parse_short_options(arg, short_options)?;
         }
     }
-    Ok(parser.parsed)
+    Ok(parser.parsed_options)
 }
 
 struct OptionParser<'a> {
     table: OptionTable,
     /// The arguments that are not parsed yet.
     args: std::iter::Peekable<std::slice::Iter<'a, String>>,
-    parsed: Vec<ParsedOption>,
+    parsed_options: Vec<ParsedOption>,
 }
 
 impl OptionParser<'_> {
-    /// Parses `--name` or `--name=value`. `long` is `arg` without its dashes.
-    fn parse_long_option(&mut self, arg: &str, long: &str) -> Result<(), UsageError> {
-        let (name, attached_value) = match long.split_once('=') {
+    /// Parses `--name` or `--name=value`. `long_option` is `arg` without its dashes.
+    fn parse_long_option(&mut self, arg: &str, long_option: &str) -> Result<(), UsageError> {
+        let (name, attached_value) = match long_option.split_once('=') {
             Some((name, value)) => (name, Some(value)),
-            None => (long, None),
+            None => (long_option, None),
         };
-        let Some(&(short, _, arity)) = self.table.iter().find(|(_, names, _)| names.contains(&name)) else {
+        let Some(&(short_name, _, arity)) = self.table.iter().find(|(_, names, _)| names.contains(&name)) else {
             return Err(UsageError::UnknownOption(arg.to_owned()));
         };
-        self.push_option(arg, short, arity, attached_value)
+        self.push_option(arg, short_name, arity, attached_value)
     }
 
     /// Parses a group of short options, of which the last may have a value. `short_options` is `arg` without its dash.
     fn parse_short_options(&mut self, arg: &str, short_options: &str) -> Result<(), UsageError> {
-        let mut rest = short_options.chars();
-        while let Some(given_letter) = rest.next() {
-            let short = self.resolve_alias(given_letter);
-            let Some(&(_, _, arity)) = self.table.iter().find(|(name, ..)| *name == short) else {
+        let mut remaining_letters = short_options.chars();
+        while let Some(given_letter) = remaining_letters.next() {
+            let short_name = self.resolve_alias(given_letter);
+            let Some(&(_, _, arity)) = self.table.iter().find(|(name, ..)| *name == short_name) else {
                 return Err(UsageError::UnknownOption(arg.to_owned()));
             };
             if arity != Flag {
-                let attached_value = Some(rest.as_str()).filter(|rest| !rest.is_empty());
-                return self.push_option(arg, short, arity, attached_value);
+                let attached_value = Some(remaining_letters.as_str()).filter(|value| !value.is_empty());
+                return self.push_option(arg, short_name, arity, attached_value);
             }
-            self.parsed.push((short, None));
+            self.parsed_options.push((short_name, None));
         }
         Ok(())
     }
 
     /// Translates old short names: `-Q` is quiet for `crm_attribute` and `crm_master`, but query for `attrd_updater`.
-    fn resolve_alias(&self, short: char) -> char {
-        match short {
+    fn resolve_alias(&self, short_name: char) -> char {
+        match short_name {
             'Q' if self.table == CRM_ATTRIBUTE_OPTIONS => 'q',
             'Q' if self.table == ATTRD_UPDATER_OPTIONS => 'G',
             'U' if self.table == CRM_ATTRIBUTE_OPTIONS => 'N',
-            _ => short,
+            _ => short_name,
         }
     }
 
@@ -174,7 +174,7 @@ impl OptionParser<'_> {
     fn push_option(
         &mut self,
         arg: &str,
-        short: char,
+        short_name: char,
         arity: OptionArity,
         attached_value: Option<&str>,
     ) -> Result<(), UsageError> {
@@ -184,7 +184,7 @@ impl OptionParser<'_> {
             (None, Required) => Some(self.args.next().ok_or_else(|| UsageError::MissingValue(arg.to_owned()))?.clone()),
             (None, Optional) => self.args.next_if(|next| !next.starts_with('-')).cloned(),
         };
-        self.parsed.push((short, value));
+        self.parsed_options.push((short_name, value));
         Ok(())
     }
 }

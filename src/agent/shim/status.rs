@@ -22,7 +22,7 @@ pub enum ShimStatusQuery {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShimClusterStatus {
-    pub quorate: bool,
+    pub is_quorate: bool,
     pub nodes: Vec<ShimNode>,
     pub instances: Vec<ShimInstance>,
 }
@@ -35,7 +35,7 @@ pub struct ShimInstance {
     pub node: NodeId,
     /// Pacemaker's name for the instance's role, such as `Promoted`, or for the operation that is under way.
     pub role: &'static str,
-    pub failed: bool,
+    pub has_failed: bool,
 }
 
 impl ShimStatusQuery {
@@ -47,9 +47,10 @@ impl ShimStatusQuery {
 
     /// Parses `//node_state//nvpair[@name='NAME']`, in which `[@crmd='online']` may follow `node_state`.
     fn parse_attribute_xpath(xpath: &str) -> Option<Self> {
-        let rest = xpath.strip_prefix("//node_state")?;
-        let after_online_filter = rest.strip_prefix("[@crmd='online']");
-        let name = after_online_filter.unwrap_or(rest).strip_prefix("//nvpair[@name='")?.strip_suffix("']")?;
+        let after_node_state = xpath.strip_prefix("//node_state")?;
+        let after_online_filter = after_node_state.strip_prefix("[@crmd='online']");
+        let name =
+            after_online_filter.unwrap_or(after_node_state).strip_prefix("//nvpair[@name='")?.strip_suffix("']")?;
         if name.contains('\'') {
             return None;
         }
@@ -64,7 +65,7 @@ impl ShimClusterStatus {
             ShimStatusQuery::CrmMon => Some(self.crm_mon_xml()),
             ShimStatusQuery::Cib => Some(self.cib_xml()),
             ShimStatusQuery::Attribute { name, online_only } => {
-                let nodes = self.nodes.iter().filter(|node| node.online || !online_only);
+                let nodes = self.nodes.iter().filter(|node| node.is_online || !online_only);
                 let nvpairs: String =
                     nodes.filter_map(|node| Some(nvpair_xml(name, node.attributes.get(name)?))).collect();
                 if nvpairs.is_empty() {
@@ -86,7 +87,7 @@ impl ShimClusterStatus {
         format!(
             "<pacemaker-result>\n<summary>\n<current_dc with_quorum=\"{}\"/>\n</summary>\n<nodes>\n{}</nodes>\n\
              <resources>\n{}</resources>\n</pacemaker-result>\n",
-            self.quorate,
+            self.is_quorate,
             self.nodes.iter().map(node_xml).collect::<String>(),
             self.instances.iter().map(resource_xml).collect::<String>()
         )
@@ -96,7 +97,7 @@ impl ShimClusterStatus {
         let nodes: String = self.nodes.iter().map(node_state_xml).collect();
         format!(
             "<cib have-quorum=\"{}\">\n<configuration/>\n<status>\n{nodes}</status>\n</cib>\n",
-            u8::from(self.quorate)
+            u8::from(self.is_quorate)
         )
     }
 }
@@ -109,28 +110,28 @@ fn crm_resource_locate_line(instance: &ShimInstance) -> String {
 }
 
 fn node_xml(node: &ShimNode) -> String {
-    let ShimNode { name, number, online, drained, unclean, .. } = node;
+    let ShimNode { name, number, is_online, is_drained, is_unclean, .. } = node;
     format!(
-        "<node name=\"{name}\" id=\"{number}\" online=\"{online}\" standby=\"{drained}\" unclean=\"{unclean}\" \
+        "<node name=\"{name}\" id=\"{number}\" online=\"{is_online}\" standby=\"{is_drained}\" unclean=\"{is_unclean}\" \
          type=\"member\"/>\n"
     )
 }
 
 fn resource_xml(instance: &ShimInstance) -> String {
-    let ShimInstance { resource, agent, node, role, failed } = instance;
+    let ShimInstance { resource, agent, node, role, has_failed } = instance;
     format!(
         "<resource id=\"{resource}\" resource_agent=\"{}\" role=\"{role}\" active=\"true\" orphaned=\"false\" \
-         failed=\"{failed}\" nodes_running_on=\"1\">\n<node name=\"{node}\"/>\n</resource>\n",
+         failed=\"{has_failed}\" nodes_running_on=\"1\">\n<node name=\"{node}\"/>\n</resource>\n",
         escape(agent)
     )
 }
 
 fn node_state_xml(node: &ShimNode) -> String {
-    let ShimNode { name, number, online, attributes, .. } = node;
-    let crmd = if *online { "online" } else { "offline" };
+    let ShimNode { name, number, is_online, attributes, .. } = node;
+    let crmd_state = if *is_online { "online" } else { "offline" };
     let nvpairs: String = attributes.iter().map(|(name, value)| nvpair_xml(name, value)).collect();
     format!(
-        "<node_state id=\"{number}\" uname=\"{name}\" crmd=\"{crmd}\">\n<transient_attributes>\n\
+        "<node_state id=\"{number}\" uname=\"{name}\" crmd=\"{crmd_state}\">\n<transient_attributes>\n\
          <instance_attributes>\n{nvpairs}</instance_attributes>\n</transient_attributes>\n</node_state>\n"
     )
 }

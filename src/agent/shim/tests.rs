@@ -48,33 +48,50 @@ fn attributes_are_set_as_agents_do_it() {
 #[test]
 fn attributes_are_read_and_deleted_as_agents_do_it() {
     use AttributeLifetime::{Forever, Reboot};
-    let get = |owner, name: &str, style| ShimRequest::GetAttribute { owner, name: name.into(), default: None, style };
-    let delete =
+    let get_request = |owner, name: &str, output_format| ShimRequest::GetAttribute {
+        owner,
+        name: name.into(),
+        default: None,
+        output_format,
+    };
+    let delete_request =
         |owner, name: &str| ShimRequest::SetAttribute { owner, name: name.into(), value: None, delay: Duration::ZERO };
     for (line, expected) in [
-        ("crm_attribute -l reboot -N n1 -n pg -G -q", get(node_owner("n1", Reboot), "pg", AttributeFormat::ValueOnly)),
+        (
+            "crm_attribute -l reboot -N n1 -n pg -G -q",
+            get_request(node_owner("n1", Reboot), "pg", AttributeFormat::ValueOnly),
+        ),
         (
             "crm_attribute -N n1 -l reboot --name b --quiet",
-            get(node_owner("n1", Reboot), "b", AttributeFormat::ValueOnly),
+            get_request(node_owner("n1", Reboot), "b", AttributeFormat::ValueOnly),
         ),
         (
             "crm_attribute -N n1 -l reboot --name b --query",
-            get(node_owner("n1", Reboot), "b", AttributeFormat::CrmAttribute),
+            get_request(node_owner("n1", Reboot), "b", AttributeFormat::CrmAttribute),
         ),
         (
             "crm_attribute --type nodes --node n1 -n a -G -q",
-            get(node_owner("n1", Forever), "a", AttributeFormat::ValueOnly),
+            get_request(node_owner("n1", Forever), "a", AttributeFormat::ValueOnly),
         ),
-        ("crm_attribute -p -G -N n1", get(node_owner("n1", Reboot), "master-db", AttributeFormat::CrmAttribute)),
+        (
+            "crm_attribute -p -G -N n1",
+            get_request(node_owner("n1", Reboot), "master-db", AttributeFormat::CrmAttribute),
+        ),
         (
             "crm_master -N n1 -l reboot -G --quiet",
-            get(node_owner("n1", Reboot), "master-db", AttributeFormat::ValueOnly),
+            get_request(node_owner("n1", Reboot), "master-db", AttributeFormat::ValueOnly),
         ),
-        ("attrd_updater -p -N n1 -n g -Q", get(node_owner("n1", Reboot), "g", AttributeFormat::AttrdUpdaterOutput)),
-        ("attrd_updater --query -n g -N n1", get(node_owner("n1", Reboot), "g", AttributeFormat::AttrdUpdaterOutput)),
-        ("crm_attribute -p -D", delete(node_owner("", Reboot), "master-db")),
-        ("crm_attribute -N n1 -l reboot --name b -D", delete(node_owner("n1", Reboot), "b")),
-        ("attrd_updater -D -S state -n ip", delete(node_owner("", Reboot), "ip")),
+        (
+            "attrd_updater -p -N n1 -n g -Q",
+            get_request(node_owner("n1", Reboot), "g", AttributeFormat::AttrdUpdaterOutput),
+        ),
+        (
+            "attrd_updater --query -n g -N n1",
+            get_request(node_owner("n1", Reboot), "g", AttributeFormat::AttrdUpdaterOutput),
+        ),
+        ("crm_attribute -p -D", delete_request(node_owner("", Reboot), "master-db")),
+        ("crm_attribute -N n1 -l reboot --name b -D", delete_request(node_owner("n1", Reboot), "b")),
+        ("attrd_updater -D -S state -n ip", delete_request(node_owner("", Reboot), "ip")),
     ] {
         assert_eq!(parse_line(line), expected, "{line}");
     }
@@ -102,9 +119,9 @@ fn other_calls_are_node_queries_bans_or_unsupported() {
         "attrd_updater -n a -U 1 -d soon",
         "crm_node -N x",
     ] {
-        let refused = parse_line(line);
-        assert!(matches!(&refused, ShimRequest::Unsupported { reason: what } if !what.is_empty()), "{line}");
-        assert_eq!(render(&refused, &ShimResponse::Done).exit_code, EXIT_USAGE);
+        let request = parse_line(line);
+        assert!(matches!(&request, ShimRequest::Unsupported { reason } if !reason.is_empty()), "{line}");
+        assert_eq!(render(&request, &ShimResponse::Done).exit_code, EXIT_USAGE);
     }
 }
 
@@ -112,7 +129,7 @@ fn other_calls_are_node_queries_bans_or_unsupported() {
 fn answers_are_printed_as_the_tools_would() {
     let value = |value: Option<&str>| ShimResponse::Value { node: Some("n1".into()), value: value.map(str::to_owned) };
     let nodes = ShimResponse::Nodes(vec![
-        ShimNode { number: 1, name: "n1".into(), online: true, ..ShimNode::default() },
+        ShimNode { number: 1, name: "n1".into(), is_online: true, ..ShimNode::default() },
         ShimNode { number: 2, name: "n2".into(), ..ShimNode::default() },
     ]);
     for (line, answer, stdout, code) in [
@@ -132,23 +149,23 @@ fn answers_are_printed_as_the_tools_would() {
         ("crm_node -q", ShimResponse::Quorate(true), "1\n", 0),
         ("crm_node -n", ShimResponse::Failed("no quorum".into()), "", EXIT_UNAVAILABLE),
     ] {
-        let rendered = render(&parse_line(line), &answer);
-        assert_eq!((rendered.stdout.as_str(), rendered.exit_code), (stdout, code), "{line}");
+        let tool_output = render(&parse_line(line), &answer);
+        assert_eq!((tool_output.stdout.as_str(), tool_output.exit_code), (stdout, code), "{line}");
     }
 }
 
 #[test]
 fn installed_shims_run_hafen() {
     let dir = tempfile::tempdir().unwrap();
-    let hafen = dir.path().join("it's hafen");
-    fs::write(&hafen, "#!/bin/sh\necho \"$@\"\n").unwrap();
-    fs::set_permissions(&hafen, fs::Permissions::from_mode(0o755)).unwrap();
-    let shims = dir.path().join("shims");
+    let fake_hafen_binary = dir.path().join("it's hafen");
+    fs::write(&fake_hafen_binary, "#!/bin/sh\necho \"$@\"\n").unwrap();
+    fs::set_permissions(&fake_hafen_binary, fs::Permissions::from_mode(0o755)).unwrap();
+    let shim_dir = dir.path().join("shims");
     for _ in 0..2 {
-        install_shims(&shims, &hafen).unwrap();
+        install_shims(&shim_dir, &fake_hafen_binary).unwrap();
     }
     let output = std::process::Command::new("sh")
-        .args(["-c", "\"$0\" -p -v 5", &shims.join("crm_attribute").display().to_string()])
+        .args(["-c", "\"$0\" -p -v 5", &shim_dir.join("crm_attribute").display().to_string()])
         .output()
         .unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "shim crm_attribute -p -v 5\n");
@@ -165,13 +182,13 @@ fn a_value_is_set_together_with_its_delay() {
 
 #[test]
 fn agents_find_the_primary_and_their_peers() {
-    let node = |name: &str, online| {
+    let node = |name: &str, is_online| {
         let attributes = [("broker".to_owned(), format!("<{name}>"))].into();
-        ShimNode { name: name.into(), online, attributes, ..ShimNode::default() }
+        ShimNode { name: name.into(), is_online, attributes, ..ShimNode::default() }
     };
     let (resource, agent) = ("db".into(), "ocf:heartbeat:redis".into());
-    let instances = vec![ShimInstance { resource, agent, node: "n1".into(), role: "Promoted", failed: false }];
-    let status = ShimClusterStatus { quorate: true, nodes: vec![node("n1", true), node("n2", false)], instances };
+    let instances = vec![ShimInstance { resource, agent, node: "n1".into(), role: "Promoted", has_failed: false }];
+    let status = ShimClusterStatus { is_quorate: true, nodes: vec![node("n1", true), node("n2", false)], instances };
     let stdout_of = |line: &str| render(&parse_line(line), &ShimResponse::Status(status.clone())).stdout;
     for line in ["crm_mon -1 --output-as=xml", "crm_mon -1X", "crm_mon -r --as-xml"] {
         let xml = stdout_of(line);
@@ -180,9 +197,9 @@ fn agents_find_the_primary_and_their_peers() {
         assert!(xml.contains(r#"<node name="n2" id="0" online="false""#), "{xml}");
     }
     roxmltree::Document::parse(&stdout_of("cibadmin -Q")).unwrap();
-    let brokers = |nodes| stdout_of(&format!("cibadmin -Q --xpath //{nodes}//nvpair[@name='broker']"));
-    assert_eq!(brokers("node_state").matches("<nvpair").count(), 2);
-    assert_eq!(brokers("node_state[@crmd='online']").matches("<nvpair").count(), 1);
+    let query_broker_attributes = |nodes| stdout_of(&format!("cibadmin -Q --xpath //{nodes}//nvpair[@name='broker']"));
+    assert_eq!(query_broker_attributes("node_state").matches("<nvpair").count(), 2);
+    assert_eq!(query_broker_attributes("node_state[@crmd='online']").matches("<nvpair").count(), 1);
     assert_eq!(stdout_of("crm_resource --resource db:0 --locate"), "resource db is running on: n1 Master\n");
 }
 
@@ -194,22 +211,23 @@ fn utilization_calls_of_vm_agents_cause_no_warning() {
     assert_eq!(parse_line("crm_resource --resource=vm --utilization --delete-parameter=cpu"), ShimRequest::NoOp);
 }
 
-/// The cluster tools that a script names in a command, each with the options behind it.
-fn tools_in(script: &str) -> Vec<(&str, Vec<&str>)> {
+/// The cluster tools that a script names in a command, each with the options that follow it.
+fn tool_calls_in(script: &str) -> Vec<(&str, Vec<&str>)> {
     const UNSUPPORTED_TOOLS: [&str; 7] =
         ["crm_simulate", "crm_failcount", "crm_standby", "crm_ticket", "crm_verify", "crmadmin", "stonith_admin"];
-    let (before, rest) = script.split_once("<resource-agent").unwrap_or((script, ""));
-    let lines = before.lines().chain(rest.rsplit_once("</resource-agent>").unwrap_or_default().1.lines());
+    let (before_metadata, from_metadata) = script.split_once("<resource-agent").unwrap_or((script, ""));
+    let lines =
+        before_metadata.lines().chain(from_metadata.rsplit_once("</resource-agent>").unwrap_or_default().1.lines());
     let lines = lines.filter(|line| !line.trim_start().starts_with(['#', ':']));
     let mut calls = Vec::new();
     for command in lines.flat_map(|line| line.split(['|', ';', ')', '`'])) {
-        let mut in_tool_call = false;
+        let mut is_in_tool_call = false;
         for word in command.split([' ', '\t', '"', '(', ',', '=', '/']) {
             let name = word.trim_end_matches("_no_validation");
-            if TOOLS.contains(&name) || UNSUPPORTED_TOOLS.contains(&name) {
+            if PACEMAKER_TOOLS.contains(&name) || UNSUPPORTED_TOOLS.contains(&name) {
                 calls.push((name, Vec::new()));
-                in_tool_call = true;
-            } else if let Some((_, options)) = calls.last_mut().filter(|_| in_tool_call && word.starts_with('-')) {
+                is_in_tool_call = true;
+            } else if let Some((_, options)) = calls.last_mut().filter(|_| is_in_tool_call && word.starts_with('-')) {
                 options.push(word);
             }
         }
@@ -220,14 +238,14 @@ fn tools_in(script: &str) -> Vec<(&str, Vec<&str>)> {
 /// `make deps` installs `resource-agents`, and unpacks the agents of DRBD and Pacemaker.
 #[test]
 fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
-    let unpacked = hafen_model::testing::repository_path("target/agent-lab/usr/lib/ocf/resource.d");
+    let unpacked_agents_dir = hafen_model::testing::repository_path("target/agent-lab/usr/lib/ocf/resource.d");
     let dirs = [
         ("heartbeat", "/usr/lib/ocf/resource.d/heartbeat".into()),
         ("heartbeat", "/usr/lib/ocf/lib/heartbeat".into()),
-        ("linbit", unpacked.join("linbit")),
-        ("pacemaker", unpacked.join("pacemaker")),
+        ("linbit", unpacked_agents_dir.join("linbit")),
+        ("pacemaker", unpacked_agents_dir.join("pacemaker")),
     ];
-    let (mut calls, mut unsupported_calls) = (0, Vec::new());
+    let (mut call_count, mut unsupported_calls) = (0, Vec::new());
     for (provider, dir) in dirs {
         let files = fs::read_dir(&dir).expect("`make deps` installs the agents");
         for file in files.flatten() {
@@ -236,8 +254,8 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
                 continue;
             }
             let script = fs::read_to_string(file.path()).unwrap_or_default();
-            for (tool, flags) in tools_in(&script) {
-                calls += 1;
+            for (tool, flags) in tool_calls_in(&script) {
+                call_count += 1;
                 let accepts_flag =
                     |table, flag: &str| parse_options(table, &[flag.into(), "1".into()]).is_ok() || flag == "--";
                 let is_supported =
@@ -248,6 +266,6 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
             }
         }
     }
-    assert!(calls > 100, "the scan found only {calls} calls");
+    assert!(call_count > 100, "the scan found only {call_count} calls");
     assert_eq!(unsupported_calls, Vec::<String>::new());
 }

@@ -26,8 +26,9 @@ pub(super) async fn subscribe_to_unit_changes(
     bus: &Connection,
     path: &OwnedObjectPath,
 ) -> Result<MessageStream, SystemdError> {
-    let rule = MatchRule::builder().msg_type(zbus::message::Type::Signal).path(path).interface(PROPERTIES_INTERFACE);
-    Ok(MessageStream::for_match_rule(rule.member("PropertiesChanged").build()?, bus, None).await?)
+    let match_rule =
+        MatchRule::builder().msg_type(zbus::message::Type::Signal).path(path).interface(PROPERTIES_INTERFACE);
+    Ok(MessageStream::for_match_rule(match_rule.member("PropertiesChanged").build()?, bus, None).await?)
 }
 
 /// Whether the host is shutting down.
@@ -44,7 +45,7 @@ pub(super) async fn pending_job_id(bus: &Connection, path: &OwnedObjectPath) -> 
         .call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "Get", &(UNIT_INTERFACE, "Job"))
         .await?;
     let value: OwnedVariant = reply.body().deserialize()?;
-    let (job, _): (u32, OwnedObjectPath) =
+    let (job_id, _): (u32, OwnedObjectPath) =
         value.try_into().map_err(|error| SystemdError::InvalidProperty(Box::new(error)))?;
-    Ok(job)
+    Ok(job_id)
 }

@@ -7,11 +7,10 @@
 //! Before hafen starts a unit, it writes a drop-in below `/run/systemd/system` (gone at the next boot). `Restart=no`
 //! prevents that systemd and hafen both restart the unit. `Before=hafen.service` makes a shutdown of the host stop
 //! hafen first, and hafen then stops the unit at its place in the order. systemd would start a unit that is enabled at
-//! boot without asking the cluster. So a node where the unit is enabled, and does not run, counts as a node where the
-//! unit is not installed. If such an enabled unit does run, the output of its monitor contains a warning.
+//! boot without asking the cluster. To keep the cluster from using such a node, a stopped unit that is enabled at boot
+//! is reported as not installed. If such an enabled unit does run, the output of its monitor contains a warning.
 //!
-//! Not here: migration, which units do not have, and promotion. A unit is promoted by loading other configuration
-//! files, which `runner` handles.
+//! Units cannot be migrated. A unit is promoted by loading other configuration files, which `runner` handles.
 
 mod dbus;
 mod drop_in;
@@ -110,9 +109,9 @@ impl Systemd {
             // Reset systemd's start rate limit (`StartLimitBurst`), so that restarts for a promotion or demotion cannot
             // hit it.
             reset_failed(&bus, &unit).await;
-            let result = self.run_job(&bus, method, &unit, "replace").await?;
+            let job_result = self.run_job(&bus, method, &unit, "replace").await?;
             let state = SystemdUnitState::load(&bus, &unit).await.map_err(SystemdError::mark_job_request_sent)?;
-            Ok(state.action_result_after_job(action, &unit, &result))
+            Ok(state.action_result_after_job(action, &unit, &job_result))
         };
         self.run_with_timeout(&unit, timeout, work).await
     }
@@ -155,7 +154,7 @@ impl Systemd {
     }
 
     /// Sends a [`ProcessDeath`] when the unit is no longer active, and then ends.
-    pub async fn watch(&self, instance: InstanceId, unit: &str, deaths: mpsc::Sender<ProcessDeath>) {
+    pub async fn watch(&self, instance: InstanceId, unit: &str, death_sender: mpsc::Sender<ProcessDeath>) {
         let unit = full_unit_name(unit);
         // A unit that already ran when the daemon started may lack hafen's drop-in, which sets `Restart=no`.
         if let Err(error) = self.install_drop_in(&unit).await {
@@ -164,9 +163,9 @@ impl Systemd {
         loop {
             match self.wait_until_inactive(&unit).await {
                 Ok(state) => {
-                    let what = format!("unit {unit} is {state}");
-                    tracing::info!(%instance, what, "a process of an instance ended");
-                    let _ = deaths.send(ProcessDeath { instance, description: what }).await;
+                    let description = format!("unit {unit} is {state}");
+                    tracing::info!(%instance, what = description, "a process of an instance ended");
+                    let _ = death_sender.send(ProcessDeath { instance, description }).await;
                     return;
                 }
                 Err(error) => {
@@ -177,16 +176,16 @@ impl Systemd {
         }
     }
 
-    /// Waits until systemd has no job for the unit. This is needed if a daemon died while it started or stopped the
-    /// unit.
+    /// Waits until systemd has no job (a queued start or stop) for the unit. This is needed if a daemon died while it
+    /// started or stopped the unit.
     pub async fn wait_for_pending_job(&self, unit: &str) {
         let unit = full_unit_name(unit);
         let work = async {
             let bus = self.bus().await?;
             let path = load_unit(&bus, &unit).await?;
-            let mut changes = subscribe_to_unit_changes(&bus, &path).await?;
+            let mut property_changes = subscribe_to_unit_changes(&bus, &path).await?;
             while pending_job_id(&bus, &path).await? != 0 {
-                changes.next().await;
+                property_changes.next().await;
             }
             Ok::<(), SystemdError>(())
         };
@@ -200,7 +199,7 @@ impl Systemd {
     async fn probe(&self, unit: &str, kind: ActionKind) -> Result<UnitActionResult, SystemdError> {
         let bus = self.bus().await?;
         let path = load_unit(&bus, unit).await?;
-        let mut changes = subscribe_to_unit_changes(&bus, &path).await?;
+        let mut property_changes = subscribe_to_unit_changes(&bus, &path).await?;
         loop {
             let state = SystemdUnitState::read(&bus, &path).await?;
             if let Some(result) = state.monitor_result(unit, kind) {
@@ -208,7 +207,7 @@ impl Systemd {
             }
             // The unit is starting or stopping, so wait for the next change. The time-out of the action limits this
             // wait.
-            changes.next().await;
+            property_changes.next().await;
         }
     }
 
@@ -223,9 +222,9 @@ impl Systemd {
             return Ok(result);
         }
         self.install_drop_in(unit).await?;
-        let result = self.run_job(&bus, "StartUnit", unit, "replace").await?;
+        let job_result = self.run_job(&bus, "StartUnit", unit, "replace").await?;
         let state = SystemdUnitState::read(&bus, &path).await.map_err(SystemdError::mark_job_request_sent)?;
-        Ok(state.action_result_after_job("start", unit, &result))
+        Ok(state.action_result_after_job("start", unit, &job_result))
     }
 
     async fn stop(&self, unit: &str) -> Result<UnitActionResult, SystemdError> {
@@ -240,15 +239,15 @@ impl Systemd {
         // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
         // hafen waits for this stop. The job mode `ignore-dependencies` breaks this deadlock: the unit then stops
         // without waiting for hafen.
-        let mode = if is_shutting_down(&bus).await? { "ignore-dependencies" } else { "replace" };
-        let result = self.run_job(&bus, "StopUnit", unit, mode).await?;
+        let job_mode = if is_shutting_down(&bus).await? { "ignore-dependencies" } else { "replace" };
+        let job_result = self.run_job(&bus, "StopUnit", unit, job_mode).await?;
         // A failed unit stays `failed` after a stop. Its failure was already reported, so reset the state. Otherwise
         // the same failure would be counted again.
         reset_failed(&bus, unit).await;
         let state = SystemdUnitState::read(&bus, &path).await?;
         Ok(match state.active_state.as_str() {
             "inactive" | "failed" => (ExecStatus::Exited(0), String::new()),
-            _ => (ExecStatus::Exited(1), format!("stop of {unit}: job {result}, now {state}")),
+            _ => (ExecStatus::Exited(1), format!("stop of {unit}: job {job_result}, now {state}")),
         })
     }
 
@@ -258,20 +257,21 @@ impl Systemd {
         bus: &Connection,
         method: &'static str,
         unit: &str,
-        mode: &'static str,
+        job_mode: &'static str,
     ) -> Result<String, SystemdError> {
-        let rule =
+        let match_rule =
             MatchRule::builder().msg_type(zbus::message::Type::Signal).path(MANAGER_PATH).interface(MANAGER_INTERFACE);
-        let mut removed_jobs = MessageStream::for_match_rule(rule.member("JobRemoved").build()?, bus, None).await?;
-        let body = (unit, mode);
+        let mut removed_jobs =
+            MessageStream::for_match_rule(match_rule.member("JobRemoved").build()?, bus, None).await?;
+        let body = (unit, job_mode);
         let reply = bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), method, &body).await;
         let reply = reply.map_err(|error| SystemdError::from(error).mark_job_request_sent())?;
         let job_result = async {
-            let job: OwnedObjectPath = reply.body().deserialize()?;
+            let job_path: OwnedObjectPath = reply.body().deserialize()?;
             while let Some(message) = removed_jobs.next().await {
                 let message = message?;
                 let (_, path, _, result): (u32, OwnedObjectPath, String, String) = message.body().deserialize()?;
-                if path == job {
+                if path == job_path {
                     return Ok(result);
                 }
             }
@@ -293,9 +293,10 @@ impl Systemd {
     /// How long systemd may take to stop a unit, including the time to kill it. Zero if `TimeoutStopUSec` cannot be
     /// read.
     async fn stop_timeout(&self, unit: &str) -> Duration {
-        let micros = self.service_property(unit, "TimeoutStopUSec").await.and_then(|value| u64::try_from(value).ok());
-        micros.map_or(Duration::ZERO, |micros| {
-            Duration::from_micros(micros).min(MAX_STOP_TIMEOUT) + UNIT_STOP_TIMEOUT_MARGIN
+        let timeout_micros =
+            self.service_property(unit, "TimeoutStopUSec").await.and_then(|value| u64::try_from(value).ok());
+        timeout_micros.map_or(Duration::ZERO, |timeout_micros| {
+            Duration::from_micros(timeout_micros).min(MAX_STOP_TIMEOUT) + UNIT_STOP_TIMEOUT_MARGIN
         })
     }
 
@@ -316,31 +317,31 @@ impl Systemd {
     /// Cancels the unit's job after a time-out, so that systemd does not finish it later without the cluster's
     /// knowledge.
     async fn cancel_job(&self, unit: &str, timeout: Duration) -> String {
-        let cancel = async {
+        let cancellation = async {
             let bus = self.bus().await?;
-            let job = pending_job_id(&bus, &load_unit(&bus, unit).await?).await?;
-            if job != 0 {
-                bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "CancelJob", &(job,))
+            let job_id = pending_job_id(&bus, &load_unit(&bus, unit).await?).await?;
+            if job_id != 0 {
+                bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "CancelJob", &(job_id,))
                     .await?;
             }
             Ok::<(), SystemdError>(())
         };
         // Ignore a failure, and wait only briefly: systemd itself may hang.
-        let _ = tokio::time::timeout(Duration::from_secs(1), cancel).await;
+        let _ = tokio::time::timeout(Duration::from_secs(1), cancellation).await;
         format!("{unit} did not reach the wanted state within {} ms", timeout.as_millis())
     }
 
     async fn wait_until_inactive(&self, unit: &str) -> Result<String, SystemdError> {
         let bus = self.bus().await?;
         let path = load_unit(&bus, unit).await?;
-        let mut changes = subscribe_to_unit_changes(&bus, &path).await?;
+        let mut property_changes = subscribe_to_unit_changes(&bus, &path).await?;
         loop {
             let state = SystemdUnitState::read(&bus, &path).await?;
             match state.active_state.as_str() {
                 "active" | "reloading" | "activating" => {}
                 _ => return Ok(state.to_string()),
             }
-            if changes.next().await.is_none() {
+            if property_changes.next().await.is_none() {
                 return Err(SystemdError::Disconnected);
             }
         }

@@ -35,25 +35,26 @@ async fn a_real_unit_is_run() {
     fs::write(&file, "[Service]\nExecStart=/bin/sleep 1000\nRestart=always\nRestartSec=100ms\n").unwrap();
     let systemd = Systemd::new();
     let timeout = Duration::from_secs(20);
-    let (missing, _) = systemd.run_action(ActionKind::Probe, "hafen-no-such-unit", timeout).await;
-    assert_eq!(missing, ExecStatus::NotInstalled);
-    let act = async |kind| systemd.run_action(kind, &unit, timeout).await;
-    let assert_monitor_exits = async |code| assert_eq!(act(ActionKind::Monitor).await.0, ExecStatus::Exited(code));
+    let (missing_unit_status, _) = systemd.run_action(ActionKind::Probe, "hafen-no-such-unit", timeout).await;
+    assert_eq!(missing_unit_status, ExecStatus::NotInstalled);
+    let run_action = async |kind| systemd.run_action(kind, &unit, timeout).await;
+    let assert_monitor_exits =
+        async |code| assert_eq!(run_action(ActionKind::Monitor).await.0, ExecStatus::Exited(code));
     assert_monitor_exits(7).await;
-    let started = act(ActionKind::Start).await;
-    assert_eq!(started.0, ExecStatus::Exited(0), "{}", started.1);
+    let start_result = run_action(ActionKind::Start).await;
+    assert_eq!(start_result.0, ExecStatus::Exited(0), "{}", start_result.1);
     assert_monitor_exits(0).await;
     let (deaths, mut death_receiver) = mpsc::channel(4);
-    let watching = systemd.watch(InstanceId::plain("u"), &unit, deaths);
-    let killing = async {
+    let watch_future = systemd.watch(InstanceId::plain("u"), &unit, deaths);
+    let kill_future = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let kill = ["kill", "-s", "KILL", &unit];
-        assert!(std::process::Command::new("systemctl").args(kill).status().unwrap().success());
+        let kill_args = ["kill", "-s", "KILL", &unit];
+        assert!(std::process::Command::new("systemctl").args(kill_args).status().unwrap().success());
     };
-    tokio::join!(watching, killing);
+    tokio::join!(watch_future, kill_future);
     assert!(death_receiver.try_recv().unwrap().description.contains("failed"));
     assert_monitor_exits(1).await;
-    assert_eq!(act(ActionKind::Stop).await.0, ExecStatus::Exited(0));
+    assert_eq!(run_action(ActionKind::Stop).await.0, ExecStatus::Exited(0));
     assert_monitor_exits(7).await;
     fs::remove_file(file).unwrap();
     fs::remove_dir_all(Path::new(RUNTIME_UNIT_DIR).join(format!("{unit}.d"))).unwrap();

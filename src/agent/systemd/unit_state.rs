@@ -36,7 +36,7 @@ impl SystemdUnitState {
             .await?;
         let mut properties: HashMap<String, OwnedVariant> = reply.body().deserialize()?;
         let wanted_by = properties.remove("WantedBy").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
-        let id: Vec<u8> =
+        let invocation_id_bytes: Vec<u8> =
             properties.remove("InvocationID").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
         let mut take_string =
             |name: &str| properties.remove(name).and_then(|value| String::try_from(value).ok()).unwrap_or_default();
@@ -46,15 +46,15 @@ impl SystemdUnitState {
             sub_state: take_string("SubState"),
             unit_file_state: take_string("UnitFileState"),
             wanted_by,
-            invocation_id: id.iter().map(|byte| format!("{byte:02x}")).collect(),
+            invocation_id: invocation_id_bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
         })
     }
 
     /// The result of an action whose systemd job (start, reload or restart) should have left the unit running.
-    pub(super) fn action_result_after_job(&self, action: &str, unit: &str, result: &str) -> UnitActionResult {
-        match (result, self.active_state.as_str()) {
+    pub(super) fn action_result_after_job(&self, action: &str, unit: &str, job_result: &str) -> UnitActionResult {
+        match (job_result, self.active_state.as_str()) {
             ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
-            _ => (ExecStatus::Exited(1), format!("{action} of {unit}: job {result}, now {self}")),
+            _ => (ExecStatus::Exited(1), format!("{action} of {unit}: job {job_result}, now {self}")),
         }
     }
 
@@ -69,7 +69,8 @@ impl SystemdUnitState {
         Some((ExecStatus::NotInstalled, reason))
     }
 
-    /// The message if systemd starts the unit at boot, without asking the cluster.
+    /// A warning that systemd would start the unit at boot, without asking the cluster. None if the unit is not
+    /// enabled.
     fn enabled_at_boot_warning(&self, unit: &str) -> Option<String> {
         // For a SysV init script, `UnitFileState` is always `generated`. So `WantedBy` must show whether it is enabled.
         let is_enabled_init_script =
@@ -102,19 +103,19 @@ impl SystemdUnitState {
 mod tests {
     use super::*;
 
-    fn unit_state(load: &str, active: &str, file: &str) -> SystemdUnitState {
+    fn unit_state(load_state: &str, active_state: &str, unit_file_state: &str) -> SystemdUnitState {
         SystemdUnitState {
-            load_state: load.into(),
-            active_state: active.into(),
+            load_state: load_state.into(),
+            active_state: active_state.into(),
             sub_state: "x".into(),
-            unit_file_state: file.into(),
+            unit_file_state: unit_file_state.into(),
             ..SystemdUnitState::default()
         }
     }
 
     #[test]
     fn unit_states_map_to_ocf_exit_codes() {
-        for (load, active, file, kind, expected) in [
+        for (load_state, active_state, unit_file_state, kind, expected) in [
             ("loaded", "active", "disabled", ActionKind::Monitor, Some(ExecStatus::Exited(0))),
             ("loaded", "active", "enabled", ActionKind::Probe, Some(ExecStatus::Exited(0))),
             ("loaded", "inactive", "disabled", ActionKind::Probe, Some(ExecStatus::Exited(7))),
@@ -124,15 +125,18 @@ mod tests {
             ("loaded", "failed", "disabled", ActionKind::Monitor, Some(ExecStatus::Exited(1))),
             ("loaded", "deactivating", "disabled", ActionKind::Monitor, None),
         ] {
-            let result = unit_state(load, active, file).monitor_result("a.service", kind).map(|(status, _)| status);
-            assert_eq!(result, expected, "{load} {active} {file} {kind}");
+            let result = unit_state(load_state, active_state, unit_file_state)
+                .monitor_result("a.service", kind)
+                .map(|(status, _)| status);
+            assert_eq!(result, expected, "{load_state} {active_state} {unit_file_state} {kind}");
         }
     }
 
     #[test]
     fn a_running_unit_that_is_enabled_at_boot_causes_a_warning() {
-        let monitor_output =
-            |file| unit_state("loaded", "active", file).monitor_result("a.service", ActionKind::Monitor).unwrap().1;
+        let monitor_output = |unit_file_state| {
+            unit_state("loaded", "active", unit_file_state).monitor_result("a.service", ActionKind::Monitor).unwrap().1
+        };
         assert_eq!(ProblemWithFix::parse(&monitor_output("enabled")).command, Some("systemctl disable a.service"));
         assert_eq!(monitor_output("disabled"), "");
     }

@@ -75,22 +75,23 @@ async fn the_real_dummy_starts_runs_and_stops() {
 #[tokio::test]
 async fn the_real_stateful_is_promoted_and_sets_its_score_through_the_shims() {
     let fixture = RunnerFixture::new();
-    let hafen = fixture.dir.path().join("hafen");
-    fs::write(&hafen, format!("#!/bin/sh\necho \"$@\" >>{}/calls\n", fixture.dir.path().display())).unwrap();
-    fs::set_permissions(&hafen, fs::Permissions::from_mode(0o755)).unwrap();
-    install_shims(&fixture.dir.path().join("run/shims"), &hafen).unwrap();
+    let fake_hafen_binary = fixture.dir.path().join("hafen");
+    fs::write(&fake_hafen_binary, format!("#!/bin/sh\necho \"$@\" >>{}/calls\n", fixture.dir.path().display()))
+        .unwrap();
+    fs::set_permissions(&fake_hafen_binary, fs::Permissions::from_mode(0o755)).unwrap();
+    install_shims(&fixture.dir.path().join("run/shims"), &fake_hafen_binary).unwrap();
     let stateful = resource("ocf:heartbeat:Stateful", &[]);
-    let mut readings = Vec::new();
+    let mut monitor_results = Vec::new();
     for kind in [ActionKind::Probe, ActionKind::Start, ActionKind::Promote, ActionKind::Demote, ActionKind::Stop] {
         let instance = InstanceId::numbered("s", 0);
         let outcome =
             fixture.runner.run(request(kind, instance.clone(), stateful.clone(), Some(promotable_clone()))).await;
         assert!(outcome.succeeded(kind) || kind == ActionKind::Probe, "{kind}: {outcome:?}");
         let monitor = request(ActionKind::Monitor, instance, stateful.clone(), Some(promotable_clone()));
-        readings.push(fixture.runner.run(monitor).await.monitor_result());
+        monitor_results.push(fixture.runner.run(monitor).await.monitor_result());
     }
     use MonitorResult::{Running, RunningPromoted, Stopped};
-    assert_eq!(readings, [Stopped, Running, RunningPromoted, Running, Stopped]);
+    assert_eq!(monitor_results, [Stopped, Running, RunningPromoted, Running, Stopped]);
     let calls = fixture.read_file("calls");
     assert!(calls.contains("shim crm_attribute -p -v 5") && calls.contains("shim crm_attribute -p -v 10"), "{calls}");
     assert!(calls.ends_with("shim crm_attribute -p -D"), "{calls}");
@@ -100,29 +101,29 @@ async fn the_real_stateful_is_promoted_and_sets_its_score_through_the_shims() {
 async fn as_root_the_real_ipaddr2_starts_and_stops_without_a_death_event() {
     let mut fixture = RunnerFixture::new();
     let namespace = format!("hafen-agent-{}", std::process::id());
-    let ip = |args: &str| {
+    let run_ip = |args: &str| {
         let status = std::process::Command::new("ip").args(args.split(' ')).status().unwrap();
         assert!(status.success(), "ip {args}");
     };
-    ip(&format!("netns add {namespace}"));
-    ip(&format!("-n {namespace} link set lo up"));
-    ip(&format!("-n {namespace} link add d0 type veth peer name d1"));
-    ip(&format!("-n {namespace} link set d0 up"));
-    ip(&format!("-n {namespace} link set d1 up"));
+    run_ip(&format!("netns add {namespace}"));
+    run_ip(&format!("-n {namespace} link set lo up"));
+    run_ip(&format!("-n {namespace} link add d0 type veth peer name d1"));
+    run_ip(&format!("-n {namespace} link set d0 up"));
+    run_ip(&format!("-n {namespace} link set d1 up"));
     fixture.write_agent(
         "address",
         &format!("exec ip netns exec {namespace} $OCF_ROOT/resource.d/heartbeat/IPaddr2 \"$@\""),
     );
     let params = [("ip", "192.0.2.50"), ("cidr_netmask", "24"), ("nic", "d0"), ("arp_count", "1"), ("arp_bg", "no")];
-    let (address, instance) = (resource("ocf:test:address", &params), InstanceId::plain("ip"));
-    let mut codes = Vec::new();
+    let (address_resource, instance) = (resource("ocf:test:address", &params), InstanceId::plain("ip"));
+    let mut statuses_and_outputs = Vec::new();
     for kind in [ActionKind::Probe, ActionKind::Start, ActionKind::Monitor, ActionKind::Stop, ActionKind::Monitor] {
-        let outcome = fixture.run(kind, &instance, &address).await;
-        codes.push((outcome.status, outcome.output));
+        let outcome = fixture.run(kind, &instance, &address_resource).await;
+        statuses_and_outputs.push((outcome.status, outcome.output));
     }
-    ip(&format!("netns delete {namespace}"));
-    let statuses: Vec<ExecStatus> = codes.iter().map(|(status, _)| *status).collect();
-    assert_eq!(statuses, [7, 0, 0, 0, 7].map(ExecStatus::Exited), "{codes:?}");
+    run_ip(&format!("netns delete {namespace}"));
+    let statuses: Vec<ExecStatus> = statuses_and_outputs.iter().map(|(status, _)| *status).collect();
+    assert_eq!(statuses, [7, 0, 0, 0, 7].map(ExecStatus::Exited), "{statuses_and_outputs:?}");
     assert!(fixture.deaths.try_recv().is_err());
 }
 
@@ -130,9 +131,9 @@ async fn as_root_the_real_ipaddr2_starts_and_stops_without_a_death_event() {
 async fn an_agent_gets_the_check_level() {
     let fixture = RunnerFixture::new();
     fixture.write_agent("deep", "echo \"$1 ${OCF_CHECK_LEVEL-unset}\" >>$D/calls");
-    let default_depth = request(ActionKind::Monitor, InstanceId::plain("x"), resource("ocf:test:deep", &[]), None);
-    let deep = AgentRequest { depth: Some(20), ..default_depth.clone() };
-    for request in [default_depth, deep] {
+    let with_default_depth = request(ActionKind::Monitor, InstanceId::plain("x"), resource("ocf:test:deep", &[]), None);
+    let with_depth = AgentRequest { depth: Some(20), ..with_default_depth.clone() };
+    for request in [with_default_depth, with_depth] {
         assert_eq!(fixture.runner.run(request).await.status, ExecStatus::Exited(0));
     }
     assert_eq!(fixture.read_file("calls"), "monitor unset\nmonitor 20");
@@ -142,14 +143,15 @@ async fn an_agent_gets_the_check_level() {
 async fn a_missing_agent_is_not_installed_and_a_hanging_one_times_out() {
     let fixture = RunnerFixture::new();
     let instance = InstanceId::plain("x");
-    let missing = fixture.run(ActionKind::Probe, &instance, &resource("ocf:test:missing", &[])).await;
-    assert_eq!(missing.monitor_result(), MonitorResult::NotInstalled);
+    let missing_agent_outcome = fixture.run(ActionKind::Probe, &instance, &resource("ocf:test:missing", &[])).await;
+    assert_eq!(missing_agent_outcome.monitor_result(), MonitorResult::NotInstalled);
     fixture.write_agent("hang", "echo started with $OCF_RESKEY_password; sleep 60");
-    let mut hang = request(ActionKind::Stop, instance, resource("ocf:test:hang", &[("password", "hunter2")]), None);
-    hang.timeout = Duration::from_millis(300);
-    let outcome = fixture.runner.run(hang).await;
+    let mut hanging_stop =
+        request(ActionKind::Stop, instance, resource("ocf:test:hang", &[("password", "hunter2")]), None);
+    hanging_stop.timeout = Duration::from_millis(300);
+    let outcome = fixture.runner.run(hanging_stop).await;
     assert_eq!((outcome.status, outcome.output.as_str()), (ExecStatus::TimedOut, "started with ********"));
-    assert_eq!(fixture.runner.clean_up_interrupted_ops().await, [], "nothing is left in the journal");
+    assert_eq!(fixture.runner.clean_up_interrupted_operations().await, [], "nothing is left in the journal");
 }
 
 /// A service with a main process (`master`) and a worker.
@@ -187,7 +189,8 @@ async fn as_root_the_death_of_a_main_process_is_reported_at_once_although_worker
     // The goal is 20 ms. A busy test machine may take longer, but polling once a second would still fail this test.
     assert!(latency < Duration::from_millis(300), "{latency:?}");
     println!("told after {latency:?}");
-    // If process 1 reaps slowly, a second event follows, and the monitor after it sees the failure.
+    // If the init process is slow to reap the killed process, a second event follows, and the monitor after it sees the
+    // failure.
     while fixture.run(ActionKind::Monitor, &instance, &service).await.monitor_result() != MonitorResult::Failed {
         tokio::time::timeout(Duration::from_secs(5), fixture.deaths.recv()).await.expect("told again").unwrap();
     }
@@ -206,7 +209,7 @@ async fn as_root_a_stop_is_no_death_and_an_adopted_instance_is_watched() {
     assert_eq!(fixture.run(ActionKind::Stop, &instance, &service).await.status, ExecStatus::Exited(0));
     fixture.run(ActionKind::Start, &instance, &service).await;
     assert!(fixture.deaths.try_recv().is_err());
-    // Start the next daemon with the same directories.
+    // Simulate a restart of the daemon: create a second runner with the same directories.
     let (deaths, mut death_receiver) = mpsc::channel(16);
     let next_runner = AgentRunner::new(RunnerFixture::config(fixture.dir.path()), deaths).unwrap();
     next_runner.watch(&instance, &service.agent).await;
@@ -220,12 +223,12 @@ async fn as_root_a_stop_is_no_death_and_an_adopted_instance_is_watched() {
 async fn an_action_whose_caller_went_away_runs_to_its_end() {
     let fixture = RunnerFixture::new();
     fixture.write_agent("slow", "sleep 0.3; echo done >$D/done");
-    let (slow, instance) = (resource("ocf:test:slow", &[]), InstanceId::plain("slow"));
-    let abandoned_run = fixture.run(ActionKind::Start, &instance, &slow);
+    let (slow_resource, instance) = (resource("ocf:test:slow", &[]), InstanceId::plain("slow"));
+    let abandoned_run = fixture.run(ActionKind::Start, &instance, &slow_resource);
     assert!(tokio::time::timeout(Duration::from_millis(50), abandoned_run).await.is_err());
     let deadline = Instant::now() + Duration::from_secs(10);
-    let journal = fixture.dir.path().join("data/journal");
-    while fixture.read_file("done").is_empty() || fs::read_dir(&journal).unwrap().count() > 0 {
+    let journal_dir = fixture.dir.path().join("data/journal");
+    while fixture.read_file("done").is_empty() || fs::read_dir(&journal_dir).unwrap().count() > 0 {
         assert!(Instant::now() < deadline, "it was dropped, or its journal entry stayed");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -239,21 +242,21 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
         "[ \"$OCF_RESKEY_passwd\" != Pl4nted ] || echo $1 >>$D/given\necho told $OCF_RESKEY_passwd\n\
          case $1 in start) touch $D/up;; stop) rm -f $D/up;; monitor) [ -e $D/up ] || exit 7;; esac",
     );
-    let mut leaky = resource("ocf:test:leaky", &[]);
-    let encrypted = hafen_model::AgeSecret {
+    let mut leaky_resource = resource("ocf:test:leaky", &[]);
+    let encrypted_secret = hafen_model::AgeSecret {
         at: hafen_model::Origin { file: "db.yaml".into(), line: 7, column: 3 },
         ciphertext_digest: hafen_model::Digest::of(b""),
         recipients: vec!["X25519".into(), "X25519".into()],
         armor: include_str!("../secrets/testdata/for-node.age").into(),
     };
-    leaky.secrets.insert("passwd".into(), hafen_model::SecretRef::Age(encrypted));
+    leaky_resource.secrets.insert("passwd".into(), hafen_model::SecretRef::Age(encrypted_secret));
     let instance = InstanceId::plain("l");
     // Without a key, a probe and a stop still run. All other actions fail.
-    let outcome = fixture.run(ActionKind::Probe, &instance, &leaky).await;
+    let outcome = fixture.run(ActionKind::Probe, &instance, &leaky_resource).await;
     assert_eq!(outcome.monitor_result(), MonitorResult::Stopped, "{}", outcome.output);
     assert!(outcome.output.contains("without its secrets: secret `passwd` (db.yaml:7:3)"), "{}", outcome.output);
     for kind in [ActionKind::Start, ActionKind::Monitor, ActionKind::Promote, ActionKind::Reload] {
-        let outcome = fixture.run(kind, &instance, &leaky).await;
+        let outcome = fixture.run(kind, &instance, &leaky_resource).await;
         assert_eq!(outcome.status, ExecStatus::NotRun, "{kind}");
         assert!(
             outcome.output.contains("not run: secret") && outcome.output.contains("has no key"),
@@ -262,13 +265,13 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
         );
     }
     assert!(!fixture.dir.path().join("up").exists(), "it was not run");
-    assert_eq!(fixture.run(ActionKind::Stop, &instance, &leaky).await.status, ExecStatus::Exited(0));
+    assert_eq!(fixture.run(ActionKind::Stop, &instance, &leaky_resource).await.status, ExecStatus::Exited(0));
     assert_eq!(fixture.read_file("given"), "");
-    let key = fixture.dir.path().join("age.key");
-    fs::write(&key, include_str!("../secrets/testdata/node.key")).unwrap();
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    let key_file = fixture.dir.path().join("age.key");
+    fs::write(&key_file, include_str!("../secrets/testdata/node.key")).unwrap();
+    fs::set_permissions(&key_file, fs::Permissions::from_mode(0o600)).unwrap();
     for kind in [ActionKind::Probe, ActionKind::Start, ActionKind::Monitor, ActionKind::Stop] {
-        let outcome = fixture.run(kind, &instance, &leaky).await;
+        let outcome = fixture.run(kind, &instance, &leaky_resource).await;
         assert_eq!(outcome.output.trim(), "told ********", "{kind}");
     }
     assert_eq!(fixture.read_file("given"), "monitor\nstart\nmonitor\nstop");

@@ -18,11 +18,11 @@ const SNAPSHOT_PATH: &str = "src/manifest/agents.txt";
 fn packages_by_file(files: &[String]) -> BTreeMap<String, String> {
     let dpkg_output = Command::new("dpkg-query").arg("-S").args(files).output().map(|output| output.stdout);
     let dpkg_output = String::from_utf8(dpkg_output.unwrap_or_default()).unwrap();
-    let mut versions = BTreeMap::new();
+    let mut version_by_package = BTreeMap::new();
     let parse_line = |line: &str| {
         let (package, file) = line.split_once(": ")?;
         let package = package.split(':').next()?;
-        let version = versions.entry(package.to_owned()).or_insert_with(|| {
+        let version = version_by_package.entry(package.to_owned()).or_insert_with(|| {
             let output = Command::new("dpkg-query").args(["-W", "-f=${Version}", package]).output().unwrap();
             String::from_utf8(output.stdout).unwrap()
         });
@@ -38,8 +38,8 @@ fn agent_path(agent: &str) -> String {
     }
 }
 
-/// Asks the installed agents whose package is `wanted` for their metadata. Returns how many were asked, and the package
-/// and the metadata of each that answered.
+/// Asks the installed agents whose package passes `include_package` for their metadata. Returns how many were asked,
+/// and the package and the metadata of each that answered.
 async fn installed_agents(include_package: fn(&str) -> bool) -> (usize, BTreeMap<String, (String, AgentMetadata)>) {
     let root = Path::new("/usr/lib/ocf");
     let fence_dirs = ["/usr/sbin".into()];
@@ -58,8 +58,8 @@ async fn installed_agents(include_package: fn(&str) -> bool) -> (usize, BTreeMap
 #[ignore = "writes a source file; `make agents` runs it"]
 async fn write_the_snapshot_of_agents() {
     let (_, agents) = installed_agents(|_| true).await;
-    let count = agents.len();
-    assert!(count > 200, "only {count} agents answered: are resource-agents and fence-agents installed?");
+    let agent_count = agents.len();
+    assert!(agent_count > 200, "only {agent_count} agents answered: are resource-agents and fence-agents installed?");
     std::fs::write(repository_path(SNAPSHOT_PATH), agent_snapshot::format_snapshot(&agents)).unwrap();
 }
 
@@ -69,10 +69,14 @@ async fn the_snapshot_of_agents_is_what_the_packages_of_its_version_say() {
     assert!(queried_count > 0, "the installed agents are not those of {:?}", agent_snapshot::packages());
     // On a busy machine some agents may not answer in time. The answers that do arrive must match.
     assert!(agents.len() * 2 >= queried_count, "{} of {queried_count} agents answered", agents.len());
-    let stored = std::fs::read_to_string(repository_path(SNAPSHOT_PATH)).unwrap();
-    let missing: Vec<String> =
-        entries(&agent_snapshot::format_snapshot(&agents)).difference(&entries(&stored)).cloned().collect();
-    assert!(missing.is_empty(), "the snapshot is out of date, run `make agents`:\n{}", missing.join("\n"));
+    let stored_snapshot = std::fs::read_to_string(repository_path(SNAPSHOT_PATH)).unwrap();
+    let outdated_entries: Vec<String> =
+        entries(&agent_snapshot::format_snapshot(&agents)).difference(&entries(&stored_snapshot)).cloned().collect();
+    assert!(
+        outdated_entries.is_empty(),
+        "the snapshot is out of date, run `make agents`:\n{}",
+        outdated_entries.join("\n")
+    );
 }
 
 /// The entry of each agent in a snapshot, as one line.

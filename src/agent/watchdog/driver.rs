@@ -1,10 +1,10 @@
 //! The kernel's interface to watchdogs: the facts about a device that is not open, and the calls on an open device.
 //!
 //! This module reads what sysfs shows about a device, and what the driver reports once the device is open. Opening a
-//! device starts it, and with `nowayout` it cannot be stopped again. So hafen reads as much as possible before it opens
-//! a device.
+//! device starts its timer, and with the driver option `nowayout` the timer cannot be stopped again. To reject an
+//! unsuitable device without starting it, hafen reads sysfs first.
 //!
-//! Deliberately absent: whether a device is good enough (`model::watchdog`), and how it is used ([`super`]).
+//! `model::watchdog` decides whether a device is safe to rely on, and [`super`] decides when it is armed and petted.
 
 #![allow(unsafe_code, reason = "a watchdog is controlled with ioctl")]
 
@@ -73,10 +73,13 @@ mod ioctl {
 
 impl WatchdogDriver for LinuxWatchdogDriver {
     fn sysfs_info(&self, path: &Path) -> WatchdogSysfsInfo {
-        let Ok(device) = fs::metadata(path).map(|metadata| metadata.rdev()) else {
+        let Ok(device_number) = fs::metadata(path).map(|metadata| metadata.rdev()) else {
             return WatchdogSysfsInfo::default();
         };
-        WatchdogSysfsInfo::read(Path::new("/sys"), (nix::sys::stat::major(device), nix::sys::stat::minor(device)))
+        WatchdogSysfsInfo::read(
+            Path::new("/sys"),
+            (nix::sys::stat::major(device_number), nix::sys::stat::minor(device_number)),
+        )
     }
 
     fn query_identity_and_options(&self, device: &File) -> io::Result<WatchdogIdentityAndOptions> {
@@ -100,9 +103,9 @@ impl WatchdogDriver for LinuxWatchdogDriver {
     }
 
     fn keep_alive(&self, device: &File) -> io::Result<()> {
-        let mut unused = 0;
+        let mut ignored_argument = 0;
         // SAFETY: `device` keeps the descriptor open. The argument points to an int, which drivers ignore.
-        unsafe { ioctl::keep_alive(device.as_raw_fd(), &raw mut unused) }?;
+        unsafe { ioctl::keep_alive(device.as_raw_fd(), &raw mut ignored_argument) }?;
         Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! The watchdog device of this machine: hafen arms it, pets it for as long as its lease allows, and never stops it by
-//! accident.
+//! The watchdog device of this machine: hafen arms it, keeps it from resetting the machine ("pets" it) while the node
+//! holds a lease from the cluster, and never stops it by accident.
 //!
 //! The caller names a device and a time-out, and then keeps extending the time until which petting is allowed. The pets
 //! (keep-alive calls) come from a separate thread, so that a busy executor or a slow disk can neither delay a pet nor
@@ -14,8 +14,8 @@
 //! also after a restart, because the cluster does not rely on its reset any more. A device whose time-outs do not fit
 //! is not even opened, because opening would start it.
 //!
-//! Deliberately absent: until when petting is allowed (`reconcile::lease`), how far the cluster can trust a device
-//! (`state::watchdog`), ioctls (`driver`).
+//! The crate `reconcile` decides until when petting is allowed, and `state` decides how far the cluster trusts a
+//! device. The ioctl calls are in `driver`.
 
 mod driver;
 
@@ -65,7 +65,7 @@ pub enum WatchdogError {
 /// The watchdog of this machine, armed or not.
 pub struct Watchdog {
     shared: Arc<SharedWatchdogState>,
-    commands: mpsc::Sender<WatchdogCommand>,
+    command_sender: mpsc::Sender<WatchdogCommand>,
 }
 
 /// A request to the thread that arms and releases the watchdog. The thread handles requests in the order of their
@@ -73,7 +73,7 @@ pub struct Watchdog {
 enum WatchdogCommand {
     Arm {
         path: PathBuf,
-        timing: LeaseTiming,
+        lease_timing: LeaseTiming,
         timeout: Duration,
         on_done: WatchdogCallback<Result<WatchdogInfo, WatchdogError>>,
     },
@@ -123,7 +123,7 @@ impl Watchdog {
             state_changed: Condvar::new(),
         });
         shared.resume_petting_after_restart();
-        let (commands, receiver) = mpsc::channel();
+        let (command_sender, receiver) = mpsc::channel();
         let pet_thread_state = Arc::clone(&shared);
         let command_thread_state = Arc::clone(&shared);
         spawn_thread("watchdog", move || pet_loop(&pet_thread_state));
@@ -132,20 +132,25 @@ impl Watchdog {
                 command_thread_state.execute(command);
             }
         });
-        Self { shared, commands }
+        Self { shared, command_sender }
     }
 
     /// Opens the device, which starts it, and sets its time-out. The device is not opened if it supports no time-out
-    /// that is safe with the lease `timing`. Petting begins only when [`Watchdog::pet_until`] allows it. Arming an
-    /// armed watchdog is allowed.
+    /// that is safe with `lease_timing`. Petting begins only when [`Watchdog::pet_until`] allows it. Arming an armed
+    /// watchdog is allowed.
     pub fn arm(
         &self,
         path: &Path,
         timeout: Duration,
-        timing: LeaseTiming,
+        lease_timing: LeaseTiming,
         on_done: impl FnOnce(Result<WatchdogInfo, WatchdogError>) + Send + 'static,
     ) {
-        self.send_command(WatchdogCommand::Arm { path: path.to_owned(), timing, timeout, on_done: Box::new(on_done) });
+        self.send_command(WatchdogCommand::Arm {
+            path: path.to_owned(),
+            lease_timing,
+            timeout,
+            on_done: Box::new(on_done),
+        });
     }
 
     /// Stops the device and closes it. If the device cannot be stopped, petting goes on, and `on_done` gets the reason.
@@ -153,17 +158,17 @@ impl Watchdog {
         self.send_command(WatchdogCommand::Release { on_done: Box::new(on_done) });
     }
 
-    /// Allows petting until the deadline `until`, measured on `CLOCK_BOOTTIME`. The deadline is not extended if it
-    /// cannot be written to the lease file.
-    pub fn pet_until(&self, until: Duration) {
+    /// Allows petting until `deadline`, measured on `CLOCK_BOOTTIME`. The deadline is not extended if it cannot be
+    /// written to [`PET_DEADLINE_FILE`].
+    pub fn pet_until(&self, deadline: Duration) {
         let mut state = self.shared.lock();
         if state.device.is_none() {
             return;
         }
-        let previous_deadline = std::mem::replace(&mut state.pet_deadline, until);
+        let previous_deadline = std::mem::replace(&mut state.pet_deadline, deadline);
         if let Err(error) = self.shared.write_pet_deadline_file(&state) {
             tracing::error!(%error, "the watchdog may not be petted longer");
-            state.pet_deadline = previous_deadline.min(until);
+            state.pet_deadline = previous_deadline.min(deadline);
             return;
         }
         self.shared.state_changed.notify_all();
@@ -181,7 +186,7 @@ impl Watchdog {
     }
 
     fn send_command(&self, command: WatchdogCommand) {
-        if self.commands.send(command).is_err() {
+        if self.command_sender.send(command).is_err() {
             tracing::error!("the thread of the watchdog has ended");
         }
     }
@@ -197,25 +202,25 @@ fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) {
 /// The thread that pets the devices. It checks before each pet whether petting is still allowed.
 fn pet_loop(shared: &SharedWatchdogState) {
     let mut state = shared.lock();
-    let mut expiry_logged = false;
+    let mut is_expiry_logged = false;
     loop {
         let may_pet = time_since_boot() < state.pet_deadline;
         if let Some(device) = &state.device {
             if may_pet {
                 shared.keep_alive(device);
-            } else if !expiry_logged && !state.pet_deadline.is_zero() {
+            } else if !is_expiry_logged && !state.pet_deadline.is_zero() {
                 tracing::error!("the lease is over: the watchdog is petted no more");
             }
-            expiry_logged = !may_pet;
+            is_expiry_logged = !may_pet;
         }
         for device in &state.unstoppable_devices {
             shared.keep_alive(device);
         }
         let timeouts = state.device.iter().chain(&state.unstoppable_devices).map(|device| device.timeout);
-        let pause = timeouts.min().map_or(Duration::from_secs(1), |timeout| timeout / PETS_PER_TIMEOUT);
+        let pet_interval = timeouts.min().map_or(Duration::from_secs(1), |timeout| timeout / PETS_PER_TIMEOUT);
         state = shared
             .state_changed
-            .wait_timeout(state, pause)
+            .wait_timeout(state, pet_interval)
             .map_or_else(|poisoned| poisoned.into_inner().0, |(guard, _)| guard);
     }
 }
@@ -235,17 +240,19 @@ impl SharedWatchdogState {
 
     fn execute(&self, command: WatchdogCommand) {
         match command {
-            WatchdogCommand::Arm { path, timing, timeout, on_done } => on_done(self.arm(&path, timeout, timing)),
+            WatchdogCommand::Arm { path, lease_timing, timeout, on_done } => {
+                on_done(self.arm(&path, timeout, lease_timing))
+            }
             WatchdogCommand::Release { on_done } => on_done(self.release()),
         }
     }
 
-    fn arm(&self, path: &Path, timeout: Duration, timing: LeaseTiming) -> Result<WatchdogInfo, WatchdogError> {
+    fn arm(&self, path: &Path, timeout: Duration, lease_timing: LeaseTiming) -> Result<WatchdogInfo, WatchdogError> {
         let mut state = self.lock();
         // If the device is armed already, the cluster may still rely on it. Do not stop it, whatever fails here.
         let is_armed = state.device.as_ref().is_some_and(|device| device.path == path);
         let is_open = is_armed || state.unstoppable_devices.iter().any(|device| device.path == path);
-        let timeout = if is_open { timeout } else { self.choose_watchdog_timeout(path, timeout, timing)? };
+        let timeout = if is_open { timeout } else { self.choose_watchdog_timeout(path, timeout, lease_timing)? };
         let new_device = if is_open { None } else { Some(open(path)?) };
         if state.device.as_ref().is_some_and(|device| device.path != path) {
             // A different device is wanted. The new one is open, so release the old one.
@@ -270,12 +277,12 @@ impl SharedWatchdogState {
     }
 
     /// The supported time-out that is nearest to `timeout`, for a device that is not open yet. Fails if that time-out
-    /// is not safe with the lease `timing`.
+    /// is not safe with `lease_timing`.
     fn choose_watchdog_timeout(
         &self,
         path: &Path,
         timeout: Duration,
-        timing: LeaseTiming,
+        lease_timing: LeaseTiming,
     ) -> Result<Duration, WatchdogError> {
         let sysfs_info = self.driver.sysfs_info(path);
         if let Some(why) = sysfs_info.why_it_cannot_reset_machine {
@@ -283,9 +290,9 @@ impl SharedWatchdogState {
         }
         let Some(timeouts) = sysfs_info.timeouts else { return Ok(timeout) };
         let nearest_timeout = timeouts.nearest_supported(timeout);
-        let timing_budget = timing.inequality(nearest_timeout);
-        if !timing_budget.holds() {
-            let why = format!("no time-out that it takes fits: {timing_budget}");
+        let lease_inequality = lease_timing.inequality(nearest_timeout);
+        if !lease_inequality.holds() {
+            let why = format!("no time-out that it takes fits: {lease_inequality}");
             return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
         Ok(nearest_timeout)
@@ -303,13 +310,13 @@ impl SharedWatchdogState {
         };
         let path = device.path.clone();
         let ioctl_error = |source| WatchdogError::Ioctl { path: path.clone(), source };
-        let support = self.driver.query_identity_and_options(&device.file).map_err(ioctl_error)?;
-        let seconds = timeout.map(|timeout| i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX));
-        let seconds = self.driver.set_timeout(&device.file, seconds).map_err(ioctl_error)?;
-        device.timeout = Duration::from_secs(u64::try_from(seconds).unwrap_or(0).max(1));
-        let identity = support.identity;
+        let identity_and_options = self.driver.query_identity_and_options(&device.file).map_err(ioctl_error)?;
+        let timeout_seconds = timeout.map(|timeout| i32::try_from(timeout.as_secs().max(1)).unwrap_or(i32::MAX));
+        let timeout_seconds = self.driver.set_timeout(&device.file, timeout_seconds).map_err(ioctl_error)?;
+        device.timeout = Duration::from_secs(u64::try_from(timeout_seconds).unwrap_or(0).max(1));
+        let identity = identity_and_options.identity;
         device.identity.clone_from(&identity);
-        if support.options & WDIOF_MAGICCLOSE == 0
+        if identity_and_options.options & WDIOF_MAGICCLOSE == 0
             && identity != IPMI_IDENTITY
             && self.driver.sysfs_info(&path).nowayout != Some(true)
         {
@@ -376,8 +383,8 @@ impl SharedWatchdogState {
         let armed_devices = state.device.iter().map(|device| (device, state.pet_deadline));
         let unstoppable_devices = state.unstoppable_devices.iter().map(|device| (device, PET_FOREVER_DEADLINE));
         let mut text = String::new();
-        for (device, until) in armed_devices.chain(unstoppable_devices) {
-            text.push_str(&format!("{} {} {}\n", self.boot, until.as_millis(), device.path.display()));
+        for (device, deadline) in armed_devices.chain(unstoppable_devices) {
+            text.push_str(&format!("{} {} {}\n", self.boot, deadline.as_millis(), device.path.display()));
         }
         let write_result = if text.is_empty() {
             crate::files::none_if_missing(fs::remove_file(&self.pet_deadline_file)).map(drop)
@@ -395,29 +402,34 @@ impl SharedWatchdogState {
     }
 
     fn parse_pet_deadline_line(&self, line: &str) -> Option<(PathBuf, Duration)> {
-        let (boot, rest) = line.split_once(' ')?;
-        let (until_ms, path) = rest.split_once(' ')?;
+        let (boot, deadline_and_path) = line.split_once(' ')?;
+        let (deadline_ms, path) = deadline_and_path.split_once(' ')?;
         if boot != self.boot.as_str() {
             return None;
         }
-        Some((path.into(), Duration::from_millis(until_ms.parse().ok()?)))
+        Some((path.into(), Duration::from_millis(deadline_ms.parse().ok()?)))
     }
 
     /// Reopens the watchdogs that were running before the daemon restarted, and continues to pet them. This must happen
     /// at once, because their timers keep running.
     fn resume_petting_after_restart(&self) {
         let mut state = self.lock();
-        for (path, until) in self.read_pet_deadline_file().into_iter().filter(|(_, until)| time_since_boot() < *until) {
+        for (path, deadline) in
+            self.read_pet_deadline_file().into_iter().filter(|(_, deadline)| time_since_boot() < *deadline)
+        {
             let resumed_device = open(&path).and_then(|device| {
-                let mut temporary_state =
-                    WatchdogDeviceState { device: Some(device), pet_deadline: until, unstoppable_devices: Vec::new() };
+                let mut temporary_state = WatchdogDeviceState {
+                    device: Some(device),
+                    pet_deadline: deadline,
+                    unstoppable_devices: Vec::new(),
+                };
                 self.configure(&mut temporary_state, None).map(|_| temporary_state.device)
             });
             match resumed_device {
-                Ok(device) if until == PET_FOREVER_DEADLINE => state.unstoppable_devices.extend(device),
+                Ok(device) if deadline == PET_FOREVER_DEADLINE => state.unstoppable_devices.extend(device),
                 Ok(device) => {
                     state.device = device;
-                    state.pet_deadline = until;
+                    state.pet_deadline = deadline;
                 }
                 Err(error) => {
                     tracing::error!(%error, "the watchdog of the daemon before this one cannot be used");
@@ -434,10 +446,10 @@ impl OpenWatchdog {
     fn cannot_be_stopped_warning(&self) -> String {
         let path = self.path.display();
         let identity = &self.identity;
-        let seconds = self.timeout.as_secs();
+        let timeout_seconds = self.timeout.as_secs();
         format!(
             "the watchdog `{path}` ({identity}) cannot be stopped before the next boot (`nowayout`): hafen pets it on, and this \
-             machine is reset if its daemon is away for {seconds} s"
+             machine is reset if its daemon is away for {timeout_seconds} s"
         )
     }
 }

@@ -1,4 +1,4 @@
-//! Tests with files and pipes as devices, and a table as their driver.
+//! Tests the watchdog with a fake driver, and with ordinary files and pipes in place of devices.
 
 use super::driver::{WatchdogIdentityAndOptions, WatchdogSysfsInfo};
 use super::*;
@@ -12,14 +12,20 @@ struct FakeWatchdogDriver {
     options: u32,
     identity: &'static str,
     /// The time-out must be a multiple of this, in seconds.
-    timeout_step: i32,
+    timeout_step_seconds: i32,
     pet_count: Arc<Mutex<u32>>,
 }
 
 impl FakeWatchdogDriver {
     fn new(nowayout: bool) -> Self {
         let sysfs_info = WatchdogSysfsInfo { nowayout: Some(nowayout), ..WatchdogSysfsInfo::default() };
-        Self { sysfs_info, options: WDIOF_MAGICCLOSE, identity: "i6300ESB", timeout_step: 1, pet_count: Arc::default() }
+        Self {
+            sysfs_info,
+            options: WDIOF_MAGICCLOSE,
+            identity: "i6300ESB",
+            timeout_step_seconds: 1,
+            pet_count: Arc::default(),
+        }
     }
 
     fn start_watchdog(&self, dir: &Path) -> Watchdog {
@@ -30,12 +36,12 @@ impl FakeWatchdogDriver {
         *self.pet_count.lock().unwrap()
     }
 
-    /// Waits for the next pet. With a time-out of one second there are eight pets a second.
+    /// Whether a pet arrives within 1.5 seconds. With a time-out of one second there are eight pets a second.
     fn is_petted(&self) -> bool {
-        let before = self.pet_count();
+        let initial_pet_count = self.pet_count();
         (0..30).any(|_| {
             std::thread::sleep(Duration::from_millis(50));
-            self.pet_count() > before
+            self.pet_count() > initial_pet_count
         })
     }
 }
@@ -48,7 +54,8 @@ impl WatchdogDriver for FakeWatchdogDriver {
         Ok(WatchdogIdentityAndOptions { options: self.options, identity: self.identity.into() })
     }
     fn set_timeout(&self, _: &File, seconds: Option<i32>) -> io::Result<i32> {
-        Ok((seconds.unwrap_or(1) + self.timeout_step - 1) / self.timeout_step * self.timeout_step)
+        Ok((seconds.unwrap_or(1) + self.timeout_step_seconds - 1) / self.timeout_step_seconds
+            * self.timeout_step_seconds)
     }
     fn keep_alive(&self, _: &File) -> io::Result<()> {
         *self.pet_count.lock().unwrap() += 1;
@@ -58,7 +65,8 @@ impl WatchdogDriver for FakeWatchdogDriver {
 
 fn arm(watchdog: &Watchdog, path: &Path) -> Result<WatchdogInfo, WatchdogError> {
     let (sender, receiver) = mpsc::channel();
-    watchdog.arm(path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |armed| sender.send(armed).unwrap());
+    watchdog
+        .arm(path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |arm_result| sender.send(arm_result).unwrap());
     receiver.recv().unwrap()
 }
 
@@ -87,13 +95,14 @@ fn a_file_that_is_no_watchdog_is_refused_with_its_path() {
 #[test]
 fn a_daemon_pets_no_longer_than_the_one_before_it_was_allowed_to() {
     let dir = tempfile::tempdir().unwrap();
-    let leases_of = |boot: &str| Watchdog::resume(dir.path(), &BootId::new(boot)).shared.read_pet_deadline_file();
-    assert_eq!(leases_of("b"), []);
+    let pet_deadlines_of =
+        |boot: &str| Watchdog::resume(dir.path(), &BootId::new(boot)).shared.read_pet_deadline_file();
+    assert_eq!(pet_deadlines_of("b"), []);
     fs::write(dir.path().join(PET_DEADLINE_FILE), "b 1500 /dev/none 1\n").unwrap();
-    assert_eq!(leases_of("b"), [("/dev/none 1".into(), Duration::from_millis(1_500))]);
-    assert_eq!(leases_of("c"), [], "another boot has no lease of this one");
+    assert_eq!(pet_deadlines_of("b"), [("/dev/none 1".into(), Duration::from_millis(1_500))]);
+    assert_eq!(pet_deadlines_of("c"), [], "another boot has no lease of this one");
     fs::write(dir.path().join(PET_DEADLINE_FILE), "b 15").unwrap();
-    assert_eq!(leases_of("b"), [], "half a file allows nothing");
+    assert_eq!(pet_deadlines_of("b"), [], "half a file allows nothing");
 }
 
 #[test]
@@ -125,7 +134,7 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
     let watchdog = next_driver.start_watchdog(dir.path());
     assert!(next_driver.is_petted());
     assert!(release(&watchdog).is_some(), "it is told again");
-    // The device is armed again, so its lease limits the petting again.
+    // Once the device is armed again, it is petted only until the deadline, which has already passed here.
     arm(&watchdog, &path).unwrap();
     watchdog.pet_until(time_since_boot());
     assert!(!next_driver.is_petted());
@@ -135,8 +144,9 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
 fn an_unusable_device_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let mut driver = FakeWatchdogDriver::new(true);
-    let (now, shortest) = (Duration::from_secs(60), Duration::from_secs(30));
-    driver.sysfs_info.timeouts = Some(WatchdogTimeouts { current: now, min: shortest, max: None, is_fixed: false });
+    let (current_timeout, min_timeout) = (Duration::from_secs(60), Duration::from_secs(30));
+    driver.sysfs_info.timeouts =
+        Some(WatchdogTimeouts { current: current_timeout, min: min_timeout, max: None, is_fixed: false });
     // The file does not exist, so opening it would give another error.
     let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
     assert!(error.to_string().contains("2 x 30s watchdog time-out"), "{error}");
@@ -151,9 +161,9 @@ fn an_unusable_device_is_not_opened() {
 #[test]
 fn a_rounded_timeout_is_reported() {
     let dir = tempfile::tempdir().unwrap();
-    let driver = FakeWatchdogDriver { timeout_step: 10, ..FakeWatchdogDriver::new(true) };
-    let armed = arm(&driver.start_watchdog(dir.path()), &create_device_file(dir.path())).unwrap();
-    assert_eq!(armed.timeout.as_secs(), 10);
+    let driver = FakeWatchdogDriver { timeout_step_seconds: 10, ..FakeWatchdogDriver::new(true) };
+    let watchdog_info = arm(&driver.start_watchdog(dir.path()), &create_device_file(dir.path())).unwrap();
+    assert_eq!(watchdog_info.timeout.as_secs(), 10);
 }
 
 #[test]
@@ -166,15 +176,15 @@ fn a_release_waits_for_an_earlier_arm_command() {
     let (sender, receiver) = mpsc::channel();
     let arm_sender = sender.clone();
     // Opening the pipe blocks until a reader opens it.
-    watchdog.arm(&path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |armed| {
-        arm_sender.send(if armed.is_ok() { "armed" } else { "failed" }).unwrap();
+    watchdog.arm(&path, Duration::from_secs(1), LeaseTiming::DEFAULT, move |arm_result| {
+        arm_sender.send(if arm_result.is_ok() { "armed" } else { "failed" }).unwrap();
     });
     watchdog.release(move |_| sender.send("let go").unwrap());
     assert!(receiver.recv_timeout(Duration::from_millis(100)).is_err());
-    let mut written = String::new();
-    File::open(&path).unwrap().read_to_string(&mut written).unwrap();
+    let mut written_text = String::new();
+    File::open(&path).unwrap().read_to_string(&mut written_text).unwrap();
     assert_eq!([receiver.recv().unwrap(), receiver.recv().unwrap()], ["armed", "let go"]);
-    assert_eq!(written, "V");
+    assert_eq!(written_text, "V");
     assert!(watchdog.shared.lock().device.is_none());
 }
 

@@ -65,9 +65,9 @@ impl CheckedManifests {
 pub(crate) async fn check_manifest_tree(daemon: &Daemon, tree: SourceTree, options: &PushOptions) -> CheckedManifests {
     let agent_names = manifest::referenced_agents(&tree.files);
     let catalogue = daemon.runner().catalogue().read(&agent_names).await;
-    let loaded = check_availability_requirements(manifest::load_source_tree(&tree, &catalogue)).await;
-    let Some(spec) = loaded.spec else {
-        return CheckedManifests { diagnostics: loaded.diagnostics, ..CheckedManifests::default() };
+    let loaded_manifests = check_availability_requirements(manifest::load_source_tree(&tree, &catalogue)).await;
+    let Some(spec) = loaded_manifests.spec else {
+        return CheckedManifests { diagnostics: loaded_manifests.diagnostics, ..CheckedManifests::default() };
     };
     let state = daemon.log().state();
     let mut plan = plan_view(&spec, &state);
@@ -77,7 +77,7 @@ pub(crate) async fn check_manifest_tree(daemon: &Daemon, tree: SourceTree, optio
     }
     let refusal =
         changed_plan_refusal(&spec, &state, options).or_else(|| planner_refusal(daemon, &spec, &state, options));
-    CheckedManifests { diagnostics: loaded.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
+    CheckedManifests { diagnostics: loaded_manifests.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
 }
 
 /// Reads the manifests of a pushed revision from git, and checks them.
@@ -95,8 +95,8 @@ pub(crate) async fn check_pushed_revision(daemon: &Daemon, request: &PushRequest
     let content = match read_revision(&repo, revision.clone(), dir, target_at_check.clone()).await {
         Ok(content) => content,
         Err(GitError::Source(SourceError::Unusable { problems, .. })) => {
-            let code = Code::UnusableFile.to_string();
-            let diagnostics = problems.iter().map(|problem| problem.to_diagnostic(&code)).collect();
+            let finding_code = Code::UnusableFile.to_string();
+            let diagnostics = problems.iter().map(|problem| problem.to_diagnostic(&finding_code)).collect();
             let manifests = CheckedManifests { diagnostics, ..CheckedManifests::default() };
             return Ok(CheckedRevision { manifests, revision, options, target_at_check });
         }
@@ -166,13 +166,13 @@ pub(crate) fn target_revision(state: &State) -> Option<Revision> {
 
 /// Simulates failures to check the availability requirements in the manifests (`survive`, `maxOutage`). This runs the
 /// planner many times, so it uses a blocking thread.
-async fn check_availability_requirements(mut loaded: LoadedManifests) -> LoadedManifests {
+async fn check_availability_requirements(mut loaded_manifests: LoadedManifests) -> LoadedManifests {
     let task = tokio::task::spawn_blocking(move || {
-        whatif::check_availability_requirements(&mut loaded, &whatif::run_sequentially);
-        loaded
+        whatif::check_availability_requirements(&mut loaded_manifests, &whatif::run_sequentially);
+        loaded_manifests
     });
-    // The task fails only if it panics. The default `LoadedManifests` then looks like invalid manifests, so the push is
-    // refused.
+    // The task fails only if it panics. The default `LoadedManifests` has no spec, so the push is then refused like one
+    // with invalid manifests.
     task.await.unwrap_or_default()
 }
 
@@ -188,25 +188,25 @@ fn changed_plan_refusal(spec: &Spec, state: &State, options: &PushOptions) -> Op
 /// Returns a refusal if the planner forbids `spec` as the new target, for example because too many services would stop.
 /// Push options such as `-o allow-removals` switch individual checks off.
 fn planner_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
-    let waived = WaivedChecks {
+    let waived_checks = WaivedChecks {
         removals: options.allow_removals,
         abandon: options.abandon,
         held_revision: options.allow_held,
         outside_window: options.outside_window,
     };
     let proposer = Some(&daemon.node_config().name);
-    let proposal = TargetProposal { spec, waived, proposer, now_ms: hafen_net::clock::wall_ms() };
+    let proposal = TargetProposal { spec, waived: waived_checks, proposer, now_ms: hafen_net::clock::wall_ms() };
     check_target(proposal, state).err().map(PushRefusal::Target)
 }
 
 /// Refuses manifests that declare another directory than the one that `-o path` names.
 fn manifest_dir_refusal(spec: &Spec, options: &PushOptions) -> Option<PushRefusal> {
-    let requested = options.path.clone()?;
-    let declared = manifest_dir(spec);
-    if declared == requested {
+    let requested_dir = options.path.clone()?;
+    let declared_dir = manifest_dir(spec);
+    if declared_dir == requested_dir {
         return None;
     }
-    Some(PushRefusal::DirectoryMismatch { declared, requested })
+    Some(PushRefusal::DirectoryMismatch { declared_dir, requested_dir })
 }
 
 /// The directory in the repository that holds the manifests of a push. Only the first push may choose it, with `-o
@@ -227,8 +227,8 @@ fn manifest_dir_for_push(state: &State, options: &PushOptions) -> Result<String,
 /// The directory of the cluster's manifests in its repository. Empty for the whole repository.
 fn manifest_dir(spec: &Spec) -> String {
     let path = spec.cluster.source.as_ref().map(|source| source.path.as_str()).unwrap_or_default();
-    let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
-    parts.join("/")
+    let path_components: Vec<&str> = path.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
+    path_components.join("/")
 }
 
 async fn read_revision(

@@ -28,10 +28,12 @@ const FILE_CHECK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct CheckFileSetsRequest {
     /// The file sets to check.
-    sets: Arc<FileSets>,
+    #[serde(rename = "sets")]
+    file_sets: Arc<FileSets>,
     /// The nodes on which each service will run. Rendering needs this, because a template may contain the node of a
     /// service.
-    places: Arc<ServicePlacements>,
+    #[serde(rename = "places")]
+    placements: Arc<ServicePlacements>,
 }
 
 /// A file set that a node needs but cannot use.
@@ -58,7 +60,7 @@ enum NodeFileCheckError {
 
 /// Renders and checks the requested file sets on this node. Returns the problems, or `None` if the check timed out.
 pub(crate) async fn check_files_locally(daemon: &Daemon, request: CheckFileSetsRequest) -> Option<Vec<FileSetProblem>> {
-    daemon.runner().check_file_sets(request.sets, request.places, FILE_CHECK_TIME_BUDGET).await
+    daemon.runner().check_file_sets(request.file_sets, request.placements, FILE_CHECK_TIME_BUDGET).await
 }
 
 /// Checks the changed file sets on every eligible node. Fails if a file set is unusable on a node that will need it, or
@@ -72,12 +74,12 @@ pub(crate) async fn check_files_on_all_nodes(
         return Ok(Vec::new());
     }
     let new_placements = planned_placements(spec, state);
-    let sets = file_sets_to_check(spec, state, &new_placements);
+    let file_sets = file_sets_to_check(spec, state, &new_placements);
     let request = CheckFileSetsRequest {
-        places: placements_for_test_rendering(&sets, new_placements.clone()),
-        sets: Arc::new(sets),
+        placements: placements_for_test_rendering(&file_sets, new_placements.clone()),
+        file_sets: Arc::new(file_sets),
     };
-    let nodes: BTreeSet<&NodeId> = request.sets.sets.values().flat_map(|set| set.eligible_nodes.keys()).collect();
+    let nodes: BTreeSet<&NodeId> = request.file_sets.sets.values().flat_map(|set| set.eligible_nodes.keys()).collect();
     let results = join_all(nodes.iter().map(|node| check_files_on_node(daemon, state, node, &request))).await;
 
     let mut warnings = Vec::new();
@@ -90,12 +92,12 @@ pub(crate) async fn check_files_on_all_nodes(
             }
         };
         for problem in problems {
-            let is_needed_here = match problem.set.resource() {
+            let is_needed_on_node = match problem.set.resource() {
                 Some(resource) => new_placements.get(resource).is_some_and(|placement| placement.nodes.contains(node)),
                 None => true,
             };
             let error = UnusableFiles { file_set: problem.set, node: node.clone(), reason: problem.reason };
-            if problem.is_path_conflict || is_needed_here {
+            if problem.is_path_conflict || is_needed_on_node {
                 return Err(error);
             }
             warnings.push(error.to_string());

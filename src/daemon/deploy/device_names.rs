@@ -17,17 +17,17 @@ const DNS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// explanation for each.
 pub(crate) async fn shared_devices(spec: Option<&Spec>) -> BTreeMap<DeviceId, String> {
     let Some(spec) = spec else { return BTreeMap::new() };
-    let names = spec.device_host_names();
-    if names.is_empty() {
+    let host_names = spec.device_host_names();
+    if host_names.is_empty() {
         return BTreeMap::new();
     }
-    let resolved = futures_util::future::join_all(names.into_iter().map(resolve_host_name)).await;
-    spec.shared_devices_after_dns_lookup(&resolved.into_iter().collect())
+    let addresses_by_host_name = futures_util::future::join_all(host_names.into_iter().map(resolve_host_name)).await;
+    spec.shared_devices_after_dns_lookup(&addresses_by_host_name.into_iter().collect())
 }
 
 async fn resolve_host_name(name: String) -> (String, Vec<IpAddr>) {
     let addresses = match tokio::time::timeout(DNS_LOOKUP_TIMEOUT, tokio::net::lookup_host((name.clone(), 0))).await {
-        Ok(Ok(resolved)) => resolved.map(|address| address.ip()).collect(),
+        Ok(Ok(socket_addresses)) => socket_addresses.map(|address| address.ip()).collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
     };
     (name, addresses)

@@ -188,9 +188,9 @@ async fn push_to_forge(daemon: &Daemon, view: &mut EditView, branch: &str) -> Re
     let Some(url) = view.forge.clone() else { return Ok(false) };
     let revision = Revision::from(view.revision.as_str());
     let remote_branch = branch.to_owned();
-    let push =
+    let push_future =
         run_git(daemon.repo(), move |repo| repo.push_to_remote(&url, &revision, &remote_branch, FORGE_PUSH_TIMEOUT));
-    match push.await {
+    match push_future.await {
         Ok(_) => Ok(true),
         Err(GitError::Source(timeout @ SourceError::TimedOut { .. })) => {
             daemon.request_fetch();

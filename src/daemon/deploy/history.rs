@@ -54,15 +54,15 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
 /// Maps abbreviated commit ids to the time at which each commit last became the target. It covers only the events that
 /// this node still stores.
 fn commit_acceptance_times(daemon: &Daemon) -> BTreeMap<String, u64> {
-    let mut times = BTreeMap::new();
+    let mut accepted_ms_by_commit = BTreeMap::new();
     for event in daemon.event_store.newest(usize::MAX) {
         if event.kind == EventKind::Target
             && let Some(revision) = compat::revision_of_new_target_event(&event.text)
         {
-            times.insert(revision.to_owned(), event.at_ms);
+            accepted_ms_by_commit.insert(revision.to_owned(), event.at_ms);
         }
     }
-    times
+    accepted_ms_by_commit
 }
 
 /// Whether a commit is the target, the last good commit, or any other earlier commit.
@@ -96,7 +96,7 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
     let Some(spec) = state.spec().cloned() else { return };
     {
         let mut signatures = daemon.signatures();
-        if signatures.spec() != Some(target.spec) {
+        if signatures.spec_digest() != Some(target.spec) {
             signatures.insert_all(target.spec, BTreeMap::new());
         }
         revisions.retain(|revision| signatures.get(revision).is_none());

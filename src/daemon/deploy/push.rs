@@ -83,12 +83,12 @@ pub(crate) async fn push_revision(
     caller: Caller,
 ) -> Result<PushReport, ApiError> {
     let push_guard = daemon.push_lock().lock().await;
-    let checked = check_pushed_revision(daemon, &request).await?;
-    let revision = checked.revision.clone();
-    let check = checked.manifests.view();
+    let checked_revision = check_pushed_revision(daemon, &request).await?;
+    let revision = checked_revision.revision.clone();
+    let check = checked_revision.manifests.view();
     let expected_tip = request.parent.as_deref().map(Revision::from);
     let mut warnings = Vec::new();
-    let outcome = propose_checked_revision(daemon, checked, expected_tip, &caller.name, &mut warnings).await?;
+    let outcome = propose_checked_revision(daemon, checked_revision, expected_tip, &caller.name, &mut warnings).await?;
     drop(push_guard);
     if matches!(outcome, PushOutcome::Accepted) {
         advance_main_branch(daemon, revision.clone()).await;
@@ -100,28 +100,28 @@ pub(crate) async fn push_revision(
 /// which the pushing user saw `main`.
 async fn propose_checked_revision(
     daemon: &Daemon,
-    checked: CheckedRevision,
+    checked_revision: CheckedRevision,
     expected_tip: Option<Revision>,
-    by: &str,
+    pusher_name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<PushOutcome, ApiError> {
-    let CheckedRevision { manifests, revision, options, target_at_check } = checked;
+    let CheckedRevision { manifests, revision, options, target_at_check } = checked_revision;
     let Some(spec) = manifests.spec else { return Ok(PushOutcome::Refused(PushRefusal::InvalidManifests)) };
     if let Some(refusal) = manifests.refusal {
         return Ok(PushOutcome::Refused(refusal));
     }
     let state = daemon.log().state();
-    let parent = target_revision(&state);
+    let current_target = target_revision(&state);
     // The tip of `main` can differ from the target: after an automatic rollback, `main` still points to the commit that
     // was rolled back.
     let tip = state.git_tip().cloned();
-    if parent.as_ref() == Some(&revision) && tip == parent {
+    if current_target.as_ref() == Some(&revision) && tip == current_target {
         return Ok(PushOutcome::Accepted);
     }
-    if target_at_check != parent {
+    if target_at_check != current_target {
         // Another push has changed the target since the check. The new target may have other rules, so the check is no
         // longer valid.
-        return Ok(PushOutcome::Refused(PushRefusal::TargetMoved { current: parent }));
+        return Ok(PushOutcome::Refused(PushRefusal::TargetMoved { current: current_target }));
     }
     if expected_tip != tip && !options.allow_rewind {
         return Ok(PushOutcome::Refused(PushRefusal::TargetMoved { current: tip }));
@@ -135,21 +135,27 @@ async fn propose_checked_revision(
         Err(error) => return Ok(PushOutcome::Refused(error.into())),
     }
     protect_from_gc(daemon, revision.clone()).await?;
-    if let Err(error) = store_commit_on_quorum(daemon, &revision, parent.as_ref()).await {
+    if let Err(error) = store_commit_on_quorum(daemon, &revision, current_target.as_ref()).await {
         return Ok(PushOutcome::Refused(error.into()));
     }
 
     let mut commands = Vec::new();
     if options.allow_held
-        && let Some(hold) = state.rollout.matching_rolled_back_revision(&spec)
+        && let Some(rolled_back_commit) = state.rollout.matching_rolled_back_revision(&spec)
     {
-        commands.push(Command::ReleaseHold { revision: hold.revision.clone(), by: by.to_owned() });
+        commands
+            .push(Command::ReleaseHold { revision: rolled_back_commit.revision.clone(), by: pusher_name.to_owned() });
     }
     let digest = match write_spec_to_log(daemon, spec).await {
         Ok(digest) => digest,
         Err(refusal) => return Ok(PushOutcome::Refused(refusal)),
     };
-    commands.push(Command::SetTarget { revision: revision.clone(), parent, spec: digest, by: by.to_owned() });
+    commands.push(Command::SetTarget {
+        revision: revision.clone(),
+        parent: current_target,
+        spec: digest,
+        by: pusher_name.to_owned(),
+    });
     Ok(propose_target(daemon, &revision, commands).await)
 }
 
@@ -165,13 +171,13 @@ async fn protect_from_gc(daemon: &Daemon, revision: Revision) -> Result<(), ApiE
 async fn write_spec_to_log(daemon: &Daemon, mut spec: Spec) -> Result<Digest, PushRefusal> {
     clear_unsupported_fields(&mut spec, daemon.log().state().feature_level);
     let (digest, chunks) = spec_to_chunks(&spec);
-    let total = chunks.len() as u32;
+    let chunk_count = chunks.len() as u32;
     for (chunk_index, bytes) in (0..).zip(chunks) {
-        let command = Command::SpecChunk { digest, number: chunk_index, total, bytes };
+        let command = Command::SpecChunk { digest, number: chunk_index, total: chunk_count, bytes };
         // A chunk of the spec has no effect until a `SetTarget` command follows, and none is sent after an error. So it
         // is safe to report the push as refused, even if this chunk was committed after all.
-        let applied = daemon.log().propose(vec![command]).await.map_err(PushRefusal::SpecUploadFailed)?;
-        if let Some(Err(refusal)) = applied.answers.into_iter().next() {
+        let applied_entry = daemon.log().propose(vec![command]).await.map_err(PushRefusal::SpecUploadFailed)?;
+        if let Some(Err(refusal)) = applied_entry.answers.into_iter().next() {
             return Err(PushRefusal::Command(refusal));
         }
     }
@@ -181,7 +187,7 @@ async fn write_spec_to_log(daemon: &Daemon, mut spec: Spec) -> Result<Digest, Pu
 /// Proposes commands, the last of which makes `revision` the target.
 async fn propose_target(daemon: &Daemon, revision: &Revision, commands: Vec<Command>) -> PushOutcome {
     match daemon.log().propose(commands).await {
-        Ok(mut applied) => match applied.answers.pop() {
+        Ok(mut applied_entry) => match applied_entry.answers.pop() {
             Some(Err(refusal)) => PushOutcome::Refused(refusal.into()),
             Some(Ok(())) | None => PushOutcome::Accepted,
         },

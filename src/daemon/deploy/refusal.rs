@@ -22,13 +22,13 @@ pub(crate) enum PushRefusal {
     /// The Cluster document declares another manifest directory than `-o path` requests. The next push would then be
     /// read from the wrong directory.
     #[error(
-        "its Cluster says that the manifests are below `{declared}`: write `source: {{ path: {requested} }}` there"
+        "its Cluster says that the manifests are below `{declared_dir}`: write `source: {{ path: {requested_dir} }}` there"
     )]
-    DirectoryMismatch { declared: String, requested: String },
+    DirectoryMismatch { declared_dir: String, requested_dir: String },
+    /// The push rewrites history: the current target is not an ancestor of the pushed commit.
     #[error(
         "the current target is not among its ancestors: pull first, or to go back: git push --force -o allow-rewind"
     )]
-    /// The push rewrites history: the current target is not an ancestor of the pushed commit.
     Rewind,
     /// The commit signatures do not satisfy the signature rules. The string says why.
     #[error("{0}")]

@@ -1,4 +1,4 @@
-//! Reads the manifests of a revision: those below the configured path, and the bases that their overlays use.
+//! Reads the manifests of a revision: those below the configured path, and those of other directories that they extend.
 //!
 //! An overlay modifies the manifests in another directory, which is called its base. That directory may be anywhere in
 //! the same revision. A base outside the repository is read as empty, and `manifest::load` later reports an error at
@@ -8,8 +8,8 @@ use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Revision;
 use hafen_source::{ManifestReadLimits, Repo, SourceError};
 
-/// Reads the manifests below `subdir` of a revision, with the overlay bases and templates that they use. The limits on
-/// the number and size of manifests apply to all directories together.
+/// Reads the manifests below `subdir` of a revision, with the templates that they use and the directories that they
+/// extend. The limits on the number and size of manifests apply to all directories together.
 pub fn read_manifests(repo: &Repo, revision: &Revision, subdir: &str) -> Result<SourceTree, SourceError> {
     let mut tree_reader =
         TreeReader { repo, revision, remaining_limits: ManifestReadLimits::default(), tree: SourceTree::default() };
@@ -46,7 +46,8 @@ impl TreeReader<'_> {
         Ok(files)
     }
 
-    /// Reads the base of an overlay. A base that is missing or outside the repository has no files.
+    /// Reads a directory that other manifests extend (the base of an overlay). A base that is missing or outside the
+    /// repository has no files.
     fn read_overlay_base(&mut self, dir: &str) -> Result<Vec<SourceFile>, SourceError> {
         if dir.split('/').any(|part| part == "..") {
             return Ok(Vec::new());

@@ -1,8 +1,8 @@
 //! Follows `source.url`: fetches new commits and makes them the target.
 //!
 //! Only the leader fetches. It does so at the configured interval, on request, and at once if the URL is a local path
-//! that has changed. A fetched commit must pass the same checks as a commit that a user pushes. A request to fetch (a
-//! hint) comes from a webhook, or from another node that noticed a change. It carries no data and only starts a fetch.
+//! that has changed. A fetched commit must pass the same checks as a commit that a user pushes. A request to fetch
+//! comes from a webhook, or from another node that noticed a change. It carries no data and only starts a fetch.
 //!
 //! Invariants: if the source cannot be read, or a commit is refused, the target stays as it is, and every node's
 //! `status` shows the reason. A refused commit is not tried again until there is a new commit or a new target. The
@@ -43,7 +43,7 @@ const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 struct GitSourcePoller {
     source: Option<GitSource>,
     /// Watches the source repository for changes, if it is a local path.
-    watch: Option<LocalRepoWatcher>,
+    local_repo_watcher: Option<LocalRepoWatcher>,
     rejected_commit: Option<RejectedRevision>,
     /// A fetched commit that cannot become the target yet, and that was already reported to the forge as pending.
     pending_revision: Option<Revision>,
@@ -56,7 +56,7 @@ struct RejectedRevision {
     revision: Revision,
     tip: Option<Revision>,
     /// The message about the refusal that `hafen status` shows.
-    condition: String,
+    status_message: String,
 }
 
 impl GitSourcePoller {
@@ -75,7 +75,7 @@ impl GitSourcePoller {
         if rejected_commit.revision != *revision || rejected_commit.tip.as_ref() != state.git_tip() {
             return None;
         }
-        Some(&rejected_commit.condition)
+        Some(&rejected_commit.status_message)
     }
 
     /// Records that a fetched commit was refused, either for good or only for now. Returns the commit status to report
@@ -85,12 +85,12 @@ impl GitSourcePoller {
         state: &State,
         revision: &Revision,
         refusal: &PushRefusal,
-        condition: &str,
+        status_message: &str,
     ) -> Option<CommitState> {
         if accepts_changes_now(state) && !refusal.is_transient() {
             let tip = state.git_tip().cloned();
             self.rejected_commit =
-                Some(RejectedRevision { revision: revision.clone(), tip, condition: condition.to_owned() });
+                Some(RejectedRevision { revision: revision.clone(), tip, status_message: status_message.to_owned() });
             return Some(CommitState::Failure);
         }
         if self.pending_revision.as_ref() == Some(revision) {
@@ -103,9 +103,9 @@ impl GitSourcePoller {
 
 /// Polls the remote git repository (`source.url`) and applies its new commits, for as long as the daemon runs.
 pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
-    let (hint_sender, mut hints) = mpsc::channel(1);
-    daemon.set_fetch_request_sender(hint_sender.clone());
-    let mut follower = GitSourcePoller::default();
+    let (fetch_request_sender, mut fetch_requests) = mpsc::channel(1);
+    daemon.set_fetch_request_sender(fetch_request_sender.clone());
+    let mut poller = GitSourcePoller::default();
     let mut states = daemon.log().watch_state();
     let mut raft_status = daemon.log().watch_view();
     let mut last_fetch_at: Option<Instant> = None;
@@ -113,27 +113,27 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
     loop {
         let source = remote_git_source(&states.borrow_and_update());
         let is_leader = raft_status.borrow_and_update().leadership.is_self;
-        if follower.source != source {
+        if poller.source != source {
             if source.is_none() {
                 daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, None);
             }
-            follower = GitSourcePoller { source: source.clone(), ..GitSourcePoller::default() };
+            poller = GitSourcePoller { source: source.clone(), ..GitSourcePoller::default() };
         }
         let mut next_poll_delay = None;
         if let Some(source) = &source
             && let Some(url) = &source.url
         {
-            if follower.watch.is_none() {
+            if poller.local_repo_watcher.is_none() {
                 // If the URL is not a local path, or cannot be watched, only the interval starts fetches.
-                follower.watch = watch_local_repo(url, hint_sender.clone()).unwrap_or(None);
+                poller.local_repo_watcher = watch_local_repo(url, fetch_request_sender.clone()).unwrap_or(None);
             }
             if is_leader {
-                fetch_and_apply_commit(&daemon, url, &source.branch, &mut follower).await;
+                fetch_and_apply_commit(&daemon, url, &source.branch, &mut poller).await;
                 last_fetch_at = Some(Instant::now());
-                next_poll_delay = Some(follower.poll_interval(source));
-                if follower.fetch_failing_since.is_some() {
+                next_poll_delay = Some(poller.poll_interval(source));
+                if poller.fetch_failing_since.is_some() {
                     // The watched directory may have been moved away, so create a new watch.
-                    follower.watch = None;
+                    poller.local_repo_watcher = None;
                 }
             } else if is_fetch_requested {
                 ask_leader_to_fetch(&daemon).await;
@@ -143,7 +143,7 @@ pub(crate) async fn poll_git_source_forever(daemon: Arc<Daemon>) {
         is_fetch_requested = false;
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            hint = hints.recv() => is_fetch_requested = hint.is_some(),
+            fetch_request = fetch_requests.recv() => is_fetch_requested = fetch_request.is_some(),
             changed = states.wait_for(|state| remote_git_source(state) != source) => if changed.is_err() { return },
             changed = raft_status.wait_for(|status| status.leadership.is_self != is_leader) => if changed.is_err() { return },
             () = tokio::time::sleep(next_poll_delay.unwrap_or(Duration::MAX)), if next_poll_delay.is_some() => {}
@@ -168,24 +168,27 @@ fn accepts_changes_now(state: &State) -> bool {
 }
 
 /// Fetches the remote branch. If it has a new commit, tries to make that commit the target.
-async fn fetch_and_apply_commit(daemon: &Daemon, url: &str, branch: &str, follower: &mut GitSourcePoller) {
+async fn fetch_and_apply_commit(daemon: &Daemon, url: &str, branch: &str, poller: &mut GitSourcePoller) {
     let revision = match fetch(daemon, url.to_owned(), branch.to_owned()).await {
         Ok(revision) => revision,
         Err(error) => {
-            let since = follower.fetch_failing_since.get_or_insert_with(jiff::Timestamp::now);
-            let since = since.strftime("%Y-%m-%dT%H:%M:%SZ");
-            broadcast_source_problem(daemon, Some(format!("the source {url} cannot be read since {since}: {error}")));
+            let failing_since = poller.fetch_failing_since.get_or_insert_with(jiff::Timestamp::now);
+            let failing_since = failing_since.strftime("%Y-%m-%dT%H:%M:%SZ");
+            broadcast_source_problem(
+                daemon,
+                Some(format!("the source {url} cannot be read since {failing_since}: {error}")),
+            );
             return;
         }
     };
-    follower.fetch_failing_since = None;
+    poller.fetch_failing_since = None;
     let state = daemon.log().state();
     if state.git_tip() == Some(&revision) {
         broadcast_source_problem(daemon, rollback_message(&state, &revision, url));
-    } else if let Some(condition) = follower.rejection_message(&state, &revision) {
-        broadcast_source_problem(daemon, Some(condition.to_owned()));
+    } else if let Some(status_message) = poller.rejection_message(&state, &revision) {
+        broadcast_source_problem(daemon, Some(status_message.to_owned()));
     } else {
-        propose_fetched_commit(daemon, &state, &revision, url, follower).await;
+        propose_fetched_commit(daemon, &state, &revision, url, poller).await;
     }
 }
 
@@ -202,8 +205,9 @@ async fn fetch(daemon: &Daemon, url: String, branch: String) -> Result<Revision,
 /// The status message to show while the tip of the remote branch is a commit that the cluster has rolled back.
 fn rollback_message(state: &State, revision: &Revision, url: &str) -> Option<String> {
     state.rollout.git_tip.as_ref()?;
-    let hold = state.rollout.held.iter().find(|hold| hold.revision == *revision)?;
-    Some(format!("{} of {url} was returned from: {}", revision.short(), hold.reason))
+    let rolled_back_commit =
+        state.rollout.held.iter().find(|rolled_back_commit| rolled_back_commit.revision == *revision)?;
+    Some(format!("{} of {url} was returned from: {}", revision.short(), rolled_back_commit.reason))
 }
 
 /// Tries to make a fetched commit the target. A refusal is shown in `hafen status` and reported to the forge.
@@ -212,7 +216,7 @@ async fn propose_fetched_commit(
     state: &State,
     revision: &Revision,
     url: &str,
-    follower: &mut GitSourcePoller,
+    poller: &mut GitSourcePoller,
 ) {
     let request = PushRequest {
         revision: revision.to_string(),
@@ -232,12 +236,13 @@ async fn propose_fetched_commit(
         PushOutcome::Accepted => broadcast_source_problem(daemon, None),
         PushOutcome::Refused(refusal) => {
             let first_error = report.first_error_line();
-            let condition = format!("{} of {url} is refused: {first_error}", revision.short());
-            if let Some(commit_state) = follower.record_refusal(state, revision, refusal, &condition) {
-                let prefix = if commit_state == CommitState::Pending { "it waits" } else { "refused" };
-                record_commit_status(daemon, revision, commit_state, &format!("{prefix}: {first_error}")).await;
+            let status_message = format!("{} of {url} is refused: {first_error}", revision.short());
+            if let Some(commit_state) = poller.record_refusal(state, revision, refusal, &status_message) {
+                let description_prefix = if commit_state == CommitState::Pending { "it waits" } else { "refused" };
+                record_commit_status(daemon, revision, commit_state, &format!("{description_prefix}: {first_error}"))
+                    .await;
             }
-            broadcast_source_problem(daemon, Some(condition));
+            broadcast_source_problem(daemon, Some(status_message));
         }
         PushOutcome::Unknown { .. } => {}
     }
@@ -245,9 +250,9 @@ async fn propose_fetched_commit(
 
 /// Sets or clears the status message about `source.url` on all nodes, because an operator may run `hafen status` on any
 /// of them.
-fn broadcast_source_problem(daemon: &Daemon, condition: Option<String>) {
-    let body = Bytes::from(serde_json::to_vec(&condition).unwrap_or_else(|_| b"null".to_vec()));
-    daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, condition);
+fn broadcast_source_problem(daemon: &Daemon, status_message: Option<String>) {
+    let body = Bytes::from(serde_json::to_vec(&status_message).unwrap_or_else(|_| b"null".to_vec()));
+    daemon.set_status_problem(GIT_SOURCE_PROBLEM_KEY, status_message);
     for peer in daemon.peers().addresses().into_keys() {
         let peers = daemon.peers().clone();
         let body = body.clone();
@@ -312,7 +317,7 @@ mod tests {
         let revision = Revision::new("a".repeat(40));
         for refusal in [
             PushRefusal::CommitReplicationError(CommitReplicationError::TooFewVotersStored {
-                stored: 1,
+                stored_count: 1,
                 quorum: 2,
                 failures: Vec::new(),
             }),
@@ -320,11 +325,11 @@ mod tests {
             PushRefusal::NotProposed(ProposeError::NoLeader),
             PushRefusal::Target(TargetRefusal::NoQuorum { reachable: 1, voters: 3 }),
         ] {
-            let mut follower = GitSourcePoller::default();
-            let first_status = follower.record_refusal(&state, &revision, &refusal, "refused");
-            assert_eq!(follower.rejection_message(&state, &revision), None, "{refusal:?}");
+            let mut poller = GitSourcePoller::default();
+            let first_status = poller.record_refusal(&state, &revision, &refusal, "refused");
+            assert_eq!(poller.rejection_message(&state, &revision), None, "{refusal:?}");
             assert_eq!(first_status, Some(CommitState::Pending));
-            assert_eq!(follower.record_refusal(&state, &revision, &refusal, "refused"), None, "the forge knows");
+            assert_eq!(poller.record_refusal(&state, &revision, &refusal, "refused"), None, "the forge knows");
         }
     }
 
@@ -332,10 +337,10 @@ mod tests {
     fn a_revision_with_invalid_manifests_is_not_tried_again() {
         let state = State::default();
         let revision = Revision::new("a".repeat(40));
-        let mut follower = GitSourcePoller::default();
-        let status = follower.record_refusal(&state, &revision, &PushRefusal::InvalidManifests, "refused");
+        let mut poller = GitSourcePoller::default();
+        let status = poller.record_refusal(&state, &revision, &PushRefusal::InvalidManifests, "refused");
         assert_eq!(status, Some(CommitState::Failure));
-        assert_eq!(follower.rejection_message(&state, &revision), Some("refused"));
-        assert_eq!(follower.rejection_message(&state, &Revision::new("b".repeat(40))), None);
+        assert_eq!(poller.rejection_message(&state, &revision), Some("refused"));
+        assert_eq!(poller.rejection_message(&state, &Revision::new("b".repeat(40))), None);
     }
 }

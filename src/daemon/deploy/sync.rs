@@ -39,8 +39,8 @@ pub(crate) enum GitTransferError {
 pub(crate) enum CommitReplicationError {
     #[error(transparent)]
     PackFailed(#[from] GitError),
-    #[error("only {stored} of {quorum} voters could store it ({})", describe_failures(failures))]
-    TooFewVotersStored { stored: usize, quorum: usize, failures: Vec<(NodeId, GitTransferError)> },
+    #[error("only {stored_count} of {quorum} voters could store it ({})", describe_failures(failures))]
+    TooFewVotersStored { stored_count: usize, quorum: usize, failures: Vec<(NodeId, GitTransferError)> },
 }
 
 /// Why `main` could not be moved to a revision.
@@ -59,8 +59,8 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
     let mut last_published_revision = None;
     loop {
         let state = states.borrow_and_update().clone();
-        let target = state.git_tip().cloned();
-        if let Some(revision) = &target
+        let desired_tip = state.git_tip().cloned();
+        if let Some(revision) = &desired_tip
             && let Err(error) = update_main_branch(&daemon, revision).await
         {
             tracing::warn!(revision = %revision.short(), %error, "the target's objects are not here yet");
@@ -70,10 +70,10 @@ pub(crate) async fn sync_local_repo(daemon: Arc<Daemon>, local_revision: watch::
             }
             continue;
         }
-        if last_published_revision != target {
+        if last_published_revision != desired_tip {
             daemon.prefetch_fence_agent_metadata().await;
-            local_revision.send_replace(target.clone());
-            last_published_revision = target;
+            local_revision.send_replace(desired_tip.clone());
+            last_published_revision = desired_tip;
         }
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
@@ -138,9 +138,10 @@ async fn fetch_from_peer(
             run_git(daemon.repo(), |repo| Ok(repo.pack_download_progress())).await?;
         // Nodes of release 0.1 ignore `pack` and `from`, and send the whole pack.
         let path = format!("/node/git/pack?revision={revision}&have={base_revision}&pack={pack}&from={bytes}");
-        let part = daemon.peers().get(peer, &path, PACKFILE_REQUEST_TIMEOUT).await?;
+        let pack_part = daemon.peers().get(peer, &path, PACKFILE_REQUEST_TIMEOUT).await?;
         let revision = revision.clone();
-        let is_complete = run_git(daemon.repo(), move |repo| repo.store_received_pack_part(&part, &revision)).await?;
+        let is_complete =
+            run_git(daemon.repo(), move |repo| repo.store_received_pack_part(&pack_part, &revision)).await?;
         if is_complete {
             return Ok(());
         }
@@ -157,8 +158,8 @@ pub(crate) async fn store_commit_on_quorum(
     let voters = daemon.log().leadership().voters;
     let this_node = &daemon.node_config().name;
     let quorum = voters.len() / 2 + 1;
-    let mut stored = usize::from(voters.contains(this_node));
-    if stored >= quorum {
+    let mut stored_count = usize::from(voters.contains(this_node));
+    if stored_count >= quorum {
         return Ok(());
     }
     let pack = build_pack(daemon, revision.clone(), base.cloned()).await?;
@@ -171,14 +172,14 @@ pub(crate) async fn store_commit_on_quorum(
     let mut failures = Vec::new();
     while let Some(result) = pending_uploads.next().await {
         match result {
-            Ok(()) => stored += 1,
+            Ok(()) => stored_count += 1,
             Err(failure) => failures.push(failure),
         }
-        if stored >= quorum {
+        if stored_count >= quorum {
             return Ok(());
         }
     }
-    Err(CommitReplicationError::TooFewVotersStored { stored, quorum, failures })
+    Err(CommitReplicationError::TooFewVotersStored { stored_count, quorum, failures })
 }
 
 async fn send_pack(daemon: &Daemon, voter: &NodeId, pack: Bytes, revision: &Revision) -> Result<(), GitTransferError> {

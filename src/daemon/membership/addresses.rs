@@ -1,8 +1,8 @@
 //! Handles changes of IP addresses: those on which this node listens, and those at which it contacts the other nodes.
 //!
-//! Git names the addresses of each node. When they change, the node learns it from the committed target. It listens on
-//! the new addresses as soon as its machine has them; until then `hafen status` shows which addresses are missing. The
-//! other nodes try the old and the new addresses meanwhile (`members::peer_addresses`).
+//! The Node documents in git list the addresses of each node. When they change, the node learns it from the committed
+//! target. It listens on the new addresses as soon as its machine has them; until then `hafen status` shows which
+//! addresses are missing. The other nodes try the old and the new addresses meanwhile (`members::peer_addresses`).
 //!
 //! If all machines get new addresses before git has them, no node reaches another, and nothing can be committed. The
 //! operator then runs `hafen renumber` on each stopped node to give it the new addresses. These override the addresses
@@ -118,9 +118,9 @@ pub(crate) async fn listen_on_new_addresses(
     let mut states = daemon.log().watch_state();
     loop {
         let state = states.borrow_and_update().clone();
-        let desired = desired_addresses(&config, &state);
+        let wanted_addresses = desired_addresses(&config, &state);
         let mut missing_addresses = Vec::new();
-        for address in &desired {
+        for address in &wanted_addresses {
             if bound_addresses.contains(address) {
                 continue;
             }
@@ -132,7 +132,8 @@ pub(crate) async fn listen_on_new_addresses(
                 Err(error) => missing_addresses.push(format!("{address} ({error})")),
             }
         }
-        if let Some(next_config) = config_with_updated_addresses(&config, &state, desired, missing_addresses.is_empty())
+        if let Some(next_config) =
+            config_with_updated_addresses(&config, &state, wanted_addresses, missing_addresses.is_empty())
         {
             if next_config.addresses != config.addresses {
                 switch_addresses(&daemon, &next_config);
@@ -177,7 +178,7 @@ fn desired_addresses(config: &LocalNodeConfig, state: &State) -> Vec<IpAddr> {
 fn renumbered_nodes_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -> Vec<&'a str> {
     let mut names = Vec::new();
     for (name, addresses) in &config.renumbered {
-        if cluster_known_addresses(state, name).is_some_and(|agreed| agreed != addresses) {
+        if cluster_known_addresses(state, name).is_some_and(|known_addresses| known_addresses != addresses) {
             names.push(name.as_str());
         }
     }
@@ -188,15 +189,15 @@ fn renumbered_nodes_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -
 fn config_with_updated_addresses(
     config: &LocalNodeConfig,
     state: &State,
-    desired: Vec<IpAddr>,
+    wanted_addresses: Vec<IpAddr>,
     has_all_addresses: bool,
 ) -> Option<LocalNodeConfig> {
     let mut new_config = config.clone();
-    if has_all_addresses || desired == config.addresses {
-        new_config.addresses = desired;
+    if has_all_addresses || wanted_addresses == config.addresses {
+        new_config.addresses = wanted_addresses;
         new_config.pending_addresses.clear();
     } else {
-        new_config.pending_addresses = desired;
+        new_config.pending_addresses = wanted_addresses;
     }
     // If the state lists no admitted node, this node has not received the cluster's state yet, and does not know the
     // addresses in git.
@@ -235,8 +236,8 @@ mod tests {
     use hafen_state::testing::TestCluster;
     use hafen_state::{AdmittedNode, Target};
 
-    fn ip(last: u8) -> Vec<IpAddr> {
-        vec![IpAddr::from([192, 0, 2, last])]
+    fn ip(last_octet: u8) -> Vec<IpAddr> {
+        vec![IpAddr::from([192, 0, 2, last_octet])]
     }
 
     fn config() -> LocalNodeConfig {
@@ -252,46 +253,58 @@ mod tests {
         }
     }
 
-    /// A cluster whose manifests name these addresses.
-    fn state(n1: u8, n2: u8) -> State {
-        let mut world = TestCluster::new(&["n1", "n2"]);
-        for (name, last) in [("n1", n1), ("n2", n2)] {
-            world.spec.nodes.get_mut(name).unwrap().addresses = ip(last);
-            world.state.admitted.insert(name.into(), AdmittedNode { addresses: ip(last), port: 7443 });
+    /// The state of a cluster in which git gives the nodes n1 and n2 addresses in 192.0.2.0/24.
+    fn state(n1_last_octet: u8, n2_last_octet: u8) -> State {
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        for (name, last_octet) in [("n1", n1_last_octet), ("n2", n2_last_octet)] {
+            cluster.spec.nodes.get_mut(name).unwrap().addresses = ip(last_octet);
+            cluster.state.admitted.insert(name.into(), AdmittedNode { addresses: ip(last_octet), port: 7443 });
         }
         let digest = Digest::default();
         let (revision, by) = ("1".into(), String::new());
-        world.state.target = Some(Target { revision, spec: digest, accepted_at: LogIndex(1), accepted_ms: 0, by });
-        world.state.specs.insert(digest, Arc::new(world.spec));
-        world.state
+        cluster.state.target = Some(Target { revision, spec: digest, accepted_at: LogIndex(1), accepted_ms: 0, by });
+        cluster.state.specs.insert(digest, Arc::new(cluster.spec));
+        cluster.state
     }
 
     #[test]
     fn new_addresses_are_used_once_the_machine_has_them() {
-        let (old, state) = (config(), state(11, 2));
-        let desired = desired_addresses(&old, &state);
-        assert_eq!(desired, ip(11));
-        let waiting = config_with_updated_addresses(&old, &state, desired.clone(), false)
+        let (old_config, state) = (config(), state(11, 2));
+        let wanted_addresses = desired_addresses(&old_config, &state);
+        assert_eq!(wanted_addresses, ip(11));
+        let waiting_config = config_with_updated_addresses(&old_config, &state, wanted_addresses.clone(), false)
             .expect("it remembers them for its next start");
-        assert_eq!((&waiting.addresses, &waiting.pending_addresses), (&ip(1), &ip(11)));
-        assert_eq!(config_with_updated_addresses(&waiting, &state, desired.clone(), false), None, "once");
-        let condition = address_problem_message(&waiting, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
-        assert!(condition.starts_with("n1 waits for its address 192.0.2.11"), "{condition}");
-        let moved = config_with_updated_addresses(&waiting, &state, desired, true).expect("it moves");
-        assert_eq!((&moved.addresses, moved.pending_addresses.is_empty()), (&ip(11), true));
+        assert_eq!((&waiting_config.addresses, &waiting_config.pending_addresses), (&ip(1), &ip(11)));
+        assert_eq!(
+            config_with_updated_addresses(&waiting_config, &state, wanted_addresses.clone(), false),
+            None,
+            "once"
+        );
+        let problem_message =
+            address_problem_message(&waiting_config, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
+        assert!(problem_message.starts_with("n1 waits for its address 192.0.2.11"), "{problem_message}");
+        let switched_config =
+            config_with_updated_addresses(&waiting_config, &state, wanted_addresses, true).expect("it moves");
+        assert_eq!((&switched_config.addresses, switched_config.pending_addresses.is_empty()), (&ip(11), true));
     }
 
     #[test]
     fn renumbered_addresses_apply_until_git_has_the_same() {
-        let moved: RenumberedAddresses = [("n1".into(), ip(11)), ("n2".into(), ip(12))].into();
-        let renumbered = LocalNodeConfig { addresses: ip(11), renumbered: moved, ..config() };
-        let old = state(1, 2);
-        assert_eq!(desired_addresses(&renumbered, &old), ip(11));
-        assert_eq!(config_with_updated_addresses(&renumbered, &old, ip(11), true), None);
-        assert!(address_problem_message(&renumbered, &old, &[]).expect("git is behind").contains("for n1, n2"));
-        let pushed = state(11, 12);
-        let settled = config_with_updated_addresses(&renumbered, &pushed, ip(11), true).expect("it forgets them");
-        assert!(settled.renumbered.is_empty() && address_problem_message(&settled, &pushed, &[]).is_none());
+        let new_addresses: RenumberedAddresses = [("n1".into(), ip(11)), ("n2".into(), ip(12))].into();
+        let renumbered_config = LocalNodeConfig { addresses: ip(11), renumbered: new_addresses, ..config() };
+        let old_state = state(1, 2);
+        assert_eq!(desired_addresses(&renumbered_config, &old_state), ip(11));
+        assert_eq!(config_with_updated_addresses(&renumbered_config, &old_state, ip(11), true), None);
+        assert!(
+            address_problem_message(&renumbered_config, &old_state, &[]).expect("git is behind").contains("for n1, n2")
+        );
+        let pushed_state = state(11, 12);
+        let settled_config =
+            config_with_updated_addresses(&renumbered_config, &pushed_state, ip(11), true).expect("it forgets them");
+        assert!(
+            settled_config.renumbered.is_empty()
+                && address_problem_message(&settled_config, &pushed_state, &[]).is_none()
+        );
     }
 
     #[test]
@@ -301,11 +314,11 @@ mod tests {
         LocalNodeConfig { peers, ..config() }.store(dir.path()).unwrap();
         let addresses: RenumberedAddresses = [("n1".into(), ip(11)), ("n2".into(), ip(12))].into();
         let options = RenumberOptions { data_dir: dir.path().to_owned(), addresses };
-        let once = renumber(&options).unwrap();
-        assert_eq!(renumber(&options).unwrap(), once);
-        assert_eq!(LocalNodeConfig::load(dir.path()).unwrap(), once);
-        assert_eq!(once.addresses, ip(11));
-        assert_eq!(once.peers["n2"], PeerAddr::new(ip(12), 7555));
-        assert_eq!(once.peers["n3"], PeerAddr::new(ip(3), 7443));
+        let renumbered_config = renumber(&options).unwrap();
+        assert_eq!(renumber(&options).unwrap(), renumbered_config);
+        assert_eq!(LocalNodeConfig::load(dir.path()).unwrap(), renumbered_config);
+        assert_eq!(renumbered_config.addresses, ip(11));
+        assert_eq!(renumbered_config.peers["n2"], PeerAddr::new(ip(12), 7555));
+        assert_eq!(renumbered_config.peers["n3"], PeerAddr::new(ip(3), 7443));
     }
 }

@@ -56,9 +56,9 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
         }
     }
     let command = Command::Admit { token: token.0, node: name.clone(), addresses: addresses.clone(), port: *port };
-    let applied = daemon.commit(vec![command]).await?;
+    let applied_entry = daemon.commit(vec![command]).await?;
     Ok(MachineAdmission {
-        machine_number: if supports_machine_numbers { applied.index.0 } else { 0 },
+        machine_number: if supports_machine_numbers { applied_entry.index.0 } else { 0 },
         predecessor_note,
     })
 }
@@ -88,9 +88,9 @@ fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiErro
     }
     let fence_request =
         FenceRequest { node: name.to_string(), what: FenceKind::Fence, reason: String::new(), level: None, boot: None };
-    let is_listed = state.nodes.get(name).is_some_and(|node| node.listed);
-    let can_fence =
-        is_listed && fencing::prepare(state, &fence_request, "").is_ok_and(|prepared| !prepared.commands.is_empty());
+    let has_node_document = state.nodes.get(name).is_some_and(|node| node.listed);
+    let can_fence = has_node_document
+        && fencing::prepare(state, &fence_request, "").is_ok_and(|prepared_fence| !prepared_fence.commands.is_empty());
     if can_fence {
         error = error.hint(format!("on {this_node}, `hafen fence {name}` switches it off and proves it"));
     }
@@ -122,12 +122,15 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_commands_that_prove_the_old_machine_off() {
-        let lost = name_taken_error(&state_with_n3(Membership::Suspect), &"n3".into(), &"n1".into());
-        assert!(lost.message.contains("n3 already (Suspect)"), "{lost:?}");
-        let confirm = "on n1 `hafen fence confirm n3 --reason 'switched it off by hand'`";
-        assert!(lost.hints[0].ends_with(confirm), "it is in no manifest, so no device counts: {lost:?}");
-        let alive = name_taken_error(&state_with_n3(Membership::Online), &"n3".into(), &"n1".into());
-        assert!(alive.hints[0].contains("shows it as Suspect"), "{alive:?}");
+        let suspect_node_error = name_taken_error(&state_with_n3(Membership::Suspect), &"n3".into(), &"n1".into());
+        assert!(suspect_node_error.message.contains("n3 already (Suspect)"), "{suspect_node_error:?}");
+        let confirm_hint = "on n1 `hafen fence confirm n3 --reason 'switched it off by hand'`";
+        assert!(
+            suspect_node_error.hints[0].ends_with(confirm_hint),
+            "it is in no manifest, so no device counts: {suspect_node_error:?}"
+        );
+        let online_node_error = name_taken_error(&state_with_n3(Membership::Online), &"n3".into(), &"n1".into());
+        assert!(online_node_error.hints[0].contains("shows it as Suspect"), "{online_node_error:?}");
 
         let mut state = state_with_n3(Membership::Suspect);
         let attempt = FenceAttempt {
@@ -146,10 +149,11 @@ mod tests {
             switch_on: PowerOnAfterFenceState::NotWanted,
         };
         state.attempts.insert(AttemptId(1), attempt);
-        let being_fenced = name_taken_error(&state, &"n3".into(), &"n1".into());
+        let open_attempt_error = name_taken_error(&state, &"n3".into(), &"n1".into());
         assert!(
-            being_fenced.hints.len() == 1 && being_fenced.hints[0].starts_with("n2 is switching it off now"),
-            "{being_fenced:?}"
+            open_attempt_error.hints.len() == 1
+                && open_attempt_error.hints[0].starts_with("n2 is switching it off now"),
+            "{open_attempt_error:?}"
         );
     }
 

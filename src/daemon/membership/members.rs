@@ -1,8 +1,8 @@
 //! Adapts the log's membership to the manifests and the admitted nodes. New nodes become learners first, and voters
 //! change one at a time.
 //!
-//! This runs on every node, but only the leader acts. A failed change is tried again. Each step starts from
-//! the current state, and remembers nothing.
+//! This runs on every node, but only the leader acts. A failed change is tried again. Each change is computed from the
+//! current state alone.
 
 use super::addresses::RenumberedAddresses;
 use crate::run::transport::PeerTransport;
@@ -32,16 +32,18 @@ pub(crate) fn peer_addresses(
     renumbered: &RenumberedAddresses,
 ) -> BTreeMap<NodeId, PeerAddr> {
     let mut peers = BTreeMap::new();
-    for (name, admitted) in state.admitted.iter().filter(|(name, _)| *name != this_node) {
+    for (name, admitted_node) in state.admitted.iter().filter(|(name, _)| *name != this_node) {
         let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
         let mut address_lists: Vec<Vec<IpAddr>> = Vec::new();
-        for addresses in [renumbered.get(name), addresses_in_git, Some(&admitted.addresses)].into_iter().flatten() {
+        for addresses in [renumbered.get(name), addresses_in_git, Some(&admitted_node.addresses)].into_iter().flatten()
+        {
             if !addresses.is_empty() && !address_lists.contains(addresses) {
                 address_lists.push(addresses.clone());
             }
         }
         let addresses = if address_lists.is_empty() { Vec::new() } else { address_lists.remove(0) };
-        peers.insert(name.clone(), PeerAddr { addresses, port: admitted.port, alternate_addresses: address_lists });
+        peers
+            .insert(name.clone(), PeerAddr { addresses, port: admitted_node.port, alternate_addresses: address_lists });
     }
     peers
 }
@@ -54,8 +56,9 @@ fn with_previous_addresses(
 ) -> BTreeMap<NodeId, PeerAddr> {
     for (name, peer) in &mut peers {
         let Some(previous_peer) = previous.get(name) else { continue };
-        let lists = std::iter::once(&previous_peer.addresses).chain(&previous_peer.alternate_addresses);
-        for list in lists.filter(|list| !list.is_empty()) {
+        let previous_address_lists =
+            std::iter::once(&previous_peer.addresses).chain(&previous_peer.alternate_addresses);
+        for list in previous_address_lists.filter(|list| !list.is_empty()) {
             if peer.alternate_addresses.len() < MAX_ALTERNATE_ADDRESS_LISTS
                 && peer.addresses != *list
                 && !peer.alternate_addresses.contains(list)
@@ -132,10 +135,10 @@ async fn apply_next_membership_change(
     members: &BTreeMap<NodeId, RaftNode>,
     voters: &[NodeId],
 ) -> Result<bool, hafen_log::MembershipError> {
-    for (name, admitted) in &state.admitted {
-        let document = state.spec().and_then(|spec| spec.nodes.get(name));
-        let addresses = document.map_or(&admitted.addresses, |node| &node.addresses).clone();
-        let desired_member = RaftNode { name: name.clone(), addresses, port: admitted.port };
+    for (name, admitted_node) in &state.admitted {
+        let node_document = state.spec().and_then(|spec| spec.nodes.get(name));
+        let addresses = node_document.map_or(&admitted_node.addresses, |node| &node.addresses).clone();
+        let desired_member = RaftNode { name: name.clone(), addresses, port: admitted_node.port };
         if members.get(name) != Some(&desired_member) {
             tracing::info!(node = %name, "adding to the log's members");
             log.add_learner(desired_member).await?;
@@ -161,11 +164,11 @@ async fn apply_next_membership_change(
 
 /// The next set of voters, with one voter added or removed. `None` if no change is needed or possible now.
 fn next_voters(state: &State, mut voters: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-    let desired = desired_voters(state);
-    if desired.is_empty() {
+    let wanted_voters = desired_voters(state);
+    if wanted_voters.is_empty() {
         return None;
     }
-    let online_candidate = desired
+    let online_candidate = wanted_voters
         .difference(&voters)
         .find(|name| state.nodes.get(*name).is_some_and(|node| node.membership == Membership::Online));
     if let Some(name) = online_candidate.cloned() {
@@ -173,10 +176,10 @@ fn next_voters(state: &State, mut voters: BTreeSet<NodeId>) -> Option<BTreeSet<N
         return Some(voters);
     }
     // Remove a voter only after all desired voters have been added.
-    if !desired.is_subset(&voters) {
+    if !wanted_voters.is_subset(&voters) {
         return None;
     }
-    let surplus_voter = voters.difference(&desired).next()?.clone();
+    let surplus_voter = voters.difference(&wanted_voters).next()?.clone();
     voters.remove(&surplus_voter);
     Some(voters)
 }
@@ -189,10 +192,10 @@ mod tests {
 
     #[test]
     fn a_peer_is_tried_once_at_each_configured_and_admitted_address() {
-        let ip = |last| IpAddr::from([192, 0, 2, last]);
+        let ip = |last_octet| IpAddr::from([192, 0, 2, last_octet]);
         let mut state = State::default();
-        let admitted = hafen_state::AdmittedNode { addresses: vec![ip(1), ip(2)], port: 7443 };
-        state.admitted.insert("n2".into(), admitted);
+        let admitted_node = hafen_state::AdmittedNode { addresses: vec![ip(1), ip(2)], port: 7443 };
+        state.admitted.insert("n2".into(), admitted_node);
         let renumbered: RenumberedAddresses = [("n2".into(), vec![ip(1), ip(3)])].into();
         let peer = &peer_addresses(&state, &"n1".into(), &renumbered)["n2"];
         assert_eq!(peer.link_addresses(), [(0, ip(1)), (1, ip(3)), (1, ip(2))]);
@@ -201,19 +204,23 @@ mod tests {
 
     #[test]
     fn a_peer_keeps_its_previous_addresses_when_git_names_new_ones() {
-        let peer_at = |last: u8, also: &[u8]| {
-            let list = |last: u8| vec![IpAddr::from([192, 0, 2, last])];
-            let also = also.iter().map(|last| list(*last)).collect();
+        let peer_at = |last_octet: u8, alternates: &[u8]| {
+            let list = |last_octet: u8| vec![IpAddr::from([192, 0, 2, last_octet])];
+            let alternates = alternates.iter().map(|last_octet| list(*last_octet)).collect();
             BTreeMap::from([(
                 NodeId::new("n3"),
-                PeerAddr { addresses: list(last), port: 7443, alternate_addresses: also },
+                PeerAddr { addresses: list(last_octet), port: 7443, alternate_addresses: alternates },
             )])
         };
-        // It joined at 3 and moved to 13. Then git names 9.
-        let merged = with_previous_addresses(peer_at(9, &[3]), &peer_at(13, &[3]));
-        assert_eq!(merged, peer_at(9, &[3, 13]));
-        assert_eq!(with_previous_addresses(peer_at(9, &[3]), &merged), merged, "nothing changes without a reason");
-        assert_eq!(with_previous_addresses(peer_at(13, &[3]), &merged), peer_at(13, &[3, 9]));
+        // The peer joined with 192.0.2.3, and later moved to 192.0.2.13. Now git gives it 192.0.2.9.
+        let merged_peers = with_previous_addresses(peer_at(9, &[3]), &peer_at(13, &[3]));
+        assert_eq!(merged_peers, peer_at(9, &[3, 13]));
+        assert_eq!(
+            with_previous_addresses(peer_at(9, &[3]), &merged_peers),
+            merged_peers,
+            "nothing changes without a reason"
+        );
+        assert_eq!(with_previous_addresses(peer_at(13, &[3]), &merged_peers), peer_at(13, &[3, 9]));
     }
 
     #[test]

@@ -2,10 +2,11 @@
 //! It stores the operator's statement of which nodes are off, and increments the generation of the Raft log, a counter
 //! of such recoveries. At its next start, the daemon commits the statement.
 //!
-//! Order: first the log and its snapshot are checked, and left unchanged if the daemon could not start with them. Then
-//! the statement is written to disk. Then the log is changed in one transaction. When this node leads, the statement is
-//! committed as evidence. A power cut between these steps is safe. If the log was not changed yet, the statement names
-//! a generation that does not exist, and is ignored. Otherwise the daemon continues the recovery.
+//! The order of the steps matters. First the log and its snapshot are checked, and left unchanged if the daemon could
+//! not start with them. Then the statement is written to disk. Then the log is changed in one transaction. When this
+//! node leads, the statement is committed as evidence. A power cut between these steps is safe. If the log was not
+//! changed yet, the statement names a generation that does not exist, and is ignored. Otherwise the daemon continues
+//! the recovery.
 //!
 //! Invariants: the statement is not committed while heartbeats arrive from a node that it declares off. Until the
 //! commit, no node is admitted to the log again, and this node starts and promotes nothing.
@@ -55,9 +56,11 @@ pub(crate) struct RecoveryRequest {
     /// The generation of the log that this recovery starts. Each recovery increments the generation.
     pub generation: u64,
     /// The nodes that the operator has declared off.
-    off: Vec<NodeId>,
+    #[serde(rename = "off")]
+    off_nodes: Vec<NodeId>,
     /// The name of the operator.
-    by: String,
+    #[serde(rename = "by")]
+    operator: String,
     reason: String,
 }
 
@@ -67,16 +70,17 @@ pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     let dir = &options.data_dir;
     let identity = NodeIdentity::load(dir)?;
     let config = LocalNodeConfig::load(dir)?;
-    let off: Vec<NodeId> = options.off_nodes.iter().map(|name| NodeId::new(name.as_str())).collect();
-    if off.contains(&config.name) {
+    let off_nodes: Vec<NodeId> = options.off_nodes.iter().map(|name| NodeId::new(name.as_str())).collect();
+    if off_nodes.contains(&config.name) {
         return Err(DaemonError::OwnNodeDeclaredOff { node: config.name });
     }
     let old_identity = log_identity(&identity, log::read_recovery_generation(dir)?.unwrap_or(config.generation));
     let generation = old_identity.generation.saturating_add(1);
-    let statement = RecoveryRequest { generation, off, by: options.by.clone(), reason: options.reason.clone() };
+    let recovery_request =
+        RecoveryRequest { generation, off_nodes, operator: options.by.clone(), reason: options.reason.clone() };
     let node = RaftNode { name: config.name, addresses: config.addresses, port: config.port };
     let recovery = log::SingleNodeRecovery::prepare(dir, &old_identity, node)?;
-    let text = serde_json::to_vec_pretty(&statement).expect("plain data always serialises");
+    let text = serde_json::to_vec_pretty(&recovery_request).expect("plain data always serialises");
     super::setup::write_durably(&dir.join(RECOVERY_REQUEST_FILE), &text)?;
     Ok(recovery.commit()?.generation)
 }
@@ -87,9 +91,9 @@ pub(crate) fn read_pending_recovery(dir: &Path, generation: u64) -> Option<Recov
     let path = dir.join(RECOVERY_REQUEST_FILE);
     let text = std::fs::read(&path).ok()?;
     match serde_json::from_slice::<RecoveryRequest>(&text) {
-        Ok(statement) if statement.generation == generation => return Some(statement),
-        Ok(statement) => tracing::warn!(
-            generation = statement.generation,
+        Ok(recovery_request) if recovery_request.generation == generation => return Some(recovery_request),
+        Ok(recovery_request) => tracing::warn!(
+            generation = recovery_request.generation,
             "a statement for a recovery that was not carried out is ignored"
         ),
         Err(error) => tracing::error!(path = %path.display(), %error, "the statement cannot be read"),
@@ -98,10 +102,10 @@ pub(crate) fn read_pending_recovery(dir: &Path, generation: u64) -> Option<Recov
 }
 
 /// Proposes the operator's `hafen recover` statement until the log has committed it, and then removes its file.
-pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, statement: RecoveryRequest) {
+pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, recovery_request: RecoveryRequest) {
     let log = daemon.log();
     tokio::time::sleep(REQUIRED_HEARTBEAT_SILENCE).await;
-    while log.state().generation < statement.generation {
+    while log.state().generation < recovery_request.generation {
         tokio::time::sleep(RECOVERY_COMMIT_RETRY_INTERVAL).await;
         if !log.leadership().is_self {
             continue;
@@ -118,7 +122,8 @@ pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, stateme
             continue;
         }
         let contacts = daemon.parts.heartbeats.contacts();
-        if let Some(name) = statement.off.iter().find(|name| has_recent_heartbeat(&state, &contacts, name)) {
+        if let Some(name) = recovery_request.off_nodes.iter().find(|name| has_recent_heartbeat(&state, &contacts, name))
+        {
             let text = format!(
                 "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
             );
@@ -126,9 +131,9 @@ pub(crate) async fn commit_recovery_request(daemon: &Daemon, dir: &Path, stateme
             continue;
         }
         daemon.set_status_problem(RECOVERY_PROBLEM_KEY, None);
-        let RecoveryRequest { generation, off, by, reason } = statement.clone();
+        let RecoveryRequest { generation, off_nodes, operator, reason } = recovery_request.clone();
         let node = log.identity().node.clone();
-        let command = Command::Recover { node, generation, nodes_off: off, by, reason };
+        let command = Command::Recover { node, generation, nodes_off: off_nodes, by: operator, reason };
         if let Err(error) = log.propose(vec![command]).await {
             tracing::info!(%error, "the recovery could not be committed yet");
         }

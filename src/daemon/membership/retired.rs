@@ -24,8 +24,8 @@ const EXCLUSION_PROBLEM_KEY: &str = "out";
 /// How long after its start a daemon waits before it reports unresponsive nodes. If all nodes respond, the start takes
 /// less time.
 const STARTUP_WARNING_DELAY: Duration = Duration::from_millis(500);
-/// The retry interval of a node that is no longer a member. For example, the node reports again that its disk was
-/// restored to an older state, because a new leader may have missed the last report.
+/// How often a node that is no longer a member repeats its remaining work: it clears its list of peers, or reports
+/// again that its disk was restored to an older state, in case a new leader has missed the last report.
 const EXCLUDED_NODE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How long an exiting daemon tries to tell the other nodes that its disk was restored to an older state. If that
 /// fails, the next daemon reports it.
@@ -44,7 +44,7 @@ pub(crate) async fn wait_for_log_halt(
         Err(_) => None,
     };
     let reason = reason.unwrap_or(LogError::Closed);
-    let retirement = match &reason {
+    let retirement_reason = match &reason {
         LogError::Reverted { .. } => RetirementReason::DiskRestored,
         LogError::LeftBehind { .. } => RetirementReason::LeftBehind,
         _ => return reason,
@@ -56,8 +56,8 @@ pub(crate) async fn wait_for_log_halt(
     );
     daemon.set_status_problem(RECOVERY_PROBLEM_KEY, Some(reason.to_string()));
     // Sending fails only if the event loop has already ended.
-    let _ = events.send(NodeEvent::Retired(retirement));
-    match retirement {
+    let _ = events.send(NodeEvent::Retired(retirement_reason));
+    match retirement_reason {
         RetirementReason::LeftBehind => std::future::pending().await,
         RetirementReason::DiskRestored => loop {
             report_disk_rollback_to_peers(&daemon, &boot, &reason).await;
@@ -97,13 +97,13 @@ pub(crate) async fn serve_status_only(daemon: &Arc<Daemon>, heartbeats: &Heartbe
 async fn report_disk_rollback_to_peers(daemon: &Arc<Daemon>, boot: &BootId, reason: &LogError) {
     let LogError::Reverted { what: details, .. } = reason else { return };
     let explanation = format!("its disk went back in time: {details}");
-    let notice = DiskRollbackReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
+    let report = DiskRollbackReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
     let mut pending_reports = JoinSet::new();
     for peer in daemon.peers().addresses().into_keys() {
         let log = daemon.log().clone();
-        let notice = notice.clone();
+        let report = report.clone();
         pending_reports.spawn(async move {
-            if let Err(error) = log.send_disk_rollback_report(&peer, &notice).await {
+            if let Err(error) = log.send_disk_rollback_report(&peer, &report).await {
                 tracing::info!(%peer, %error, "was not told that the disk of this node went back in time");
             }
         });
@@ -113,9 +113,9 @@ async fn report_disk_rollback_to_peers(daemon: &Arc<Daemon>, boot: &BootId, reas
 
 /// Forwards to the reconciler the reports of other nodes whose disks were restored to an older state.
 pub(crate) async fn forward_disk_rollback_reports(daemon: Arc<Daemon>, events: mpsc::UnboundedSender<NodeEvent>) {
-    let mut notices = daemon.log().watch_disk_rollback_reports();
-    while notices.changed().await.is_ok() {
-        let latest_reports = notices.borrow_and_update().clone();
+    let mut rollback_reports = daemon.log().watch_disk_rollback_reports();
+    while rollback_reports.changed().await.is_ok() {
+        let latest_reports = rollback_reports.borrow_and_update().clone();
         for DiskRollbackReport { node, boot, why: reason } in latest_reports.into_values() {
             if events.send(NodeEvent::DiskReverted { node, boot, reason }).is_err() {
                 return;
@@ -126,19 +126,22 @@ pub(crate) async fn forward_disk_rollback_reports(daemon: Arc<Daemon>, events: m
 
 /// Shows in `hafen status` which nodes must respond before this newly started node takes part in the cluster.
 pub(crate) async fn show_nodes_awaited_at_startup(daemon: Arc<Daemon>) {
-    let mut awaited = daemon.log().watch_awaited_members();
+    let mut awaited_members = daemon.log().watch_awaited_members();
     tokio::time::sleep(STARTUP_WARNING_DELAY).await;
     loop {
-        let current = awaited.borrow_and_update().clone();
-        daemon.set_status_problem(STARTUP_PROBLEM_KEY, startup_wait_message(&daemon.node_config().name, &current));
-        if awaited.changed().await.is_err() {
+        let currently_awaited = awaited_members.borrow_and_update().clone();
+        daemon.set_status_problem(
+            STARTUP_PROBLEM_KEY,
+            startup_wait_message(&daemon.node_config().name, &currently_awaited),
+        );
+        if awaited_members.changed().await.is_err() {
             return;
         }
     }
 }
 
-fn startup_wait_message(this_node: &NodeId, awaited: &AwaitedMembers) -> Option<String> {
-    match awaited {
+fn startup_wait_message(this_node: &NodeId, awaited_members: &AwaitedMembers) -> Option<String> {
+    match awaited_members {
         AwaitedMembers::Nobody => None,
         AwaitedMembers::Majority(unresponsive_nodes) => Some(format!(
             "{this_node} has started and waits for a majority of the voters: no answer yet from {}",
@@ -163,12 +166,12 @@ mod tests {
 
     #[test]
     fn the_startup_condition_names_the_awaited_nodes() {
-        let condition_for = |awaited| startup_wait_message(&"n1".into(), &awaited);
-        assert_eq!(condition_for(AwaitedMembers::Nobody), None);
-        let majority = condition_for(AwaitedMembers::Majority(vec!["n2".into(), "n3".into()])).expect("is told");
-        assert!(majority.ends_with("no answer yet from n2, n3"), "{majority}");
-        let silent =
-            condition_for(AwaitedMembers::Silent(vec!["n3".into()], Duration::from_secs(10))).expect("is told");
-        assert!(silent.contains("waits, for 10s at most, for an answer from n3"), "{silent}");
+        let message_for = |awaited_members| startup_wait_message(&"n1".into(), &awaited_members);
+        assert_eq!(message_for(AwaitedMembers::Nobody), None);
+        let majority_message = message_for(AwaitedMembers::Majority(vec!["n2".into(), "n3".into()])).expect("is told");
+        assert!(majority_message.ends_with("no answer yet from n2, n3"), "{majority_message}");
+        let silent_node_message =
+            message_for(AwaitedMembers::Silent(vec!["n3".into()], Duration::from_secs(10))).expect("is told");
+        assert!(silent_node_message.contains("waits, for 10s at most, for an answer from n3"), "{silent_node_message}");
     }
 }

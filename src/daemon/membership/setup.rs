@@ -108,10 +108,10 @@ pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonErr
     let token: JoinToken = options.token.parse()?;
     // Make all local checks before the token is used up.
     let has_joined_before = has_earlier_join(&options.data_dir, &name, &token)?;
-    let dir_existed = options.data_dir.exists();
+    let had_data_dir = options.data_dir.exists();
     make_data_dir(&options.data_dir)?;
     let result = request_join(options, name, &token, has_joined_before).await;
-    if result.is_err() && !dir_existed {
+    if result.is_err() && !had_data_dir {
         // `remove_dir` removes only an empty directory, so no data is lost.
         let _ = std::fs::remove_dir(&options.data_dir);
     }
@@ -180,8 +180,8 @@ pub(crate) fn archive_data_dir(data_dir: &Path, wall_ms: u64) -> Result<PathBuf,
     for entry in std::fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))? {
         let name = entry.map_err(DaemonError::file(data_dir))?.file_name();
         if !name.to_string_lossy().starts_with(ARCHIVE_DIR_PREFIX) && name != hafen_agent::FILE_SET_DIRECTORY {
-            let from = data_dir.join(&name);
-            std::fs::rename(&from, archive_dir.join(&name)).map_err(DaemonError::file(&from))?;
+            let old_path = data_dir.join(&name);
+            std::fs::rename(&old_path, archive_dir.join(&name)).map_err(DaemonError::file(&old_path))?;
         }
     }
     Ok(archive_dir)
@@ -195,7 +195,7 @@ impl LocalNodeConfig {
     pub fn load(data_dir: &Path) -> Result<Self, DaemonError> {
         let path = data_dir.join("node.json");
         let text = std::fs::read(&path).map_err(DaemonError::file(&path))?;
-        serde_json::from_slice(&text).map_err(|error| DaemonError::Damaged { path, why: error.to_string() })
+        serde_json::from_slice(&text).map_err(|error| DaemonError::Damaged { path, reason: error.to_string() })
     }
 
     /// Writes a new file and renames it, so that a power cut leaves either the old file or the new one.
@@ -250,21 +250,24 @@ mod tests {
     #[test]
     fn an_unfinished_join_can_be_repeated_but_not_in_another_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let (name, other) = (NodeId::new("n2"), NodeId::new("n3"));
+        let (name, other_name) = (NodeId::new("n2"), NodeId::new("n3"));
         let token_of = |identity: &NodeIdentity| {
-            let created = token::create(Vec::new(), identity.ca_fingerprint().unwrap(), TokenRole::Node, 0);
-            created.unwrap().0
+            let creation_result = token::create(Vec::new(), identity.ca_fingerprint().unwrap(), TokenRole::Node, 0);
+            creation_result.unwrap().0
         };
-        let stranger = NodeIdentity::init(&dir.path().join("stranger"), "c", &name, 0).unwrap();
+        let other_cluster_identity = NodeIdentity::init(&dir.path().join("stranger"), "c", &name, 0).unwrap();
         let data_dir = dir.path().join("n2");
-        assert!(!has_earlier_join(&data_dir, &name, &token_of(&stranger)).unwrap(), "nothing is there");
+        assert!(!has_earlier_join(&data_dir, &name, &token_of(&other_cluster_identity)).unwrap(), "nothing is there");
         let identity = NodeIdentity::init(&data_dir, "c", &name, 0).unwrap();
         assert!(has_earlier_join(&data_dir, &name, &token_of(&identity)).unwrap(), "it was killed before `node.json`");
         assert!(
-            has_earlier_join(&data_dir, &other, &token_of(&identity)).unwrap(),
+            has_earlier_join(&data_dir, &other_name, &token_of(&identity)).unwrap(),
             "the name was wrong, and nothing ran yet"
         );
-        assert!(has_earlier_join(&data_dir, &name, &token_of(&stranger)).is_err(), "it belongs to another cluster");
+        assert!(
+            has_earlier_join(&data_dir, &name, &token_of(&other_cluster_identity)).is_err(),
+            "it belongs to another cluster"
+        );
         let archive_dir = archive_data_dir(&data_dir, 7).unwrap();
         assert!(
             archive_dir.join("identity").exists() && !has_earlier_join(&data_dir, &name, &token_of(&identity)).unwrap()

@@ -33,10 +33,10 @@ pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::P
 /// The free space of a file system.
 #[derive(Debug, Clone, Copy)]
 struct FreeSpace {
-    bytes: u64,
+    free_bytes: u64,
     /// The number of free inodes. `None` if the file system does not count inodes.
-    inodes: Option<u64>,
-    read_only: bool,
+    free_inodes: Option<u64>,
+    is_read_only: bool,
 }
 
 impl FreeSpace {
@@ -45,25 +45,27 @@ impl FreeSpace {
         use nix::sys::statvfs::{FsFlags, statvfs};
         let stats = statvfs(path).ok()?;
         Some(Self {
-            bytes: stats.blocks_available().saturating_mul(stats.fragment_size()),
-            inodes: if stats.files() > 0 { Some(stats.files_available()) } else { None },
-            read_only: stats.flags().contains(FsFlags::ST_RDONLY),
+            free_bytes: stats.blocks_available().saturating_mul(stats.fragment_size()),
+            free_inodes: if stats.files() > 0 { Some(stats.files_available()) } else { None },
+            is_read_only: stats.flags().contains(FsFlags::ST_RDONLY),
         })
     }
 
     fn warning(self, node: &hafen_model::NodeId, path: &Path) -> Option<String> {
         let path = path.display();
-        if self.read_only {
+        if self.is_read_only {
             return Some(format!("the disk of `{path}` on {node} is read-only: {node} stops at its next write"));
         }
-        if self.bytes < MIN_FREE_BYTES {
-            let free_mib = self.bytes >> 20;
+        if self.free_bytes < MIN_FREE_BYTES {
+            let free_mib = self.free_bytes >> 20;
             return Some(format!(
                 "the disk of `{path}` on {node} is nearly full ({free_mib} MiB left): {node} stops when it is"
             ));
         }
-        let files = self.inodes.filter(|files| *files < MIN_FREE_INODES)?;
-        Some(format!("the disk of `{path}` on {node} has room for {files} more files: {node} stops when there is none"))
+        let free_inodes = self.free_inodes.filter(|free_inodes| *free_inodes < MIN_FREE_INODES)?;
+        Some(format!(
+            "the disk of `{path}` on {node} has room for {free_inodes} more files: {node} stops when there is none"
+        ))
     }
 }
 
@@ -73,14 +75,14 @@ mod tests {
 
     #[test]
     fn low_free_space_is_reported_with_the_remaining_amount() {
-        let warning_for = |bytes, files, read_only| {
-            FreeSpace { bytes, inodes: files, read_only }.warning(&"n1".into(), Path::new("/d"))
+        let warning_for = |free_bytes, free_inodes, is_read_only| {
+            FreeSpace { free_bytes, free_inodes, is_read_only }.warning(&"n1".into(), Path::new("/d"))
         };
         assert_eq!(warning_for(1 << 30, Some(100_000), false), None);
         assert_eq!(warning_for(1 << 30, None, false), None, "btrfs counts no files");
         assert!(warning_for(5 << 20, None, false).is_some_and(|text| text.contains("nearly full (5 MiB left)")));
         assert!(warning_for(1 << 30, Some(7), false).is_some_and(|text| text.contains("7 more files")));
         assert!(warning_for(1 << 30, None, true).is_some_and(|text| text.contains("read-only")));
-        assert!(FreeSpace::measure(Path::new("/")).is_some_and(|space| space.bytes > 0));
+        assert!(FreeSpace::measure(Path::new("/")).is_some_and(|space| space.free_bytes > 0));
     }
 }

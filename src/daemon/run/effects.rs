@@ -22,7 +22,7 @@ pub(crate) struct EffectExecutor {
     pub log: RaftLog<PeerTransport>,
     pub runner: AgentRunner,
     pub events: mpsc::UnboundedSender<NodeEvent>,
-    pub outputs: AgentOutputs,
+    pub agent_outputs: AgentOutputs,
     pub heartbeats: Arc<HeartbeatService>,
     pub watchdog: Arc<Watchdog>,
 }
@@ -47,7 +47,7 @@ impl EffectExecutor {
                 let executor = self.clone();
                 tokio::spawn(async move {
                     let outcome = executor.runner.run(request.clone()).await;
-                    executor.outputs.record(request, &outcome);
+                    executor.agent_outputs.record(request, &outcome);
                     let _ = executor.events.send(NodeEvent::OpFinished { op, outcome });
                 });
             }
@@ -134,10 +134,10 @@ impl EffectExecutor {
             Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),
             Effect::ArmWatchdog { path, timeout } => {
                 let events = self.events.clone();
-                let timing = self.log.state().lease_timing();
-                self.watchdog.arm(Path::new(&path), timeout, timing, move |result| {
-                    if let Ok(facts) = &result {
-                        tracing::info!(identity = facts.identity, timeout = ?facts.timeout, "the watchdog is armed");
+                let lease_timing = self.log.state().lease_timing();
+                self.watchdog.arm(Path::new(&path), timeout, lease_timing, move |result| {
+                    if let Ok(watchdog_info) = &result {
+                        tracing::info!(identity = watchdog_info.identity, timeout = ?watchdog_info.timeout, "the watchdog is armed");
                     }
                     let _ = events
                         .send(NodeEvent::WatchdogArmed(result.map_err(|error| WatchdogFailure(error.to_string()))));

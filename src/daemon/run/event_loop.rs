@@ -1,9 +1,8 @@
-//! The event loop: it passes events to the reconciler (`reconcile::Node`, also called the core), and performs the
-//! resulting effects in order.
+//! The event loop: it passes events to the reconciler (`reconcile::Node`), and performs the resulting effects in order.
 //!
-//! While all nodes send heartbeats, the loop polls the heartbeat table only a few times per `suspectAfter`. As soon as
-//! a node is silent for longer than usual, the loop reads every update of the table. This detects failures as early as
-//! reading every update would, with a third of the CPU time.
+//! The heartbeat table records when each node was last heard. While all nodes send heartbeats, the loop polls that
+//! table only a few times per `suspectAfter`. As soon as a node is silent for longer than usual, the loop reads every
+//! update of the table. This detects failures as early as reading every update would, with a third of the CPU time.
 
 use super::effects::EffectExecutor;
 use super::transport::PeerTransport;
@@ -44,11 +43,11 @@ pub(crate) struct ReconcilerStatus {
     /// the log works normally.
     pub state_stale_since: Option<Duration>,
     /// Phase changes of local instances, such as a completed stop, that could not be committed to the log yet.
-    pub uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
+    pub uncommitted_phases: BTreeMap<ClaimKey, UncommittedInstancePhase>,
     /// The graph of planned actions.
-    pub graph: Arc<Graph>,
+    pub action_graph: Arc<Graph>,
     /// Messages about problems that only this node knows of. See [`Node::problem_messages`].
-    pub problems: Vec<String>,
+    pub problem_messages: Vec<String>,
     /// The results of this node's last checks of fencing devices.
     pub device_checks: Arc<BTreeMap<DeviceId, DeviceCheckResult>>,
     /// The response of each fencing device to this node's last check.
@@ -59,7 +58,7 @@ pub(crate) struct ReconcilerStatus {
     pub clock_warnings: Vec<String>,
     /// The cluster-wide time from the log in ms, and the time since boot at which this node first saw that value. The
     /// log updates its time only now and then, so readers add the time that has passed since.
-    pub agreed_time: (u64, Duration),
+    pub log_clock_sample: (u64, Duration),
 }
 
 impl ReconcilerStatus {
@@ -67,10 +66,10 @@ impl ReconcilerStatus {
     fn differs_from(&self, other: &Self) -> bool {
         self.is_isolated != other.is_isolated
             || self.is_leaderless != other.is_leaderless
-            || self.agreed_time != other.agreed_time
-            || self.problems != other.problems
+            || self.log_clock_sample != other.log_clock_sample
+            || self.problem_messages != other.problem_messages
             || self.state_stale_since != other.state_stale_since
-            || self.uncommitted != other.uncommitted
+            || self.uncommitted_phases != other.uncommitted_phases
             || self.lagging_nodes != other.lagging_nodes
             || self.clock_warnings != other.clock_warnings
     }
@@ -109,17 +108,17 @@ pub(crate) async fn run(
     states.mark_changed();
     raft_status.mark_changed();
     let mut contact_update_times = inputs.heartbeats.contact_update_times();
-    let mut detection = FailureDetection::DEFAULT;
-    let mut idle_poll = idle_heartbeat_poll_timer(&detection);
-    let mut are_heartbeats_settled = false;
+    let mut failure_detection = FailureDetection::DEFAULT;
+    let mut idle_poll_timer = idle_heartbeat_poll_timer(&failure_detection);
+    let mut is_idle_polling_enough = false;
     let mut was_fenced = false;
-    let mut target = None;
+    let mut logged_target_revision = None;
     let mut finished_device_check_count = 0;
     let mut watchdog_lease_start = None;
-    let mut log_progress = None;
-    let mut agreed_time = (log.state().now_ms, clock::time_since_boot());
+    let mut published_log_progress = None;
+    let mut log_clock_sample = (log.state().now_ms, clock::time_since_boot());
     loop {
-        let sleep = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
+        let time_until_wake = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
         let first_event = tokio::select! {
             () = shutdown.cancelled() => return LoopExit::ServicesMayRun,
             changed = states.changed() => match changed {
@@ -142,15 +141,15 @@ pub(crate) async fn run(
                 }
                 heartbeat_contacts_event(&inputs.heartbeats)
             }
-            _ = idle_poll.tick() => heartbeat_contacts_event(&inputs.heartbeats),
-            Ok(()) = contact_update_times.changed(), if !are_heartbeats_settled => heartbeat_contacts_event(&inputs.heartbeats),
-            () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => NodeEvent::Tick,
+            _ = idle_poll_timer.tick() => heartbeat_contacts_event(&inputs.heartbeats),
+            Ok(()) = contact_update_times.changed(), if !is_idle_polling_enough => heartbeat_contacts_event(&inputs.heartbeats),
+            () = tokio::time::sleep(time_until_wake.unwrap_or(Duration::MAX)), if time_until_wake.is_some() => NodeEvent::Tick,
         };
         if let NodeEvent::Contacts(contacts) = &first_event {
-            are_heartbeats_settled = !node.is_watchdog_armed()
-                && contacts.has_no_pending_suspicion(detection.heartbeat, detection.suspect_after);
+            is_idle_polling_enough = !node.is_watchdog_armed()
+                && contacts.has_no_pending_suspicion(failure_detection.heartbeat, failure_detection.suspect_after);
             contact_update_times.mark_unchanged();
-            idle_poll.reset();
+            idle_poll_timer.reset();
         }
         let has_contacts_event = matches!(first_event, NodeEvent::Contacts(_));
         let mut events = drain_pending_events(first_event, &mut inputs.events, &mut states);
@@ -170,22 +169,22 @@ pub(crate) async fn run(
         let has_new_state = events.iter().any(|event| matches!(event, NodeEvent::Committed(_)));
         if has_new_state {
             let state = log.state();
-            if state.now_ms != agreed_time.0 {
-                agreed_time = (state.now_ms, clock::time_since_boot());
+            if state.now_ms != log_clock_sample.0 {
+                log_clock_sample = (state.now_ms, clock::time_since_boot());
             }
-            let revision = state.target.as_ref().map(|target| target.revision.clone());
-            if revision != target {
+            let revision = state.target.as_ref().map(|logged_target_revision| logged_target_revision.revision.clone());
+            if revision != logged_target_revision {
                 tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "a new target");
-                target = revision;
+                logged_target_revision = revision;
             }
             let configured_detection = state.spec().map(|spec| spec.cluster.detection);
-            if let Some(timing) = configured_detection
-                && timing != detection
+            if let Some(new_detection) = configured_detection
+                && new_detection != failure_detection
             {
-                detection = timing;
-                inputs.heartbeats.set_timing(timing.heartbeat, timing.suspect_after / 2);
-                idle_poll = idle_heartbeat_poll_timer(&timing);
-                are_heartbeats_settled = false;
+                failure_detection = new_detection;
+                inputs.heartbeats.set_timing(new_detection.heartbeat, new_detection.suspect_after / 2);
+                idle_poll_timer = idle_heartbeat_poll_timer(&new_detection);
+                is_idle_polling_enough = false;
             }
         }
         let started_at = clock::time_since_boot();
@@ -196,8 +195,8 @@ pub(crate) async fn run(
             tracing::info!(ms = elapsed.as_millis(), events = event_count, effects = effects.len(), "a slow decision");
         }
         let own_progress = node.own_log_progress();
-        if log_progress != own_progress {
-            log_progress = own_progress;
+        if published_log_progress != own_progress {
+            published_log_progress = own_progress;
             inputs.heartbeats.set_log_progress(own_progress);
         }
         for effect in effects {
@@ -214,12 +213,12 @@ pub(crate) async fn run(
         }
         let has_new_device_checks = finished_device_check_count != node.finished_device_check_count();
         finished_device_check_count = node.finished_device_check_count();
-        let mut status = read_reconciler_status(&node, &reconciler_status.borrow(), agreed_time);
+        let mut status = read_reconciler_status(&node, &reconciler_status.borrow(), log_clock_sample);
         log_new_problems(&reconciler_status.borrow(), &status);
         if has_new_state || has_new_device_checks || status.differs_from(&reconciler_status.borrow()) {
             status.device_checks = Arc::new(node.device_check_results());
             status.device_answers = Arc::new(node.device_answers());
-            status.graph = Arc::new(node.graph().clone());
+            status.action_graph = Arc::new(node.graph().clone());
             reconciler_status.send_replace(status);
         }
     }
@@ -231,17 +230,21 @@ fn heartbeat_contacts_event(heartbeats: &HeartbeatService) -> NodeEvent {
 
 /// Builds a [`ReconcilerStatus`] from the reconciler. The action graph and the device checks are reused from
 /// `previous`, because cloning them after every step would be too slow.
-fn read_reconciler_status(node: &Node, previous: &ReconcilerStatus, agreed_time: (u64, Duration)) -> ReconcilerStatus {
+fn read_reconciler_status(
+    node: &Node,
+    previous: &ReconcilerStatus,
+    log_clock_sample: (u64, Duration),
+) -> ReconcilerStatus {
     ReconcilerStatus {
         is_isolated: node.is_isolated(),
         is_leaderless: node.is_leaderless(),
         state_stale_since: node.state_stale_since(),
-        uncommitted: node.uncommitted(),
-        problems: node.problem_messages(),
+        uncommitted_phases: node.uncommitted(),
+        problem_messages: node.problem_messages(),
         lagging_nodes: keep_lag_start_times(&previous.lagging_nodes, node.nodes_lagging_behind_log()),
         clock_warnings: node.clock_skew_messages(),
-        agreed_time,
-        graph: Arc::clone(&previous.graph),
+        log_clock_sample,
+        action_graph: Arc::clone(&previous.action_graph),
         device_checks: Arc::clone(&previous.device_checks),
         device_answers: Arc::clone(&previous.device_answers),
     }
@@ -249,7 +252,7 @@ fn read_reconciler_status(node: &Node, previous: &ReconcilerStatus, agreed_time:
 
 /// Logs each problem once, when it first appears.
 fn log_new_problems(previous: &ReconcilerStatus, current: &ReconcilerStatus) {
-    for problem in current.problems.iter().filter(|problem| !previous.problems.contains(problem)) {
+    for problem in current.problem_messages.iter().filter(|problem| !previous.problem_messages.contains(problem)) {
         tracing::error!("{problem}");
     }
     for lag in current.lagging_nodes.iter().filter(|lag| !previous.lagging_nodes.contains(lag)) {
@@ -257,22 +260,25 @@ fn log_new_problems(previous: &ReconcilerStatus, current: &ReconcilerStatus) {
     }
 }
 
-/// Returns the `new` list of lagging nodes, but keeps the start times of lags that are already in `old`. Each heartbeat
-/// gives a slightly different estimate of the start time, which would look like a change.
-fn keep_lag_start_times(old: &[LogLag], new: Vec<LogLag>) -> Vec<LogLag> {
-    new.into_iter().map(|lag| old.iter().find(|old| old.eq_ignoring_time(&lag)).cloned().unwrap_or(lag)).collect()
+/// Returns `current_lags`, but keeps the start times of lags that are already in `previous_lags`. Each heartbeat gives
+/// a slightly different estimate of the start time, which would look like a change.
+fn keep_lag_start_times(previous_lags: &[LogLag], current_lags: Vec<LogLag>) -> Vec<LogLag> {
+    current_lags
+        .into_iter()
+        .map(|lag| previous_lags.iter().find(|previous| previous.eq_ignoring_time(&lag)).cloned().unwrap_or(lag))
+        .collect()
 }
 
 /// The timer for polling the heartbeat table while no node is silent.
-fn idle_heartbeat_poll_timer(detection: &FailureDetection) -> tokio::time::Interval {
-    let poll_interval = (detection.suspect_after / POLLS_PER_SUSPECT_TIMEOUT)
+fn idle_heartbeat_poll_timer(failure_detection: &FailureDetection) -> tokio::time::Interval {
+    let poll_interval = (failure_detection.suspect_after / POLLS_PER_SUSPECT_TIMEOUT)
         .clamp(Duration::from_millis(1), MAX_HEARTBEAT_POLL_INTERVAL);
-    let mut ticks = tokio::time::interval(poll_interval);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    ticks
+    let mut timer = tokio::time::interval(poll_interval);
+    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    timer
 }
 
-/// Returns `first` and the other queued events as one batch. A new committed state goes to the front, because the
+/// Returns `first_event` and the other queued events as one batch. A new committed state goes to the front, because the
 /// reconciler expects to have seen a log entry before it gets the result of that entry's proposal.
 fn drain_pending_events(
     first_event: NodeEvent,

@@ -12,7 +12,7 @@ use hafen_state::FenceOutcome;
 use std::future::Future;
 use std::time::Duration;
 
-/// Sends requests to fencing devices. Tests replace it.
+/// Sends requests to fencing devices. Tests implement this trait with simulated devices.
 pub(crate) trait FenceDriver {
     fn fence(&self, request: FenceAgentRequest) -> impl Future<Output = FenceReport> + Send;
 }
@@ -62,23 +62,29 @@ async fn switch_off_and_verify(
     if devices.is_empty() {
         return FenceOutcome::Failed("the level has no devices".into());
     }
-    for (name, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::Off, timeout).await {
+    for (device_id, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::Off, timeout).await {
         match reading {
             FenceDeviceResult::PoweredOff => {}
             // A successful `off` command does not prove that the node is off. The device must also report the power
             // state "off".
-            FenceDeviceResult::Done => return FenceOutcome::Failed(format!("{name}: nothing read it after `off`")),
-            FenceDeviceResult::PoweredOn => return FenceOutcome::Failed(format!("{name}: still reads on after `off`")),
-            FenceDeviceResult::Failed(error) => return FenceOutcome::Failed(format!("{name}: {error}")),
-            FenceDeviceResult::TimedOut => return FenceOutcome::Failed(format!("{name}: timed out")),
+            FenceDeviceResult::Done => {
+                return FenceOutcome::Failed(format!("{device_id}: nothing read it after `off`"));
+            }
+            FenceDeviceResult::PoweredOn => {
+                return FenceOutcome::Failed(format!("{device_id}: still reads on after `off`"));
+            }
+            FenceDeviceResult::Failed(error) => return FenceOutcome::Failed(format!("{device_id}: {error}")),
+            FenceDeviceResult::TimedOut => return FenceOutcome::Failed(format!("{device_id}: timed out")),
         }
     }
     // The `off` action has already read the power state of each device. With several devices, read them all again,
     // because one may have come back on before the last one went off.
     if devices.len() > 1 {
-        for (name, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::Status, timeout).await {
+        for (device_id, reading) in
+            send_to_all_devices(driver, target, devices, FenceAgentAction::Status, timeout).await
+        {
             if reading != FenceDeviceResult::PoweredOff {
-                return FenceOutcome::Failed(format!("{name}: reads {reading:?} after all were switched off"));
+                return FenceOutcome::Failed(format!("{device_id}: reads {reading:?} after all were switched off"));
             }
         }
     }
@@ -94,20 +100,21 @@ pub(crate) async fn switch_on(
     timeout: Duration,
 ) -> Result<(), SwitchOnError> {
     let mut failures = Vec::new();
-    for (name, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::On, timeout).await {
+    for (device_id, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::On, timeout).await {
         let failure = match reading {
             FenceDeviceResult::PoweredOn | FenceDeviceResult::Done => continue,
             FenceDeviceResult::PoweredOff => SwitchOnFailure::StillOff,
             FenceDeviceResult::Failed(error) => SwitchOnFailure::AgentFailed(error),
             FenceDeviceResult::TimedOut => SwitchOnFailure::TimedOut,
         };
-        failures.push((name, failure));
+        failures.push((device_id, failure));
     }
     if failures.is_empty() { Ok(()) } else { Err(SwitchOnError(failures)) }
 }
 
 fn describe_failures(failures: &[(DeviceId, SwitchOnFailure)]) -> String {
-    let descriptions: Vec<String> = failures.iter().map(|(name, failure)| format!("{name}: {failure}")).collect();
+    let descriptions: Vec<String> =
+        failures.iter().map(|(device_id, failure)| format!("{device_id}: {failure}")).collect();
     descriptions.join("; ")
 }
 
@@ -115,14 +122,14 @@ fn describe_failures(failures: &[(DeviceId, SwitchOnFailure)]) -> String {
 /// node.
 pub(crate) async fn check_device(
     driver: &impl FenceDriver,
-    name: &DeviceId,
+    device_id: &DeviceId,
     device: FencingDevice,
     target: NodeId,
 ) -> PowerReading {
     let timeout = device.timeout;
     let max_attempts = device.retries + 1;
     let request =
-        FenceAgentRequest { device_id: name.clone(), device, target, action: FenceAgentAction::Status, timeout };
+        FenceAgentRequest { device_id: device_id.clone(), device, target, action: FenceAgentAction::Status, timeout };
     let mut last_error = String::new();
     for _ in 0..max_attempts {
         match driver.fence(request.clone()).await.reading {
@@ -145,15 +152,15 @@ async fn send_to_all_devices(
     action: FenceAgentAction,
     timeout: Duration,
 ) -> Vec<(DeviceId, FenceDeviceResult)> {
-    let requests = devices.iter().map(|(name, device)| {
+    let requests = devices.iter().map(|(device_id, device)| {
         let request = FenceAgentRequest {
-            device_id: name.clone(),
+            device_id: device_id.clone(),
             device: device.clone(),
             target: target.clone(),
             action,
             timeout: device.timeout.min(timeout),
         };
-        async move { (name.clone(), driver.fence(request).await.reading) }
+        async move { (device_id.clone(), driver.fence(request).await.reading) }
     });
     futures_util::future::join_all(requests).await
 }
@@ -167,7 +174,8 @@ mod tests {
 
     type DeviceScript = fn(&str, FenceAgentAction) -> FenceDeviceResult;
 
-    /// Simulated devices that follow the script. Records the requests in the order of their answers.
+    /// Simulated fencing devices whose answers come from `script`. `requests` lists the requests in the order in which
+    /// they were answered.
     struct FakeFenceDevices {
         script: DeviceScript,
         slow_device: &'static str,
@@ -189,13 +197,13 @@ mod tests {
         FakeFenceDevices { script, slow_device: "a", requests: Mutex::default() }
     }
 
-    fn level(names: &[&str]) -> Vec<(DeviceId, FencingDevice)> {
+    fn level(device_ids: &[&str]) -> Vec<(DeviceId, FencingDevice)> {
         let device = FencingDevice { retries: 0, ..FencingDevice::new("fence_test") };
-        names.iter().map(|name| (DeviceId::from(*name), device.clone())).collect()
+        device_ids.iter().map(|device_id| (DeviceId::from(*device_id), device.clone())).collect()
     }
 
-    async fn switch_off_level(devices: &FakeFenceDevices, names: &[&str]) -> FenceOutcome {
-        switch_off(devices, &"n2".into(), &level(names), Duration::from_secs(30)).await
+    async fn switch_off_level(devices: &FakeFenceDevices, device_ids: &[&str]) -> FenceOutcome {
+        switch_off(devices, &"n2".into(), &level(device_ids), Duration::from_secs(30)).await
     }
 
     fn working_device(_: &str, action: FenceAgentAction) -> FenceDeviceResult {
@@ -216,9 +224,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_device_that_came_on_again_meanwhile_proves_nothing() {
-        let devices = fake_devices(|name, action| match (name, action) {
+        let devices = fake_devices(|device_id, action| match (device_id, action) {
             ("b", FenceAgentAction::Status) => FenceDeviceResult::PoweredOn,
-            (name, action) => working_device(name, action),
+            (device_id, action) => working_device(device_id, action),
         });
         let FenceOutcome::Failed(error) = switch_off_level(&devices, &["a", "b"]).await else { panic!("it reads on") };
         assert!(error.starts_with("b: reads PoweredOn after all"), "{error}");
@@ -229,17 +237,21 @@ mod tests {
         use FenceDeviceResult::{Done, Failed, PoweredOn, TimedOut};
         for reading in [Failed("no".into()), TimedOut, PoweredOn, Done] {
             let script: DeviceScript = match reading {
-                FenceDeviceResult::TimedOut => {
-                    |name, action| if name == "b" { FenceDeviceResult::TimedOut } else { working_device(name, action) }
-                }
-                FenceDeviceResult::Done => {
-                    |name, action| if name == "b" { FenceDeviceResult::Done } else { working_device(name, action) }
-                }
-                FenceDeviceResult::PoweredOn => {
-                    |name, action| if name == "b" { FenceDeviceResult::PoweredOn } else { working_device(name, action) }
-                }
-                _ => |name, action| {
-                    if name == "b" { FenceDeviceResult::Failed("no".into()) } else { working_device(name, action) }
+                FenceDeviceResult::TimedOut => |device_id, action| {
+                    if device_id == "b" { FenceDeviceResult::TimedOut } else { working_device(device_id, action) }
+                },
+                FenceDeviceResult::Done => |device_id, action| {
+                    if device_id == "b" { FenceDeviceResult::Done } else { working_device(device_id, action) }
+                },
+                FenceDeviceResult::PoweredOn => |device_id, action| {
+                    if device_id == "b" { FenceDeviceResult::PoweredOn } else { working_device(device_id, action) }
+                },
+                _ => |device_id, action| {
+                    if device_id == "b" {
+                        FenceDeviceResult::Failed("no".into())
+                    } else {
+                        working_device(device_id, action)
+                    }
                 },
             };
             let outcome = switch_off_level(&fake_devices(script), &["a", "b", "c"]).await;
@@ -249,8 +261,8 @@ mod tests {
             matches!(switch_off_level(&fake_devices(working_device), &[]).await, FenceOutcome::Failed(_)),
             "an empty level proves nothing"
         );
-        let unread = switch_off_level(&fake_devices(|_, _| Done), &["a"]).await;
-        assert_eq!(unread, FenceOutcome::Failed("a: nothing read it after `off`".into()));
+        let unverified_outcome = switch_off_level(&fake_devices(|_, _| Done), &["a"]).await;
+        assert_eq!(unverified_outcome, FenceOutcome::Failed("a: nothing read it after `off`".into()));
     }
 
     #[tokio::test]
@@ -264,9 +276,9 @@ mod tests {
     async fn a_check_reads_the_power_and_tries_again() {
         let check = async |script: DeviceScript| {
             let devices = fake_devices(script);
-            let (name, mut device) = level(&["b"]).remove(0);
+            let (device_id, mut device) = level(&["b"]).remove(0);
             device.retries = 1;
-            let result = super::check_device(&devices, &name, device, "n2".into()).await;
+            let result = super::check_device(&devices, &device_id, device, "n2".into()).await;
             (result, devices.requests.into_inner().unwrap().len())
         };
         assert_eq!(check(|_, _| FenceDeviceResult::PoweredOn).await, (PowerReading::On, 1));
@@ -276,9 +288,9 @@ mod tests {
 
     #[tokio::test]
     async fn every_device_is_switched_on_even_if_one_fails() {
-        let devices = fake_devices(|name, action| match (name, action) {
+        let devices = fake_devices(|device_id, action| match (device_id, action) {
             ("a", FenceAgentAction::On) => FenceDeviceResult::Failed("fuse".into()),
-            (name, action) => working_device(name, action),
+            (device_id, action) => working_device(device_id, action),
         });
         let result = switch_on(&devices, &"n2".into(), &level(&["a", "b"]), Duration::from_secs(60)).await;
         assert_eq!(result.map_err(|error| error.to_string()), Err("a: fuse".into()));

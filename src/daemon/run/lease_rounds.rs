@@ -26,10 +26,10 @@ pub(crate) async fn confirm_leadership_periodically(
     heartbeats: Arc<HeartbeatService>,
     events: mpsc::UnboundedSender<NodeEvent>,
 ) {
-    let mut ticks = tokio::time::interval(LEADERSHIP_CONFIRMATION_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut timer = tokio::time::interval(LEADERSHIP_CONFIRMATION_INTERVAL);
+    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        ticks.tick().await;
+        timer.tick().await;
         let leadership = log.leadership();
         let state = log.state();
         if !leadership.is_self || !state.nodes.keys().any(|node| state.watchdog_of(node).is_some()) {

@@ -79,20 +79,20 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     install_shims(&agent_config.shim_dir, &executable_path)?;
     let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_PROCESS_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
-    for entry in runner.clean_up_interrupted_ops().await {
-        tracing::warn!(op = ?entry.op, fate = ?entry.fate, "an operation of an earlier daemon was settled");
+    for interrupted in runner.clean_up_interrupted_operations().await {
+        tracing::warn!(op = ?interrupted.operation, fate = ?interrupted.outcome, "an operation of an earlier daemon was settled");
     }
     let repo = Repo::open_or_init(&data_dir.join("repo.git"), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
 
     let shutdown = CancellationToken::new();
     let (event_sender, events) = mpsc::unbounded_channel();
-    let outputs = AgentOutputs::default();
+    let agent_outputs = AgentOutputs::default();
     let executor = EffectExecutor {
         log: log.clone(),
         runner: runner.clone(),
         events: event_sender.clone(),
-        outputs: outputs.clone(),
+        agent_outputs: agent_outputs.clone(),
         heartbeats: heartbeats.clone(),
         watchdog: watchdog.clone(),
     };
@@ -106,7 +106,7 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
         heartbeats: heartbeats.clone(),
         runner: runner.clone(),
         repo,
-        outputs,
+        agent_outputs,
         reconciler_status,
         events: event_sender.clone(),
         shutdown: shutdown.clone(),
@@ -143,8 +143,8 @@ async fn start_log(
     // The machine number is the index of the log entry that admitted this machine. After `hafen recover` the log may be
     // shorter and lack that entry. So use the index only if no recovery has happened since, that is, if the log's
     // generation is unchanged.
-    let joined_at = LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
-    let config = log::LogConfig { joined_at, ..log::LogConfig::DEFAULT };
+    let admission_index = LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
+    let config = log::LogConfig { joined_at: admission_index, ..log::LogConfig::DEFAULT };
     Ok(RaftLog::start(config, data_dir, log_identity(identity, generation), transport).await?)
 }
 
@@ -171,16 +171,21 @@ fn start_heartbeats(
 /// Serves the cluster's port on these listeners, and on every address that git names later.
 fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListener>) -> Result<(), DaemonError> {
     let bound_addresses = listeners.iter().filter_map(|listener| Some(listener.local_addr().ok()?.ip())).collect();
-    let tls = net::tls::server_config(&daemon.parts.identity)?;
+    let tls_config = net::tls::server_config(&daemon.parts.identity)?;
     let router = routes::node_routes(daemon.clone()).merge(backend::remote_routes(daemon.clone()));
     let shutdown = daemon.shutdown_token().clone();
-    let serve = move |listener| {
-        tokio::spawn(net::serve(listener, tls.clone(), router.clone(), shutdown.clone()));
+    let serve_listener = move |listener| {
+        tokio::spawn(net::serve(listener, tls_config.clone(), router.clone(), shutdown.clone()));
     };
     for listener in listeners {
-        serve(listener);
+        serve_listener(listener);
     }
-    tokio::spawn(addresses::listen_on_new_addresses(daemon.clone(), data_dir.to_owned(), bound_addresses, serve));
+    tokio::spawn(addresses::listen_on_new_addresses(
+        daemon.clone(),
+        data_dir.to_owned(),
+        bound_addresses,
+        serve_listener,
+    ));
     Ok(())
 }
 
@@ -188,7 +193,7 @@ fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListen
 fn spawn_background_tasks(
     daemon: &Arc<Daemon>,
     data_dir: &Path,
-    left_behind_notices: watch::Receiver<Option<RecoveryExclusionNotice>>,
+    exclusion_notices: watch::Receiver<Option<RecoveryExclusionNotice>>,
 ) {
     let DaemonParts { log, heartbeats, events, shutdown, .. } = &daemon.parts;
     tokio::spawn(shared::collect_events(daemon.clone()));
@@ -196,12 +201,12 @@ fn spawn_background_tasks(
     tokio::spawn(changes::invalidate_status_on_change(daemon.clone()));
 
     // The reconciler must know of an uncommitted `hafen recover` before its first step.
-    let statement = recover::read_pending_recovery(data_dir, log.identity().generation);
-    if let Some(statement) = &statement {
-        let _ = events.send(reconcile::NodeEvent::Recovering { generation: statement.generation });
+    let recovery_request = recover::read_pending_recovery(data_dir, log.identity().generation);
+    if let Some(recovery_request) = &recovery_request {
+        let _ = events.send(reconcile::NodeEvent::Recovering { generation: recovery_request.generation });
     }
-    tokio::spawn(manage_raft_members(daemon.clone(), data_dir.to_owned(), statement));
-    tokio::spawn(recover::report_exclusion_by_recovery(daemon.clone(), left_behind_notices));
+    tokio::spawn(manage_raft_members(daemon.clone(), data_dir.to_owned(), recovery_request));
+    tokio::spawn(recover::report_exclusion_by_recovery(daemon.clone(), exclusion_notices));
     tokio::spawn(retired::show_nodes_awaited_at_startup(daemon.clone()));
     tokio::spawn(retired::forward_disk_rollback_reports(daemon.clone(), events.clone()));
     tokio::spawn(lease_rounds::confirm_leadership_periodically(log.clone(), heartbeats.clone(), events.clone()));
@@ -216,8 +221,8 @@ fn spawn_background_tasks(
 
 /// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.
 async fn manage_raft_members(daemon: Arc<Daemon>, data_dir: PathBuf, recovery: Option<recover::RecoveryRequest>) {
-    if let Some(statement) = recovery {
-        recover::commit_recovery_request(&daemon, &data_dir, statement).await;
+    if let Some(recovery_request) = recovery {
+        recover::commit_recovery_request(&daemon, &data_dir, recovery_request).await;
     }
     members::reconcile_members(&daemon).await;
 }

@@ -71,13 +71,13 @@ impl Transport for PeerTransport {
     ) -> Result<Bytes, TransportError> {
         // Raft's own requests are idempotent, so they may be retried. A forwarded proposal must not be retried, because
         // it could create two log entries.
-        let retry = match kind {
+        let retry_policy = match kind {
             RpcKind::Append | RpcKind::Vote | RpcKind::Snapshot | RpcKind::AckedPositionQuery | RpcKind::Reverted => {
                 RequestRetryPolicy::Idempotent
             }
             RpcKind::Forward => RequestRetryPolicy::Never,
         };
         let path = format!("/node/raft/{}?machine={}", kind.as_str(), self.machine_number);
-        self.peers.post(peer, &path, body, timeout, retry).await.map_err(|error| self.classify_error(error))
+        self.peers.post(peer, &path, body, timeout, retry_policy).await.map_err(|error| self.classify_error(error))
     }
 }

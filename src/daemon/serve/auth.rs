@@ -32,12 +32,12 @@ impl AuthBackend for Daemon {
             }
         }
         let fingerprint = self.parts.identity.ca_fingerprint().map_err(ApiError::internal)?;
-        let (token, record) =
+        let (token, token_record) =
             token::create(addresses, fingerprint, token_role(&role), expires_ms).map_err(ApiError::internal)?;
         let token_text = token.to_text().map_err(ApiError::internal)?;
         let stored_token =
-            StoredToken { secret_hash: record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
-        self.commit(vec![Command::PutToken { id: record.id.0, token: stored_token }]).await?;
+            StoredToken { secret_hash: token_record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
+        self.commit(vec![Command::PutToken { id: token_record.id.0, token: stored_token }]).await?;
         Ok(TokenView {
             api_version: Default::default(),
             kind: Default::default(),
@@ -53,9 +53,9 @@ impl AuthBackend for Daemon {
         let token: JoinToken = text.parse().map_err(|_| AuthError::Malformed)?;
         let state = self.state();
         let stored_token = state.tokens.get(&token.id.0).ok_or(TokenError::Unknown)?;
-        let record = token_record(token.id, stored_token);
-        token::check(Some(&record), &token.secret, record.role, self.log_clock_ms())?;
-        let access = match record.role {
+        let token_record = to_token_record(token.id, stored_token);
+        token::check(Some(&token_record), &token.secret, token_record.role, self.log_clock_ms())?;
+        let access = match token_record.role {
             TokenRole::Node => return Err(AuthError::TokenOnlyForJoining),
             TokenRole::Viewer => Access::Viewer,
             TokenRole::Operator => Access::Operator,
@@ -72,7 +72,7 @@ impl AuthBackend for Daemon {
         let MachineAdmission { machine_number, predecessor_note } = admit::admit(self, &request).await?;
         let mut peers = members::peer_addresses(&self.state(), &request.name, &self.node_config().renumbered);
         peers.entry(self.node()).or_insert_with(|| self.own_address());
-        let grant = JoinGrant {
+        let join_grant = JoinGrant {
             cluster_id: identity.cluster_id.clone(),
             cluster_name: identity.cluster_name.clone(),
             ca_certificate_pem: identity.ca_certificate_pem.clone(),
@@ -84,16 +84,16 @@ impl AuthBackend for Daemon {
             predecessor_note,
             peers,
         };
-        serde_json::to_vec(&grant).map_err(ApiError::internal)
+        serde_json::to_vec(&join_grant).map_err(ApiError::internal)
     }
 
     fn address_and_fingerprint(&self) -> Result<(SocketAddr, Digest), ApiError> {
-        let this_node = member_addresses(self).swap_remove(0);
-        let Some(address) = this_node.addresses.first() else {
+        let own_address = member_addresses(self).swap_remove(0);
+        let Some(address) = own_address.addresses.first() else {
             return Err(ApiError::refused("this node listens on no address"));
         };
         let fingerprint = self.parts.identity.fingerprint().map_err(ApiError::internal)?;
-        Ok((SocketAddr::new(*address, this_node.port), fingerprint))
+        Ok((SocketAddr::new(*address, own_address.port), fingerprint))
     }
 }
 
@@ -101,9 +101,10 @@ impl AuthBackend for Daemon {
 fn check_join_token(daemon: &Daemon, request: &JoinRequest) -> Result<(), TokenError> {
     let state = daemon.state();
     let stored_token = state.tokens.get(&request.token.0).ok_or(TokenError::Unknown)?;
-    let mut record = token_record(request.token, stored_token);
-    record.used = stored_token.used_by.is_some() && !members::may_reuse_token(&state, stored_token, &request.name);
-    token::check(Some(&record), &request.secret, TokenRole::Node, daemon.log_clock_ms())
+    let mut token_record = to_token_record(request.token, stored_token);
+    token_record.used =
+        stored_token.used_by.is_some() && !members::may_reuse_token(&state, stored_token, &request.name);
+    token::check(Some(&token_record), &request.secret, TokenRole::Node, daemon.log_clock_ms())
 }
 
 /// The addresses of all members. This node is always the first.
@@ -116,7 +117,7 @@ fn member_addresses(daemon: &Daemon) -> Vec<PeerAddr> {
 }
 
 /// Converts a token from the cluster state into the record that [`token::check`] takes. The record is marked as unused.
-fn token_record(id: TokenId, stored_token: &StoredToken) -> TokenRecord {
+fn to_token_record(id: TokenId, stored_token: &StoredToken) -> TokenRecord {
     let role = token_role(&stored_token.role);
     TokenRecord { id, secret_hash: stored_token.secret_hash, role, expires_ms: stored_token.expires_ms, used: false }
 }

@@ -119,13 +119,14 @@ impl StatusBackend for Daemon {
         for (node, address) in self.peers().addresses() {
             let Some(contact) = contacts.peers.get(&node) else { continue };
             for (link_number, (link, address)) in contact.links.iter().zip(&address.addresses).enumerate() {
-                let age_ms = link.last_heard.map(|heard_at| contacts.as_of.saturating_sub(heard_at).as_millis() as u64);
+                let heartbeat_age_ms =
+                    link.last_heard.map(|heard_at| contacts.as_of.saturating_sub(heard_at).as_millis() as u64);
                 links.push(LinkView {
                     node: node.to_string(),
                     link: link_number as u32,
                     address: address.to_string(),
                     up: link.state == net::LinkState::Up,
-                    last_heard_ms: age_ms,
+                    last_heard_ms: heartbeat_age_ms,
                 });
             }
         }
@@ -135,23 +136,23 @@ impl StatusBackend for Daemon {
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView> {
         let state = self.log().state();
         let Some(spec) = state.spec() else { return BTreeMap::new() };
-        verdicts::verdict_views(spec, &state, &self.parts.reconciler_status.borrow().graph)
+        verdicts::verdict_views(spec, &state, &self.parts.reconciler_status.borrow().action_graph)
     }
 
     fn conditions(&self) -> Vec<String> {
-        let mut conditions: Vec<String> = lock(&self.conditions).values().cloned().collect();
+        let mut conditions: Vec<String> = lock(&self.status_problems).values().cloned().collect();
         let now_ms = {
             let reconciler_status = self.parts.reconciler_status.borrow();
-            conditions.extend(reconciler_status.problems.iter().cloned());
+            conditions.extend(reconciler_status.problem_messages.iter().cloned());
             conditions.extend(
                 reconciler_status.lagging_nodes.iter().map(|lag| lag.status_message(net::clock::time_since_boot())),
             );
             conditions.extend(reconciler_status.clock_warnings.iter().cloned());
-            let (log_clock_ms, seen_at) = reconciler_status.agreed_time;
+            let (log_clock_ms, seen_at) = reconciler_status.log_clock_sample;
             hafen_api::operate::advance_log_clock(log_clock_ms, net::clock::time_since_boot().saturating_sub(seen_at))
         };
         conditions.extend(verdicts::degraded_health_messages(&self.log().state(), now_ms));
-        conditions.extend(self.parts.outputs.warnings());
+        conditions.extend(self.parts.agent_outputs.warnings());
         conditions
     }
 
@@ -161,12 +162,12 @@ impl StatusBackend for Daemon {
 
     fn unreplicated_state(&self) -> UnreplicatedLocalState {
         let reconciler_status = self.parts.reconciler_status.borrow();
-        let silent_ms = reconciler_status
+        let stale_for_ms = reconciler_status
             .state_stale_since
             .map(|since| net::clock::time_since_boot().saturating_sub(since).as_millis() as u64);
         UnreplicatedLocalState {
-            log_stalled_since_ms: silent_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
-            uncommitted: reconciler_status.uncommitted.clone(),
+            log_stalled_since_ms: stale_for_ms.map(|elapsed_ms| self.wall_ms().saturating_sub(elapsed_ms)),
+            uncommitted: reconciler_status.uncommitted_phases.clone(),
         }
     }
 
@@ -225,9 +226,15 @@ impl OperateBackend for Daemon {
 
     async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView> {
         let this_node = self.node();
-        let since_ms = self.wall_ms();
+        let check_started_ms = self.wall_ms();
         let collect_device_answers = |answers: &reconcile::PowerQueryResults| {
-            fence_check::collect_device_check_results(&self.log().state(), &this_node, &request, answers, since_ms)
+            fence_check::collect_device_check_results(
+                &self.log().state(),
+                &this_node,
+                &request,
+                answers,
+                check_started_ms,
+            )
         };
         // Refuse an invalid request before any device is queried.
         collect_device_answers(&reconcile::PowerQueryResults::new())?;
@@ -328,7 +335,7 @@ impl LocalBackend for Daemon {
                     let message = format!("git still has a Node document for {}", self.node_config().name);
                     return Err(ApiError::new(ErrorCode::Unsafe, message).hint("remove the document first, and push"));
                 }
-                self.leaves_permanently.store(true, Ordering::SeqCst);
+                self.is_leaving_permanently.store(true, Ordering::SeqCst);
             }
         }
         let result = self.parts.events.send(reconcile::NodeEvent::Stop);

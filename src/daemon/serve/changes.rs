@@ -1,6 +1,7 @@
 //! Notifies open web console pages and API streams when the status may have changed.
 //!
-//! On an idle cluster this costs one comparison per second, regardless of the number of subscribers.
+//! On an idle cluster the detection of changes costs one comparison per second, regardless of the number of
+//! subscribers.
 
 use crate::shared::Daemon;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
@@ -27,8 +28,8 @@ struct StatusInputs {
     /// comparing addresses is enough to detect a change.
     action_graph_pointer: usize,
     leader: Option<NodeId>,
-    conditions: Vec<String>,
-    uncommitted: BTreeMap<ClaimKey, UncommittedInstancePhase>,
+    problem_messages: Vec<String>,
+    uncommitted_phases: BTreeMap<ClaimKey, UncommittedInstancePhase>,
 }
 
 impl StatusInputs {
@@ -39,8 +40,8 @@ impl StatusInputs {
             state_index: daemon.log().state().index,
             action_graph_pointer: Arc::as_ptr(&daemon.graph()).addr(),
             leader: daemon.leadership().leader,
-            conditions: daemon.conditions(),
-            uncommitted: daemon.unreplicated_state().uncommitted,
+            problem_messages: daemon.conditions(),
+            uncommitted_phases: daemon.unreplicated_state().uncommitted,
         }
     }
 }

@@ -110,7 +110,7 @@ pub(crate) async fn open_local_console(
     let guard = ConsoleGuard { consoles: daemon.consoles.clone(), id: id.clone(), _terminal_lock: terminal_lock };
     // Reading from the terminal fails after the guest has stopped. Treat that as the normal end of the stream.
     let output = tokio_util::io::ReaderStream::new(output).take_while(move |chunk| {
-        let _keep_alive = &guard;
+        let _guard_owned_by_stream = &guard;
         std::future::ready(chunk.is_ok())
     });
     Ok(OpenConsole { id, output: Body::from_stream(output) })

@@ -32,7 +32,8 @@ const LOCAL_LOG_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GuestQueryRequest {
     pub guest: ResourceId,
-    pub question: GuestPeerRequest,
+    #[serde(rename = "question")]
+    pub peer_request: GuestPeerRequest,
 }
 
 /// The daemon's implementation of [`GuestClusterView`]. Its methods block, so call them on a blocking thread.
@@ -70,15 +71,16 @@ impl GuestClusterView for DaemonClusterHandle {
         let report =
             DiskCommand::Report { disk: disk.clone(), node: self.node.clone(), boot: self.boot.clone(), report };
         Handle::current().block_on(async {
-            let mut committed = self.log.subscribe_committed();
-            let applied = self.log.propose(vec![Command::Disk(report)]).await.map_err(|_| DiskReportError::NoAnswer)?;
-            while self.log.state().index < applied.index {
-                tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, committed.recv())
+            let mut committed_entries = self.log.subscribe_committed();
+            let applied_entry =
+                self.log.propose(vec![Command::Disk(report)]).await.map_err(|_| DiskReportError::NoAnswer)?;
+            while self.log.state().index < applied_entry.index {
+                tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, committed_entries.recv())
                     .await
                     .map(drop)
                     .map_err(|_| DiskReportError::NoAnswer)?;
             }
-            applied.answers.into_iter().try_for_each(|result| result.map_err(DiskReportError::Refused))
+            applied_entry.answers.into_iter().try_for_each(|result| result.map_err(DiskReportError::Refused))
         })
     }
 
@@ -86,10 +88,10 @@ impl GuestClusterView for DaemonClusterHandle {
         &self,
         node: &NodeId,
         guest: &ResourceId,
-        question: GuestPeerRequest,
+        peer_request: GuestPeerRequest,
     ) -> GuestResult<GuestPeerResponse> {
         let body =
-            serde_json::to_vec(&GuestQueryRequest { guest: guest.clone(), question }).map_err(GuestError::host)?;
+            serde_json::to_vec(&GuestQueryRequest { guest: guest.clone(), peer_request }).map_err(GuestError::host)?;
         let response = Handle::current().block_on(self.peers.post(
             node,
             GUEST_QUERY_ROUTE,
@@ -119,8 +121,8 @@ pub(crate) async fn take_down_disk_replicas(daemon: &Daemon) {
     let local_disks = state.disks.values().filter(|record| record.place.peer_of(&daemon.node_config().name).is_some());
     let guests: BTreeSet<&ResourceId> = local_disks.map(|record| &record.guest).collect();
     let take_down = |guest| async move {
-        if let Err(why) = daemon.runner().take_down_drbd_disks(guest).await {
-            tracing::warn!(%guest, why = why.to_string(), "its copies stay up");
+        if let Err(error) = daemon.runner().take_down_drbd_disks(guest).await {
+            tracing::warn!(%guest, why = error.to_string(), "its copies stay up");
         }
     };
     futures_util::future::join_all(guests.into_iter().map(take_down)).await;

@@ -23,13 +23,14 @@ struct HistoryFile {
     daemon: Arc<Daemon>,
     path: PathBuf,
     /// The number of history records (deltas) in the file. `None` if the file must be rewritten completely.
-    line_count: Option<usize>,
+    stored_delta_count: Option<usize>,
 }
 
 /// Restores the history from the file, and then records every change until the daemon ends.
 pub(crate) async fn record_history(daemon: Arc<Daemon>, data_dir: PathBuf) {
     let mut applied_index = daemon.event_store.subscribe();
-    let file = HistoryFile { daemon: Arc::clone(&daemon), path: data_dir.join(HISTORY_FILE_NAME), line_count: None };
+    let file =
+        HistoryFile { daemon: Arc::clone(&daemon), path: data_dir.join(HISTORY_FILE_NAME), stored_delta_count: None };
     let mut task = tokio::task::spawn_blocking(move || {
         file.daemon.event_store.restore(file.load());
         file
@@ -65,15 +66,15 @@ impl HistoryFile {
 
     /// Adds what has happened since the last call to the history and to the file.
     fn record_changes(&mut self) {
-        let store = &self.daemon.event_store;
-        let index = store.applied_index();
-        let marks = map::resource_statuses_by_node(&self.daemon.log().state());
-        if !store.record_history(index, &marks, self.daemon.log_clock_ms()) {
+        let event_store = &self.daemon.event_store;
+        let index = event_store.applied_index();
+        let resource_statuses = map::resource_statuses_by_node(&self.daemon.log().state());
+        if !event_store.record_history(index, &resource_statuses, self.daemon.log_clock_ms()) {
             return;
         }
         self.daemon.api_cache.invalidate();
-        self.line_count = match self.write() {
-            Ok(line_count) => Some(line_count),
+        self.stored_delta_count = match self.write() {
+            Ok(stored_delta_count) => Some(stored_delta_count),
             Err(error) => {
                 tracing::info!(%error, "the events were not stored");
                 None
@@ -88,13 +89,13 @@ impl HistoryFile {
         let delta_count = history.deltas().len();
         // Both branches release the lock on the history before they write, so that a slow disk does not delay API
         // requests.
-        if let Some(line_count) = self.line_count
-            && line_count < 2 * delta_count
+        if let Some(stored_delta_count) = self.stored_delta_count
+            && stored_delta_count < 2 * delta_count
         {
             let line = to_json_lines(history.deltas().back());
             drop(history);
             File::options().append(true).open(&self.path)?.write_all(line.as_bytes())?;
-            return Ok(line_count + 1);
+            return Ok(stored_delta_count + 1);
         }
         let content = format!("{}\n{}", self.cluster_id(), to_json_lines(history.deltas()));
         drop(history);

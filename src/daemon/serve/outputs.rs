@@ -30,7 +30,7 @@ pub(crate) struct AgentOutputs(Arc<Mutex<BTreeMap<InstanceId, LastAgentRun>>>);
 pub(crate) struct LastAgentRun {
     pub request: AgentRequest,
     pub outcome: AgentOutcome,
-    pub at_ms: u64,
+    pub ended_at_ms: u64,
 }
 
 impl LastAgentRun {
@@ -73,10 +73,10 @@ impl AgentOutputs {
             return None;
         }
         let member_runs = runs.values().filter(|run| members.contains(&&run.request.instance.resource));
-        let selected_run = member_runs.clone().max_by_key(|run| (run.has_failed(), run.at_ms))?;
-        let names =
+        let selected_run = member_runs.clone().max_by_key(|run| (run.has_failed(), run.ended_at_ms))?;
+        let other_instances =
             member_runs.map(|run| &run.request.instance).filter(|other| **other != selected_run.request.instance);
-        Some((selected_run.clone(), names.cloned().collect()))
+        Some((selected_run.clone(), other_instances.cloned().collect()))
     }
 
     /// The warnings that successful monitors of systemd units have printed. Such a monitor prints nothing but warnings.
@@ -91,7 +91,7 @@ impl AgentOutputs {
         if runs.len() >= MAX_STORED_AGENT_OUTPUTS && !runs.contains_key(&request.instance) {
             return;
         }
-        let run = LastAgentRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
+        let run = LastAgentRun { request, outcome: outcome.clone(), ended_at_ms: hafen_net::clock::wall_ms() };
         if !runs.get(&run.request.instance).is_some_and(|last| last.should_be_kept_over(&run)) {
             runs.insert(run.request.instance.clone(), run);
         }
@@ -105,10 +105,10 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
         Some(spec) => spec.primitives_of(&instance.resource),
         None => vec![&instance.resource],
     };
-    let Some((run, others)) = daemon.parts.outputs.find(&instance, &members) else {
+    let Some((run, others)) = daemon.parts.agent_outputs.find(&instance, &members) else {
         return Err(no_output_error(&state, &instance, &members, &daemon.node_config().name));
     };
-    let status = match run.outcome.status {
+    let status_text = match run.outcome.status {
         ExecStatus::Exited(code) => format!("exit status {code}"),
         ExecStatus::TimedOut => format!("timed out after {}", duration::format(run.request.timeout)),
         ExecStatus::NotInstalled => "not installed".into(),
@@ -123,8 +123,8 @@ pub(crate) fn local_agent_output(daemon: &Daemon, instance: InstanceId) -> Resul
         others: others.iter().map(ToString::to_string).collect(),
         node: daemon.node_config().name.to_string(),
         action: run.request.kind.to_string(),
-        at_ms: run.at_ms,
-        status,
+        at_ms: run.ended_at_ms,
+        status: status_text,
         output: run.outcome.output,
     })
 }
@@ -203,31 +203,35 @@ mod tests {
         let outputs = AgentOutputs::default();
         let members: Vec<ResourceId> = vec!["ip".into(), "db".into()];
         let members: Vec<&ResourceId> = members.iter().collect();
-        let shown = |name: &str| {
+        let output_and_others = |name: &str| {
             let (run, others) = outputs.find(&name.parse().unwrap(), &members)?;
             let others: Vec<String> = others.iter().map(ToString::to_string).collect();
             Some((run.outcome.output, others.join(" ")))
         };
-        assert_eq!(shown("g"), None);
+        assert_eq!(output_and_others("g"), None);
         record_run(&outputs, "db", ActionKind::Start, 1);
         record_run(&outputs, "ip", ActionKind::Monitor, 0);
         record_run(&outputs, "mail", ActionKind::Start, 1);
-        assert_eq!(shown("g"), Some(("db says 1".into(), "ip".into())));
-        assert_eq!(shown("ip"), Some(("ip says 0".into(), String::new())), "a member is asked for by its own name");
-        assert_eq!(shown("g:1"), None);
+        assert_eq!(output_and_others("g"), Some(("db says 1".into(), "ip".into())));
+        assert_eq!(
+            output_and_others("ip"),
+            Some(("ip says 0".into(), String::new())),
+            "a member is asked for by its own name"
+        );
+        assert_eq!(output_and_others("g:1"), None);
     }
 
     #[test]
     fn without_an_output_the_node_that_may_have_one_is_named() {
-        let mut world = TestCluster::new(&["n1", "n2"]);
-        world
+        let mut cluster = TestCluster::new(&["n1", "n2"]);
+        cluster
             .add_resources(&["ip", "db"])
             .add_group("g", &["ip", "db"])
             .add_running(&["ip@n2"])
             .add_history("db@n2", 1);
         let (ip, db) = ("ip".into(), "db".into());
-        let error_for = |name: &str| no_output_error(&world.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
-        // The state of this world has no target, so only what runs is known.
+        let error_for = |name: &str| no_output_error(&cluster.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
+        // The test cluster has no target commit, so it knows only the resources that run.
         assert_eq!(error_for("ip").hints, ["`hafen output db` on n2 may have it"]);
         assert_eq!(error_for("ipp").hints, ["did you mean `ip`?"]);
     }

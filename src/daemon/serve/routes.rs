@@ -79,8 +79,8 @@ fn is_member(daemon: &Daemon, certificate: &PeerCert) -> bool {
 struct RaftRpcQuery {
     /// Distinguishes the sending machine from earlier machines with the same node name. Machines that joined with an
     /// earlier release omit it.
-    #[serde(default)]
-    machine: u64,
+    #[serde(default, rename = "machine")]
+    machine_number: u64,
 }
 
 async fn handle_raft_rpc(
@@ -91,7 +91,7 @@ async fn handle_raft_rpc(
 ) -> Response {
     let generation = daemon.log().identity().generation;
     if let Some(PeerCert(Some(certificate_names))) = request.extensions().get::<PeerCert>()
-        && let Some(node) = sender_name_if_replaced(&daemon.log().state(), certificate_names, query.machine)
+        && let Some(node) = sender_name_if_replaced(&daemon.log().state(), certificate_names, query.machine_number)
     {
         return (StatusCode::GONE, compat::machine_replaced_body(&node)).into_response();
     }
@@ -117,9 +117,13 @@ async fn handle_raft_rpc(
 
 /// Returns the sender's node name if the sender was replaced, that is, a newer machine has joined under that name.
 /// Returns `None` otherwise, also if this node has not applied the new machine's join yet.
-fn sender_name_if_replaced(state: &hafen_state::State, certificate_names: &[String], machine: u64) -> Option<NodeId> {
+fn sender_name_if_replaced(
+    state: &hafen_state::State,
+    certificate_names: &[String],
+    machine_number: u64,
+) -> Option<NodeId> {
     let (name, _) = state.nodes.iter().find(|(name, node)| {
-        node.incarnation.boot.machine_number() > machine && certificate_belongs_to_node(certificate_names, name)
+        node.incarnation.boot.machine_number() > machine_number && certificate_belongs_to_node(certificate_names, name)
     })?;
     Some(name.clone())
 }
@@ -134,25 +138,27 @@ fn excluded_by_recovery_response(generation: u64) -> Response {
 struct PackQuery {
     revision: Revision,
     /// Comma-separated revisions that the other node already has.
-    #[serde(default)]
-    have: String,
+    #[serde(default, rename = "have")]
+    known_revisions: String,
     /// The id of a packfile whose download the other node wants to resume.
-    #[serde(default)]
-    pack: String,
+    #[serde(default, rename = "pack")]
+    pack_id: String,
     /// The byte offset at which to resume the download. Release 0.1 omits it, and accepts only whole packfiles.
-    from: Option<u64>,
+    #[serde(rename = "from")]
+    resume_offset: Option<u64>,
 }
 
 async fn serve_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<PackQuery>) -> Response {
-    let have: Vec<Revision> = query.have.split(',').filter(|text| !text.is_empty()).map(Revision::from).collect();
-    let pack = run_git(daemon.repo(), move |repo| match query.from {
+    let known_revisions: Vec<Revision> =
+        query.known_revisions.split(',').filter(|text| !text.is_empty()).map(Revision::from).collect();
+    let pack = run_git(daemon.repo(), move |repo| match query.resume_offset {
         Some(bytes) => repo.build_pack_part_response(
             &query.revision,
-            &have,
-            &PackDownloadProgress { pack: query.pack, bytes },
+            &known_revisions,
+            &PackDownloadProgress { pack: query.pack_id, bytes },
             MAX_PACK_PART_BYTES,
         ),
-        None => repo.pack(&query.revision, &have),
+        None => repo.pack(&query.revision, &known_revisions),
     });
     match pack.await {
         Ok(bytes) => bytes.into_response(),
@@ -178,10 +184,10 @@ async fn receive_fetch_request(State(daemon): State<Arc<Daemon>>) -> Response {
 
 /// Sets or clears the status message about a problem with `source.url`, as the leader requests.
 async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
-    let Ok(condition) = serde_json::from_slice::<Option<String>>(&body) else {
+    let Ok(status_message) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "not a condition").into_response();
     };
-    daemon.set_status_problem(crate::deploy::source_poller::GIT_SOURCE_PROBLEM_KEY, condition);
+    daemon.set_status_problem(crate::deploy::source_poller::GIT_SOURCE_PROBLEM_KEY, status_message);
     StatusCode::NO_CONTENT.into_response()
 }
 
@@ -194,15 +200,17 @@ async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Resp
 
 async fn answer_guest_query(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     match serde_json::from_slice::<guests::GuestQueryRequest>(&body) {
-        Ok(request) => axum::Json(daemon.runner().answer_guest_peer_request(&request.guest, request.question).await)
-            .into_response(),
+        Ok(request) => {
+            axum::Json(daemon.runner().answer_guest_peer_request(&request.guest, request.peer_request).await)
+                .into_response()
+        }
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }
 
-async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): Path<(String, bool)>) -> Response {
+async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, is_screen)): Path<(String, bool)>) -> Response {
     let opened_console =
-        consoles::open_local_console(&daemon, &guest.into(), GuestConsoleKind::from_screen_flag(screen)).await;
+        consoles::open_local_console(&daemon, &guest.into(), GuestConsoleKind::from_screen_flag(is_screen)).await;
     opened_console.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
@@ -220,10 +228,10 @@ fn git_error_response(error: GitError) -> Response {
         GitError::Source(error) => error,
         GitError::Aborted(error) => return (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     };
-    let code = match error {
+    let status_code = match error {
         SourceError::NotFound { .. } => StatusCode::NOT_FOUND,
         SourceError::DiskFull { .. } => StatusCode::INSUFFICIENT_STORAGE,
         _ => StatusCode::UNPROCESSABLE_ENTITY,
     };
-    (code, error.to_string()).into_response()
+    (status_code, error.to_string()).into_response()
 }

@@ -47,24 +47,29 @@ pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> Shim
         return super::guests::fence_peer(daemon, disk.as_str().into()).await;
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
-    let call = shim::parse(&request.name, &request.arguments, instance);
-    let response = execute(daemon, call.clone()).await.unwrap_or_else(|error| ShimResponse::Failed(error.to_string()));
-    let rendered = shim::render(&call, &response);
-    ShimView { exit: u8::try_from(rendered.exit_code).unwrap_or(1), stdout: rendered.stdout, stderr: rendered.stderr }
+    let shim_request = shim::parse(&request.name, &request.arguments, instance);
+    let response =
+        execute(daemon, shim_request.clone()).await.unwrap_or_else(|error| ShimResponse::Failed(error.to_string()));
+    let tool_output = shim::render(&shim_request, &response);
+    ShimView {
+        exit: u8::try_from(tool_output.exit_code).unwrap_or(1),
+        stdout: tool_output.stdout,
+        stderr: tool_output.stderr,
+    }
 }
 
-async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, ShimError> {
+async fn execute(daemon: &Daemon, shim_request: ShimRequest) -> Result<ShimResponse, ShimError> {
     let state = daemon.log().state();
     let this_node = &daemon.node_config().name;
-    let is_write = matches!(call, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
+    let is_write = matches!(shim_request, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
     if is_write && node_state(&state, this_node)?.fenced_boots.contains(&daemon.parts.boot) {
         // This boot was fenced, so the node only stops its services and may write nothing. Report success anyway,
         // because agents such as pgsql would retry a failed call forever.
-        tracing::warn!(?call, "not written: this boot is over");
+        tracing::warn!(call = ?shim_request, "not written: this boot is over");
         return Ok(ShimResponse::Done);
     }
-    Ok(match call {
-        // Agents set the same values at every monitor. Only changes are committed.
+    Ok(match shim_request {
+        // Agents set the same values at every monitor, so a value is committed only if it has changed.
         ShimRequest::SetAttribute { owner: AttributeOwner::Cluster, name, value, .. } => {
             state.check_cluster_attributes_supported()?;
             if cluster_option(&state, &name).is_some() {
@@ -87,10 +92,10 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
                 cluster_option(&state, &name).or_else(|| state.cluster_attributes.get(&name).map(String::as_str));
             ShimResponse::Value { node: None, value: value.map(str::to_owned) }
         }
-        ShimRequest::GetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, style, .. } => {
+        ShimRequest::GetAttribute { owner: AttributeOwner::Node { node, lifetime }, name, output_format, .. } => {
             let key = (node.unwrap_or_else(|| this_node.clone()), name);
             // Like Pacemaker's attribute daemon, `attrd_updater` also sees a value whose write is still delayed.
-            let pending_value = if style == AttributeFormat::AttrdUpdaterOutput {
+            let pending_value = if output_format == AttributeFormat::AttrdUpdaterOutput {
                 lock(&daemon.dampening).pending_value(&key)
             } else {
                 None
@@ -112,7 +117,7 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
         ShimRequest::Status(_) => {
             let instances = state.claims.iter().map(|(key, claim)| shim_instance(&state, key, claim)).collect();
             ShimResponse::Status(ShimClusterStatus {
-                quorate: !daemon.is_isolated(),
+                is_quorate: !daemon.is_isolated(),
                 nodes: shim_nodes(&state),
                 instances,
             })
@@ -159,13 +164,13 @@ fn shim_nodes(state: &State) -> Vec<ShimNode> {
 
 fn shim_node(state: &State, name: &NodeId, node: &NodeState) -> ShimNode {
     let scope = OverrideScope::Node(name.clone());
-    let drained = state.overrides_of(&scope).any(|(_, override_)| override_.kind == OverrideKind::Drain);
+    let is_drained = state.overrides_of(&scope).any(|(_, override_)| override_.kind == OverrideKind::Drain);
     ShimNode {
         number: state.node_number(name).unwrap_or_default(),
         name: name.clone(),
-        online: node.membership == Membership::Online,
-        unclean: node.membership == Membership::Suspect,
-        drained,
+        is_online: node.membership == Membership::Online,
+        is_unclean: node.membership == Membership::Suspect,
+        is_drained,
         attributes: node.attributes.clone(),
     }
 }
@@ -187,7 +192,7 @@ fn shim_instance(state: &State, key: &ClaimKey, claim: &Claim) -> ShimInstance {
         agent: agent.unwrap_or_default(),
         node: key.node.clone(),
         role,
-        failed: claim.failure.is_some(),
+        has_failed: claim.failure.is_some(),
     }
 }
 
@@ -217,20 +222,20 @@ async fn set_attribute(
         return Ok(());
     }
 
-    let write_decision =
+    let write_timing =
         lock(&daemon.dampening).on_change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
-    match write_decision {
+    match write_timing {
         AttributeWriteTiming::Skip => {}
         AttributeWriteTiming::Now => {
             let (node, name) = key;
             commit(daemon.log(), Command::SetAttribute { node, boot, name, value }).await?;
         }
-        AttributeWriteTiming::Later(write_number) => {
+        AttributeWriteTiming::Later(delay_id) => {
             let log = daemon.log().clone();
             let dampening = daemon.dampening.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
-                let Some(value) = lock(&dampening).take_value_after_delay(&key, write_number) else { return };
+                let Some(value) = lock(&dampening).take_value_after_delay(&key, delay_id) else { return };
                 let (node, name) = key;
                 let command = Command::SetAttribute { node, boot, name: name.clone(), value };
                 if let Err(error) = commit(&log, command).await {
@@ -249,12 +254,15 @@ async fn set_attribute(
 /// Commits a command, and waits until this node has applied it, because an agent may read the value right after writing
 /// it.
 async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), ShimError> {
-    let applied = log.propose(vec![command]).await?;
-    if let Some(Err(refusal)) = applied.answers.first() {
+    let applied_entry = log.propose(vec![command]).await?;
+    if let Some(Err(refusal)) = applied_entry.answers.first() {
         return Err(refusal.clone().into());
     }
     // Ignore a timeout: the change is committed, even if this node has not applied it yet.
-    _ = tokio::time::timeout(LOCAL_LOG_APPLY_TIMEOUT, log.watch_state().wait_for(|state| state.index >= applied.index))
-        .await;
+    _ = tokio::time::timeout(
+        LOCAL_LOG_APPLY_TIMEOUT,
+        log.watch_state().wait_for(|state| state.index >= applied_entry.index),
+    )
+    .await;
     Ok(())
 }

@@ -8,7 +8,7 @@
 //! within a limited time that is shorter than the client's time-out. If the commit of a line is not found in time, the
 //! answer leaves it out.
 //!
-//! Deliberately absent: decisions. This module only explains decisions that were made from the committed state.
+//! This module changes nothing. It only explains decisions that were made from the committed state.
 
 use super::cache::BlameCache;
 use crate::deploy::check::target_revision;
@@ -69,32 +69,30 @@ pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<Eve
     let state = daemon.log().state();
     let spec = state.spec();
     let positions = events.iter().enumerate().filter(|(_, event)| event.index == index).map(|(position, _)| position);
-    let stories: Vec<Vec<ChainLink>> =
+    let cause_chains: Vec<Vec<ChainLink>> =
         positions.map(|position| chain::cause_chain(&events, position, spec.map(AsRef::as_ref))).collect();
-    if stories.is_empty() {
+    if cause_chains.is_empty() {
         return Err(unknown_event_error(&events, index, state.index, &daemon.node_config().name));
     }
-    let locations = stories.iter().flatten().flat_map(manifest_locations_of_cause).collect();
+    let locations = cause_chains.iter().flatten().flat_map(manifest_locations_of_cause).collect();
     Ok(EventWhyView {
         api_version: Default::default(),
         kind: Default::default(),
         index: index.0,
         commits: find_commits_for_lines(daemon, &mut cache, locations).await,
-        stories,
+        stories: cause_chains,
         manifests_changed_since: events.iter().any(|event| event.kind == EventKind::Target && event.index > index),
     })
 }
 
 fn unknown_event_error(events: &[Event], index: LogIndex, newest_index: LogIndex, node: &NodeId) -> ApiError {
-    let not_found = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
+    let error = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
     match events.first().map(|event| event.index) {
-        Some(first) if index < first => {
-            not_found.hint(format!("the oldest that {node} remembers is {first}; ask another node"))
+        Some(oldest_index) if index < oldest_index => {
+            error.hint(format!("the oldest that {node} remembers is {oldest_index}; ask another node"))
         }
-        _ if index > newest_index => not_found.hint(format!("the log ends at {newest_index}")),
-        Some(_) | None => {
-            not_found.hint("not every entry of the log makes an event; `hafen events` lists those that do")
-        }
+        _ if index > newest_index => error.hint(format!("the log ends at {newest_index}")),
+        Some(_) | None => error.hint("not every entry of the log makes an event; `hafen events` lists those that do"),
     }
 }
 
@@ -145,23 +143,23 @@ async fn find_commits_for_lines(
     if cache.revision.as_ref() != Some(&target) {
         *cache = BlameCache { revision: Some(target.clone()), ..BlameCache::default() };
     }
-    let mut lines = std::mem::take(&mut cache.lines);
+    let mut commit_by_line = std::mem::take(&mut cache.commit_by_line);
     let task = run_git(daemon.repo(), move |repo| {
-        blame_uncached_lines(repo, &target, &locations, &mut lines);
+        blame_uncached_lines(repo, &target, &locations, &mut commit_by_line);
         let mut commits = Vec::new();
         for location in &locations {
             let commit = match parse_file_and_line(location) {
-                Some((file, line)) => lines.get(&(file.to_owned(), line)).cloned().flatten(),
+                Some((file, line)) => commit_by_line.get(&(file.to_owned(), line)).cloned().flatten(),
                 None => repo.find_commit_by_id_prefix(location).unwrap_or_default(),
             };
             if let Some(commit) = commit {
                 commits.push(line_commit(location, commit));
             }
         }
-        Ok((commits, lines))
+        Ok((commits, commit_by_line))
     });
-    let Ok((commits, lines)) = task.await else { return Vec::new() };
-    cache.lines = lines;
+    let Ok((commits, commit_by_line)) = task.await else { return Vec::new() };
+    cache.commit_by_line = commit_by_line;
     commits
 }
 
