@@ -62,10 +62,11 @@ impl Cgroups {
         let cgroups = Self { base_dir, no_cgroup_v2_warning: Once::new() };
         match &cgroups.base_dir {
             None => cgroups.warn_no_cgroup_v2_once(None, &io::Error::from(io::ErrorKind::NotFound)),
-            Some(base_dir) => match fs::create_dir_all(base_dir) {
-                Ok(()) => {}
-                Err(error) => cgroups.warn_no_cgroup_v2_once(Some(base_dir), &error),
-            },
+            Some(base_dir) => {
+                if let Err(error) = fs::create_dir_all(base_dir) {
+                    cgroups.warn_no_cgroup_v2_once(Some(base_dir), &error);
+                }
+            }
         }
         cgroups
     }
@@ -92,11 +93,6 @@ impl Cgroups {
         Some(self.instance_dir(instance)?.join("run"))
     }
 
-    /// The cgroup that holds all processes of the instance.
-    pub fn instance_cgroup_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
-        self.instance_dir(instance)
-    }
-
     /// Removes the empty cgroups of an instance after its stop.
     pub fn remove(&self, instance: &InstanceId) {
         if let Some(dir) = self.instance_dir(instance) {
@@ -104,7 +100,8 @@ impl Cgroups {
         }
     }
 
-    fn instance_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
+    /// The cgroup that holds all processes of the instance.
+    pub fn instance_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
         Some(self.base_dir.as_ref()?.join(instance.to_string()))
     }
 

@@ -17,8 +17,8 @@ pub struct QemuProcess {
 impl QemuProcess {
     /// Identifies the process for [`process_has_live_threads`], also after its command line is gone.
     pub fn pid_and_start_time(&self) -> String {
-        let start_time = ProcessStat::read(&self.pid.to_string()).map(|stat| stat.start_time).unwrap_or_default();
-        format!("{} {start_time}", self.pid)
+        let start_time = ProcessInfo::read(self.pid).map(|process| process.start_time_ticks.to_string());
+        format!("{} {}", self.pid, start_time.unwrap_or_default())
     }
 
     pub fn kill(&self) {
@@ -66,31 +66,16 @@ fn option_value<'a>(command_line: &'a str, option: &str) -> Option<&'a str> {
     command_line.split('\0').skip_while(|arg| *arg != option).nth(1)
 }
 
-/// Fields of `/proc/PID/stat` (proc(5)).
-struct ProcessStat {
-    is_zombie: bool,
-    start_time: String,
-}
-
-impl ProcessStat {
-    fn read(pid: &str) -> Option<Self> {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        let (_, after_name) = text.rsplit_once(") ")?;
-        let mut fields = after_name.split(' ');
-        Some(Self { is_zombie: fields.next()? == "Z", start_time: fields.nth(18)?.to_owned() })
-    }
-}
-
 /// Whether a killed process still has a thread. A thread that waits for its storage can still complete a write.
 pub fn process_has_live_threads(pid_and_start_time: &str) -> bool {
     let Some((pid, start_time)) = pid_and_start_time.split_once(' ') else { return false };
-    let Some(stat) = ProcessStat::read(pid) else { return false };
-    if stat.start_time != start_time {
+    let Some(process) = pid.parse().ok().and_then(ProcessInfo::read) else { return false };
+    if start_time.parse() != Ok(process.start_time_ticks) {
         return false;
     }
     // A process shows as a zombie as soon as its main thread has exited, although other threads may still run. So count
     // the threads of a zombie.
-    !stat.is_zombie || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1)
+    !process.is_zombie || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1)
 }
 
 /// Fails if a file is in use: a process of this host has it open under any name, or a process of any host has locked

@@ -334,7 +334,7 @@ impl RunnerInner {
         }
         let cgroup_dir = match agent {
             AgentRef::Systemd { unit } => self.systemd.cgroup_of(unit).await,
-            AgentRef::Ocf { .. } | AgentRef::Foreign { .. } => self.cgroups.instance_cgroup_dir(&request.instance),
+            AgentRef::Ocf { .. } | AgentRef::Foreign { .. } => self.cgroups.instance_dir(&request.instance),
         };
         match self.leftovers.terminate(&request.instance, cgroup_dir.as_deref()).await {
             Ok(()) => (status, output),

@@ -29,6 +29,11 @@ use tokio::time::Instant;
 /// The key under which `hafen status` shows a problem with `source.url`. See [`Daemon::set_status_problem`].
 pub(crate) const GIT_SOURCE_PROBLEM_KEY: &str = "source";
 
+/// The route on which the leader is asked to fetch `source.url`.
+pub(crate) const FETCH_REQUEST_ROUTE: &str = "/node/source/hint";
+/// The route on which the leader tells the other nodes of a problem with `source.url`.
+pub(crate) const SOURCE_PROBLEM_ROUTE: &str = "/node/source/condition";
+
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The minimum time between two fetches. It limits the rate, because anybody can request a fetch through the webhook.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -259,7 +264,7 @@ fn broadcast_source_problem(daemon: &Daemon, status_message: Option<String>) {
         tokio::spawn(async move {
             // A node that misses this message gets it after the next fetch.
             let _ = peers
-                .post(&peer, "/node/source/condition", body, PEER_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent)
+                .post(&peer, SOURCE_PROBLEM_ROUTE, body, PEER_REQUEST_TIMEOUT, RequestRetryPolicy::Idempotent)
                 .await;
         });
     }
@@ -269,7 +274,7 @@ async fn ask_leader_to_fetch(daemon: &Daemon) {
     if let Some(leader) = daemon.log().leadership().leader {
         let request = daemon.peers().post(
             &leader,
-            "/node/source/hint",
+            FETCH_REQUEST_ROUTE,
             Bytes::new(),
             PEER_REQUEST_TIMEOUT,
             RequestRetryPolicy::Idempotent,

@@ -161,17 +161,20 @@ fn switch_addresses(daemon: &Daemon, config: &LocalNodeConfig) {
     }
 }
 
+/// The addresses in a node's Node document. None if there is no such document, or if it lists no address.
+pub(super) fn addresses_in_git<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
+    let addresses = &state.spec()?.nodes.get(name)?.addresses;
+    if addresses.is_empty() { None } else { Some(addresses) }
+}
+
 /// The addresses of a node according to the cluster: those in git, or else those that the node had when it joined.
 fn cluster_known_addresses<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
-    let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
-    addresses_in_git.filter(|addresses| !addresses.is_empty()).or_else(|| Some(&state.admitted.get(name)?.addresses))
+    addresses_in_git(state, name).or_else(|| Some(&state.admitted.get(name)?.addresses))
 }
 
 /// The addresses on which this node should listen.
 fn desired_addresses(config: &LocalNodeConfig, state: &State) -> Vec<IpAddr> {
-    let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(&config.name)).map(|node| &node.addresses);
-    let addresses_in_git = addresses_in_git.filter(|addresses| !addresses.is_empty());
-    config.renumbered.get(&config.name).or(addresses_in_git).unwrap_or(&config.addresses).clone()
+    config.renumbered.get(&config.name).or(addresses_in_git(state, &config.name)).unwrap_or(&config.addresses).clone()
 }
 
 /// The nodes whose addresses from `hafen renumber` are not in git yet.

@@ -4,7 +4,7 @@
 //! This runs on every node, but only the leader acts. A failed change is tried again. Each change is computed from the
 //! current state alone.
 
-use super::addresses::RenumberedAddresses;
+use super::addresses::{RenumberedAddresses, addresses_in_git};
 use crate::run::transport::PeerTransport;
 use crate::shared::{Daemon, DaemonParts};
 use hafen_log::{RaftLog, RaftNode};
@@ -33,10 +33,9 @@ pub(crate) fn peer_addresses(
 ) -> BTreeMap<NodeId, PeerAddr> {
     let mut peers = BTreeMap::new();
     for (name, admitted_node) in state.admitted.iter().filter(|(name, _)| *name != this_node) {
-        let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
+        let known_address_lists = [renumbered.get(name), addresses_in_git(state, name), Some(&admitted_node.addresses)];
         let mut address_lists: Vec<Vec<IpAddr>> = Vec::new();
-        for addresses in [renumbered.get(name), addresses_in_git, Some(&admitted_node.addresses)].into_iter().flatten()
-        {
+        for addresses in known_address_lists.into_iter().flatten() {
             if !addresses.is_empty() && !address_lists.contains(addresses) {
                 address_lists.push(addresses.clone());
             }

@@ -3,8 +3,8 @@
 
 use super::{consoles, guests, outputs};
 use crate::compat;
-use crate::deploy::check_files;
 use crate::deploy::git::{GitError, run_git};
+use crate::deploy::{check_files, source_poller};
 use crate::shared::Daemon;
 use axum::Router;
 use axum::body::Bytes;
@@ -41,9 +41,9 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
         .route(consoles::OPEN_CONSOLE_ROUTE, post(open_console))
         .route(consoles::CONSOLE_INPUT_ROUTE, post(receive_console_input))
         .route(outputs::AGENT_OUTPUT_ROUTE, get(serve_agent_output))
-        .route("/node/source/hint", post(receive_fetch_request))
+        .route(source_poller::FETCH_REQUEST_ROUTE, post(receive_fetch_request))
         .route(
-            "/node/source/condition",
+            source_poller::SOURCE_PROBLEM_ROUTE,
             post(receive_source_problem.layer(DefaultBodyLimit::max(MAX_SOURCE_PROBLEM_BYTES))),
         )
         // Check the client certificate before any request body is read, so that unauthenticated clients cannot exhaust
@@ -187,7 +187,7 @@ async fn receive_source_problem(State(daemon): State<Arc<Daemon>>, body: Bytes) 
     let Ok(status_message) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "not a condition").into_response();
     };
-    daemon.set_status_problem(crate::deploy::source_poller::GIT_SOURCE_PROBLEM_KEY, status_message);
+    daemon.set_status_problem(source_poller::GIT_SOURCE_PROBLEM_KEY, status_message);
     StatusCode::NO_CONTENT.into_response()
 }
 
