@@ -20,6 +20,9 @@ const CRM_FEATURE_SET: &str = "3.16.2";
 /// Pacemaker's tools in front.
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// Environment variables, by name.
+type Environment = BTreeMap<String, String>;
+
 /// The paths and settings of this node that go into an OCF agent's environment.
 pub struct OcfNodeContext<'a> {
     pub ocf_root: &'a Path,
@@ -68,69 +71,54 @@ pub fn environment(
     name: &str,
     node_context: &OcfNodeContext<'_>,
     secrets: &DecryptedSecrets,
-) -> BTreeMap<String, String> {
+) -> Environment {
     let mut env = base_environment(node_context.ocf_root, node_context.shim_dir);
-    let mut set_var = |name: &str, value: String| {
-        env.insert(name.to_owned(), value);
-    };
-    set_var("OCF_RESOURCE_INSTANCE", instance_name(request));
-    set_var("OCF_RESOURCE_TYPE", name.to_owned());
-    set_var("OCF_RESOURCE_PROVIDER", provider.to_owned());
-    set_var("HA_RSCTMP", node_context.scratch_dir.display().to_string());
-    set_var("HAFEN_SOCKET", node_context.socket.display().to_string());
-    set_var("HAFEN_NODE", request.node.to_string());
-    set_var("HAFEN_INSTANCE", request.instance.to_string());
+    set_variable(&mut env, "OCF_RESOURCE_INSTANCE", instance_name(request));
+    set_variable(&mut env, "OCF_RESOURCE_TYPE", name.to_owned());
+    set_variable(&mut env, "OCF_RESOURCE_PROVIDER", provider.to_owned());
+    set_variable(&mut env, "HA_RSCTMP", node_context.scratch_dir.display().to_string());
+    set_variable(&mut env, "HAFEN_SOCKET", node_context.socket.display().to_string());
+    set_variable(&mut env, "HAFEN_NODE", request.node.to_string());
+    set_variable(&mut env, "HAFEN_INSTANCE", request.instance.to_string());
     if let Some(epoch) = request.epoch {
-        set_var("HAFEN_EPOCH", epoch.to_string());
+        set_variable(&mut env, "HAFEN_EPOCH", epoch.to_string());
     }
     if let Some(depth) = request.depth {
-        set_var(CHECK_LEVEL_VARIABLE, depth.to_string());
+        set_variable(&mut env, CHECK_LEVEL_VARIABLE, depth.to_string());
     }
     for (param, value) in &request.definition.resource.params {
-        set_var(&format!("OCF_RESKEY_{param}"), value.clone());
+        set_variable(&mut env, &format!("OCF_RESKEY_{param}"), value.clone());
     }
     for (param, value) in secrets {
-        set_var(&format!("OCF_RESKEY_{param}"), value.to_string());
+        set_variable(&mut env, &format!("OCF_RESKEY_{param}"), value.to_string());
     }
     // Set after the parameters, so that no parameter can overwrite these variables.
-    set_var("OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned());
-    let mut set_meta = |name: &str, value: String| {
-        env.insert(format!("OCF_RESKEY_CRM_meta_{name}"), value);
-    };
-    set_meta("name", action_argument(request).to_owned());
-    set_meta("timeout", request.timeout.as_millis().to_string());
+    set_variable(&mut env, "OCF_RESKEY_crm_feature_set", CRM_FEATURE_SET.to_owned());
+    set_meta_attribute(&mut env, "name", action_argument(request).to_owned());
+    set_meta_attribute(&mut env, "timeout", request.timeout.as_millis().to_string());
     let interval_ms = if request.kind == ActionKind::Monitor { request.interval.as_millis() } else { 0 };
-    set_meta("interval", interval_ms.to_string());
-    set_meta("on_node", request.node.to_string());
-    set_meta("on_node_uuid", request.node.to_string());
+    set_meta_attribute(&mut env, "interval", interval_ms.to_string());
+    set_meta_attribute(&mut env, "on_node", request.node.to_string());
+    set_meta_attribute(&mut env, "on_node_uuid", request.node.to_string());
     if let Some(clone) = &request.definition.clone {
-        set_clone_variables(clone, request.instance.number, &mut set_meta);
+        set_clone_variables(clone, request.instance.number, &mut env);
     }
     if let Some(notify_data) = &request.notice {
-        set_notify_variables(notify_data, &mut set_meta);
+        set_notify_variables(notify_data, &mut env);
     }
     if let Some(peer) = &request.peer {
-        let (source, target) = match request.kind {
-            ActionKind::MigrateFrom => (peer, &request.node),
-            ActionKind::Probe
-            | ActionKind::Monitor
-            | ActionKind::Start
-            | ActionKind::Stop
-            | ActionKind::Promote
-            | ActionKind::Demote
-            | ActionKind::MigrateTo
-            | ActionKind::Notify
-            | ActionKind::Reload => (&request.node, peer),
-        };
-        set_meta("migrate_source", source.to_string());
-        set_meta("migrate_target", target.to_string());
+        let is_incoming_migration = request.kind == ActionKind::MigrateFrom;
+        let source = if is_incoming_migration { peer } else { &request.node };
+        let target = if is_incoming_migration { &request.node } else { peer };
+        set_meta_attribute(&mut env, "migrate_source", source.to_string());
+        set_meta_attribute(&mut env, "migrate_target", target.to_string());
     }
     env.extend(node_context.extra_ocf_env.iter().cloned());
     env
 }
 
 /// The environment variables that every agent gets, even when it only prints its metadata.
-pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, String> {
+pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> Environment {
     let mut env = BTreeMap::from([
         ("OCF_ROOT".to_owned(), ocf_root.display().to_string()),
         ("OCF_RA_VERSION_MAJOR".to_owned(), "1".to_owned()),
@@ -157,37 +145,45 @@ pub fn inherited_env_variables() -> impl Iterator<Item = (String, String)> {
     [("HOME".to_owned(), home)].into_iter().chain(time_zone)
 }
 
-fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, set_meta: &mut impl FnMut(&str, String)) {
-    set_meta("clone", number.unwrap_or(0).to_string());
-    set_meta("clone_max", clone.max.to_string());
-    set_meta("clone_node_max", clone.per_node.to_string());
-    set_meta("notify", clone.notify.to_string());
-    set_meta("globally_unique", clone.globally_unique.to_string());
-    set_meta("interleave", clone.interleave.to_string());
-    set_meta("ordered", clone.ordered.to_string());
-    set_meta("promotable", clone.promoted_max.is_some().to_string());
+fn set_variable(env: &mut Environment, name: &str, value: String) {
+    env.insert(name.to_owned(), value);
+}
+
+fn set_meta_attribute(env: &mut Environment, name: &str, value: String) {
+    env.insert(format!("OCF_RESKEY_CRM_meta_{name}"), value);
+}
+
+fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, env: &mut Environment) {
+    set_meta_attribute(env, "clone", number.unwrap_or(0).to_string());
+    set_meta_attribute(env, "clone_max", clone.max.to_string());
+    set_meta_attribute(env, "clone_node_max", clone.per_node.to_string());
+    set_meta_attribute(env, "notify", clone.notify.to_string());
+    set_meta_attribute(env, "globally_unique", clone.globally_unique.to_string());
+    set_meta_attribute(env, "interleave", clone.interleave.to_string());
+    set_meta_attribute(env, "ordered", clone.ordered.to_string());
+    set_meta_attribute(env, "promotable", clone.promoted_max.is_some().to_string());
     if let Some(max) = clone.promoted_max {
         // Set each limit under its name in OCF 1.1 (`promoted_…`), and under the name that older agents read
         // (`master_…`).
         for name in ["promoted_max", "master_max"] {
-            set_meta(name, max.to_string());
+            set_meta_attribute(env, name, max.to_string());
         }
         for name in ["promoted_node_max", "master_node_max"] {
-            set_meta(name, clone.promoted_per_node.to_string());
+            set_meta_attribute(env, name, clone.promoted_per_node.to_string());
         }
     }
 }
 
 /// Sets the `notify_*` variables, which list the replicas of a clone that are active or about to change (Pacemaker
 /// Explained, "Clone notifications").
-fn set_notify_variables(notify_data: &NotifyData, set_meta: &mut impl FnMut(&str, String)) {
+fn set_notify_variables(notify_data: &NotifyData, env: &mut Environment) {
     if let Some((phase, operation)) = notify_data.announced_action {
         let phase = match phase {
             NotifyPhase::Before => "pre",
             NotifyPhase::After => "post",
         };
-        set_meta("notify_type", phase.to_owned());
-        set_meta("notify_operation", action_name(operation).to_owned());
+        set_meta_attribute(env, "notify_type", phase.to_owned());
+        set_meta_attribute(env, "notify_operation", action_name(operation).to_owned());
     }
     let instances = &notify_data.instances;
     let replica_lists = [
@@ -202,13 +198,21 @@ fn set_notify_variables(notify_data: &NotifyData, set_meta: &mut impl FnMut(&str
         ("slave", &instances.unpromoted),
     ];
     for (name, list) in replica_lists {
-        set_meta(&format!("notify_{name}_resource"), join_names(list.iter().map(|(instance, _)| instance.to_string())));
-        set_meta(&format!("notify_{name}_uname"), join_names(list.iter().map(|(_, node)| node.to_string())));
+        set_meta_attribute(
+            env,
+            &format!("notify_{name}_resource"),
+            join_names(list.iter().map(|(instance, _)| instance.to_string())),
+        );
+        set_meta_attribute(
+            env,
+            &format!("notify_{name}_uname"),
+            join_names(list.iter().map(|(_, node)| node.to_string())),
+        );
     }
-    set_meta("notify_inactive_resource", join_names(instances.inactive.iter().map(ToString::to_string)));
+    set_meta_attribute(env, "notify_inactive_resource", join_names(instances.inactive.iter().map(ToString::to_string)));
     let available_nodes = join_names(instances.available.iter().map(ToString::to_string));
     for name in ["notify_available_uname", "notify_all_uname", "notify_all_hosts"] {
-        set_meta(name, available_nodes.clone());
+        set_meta_attribute(env, name, available_nodes.clone());
     }
 }
 
@@ -270,7 +274,7 @@ pub mod tests {
         }
     }
 
-    fn env_of(request: &AgentRequest) -> BTreeMap<String, String> {
+    fn env_of(request: &AgentRequest) -> Environment {
         let node_context = OcfNodeContext {
             ocf_root: Path::new("/usr/lib/ocf"),
             shim_dir: Path::new("/run/hafen/shims"),

@@ -25,7 +25,7 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncWriteExt, Interest};
@@ -127,37 +127,37 @@ pub async fn run(program: Program) -> ProgramResult {
         feed_stdin(&mut child, stdin_text);
     }
     let mut output_tail = OutputTail::new(max_bytes);
-    let (status, unkillable_child) = match wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await {
-        WaitOutcome::Exited => (child.wait().await, None),
-        WaitOutcome::TimedOut => {
-            // List the descendants before the program is killed. While the program lives, it adopts their orphans
-            // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came
-            // from.
-            let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
-            let unkillable_child = terminate_group(child, &pidfd).await;
-            read_remaining_output(pipe, &mut output_tail);
-            let survivors = processes_alive_after_wait(descendants).await;
-            return ProgramResult {
-                status: ExecStatus::TimedOut,
-                output: output_tail.into_text(),
-                unkillable_child,
-                survivors,
-            };
-        }
-    };
+    if wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await == WaitOutcome::TimedOut {
+        // List the descendants before the program is killed. While the program lives, it adopts their orphans
+        // (PR_SET_CHILD_SUBREAPER). Once it is dead, they get another parent, and nothing shows where they came from.
+        let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
+        let unkillable_child = terminate_group(child, &pidfd).await;
+        read_remaining_output(pipe, &mut output_tail);
+        let survivors = processes_alive_after_wait(descendants).await;
+        return ProgramResult {
+            status: ExecStatus::TimedOut,
+            output: output_tail.into_text(),
+            unkillable_child,
+            survivors,
+        };
+    }
+    let wait_result = child.wait().await;
     read_remaining_output(pipe, &mut output_tail);
-    let status = match status.map(|status| (status.code(), status)) {
-        Ok((Some(code), _)) => ExecStatus::Exited(code),
-        Ok((None, status)) => {
-            output_tail.push(format!("\n(ended by signal {})", status.signal().unwrap_or(0)).as_bytes());
-            ExecStatus::Failed
-        }
-        Err(error) => {
-            output_tail.push(format!("\n(its exit status could not be read: {error})").as_bytes());
-            ExecStatus::Failed
-        }
+    let status = exec_status_of(wait_result, &mut output_tail);
+    ProgramResult { status, output: output_tail.into_text(), unkillable_child: None, survivors: Vec::new() }
+}
+
+/// The status of a program that has ended. If it has no exit code, the reason is appended to its output.
+fn exec_status_of(wait_result: io::Result<ExitStatus>, output_tail: &mut OutputTail) -> ExecStatus {
+    let explanation = match wait_result {
+        Ok(exit_status) => match exit_status.code() {
+            Some(code) => return ExecStatus::Exited(code),
+            None => format!("\n(ended by signal {})", exit_status.signal().unwrap_or(0)),
+        },
+        Err(error) => format!("\n(its exit status could not be read: {error})"),
     };
-    ProgramResult { status, output: output_tail.into_text(), unkillable_child, survivors: Vec::new() }
+    output_tail.push(explanation.as_bytes());
+    ExecStatus::Failed
 }
 
 /// Opens a descriptor that becomes readable when the process ends. Fails with ESRCH if there is no such process.
@@ -174,6 +174,7 @@ pub fn pidfd_open(pid: i32) -> io::Result<AsyncFd<OwnedFd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?)
 }
 
+#[derive(PartialEq, Eq)]
 enum WaitOutcome {
     Exited,
     TimedOut,

@@ -99,13 +99,7 @@ impl<'a> FenceAgentSession<'a> {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        match reading {
-            FenceDeviceResult::PoweredOn => FenceError::StillPoweredOn.into(),
-            FenceDeviceResult::PoweredOff
-            | FenceDeviceResult::Done
-            | FenceDeviceResult::Failed(_)
-            | FenceDeviceResult::TimedOut => reading,
-        }
+        if reading == FenceDeviceResult::PoweredOn { FenceError::StillPoweredOn.into() } else { reading }
     }
 
     async fn try_power_off(&mut self) -> FenceDeviceResult {

@@ -184,11 +184,10 @@ impl LocalGuestHost {
         }
         // DRBD 8 has this option in the section `disk`, and DRBD 9 in `net`.
         let fencing_option = "fencing resource-and-stonith;";
-        let (disk_options, net_options, options_section) = if is_drbd_9()? {
-            ("", fencing_option, "  options { auto-promote no; }\n")
-        } else {
-            (fencing_option, "", "")
-        };
+        let is_drbd_9 = is_drbd_9()?;
+        let disk_options = if is_drbd_9 { "" } else { fencing_option };
+        let net_options = if is_drbd_9 { fencing_option } else { "" };
+        let options_section = if is_drbd_9 { "  options { auto-promote no; }\n" } else { "" };
         // With the time-outs below, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the initial resync going
         // while the guest is busy.
         let text = format!(

@@ -58,7 +58,10 @@ impl Dampening {
     /// Removes and returns the value to write when a delay ends. Returns None if the change was cancelled in the
     /// meantime, and `Some(None)` if the attribute is to be deleted.
     pub fn take_value_after_delay(&mut self, key: &NodeAttributeKey, delay_id: u64) -> Option<Option<String>> {
-        self.pending_changes.get(key).filter(|(pending_id, _)| *pending_id == delay_id)?;
+        let (pending_delay_id, _) = self.pending_changes.get(key)?;
+        if *pending_delay_id != delay_id {
+            return None;
+        }
         self.pending_changes.remove(key).map(|(_, value)| value)
     }
 
@@ -70,8 +73,10 @@ impl Dampening {
 
 /// Reads a delay as Pacemaker writes it. A number without a unit is seconds.
 pub(super) fn parse_delay(text: &str) -> Option<Duration> {
-    let with_short_units = || text.replace("sec", "s").replace("min", "m");
-    text.parse().map(Duration::from_secs).ok().or_else(|| duration::parse(&with_short_units()).ok())
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    duration::parse(&text.replace("sec", "s").replace("min", "m")).ok()
 }
 
 #[cfg(test)]

@@ -332,12 +332,15 @@ fn parse_attribute_call(
     let name = parse_attribute_name(options, tool, instance)?;
     let owner = parse_attribute_owner(options, tool)?;
     // `-d` is the delay for attrd_updater, and the default value for the other tools.
-    let (delay, default) = match (tool, option_value(options, 'd')) {
-        (AttributeTool::AttrdUpdater, Some(text)) => {
-            (dampening::parse_delay(text).ok_or_else(|| UsageError::InvalidDelay(text.to_owned()))?, None)
+    let mut delay = Duration::ZERO;
+    let mut default = None;
+    if let Some(text) = option_value(options, 'd') {
+        if tool == AttributeTool::AttrdUpdater {
+            delay = dampening::parse_delay(text).ok_or_else(|| UsageError::InvalidDelay(text.to_owned()))?;
+        } else {
+            default = Some(text.to_owned());
         }
-        (_, default) => (Duration::ZERO, default.map(str::to_owned)),
-    };
+    }
     if has_option(options, 'D') {
         return Ok(ShimRequest::SetAttribute { owner, name, value: None, delay });
     }

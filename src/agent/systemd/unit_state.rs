@@ -38,13 +38,11 @@ impl SystemdUnitState {
         let wanted_by = properties.remove("WantedBy").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
         let invocation_id_bytes: Vec<u8> =
             properties.remove("InvocationID").and_then(|value| Vec::try_from(value).ok()).unwrap_or_default();
-        let mut take_string =
-            |name: &str| properties.remove(name).and_then(|value| String::try_from(value).ok()).unwrap_or_default();
         Ok(Self {
-            load_state: take_string("LoadState"),
-            active_state: take_string("ActiveState"),
-            sub_state: take_string("SubState"),
-            unit_file_state: take_string("UnitFileState"),
+            load_state: take_string_property(&mut properties, "LoadState"),
+            active_state: take_string_property(&mut properties, "ActiveState"),
+            sub_state: take_string_property(&mut properties, "SubState"),
+            unit_file_state: take_string_property(&mut properties, "UnitFileState"),
             wanted_by,
             invocation_id: invocation_id_bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
         })
@@ -97,6 +95,11 @@ impl SystemdUnitState {
                 .or_else(|| Some((ExecStatus::Exited(7), format!("unit {unit} is {self}")))),
         }
     }
+}
+
+/// Removes a property from the map, and returns its text. Empty if the property is missing or is not a string.
+fn take_string_property(properties: &mut HashMap<String, OwnedVariant>, name: &str) -> String {
+    properties.remove(name).and_then(|value| String::try_from(value).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]

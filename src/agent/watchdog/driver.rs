@@ -144,13 +144,13 @@ impl WatchdogSysfsInfo {
     /// Reads the module parameters of `ipmi_watchdog`, the driver for BMCs. This driver has no entry in
     /// `/sys/class/watchdog`, and accepts any time-out.
     fn from_ipmi_parameters(parameters: &Path) -> Self {
-        let no_action = read_trimmed(parameters.join("action")).filter(|action| action == "none");
+        let has_no_action = read_trimmed(parameters.join("action")).as_deref() == Some("none");
         Self {
             timeouts: None,
             nowayout: read_trimmed(parameters.join("nowayout")).map(|text| text != "N"),
             is_active: false,
-            why_it_cannot_reset_machine: no_action
-                .map(|_| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
+            why_it_cannot_reset_machine: has_no_action
+                .then(|| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
         }
     }
 }

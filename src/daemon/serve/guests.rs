@@ -120,10 +120,11 @@ pub(crate) async fn take_down_disk_replicas(daemon: &Daemon) {
     let state = daemon.log().state();
     let local_disks = state.disks.values().filter(|record| record.place.peer_of(&daemon.node_config().name).is_some());
     let guests: BTreeSet<&ResourceId> = local_disks.map(|record| &record.guest).collect();
-    let take_down = |guest| async move {
-        if let Err(error) = daemon.runner().take_down_drbd_disks(guest).await {
-            tracing::warn!(%guest, why = error.to_string(), "its copies stay up");
-        }
-    };
-    futures_util::future::join_all(guests.into_iter().map(take_down)).await;
+    futures_util::future::join_all(guests.into_iter().map(|guest| take_down_disks_of_guest(daemon, guest))).await;
+}
+
+async fn take_down_disks_of_guest(daemon: &Daemon, guest: &ResourceId) {
+    if let Err(error) = daemon.runner().take_down_drbd_disks(guest).await {
+        tracing::warn!(%guest, why = error.to_string(), "its copies stay up");
+    }
 }

@@ -11,6 +11,7 @@ use hafen_model::duration;
 use hafen_model::{ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, InstanceId, NodeId, ResourceId};
 use hafen_state::State;
 use hafen_state::port::Log;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -20,6 +21,11 @@ pub(crate) const AGENT_OUTPUT_ROUTE: &str = "/node/output/{instance}";
 const REMOTE_OUTPUT_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 /// The maximum number of instances whose last agent output is stored.
 const MAX_STORED_AGENT_OUTPUTS: usize = 2_000;
+
+/// A node's answer on [`AGENT_OUTPUT_ROUTE`] if it has no output of the instance. It is sent as a plain string.
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct NoOutputMessage(pub String);
 
 /// The most relevant agent output of each instance on this node, with secrets removed. This is the output of the last
 /// action. After a failure, the failed action's output is retained until the instance runs again.
@@ -139,9 +145,8 @@ pub(crate) async fn fetch_remote_agent_output(
     let response = daemon.peers().get(node, &path, REMOTE_OUTPUT_TIMEOUT).await;
     let response =
         response.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
-    // The other node sends an error as a plain message, without an error code.
-    let result: Result<OutputView, String> = serde_json::from_slice(&response).map_err(ApiError::internal)?;
-    result.map_err(|message| ApiError::new(ErrorCode::NoSuchObject, message))
+    let result: Result<OutputView, NoOutputMessage> = serde_json::from_slice(&response).map_err(ApiError::internal)?;
+    result.map_err(|NoOutputMessage(message)| ApiError::new(ErrorCode::NoSuchObject, message))
 }
 
 /// The error for an instance whose agent has no output on this node. Its hint names another node that may have output.

@@ -220,7 +220,8 @@ async fn receive_console_input(State(daemon): State<Arc<Daemon>>, Path(id): Path
 
 async fn serve_agent_output(State(daemon): State<Arc<Daemon>>, Path(instance): Path<String>) -> Response {
     let Ok(instance) = instance.parse() else { return StatusCode::BAD_REQUEST.into_response() };
-    axum::Json(outputs::local_agent_output(&daemon, instance).map_err(|error| error.message)).into_response()
+    let result = outputs::local_agent_output(&daemon, instance);
+    axum::Json(result.map_err(|error| outputs::NoOutputMessage(error.message))).into_response()
 }
 
 fn git_error_response(error: GitError) -> Response {
