@@ -23,6 +23,43 @@ impl FenceDriver for AgentRunner {
     }
 }
 
+/// Why an attempt to switch a node off proves nothing. The message is stored in the log.
+#[derive(Debug, thiserror::Error)]
+enum SwitchOffError {
+    #[error("the level has no devices")]
+    EmptyLevel,
+    #[error("not done within {}", duration::format(*.0))]
+    AttemptTimedOut(Duration),
+    #[error("{0}: timed out")]
+    DeviceTimedOut(DeviceId),
+    #[error("{device}: {message}")]
+    AgentFailed { device: DeviceId, message: String },
+    /// The `off` command succeeded, but the power state was not read afterwards.
+    #[error("{0}: nothing read it after `off`")]
+    PowerStateNotRead(DeviceId),
+    #[error("{0}: still reads on after `off`")]
+    StillOn(DeviceId),
+    /// The device read "off" once, but not when all devices of the level were read again.
+    #[error("{device}: reads {} after all were switched off", describe_reading(reading))]
+    NoLongerOff { device: DeviceId, reading: FenceDeviceResult },
+}
+
+impl From<SwitchOffError> for FenceOutcome {
+    fn from(error: SwitchOffError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+fn describe_reading(reading: &FenceDeviceResult) -> String {
+    match reading {
+        FenceDeviceResult::PoweredOn => "PoweredOn".to_owned(),
+        FenceDeviceResult::PoweredOff => "PoweredOff".to_owned(),
+        FenceDeviceResult::Done => "Done".to_owned(),
+        FenceDeviceResult::Failed(message) => format!("Failed({message:?})"),
+        FenceDeviceResult::TimedOut => "TimedOut".to_owned(),
+    }
+}
+
 /// The devices that could not be switched on.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", describe_failures(.0))]
@@ -47,8 +84,9 @@ pub(crate) async fn switch_off(
     timeout: Duration,
 ) -> FenceOutcome {
     match tokio::time::timeout(timeout, switch_off_and_verify(driver, target, devices, timeout)).await {
-        Ok(outcome) => outcome,
-        Err(_) => FenceOutcome::Failed(format!("not done within {}", duration::format(timeout))),
+        Ok(Ok(())) => FenceOutcome::Off,
+        Ok(Err(error)) => error.into(),
+        Err(_) => SwitchOffError::AttemptTimedOut(timeout).into(),
     }
 }
 
@@ -58,23 +96,21 @@ async fn switch_off_and_verify(
     target: &NodeId,
     devices: &[(DeviceId, FencingDevice)],
     timeout: Duration,
-) -> FenceOutcome {
+) -> Result<(), SwitchOffError> {
     if devices.is_empty() {
-        return FenceOutcome::Failed("the level has no devices".into());
+        return Err(SwitchOffError::EmptyLevel);
     }
     for (device_id, reading) in send_to_all_devices(driver, target, devices, FenceAgentAction::Off, timeout).await {
         match reading {
             FenceDeviceResult::PoweredOff => {}
             // A successful `off` command does not prove that the node is off. The device must also report the power
             // state "off".
-            FenceDeviceResult::Done => {
-                return FenceOutcome::Failed(format!("{device_id}: nothing read it after `off`"));
+            FenceDeviceResult::Done => return Err(SwitchOffError::PowerStateNotRead(device_id)),
+            FenceDeviceResult::PoweredOn => return Err(SwitchOffError::StillOn(device_id)),
+            FenceDeviceResult::Failed(message) => {
+                return Err(SwitchOffError::AgentFailed { device: device_id, message });
             }
-            FenceDeviceResult::PoweredOn => {
-                return FenceOutcome::Failed(format!("{device_id}: still reads on after `off`"));
-            }
-            FenceDeviceResult::Failed(error) => return FenceOutcome::Failed(format!("{device_id}: {error}")),
-            FenceDeviceResult::TimedOut => return FenceOutcome::Failed(format!("{device_id}: timed out")),
+            FenceDeviceResult::TimedOut => return Err(SwitchOffError::DeviceTimedOut(device_id)),
         }
     }
     // The `off` action has already read the power state of each device. With several devices, read them all again,
@@ -84,11 +120,11 @@ async fn switch_off_and_verify(
             send_to_all_devices(driver, target, devices, FenceAgentAction::Status, timeout).await
         {
             if reading != FenceDeviceResult::PoweredOff {
-                return FenceOutcome::Failed(format!("{device_id}: reads {reading:?} after all were switched off"));
+                return Err(SwitchOffError::NoLongerOff { device: device_id, reading });
             }
         }
     }
-    FenceOutcome::Off
+    Ok(())
 }
 
 /// Switches every device on. A machine with two power supplies starts with either one, so all devices are tried even if
@@ -228,48 +264,36 @@ mod tests {
             ("b", FenceAgentAction::Status) => FenceDeviceResult::PoweredOn,
             (device_id, action) => working_device(device_id, action),
         });
-        let FenceOutcome::Failed(error) = switch_off_level(&devices, &["a", "b"]).await else { panic!("it reads on") };
-        assert!(error.starts_with("b: reads PoweredOn after all"), "{error}");
+        let expected = SwitchOffError::NoLongerOff { device: "b".into(), reading: FenceDeviceResult::PoweredOn };
+        assert_eq!(switch_off_level(&devices, &["a", "b"]).await, expected.into());
     }
 
     #[tokio::test]
     async fn one_device_that_fails_fails_the_level() {
-        use FenceDeviceResult::{Done, Failed, PoweredOn, TimedOut};
-        for reading in [Failed("no".into()), TimedOut, PoweredOn, Done] {
-            let script: DeviceScript = match reading {
-                FenceDeviceResult::TimedOut => |device_id, action| {
-                    if device_id == "b" { FenceDeviceResult::TimedOut } else { working_device(device_id, action) }
-                },
-                FenceDeviceResult::Done => |device_id, action| {
-                    if device_id == "b" { FenceDeviceResult::Done } else { working_device(device_id, action) }
-                },
-                FenceDeviceResult::PoweredOn => |device_id, action| {
-                    if device_id == "b" { FenceDeviceResult::PoweredOn } else { working_device(device_id, action) }
-                },
-                _ => |device_id, action| {
-                    if device_id == "b" {
-                        FenceDeviceResult::Failed("no".into())
-                    } else {
-                        working_device(device_id, action)
-                    }
-                },
-            };
-            let outcome = switch_off_level(&fake_devices(script), &["a", "b", "c"]).await;
-            assert!(matches!(&outcome, FenceOutcome::Failed(error) if error.starts_with("b: ")), "{outcome:?}");
+        use FenceDeviceResult::{Done, Failed, PoweredOff, PoweredOn, TimedOut};
+        let scripts_and_errors: [(DeviceScript, SwitchOffError); 4] = [
+            (
+                |id, _| if id == "b" { Failed("no".into()) } else { PoweredOff },
+                SwitchOffError::AgentFailed { device: "b".into(), message: "no".into() },
+            ),
+            (|id, _| if id == "b" { TimedOut } else { PoweredOff }, SwitchOffError::DeviceTimedOut("b".into())),
+            (|id, _| if id == "b" { PoweredOn } else { PoweredOff }, SwitchOffError::StillOn("b".into())),
+            (|id, _| if id == "b" { Done } else { PoweredOff }, SwitchOffError::PowerStateNotRead("b".into())),
+        ];
+        for (script, expected) in scripts_and_errors {
+            assert!(expected.to_string().split(|c: char| !c.is_alphanumeric()).any(|word| word == "b"), "{expected}");
+            assert_eq!(switch_off_level(&fake_devices(script), &["a", "b", "c"]).await, expected.into());
         }
-        assert!(
-            matches!(switch_off_level(&fake_devices(working_device), &[]).await, FenceOutcome::Failed(_)),
-            "an empty level proves nothing"
-        );
+        assert_eq!(switch_off_level(&fake_devices(working_device), &[]).await, SwitchOffError::EmptyLevel.into());
         let unverified_outcome = switch_off_level(&fake_devices(|_, _| Done), &["a"]).await;
-        assert_eq!(unverified_outcome, FenceOutcome::Failed("a: nothing read it after `off`".into()));
+        assert_eq!(unverified_outcome, SwitchOffError::PowerStateNotRead("a".into()).into());
     }
 
     #[tokio::test]
     async fn an_attempt_that_takes_too_long_failed_whatever_it_did() {
-        let outcome =
-            switch_off(&fake_devices(working_device), &"n2".into(), &level(&["a", "b"]), SLOW_DELAY / 2).await;
-        assert_eq!(outcome, FenceOutcome::Failed("not done within 40ms".into()));
+        let timeout = SLOW_DELAY / 2;
+        let outcome = switch_off(&fake_devices(working_device), &"n2".into(), &level(&["a", "b"]), timeout).await;
+        assert_eq!(outcome, SwitchOffError::AttemptTimedOut(timeout).into());
     }
 
     #[tokio::test]
@@ -293,7 +317,7 @@ mod tests {
             (device_id, action) => working_device(device_id, action),
         });
         let result = switch_on(&devices, &"n2".into(), &level(&["a", "b"]), Duration::from_secs(60)).await;
-        assert_eq!(result.map_err(|error| error.to_string()), Err("a: fuse".into()));
+        assert_eq!(result, Err(SwitchOnError(vec![("a".into(), SwitchOnFailure::AgentFailed("fuse".into()))])));
         assert_eq!(*devices.requests.lock().unwrap(), ["On b", "On a"]);
     }
 }
