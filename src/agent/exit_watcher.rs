@@ -213,10 +213,7 @@ async fn report_process_exits(
         // Open pidfds for the remaining processes before the event is sent, so that no exit in between is missed.
         watched_processes = WatchedProcesses::open(&cgroup_dir);
         let remaining_count = pids_in_cgroup(&cgroup_dir).len();
-        let description = match pid {
-            Some(pid) => format!("main process {pid} ended; {remaining_count} left"),
-            None => format!("the last process ended; {remaining_count} left"),
-        };
+        let description = describe_exit(pid, remaining_count);
         tracing::info!(%instance, what = description, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
         let death = ProcessDeath { instance: instance.clone(), description };
         if death_sender.send(death.clone()).await.is_err() {
@@ -229,6 +226,14 @@ async fn report_process_exits(
             return;
         }
         last_reported_at = Some(Instant::now());
+    }
+}
+
+/// The text of a [`ProcessDeath`]. `pid` is the main process that has exited, or None if the cgroup became empty.
+pub(crate) fn describe_exit(pid: Option<i32>, remaining_count: usize) -> String {
+    match pid {
+        Some(pid) => format!("main process {pid} ended; {remaining_count} left"),
+        None => format!("the last process ended; {remaining_count} left"),
     }
 }
 

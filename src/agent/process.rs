@@ -457,6 +457,7 @@ impl OutputTail {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use std::time::Instant;
 
     fn shell_program(script: &str, timeout_ms: u64) -> Program {
@@ -560,10 +561,12 @@ mod tests {
     #[tokio::test]
     async fn an_end_by_a_signal_is_no_exit_code() {
         let program_result = run(shell_program("echo word; kill -9 $$", 10_000)).await;
-        assert_eq!(
-            (program_result.status, program_result.output.as_str()),
-            (ExecStatus::Failed, "word\n\n(ended by signal 9)")
-        );
+        assert_eq!(program_result.status, ExecStatus::Failed);
+        expect![[r#"
+            word
+
+            (ended by signal 9)"#]]
+        .assert_eq(&program_result.output);
     }
 
     #[tokio::test]

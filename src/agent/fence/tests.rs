@@ -1,10 +1,12 @@
 //! Tests fencing requests with a script as the fence agent, and a file as its device.
 
+use super::error::AgentFailure;
 use super::session::{MAX_OUTPUT_BYTES, build_stdin};
 use super::*;
 use crate::secrets::DecryptedSecrets;
-use hafen_model::AgentMetadata;
+use expect_test::expect;
 use hafen_model::SecretRef;
+use hafen_model::{AgentMetadata, ExecStatus, non_power_fencing_method};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -60,6 +62,11 @@ async fn run_fence(
     let catalogue = Catalogue::new("/usr/lib/ocf".into(), vec![dir.into(), "/usr/sbin".into()]);
     let journal = Arc::new(OperationJournal::open(dir.join("journal")).unwrap());
     run(request, &catalogue, &journal, Path::new("/nowhere/age.key")).await
+}
+
+/// A run of the agent that has exited with 1, and has printed `message` as its error.
+fn exit_code_1(action: &'static str, message: &str) -> AgentFailure {
+    AgentFailure { action, status: ExecStatus::Exited(1), message: message.to_owned() }
 }
 
 fn logged_calls(dir: &Path) -> Vec<String> {
@@ -118,17 +125,13 @@ async fn a_device_that_never_reads_on_proves_nothing() {
     write_agent(dir.path(), "exit 0 ;; on) exit 1", ALL_ACTIONS);
     fs::write(dir.path().join("isoff"), "").unwrap();
     let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-    let FenceDeviceResult::Failed(reason) = reading else { panic!("{reading:?}") };
-    assert!(reason.contains("may have been saved to disk, and `on` exited with 1"), "{reason}");
+    assert_eq!(reading, FenceError::HibernationWakeUpFailed(exit_code_1("on", "")).into());
     assert!(!logged_calls(dir.path()).contains(&"off n2".to_owned()));
     // The machine read on a moment ago, and its host saved it to disk in between.
     write_agent(dir.path(), "echo 'Success: Already OFF'", ALL_ACTIONS);
     fs::remove_file(dir.path().join("isoff")).unwrap();
     let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-    assert!(
-        matches!(&reading, FenceDeviceResult::Failed(reason) if reason.contains("went off by itself")),
-        "{reading:?}"
-    );
+    assert_eq!(reading, FenceError::WentOffBeforeOffCommand.into());
 }
 
 #[tokio::test]
@@ -152,14 +155,14 @@ async fn a_lying_or_slow_device_is_never_off() {
     assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceDeviceResult::TimedOut);
     write_agent(dir.path(), "touch $D/isoff; exit 1", ALL_ACTIONS);
     let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-    assert_eq!(reading, FenceDeviceResult::Failed("`off` exited with 1".into()));
+    assert_eq!(reading, FenceError::Agent(exit_code_1("off", "")).into());
     write_agent(
         dir.path(),
         "echo '2026-01-01 10:00:00,123 ERROR: Unable to connect'; echo \"use '-h' for help\"; exit 1",
         ALL_ACTIONS,
     );
     let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
-    assert_eq!(reading, FenceDeviceResult::Failed("`off` exited with 1: Unable to connect".into()));
+    assert_eq!(reading, FenceError::Agent(exit_code_1("off", "Unable to connect")).into());
     write_agent(dir.path(), "touch $D/isoff; sleep 60", ALL_ACTIONS);
     assert_eq!(run_fence(dir.path(), FenceAgentAction::Off, 1_500, |_| {}).await.reading, FenceDeviceResult::TimedOut);
 }
@@ -170,8 +173,7 @@ async fn an_agent_that_cannot_read_the_power_is_not_run() {
     write_agent(dir.path(), "touch $D/isoff", r#"<action name="off"/><action name="monitor"/>"#);
     for action in [FenceAgentAction::Off, FenceAgentAction::Monitor] {
         let reading = run_fence(dir.path(), action, 20_000, |_| {}).await.reading;
-        let FenceDeviceResult::Failed(reason) = reading else { panic!("{action:?}: {reading:?}") };
-        assert!(reason.contains("has no action `status`"), "{reason}");
+        assert_eq!(reading, FenceError::NoStatusAction { agent: "fence_test".into() }.into(), "{action:?}");
     }
     assert!(logged_calls(dir.path()).is_empty());
 }
@@ -179,15 +181,28 @@ async fn an_agent_that_cannot_read_the_power_is_not_run() {
 #[tokio::test]
 async fn an_agent_that_leaves_the_power_on_is_not_run() {
     let dir = tempfile::tempdir().unwrap();
+    let agent = "fence_azure_arm";
+    write_agent(dir.path(), "touch $D/isoff", ALL_ACTIONS);
+    fs::rename(dir.path().join("fence_test"), dir.path().join(agent)).unwrap();
+    let params = BTreeMap::from([("network_fencing".to_owned(), "0".to_owned())]);
+    let actual_effect = non_power_fencing_method(agent, params.keys()).unwrap().to_string();
     let report = run_fence(dir.path(), FenceAgentAction::Off, 4_000, |device| {
-        device.agent = "fence_azure_arm".into();
-        device.params = BTreeMap::from([("network_fencing".into(), "0".into())]);
+        device.agent = agent.into();
+        device.params = params;
     })
     .await;
-    assert!(
-        matches!(&report.reading, FenceDeviceResult::Failed(reason) if reason.contains("blocks the network")),
-        "{report:?}"
-    );
+    assert_eq!(report.reading, FenceError::DoesNotCutPower { agent: agent.into(), actual_effect }.into());
+    assert!(logged_calls(dir.path()).is_empty());
+}
+
+#[test]
+fn the_failure_of_an_agent_names_the_action_and_quotes_the_agent() {
+    expect!["`off` exited with 1"].assert_eq(&exit_code_1("off", "").to_string());
+    let error = FenceError::HibernationWakeUpFailed(exit_code_1("on", "Unable to connect"));
+    expect![
+        "it was off before `off`, so that it may have been saved to disk, and `on` exited with 1: Unable to connect"
+    ]
+    .assert_eq(&error.to_string());
 }
 
 #[tokio::test]
@@ -216,11 +231,13 @@ async fn secrets_reach_the_agent_and_nobody_else() {
 
 #[tokio::test]
 async fn a_real_agent_without_its_device_fails_or_times_out() {
+    let silent_bmc = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let port = silent_bmc.local_addr().unwrap().port();
     let dir = tempfile::tempdir().unwrap();
     let report = run_fence(dir.path(), FenceAgentAction::Status, 4_000, |device| {
         device.agent = "fence_ipmilan".into();
         device.params = BTreeMap::from([("ip".into(), "127.0.0.1".into()), ("username".into(), "u".into())]);
-        device.params.extend([("password".into(), "p".into()), ("ipport".into(), "1".into())]);
+        device.params.extend([("password".into(), "p".into()), ("ipport".into(), port.to_string())]);
     })
     .await;
     assert!(matches!(report.reading, FenceDeviceResult::Failed(_) | FenceDeviceResult::TimedOut), "{report:?}");

@@ -203,6 +203,7 @@ fn mount_id(file: &File) -> io::Result<Option<String>> {
 mod tests {
     use super::*;
     use crate::files::store::owner_only_file_entry;
+    use expect_test::expect;
     use std::fs;
     use std::os::unix::fs::symlink;
 
@@ -225,9 +226,8 @@ mod tests {
         assert_eq!(fs::read_to_string(shared_dir.join("moved/a")).unwrap(), "new");
         assert_eq!(fs::read_to_string(victim_dir.join("a")).unwrap(), "precious");
 
-        assert!(
-            FileInDir::open(&path, MissingDirPolicy::Create).err().unwrap().to_string().contains("others may write")
-        );
+        let error = FileInDir::open(&path, MissingDirPolicy::Create).err().unwrap();
+        expect!["`conf` is a link in a folder that others may write to"].assert_eq(&error.to_string());
         fs::set_permissions(&shared_dir, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(
             FileInDir::open(&path, MissingDirPolicy::Fail).unwrap().read().unwrap().bytes,

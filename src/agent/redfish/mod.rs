@@ -51,13 +51,7 @@ pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets)
         Ok(bmc) => bmc,
         Err(error) => return (FenceDeviceResult::Failed(error.to_string()), String::new()),
     };
-    let reading = match request.action {
-        FenceAgentAction::Off => bmc.switch_power(PowerState::Off).await,
-        FenceAgentAction::On => bmc.switch_power(PowerState::On).await,
-        FenceAgentAction::Status => bmc.read_power().await,
-        FenceAgentAction::Monitor => bmc.read_power().await.map(|_| FenceDeviceResult::Done),
-    };
-    let reading = match reading {
+    let reading = match bmc.execute(request.action).await {
         Ok(reading) => reading,
         Err(RedfishError::TimedOut) => FenceDeviceResult::TimedOut,
         Err(error) => FenceDeviceResult::Failed(redact(error.to_string(), &redacted_values)),
@@ -138,6 +132,15 @@ impl BmcClient {
             deadline,
             request_log: String::new(),
         })
+    }
+
+    async fn execute(&mut self, action: FenceAgentAction) -> Result<FenceDeviceResult, RedfishError> {
+        match action {
+            FenceAgentAction::Off => self.switch_power(PowerState::Off).await,
+            FenceAgentAction::On => self.switch_power(PowerState::On).await,
+            FenceAgentAction::Status => self.read_power().await,
+            FenceAgentAction::Monitor => self.read_power().await.map(|_| FenceDeviceResult::Done),
+        }
     }
 
     async fn read_power(&mut self) -> Result<FenceDeviceResult, RedfishError> {

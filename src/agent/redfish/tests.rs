@@ -1,11 +1,13 @@
 //! Tests the client against a simulated BMC in this process; `e2e/tests/local/bmc` tests it against a real emulator.
 
+use super::RedfishError::{Permanent, Transient};
 use super::*;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use expect_test::expect;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,7 +24,7 @@ struct MockBmc {
     pending_change: Option<(u32, &'static str)>,
     reset_requests: Vec<String>,
     allowed_reset_types: Option<Vec<&'static str>>,
-    reset_action_path: Option<&'static str>,
+    reset_action_path: Option<String>,
     never_answers: bool,
 }
 
@@ -74,7 +76,8 @@ async fn get_system(State(bmc): State<SharedMockBmc>, Path(id): Path<String>) ->
     }
     let target = bmc
         .reset_action_path
-        .map_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"), Into::into);
+        .clone()
+        .unwrap_or_else(|| format!("/redfish/v1/Systems/{id}/Actions/ComputerSystem.Reset"));
     let mut reset_action = json!({ "target": target });
     if let Some(allowed) = &bmc.allowed_reset_types {
         reset_action["ResetType@Redfish.AllowableValues"] = json!(allowed);
@@ -135,6 +138,18 @@ async fn run_action(
         .await
 }
 
+/// Like [`run_action`], for an action that fails. Returns the error instead of its message.
+async fn action_error(url: &str, action: FenceAgentAction, extra_params: &[(&str, &str)]) -> RedfishError {
+    let params = [&[("url", url), ("username", "admin"), ("password", "hunter2")], extra_params].concat();
+    request_error(&request(action, 20_000, &params)).await
+}
+
+async fn request_error(request: &FenceAgentRequest) -> RedfishError {
+    let deadline = Instant::now() + request.timeout;
+    let mut client = BmcClient::new(&request.device, &request.target, &DecryptedSecrets::new(), deadline).unwrap();
+    client.execute(request.action).await.unwrap_err()
+}
+
 fn failure_reason(reading: FenceDeviceResult) -> String {
     match reading {
         FenceDeviceResult::Failed(reason) => reason,
@@ -182,8 +197,9 @@ async fn a_refused_reset_succeeds_only_if_the_power_state_already_matches() {
             .await;
     assert_eq!(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0, FenceDeviceResult::PoweredOff);
     let (_, url) = start_bmc(MockBmc { readings_until_change: None, reset_status: 400, ..single_system() }).await;
-    let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
-    assert!(reason.contains("the system reads `On`") && reason.contains("not in this state"), "{reason}");
+    let error = action_error(&url, FenceAgentAction::Off, &[]).await;
+    assert!(matches!(&error, Permanent(PermanentError::ResetRefused { state, .. }) if state == "On"), "{error}");
+    assert!(error.to_string().contains("not in this state"), "the BMC's own words are quoted: {error}");
     let (busy_bmc, url) =
         start_bmc(MockBmc { readings_until_change: None, reset_status: 503, ..single_system() }).await;
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 9_000, &[]).await.0);
@@ -194,11 +210,14 @@ async fn a_refused_reset_succeeds_only_if_the_power_state_already_matches() {
 async fn a_silent_bmc_times_out_and_a_missing_one_fails() {
     let (_, url) = start_bmc(MockBmc { never_answers: true, ..single_system() }).await;
     assert_eq!(run_action(&url, FenceAgentAction::Off, 700, &[]).await.0, FenceDeviceResult::TimedOut);
-    // Nothing listens on this port, because it was just closed.
-    let closed_address = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let reason =
-        failure_reason(run_action(&format!("http://{closed_address}"), FenceAgentAction::Status, 5_000, &[]).await.0);
-    assert!(reason.contains("no connection to 127.0.0.1") && reason.contains("refused"), "{reason}");
+    // A socket that is bound but does not listen refuses connections, and keeps other tests from taking its port.
+    let closed_socket = tokio::net::TcpSocket::new_v4().unwrap();
+    closed_socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let closed_address = closed_socket.local_addr().unwrap().to_string();
+    let error = action_error(&format!("http://{closed_address}"), FenceAgentAction::Status, &[]).await;
+    let Transient(TransientError::NoConnection { authority, cause }) = error else { panic!("{error}") };
+    assert_eq!(authority, closed_address);
+    assert!(cause.contains("refused"), "{cause}");
 }
 
 #[tokio::test]
@@ -208,21 +227,21 @@ async fn errors_name_what_would_help() {
     let fence_request = request(FenceAgentAction::Off, 5_000, &[("url", &url), ("username", "admin")]);
     let (reading, output) = run(&fence_request, &wrong_secrets).await;
     let reason = failure_reason(reading);
-    assert!(reason.contains("401") && reason.contains("`admin`") && reason.contains("login required"), "{reason}");
+    expect!["401: the BMC refuses the user name or the password of `admin`: login required"].assert_eq(&reason);
     assert!(!output.contains("wrong-secret") && output.contains("GET /redfish/v1/Systems: 401"), "{output}");
     let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[("system", "s9")]).await.0);
-    assert!(reason.contains("no system `s9`") && reason.contains("the BMC has s1"), "{reason}");
+    expect!["there is no system `s9`; the BMC has s1"].assert_eq(&reason);
     let reason =
         failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[("system", "/redfish/v1/Systems/s9")]).await.0);
-    assert!(reason.contains("the BMC has s1"), "{reason}");
+    expect!["there is no system at `/redfish/v1/Systems/s9`; the BMC has s1"].assert_eq(&reason);
     let (_, multi_system_url) =
         start_bmc(MockBmc { systems: vec![("s1", "n1"), ("s2", "n2")], ..single_system() }).await;
     let reason = failure_reason(run_action(&multi_system_url, FenceAgentAction::Off, 5_000, &[]).await.0);
-    assert!(reason.contains("`system` must name one: s1, s2"), "{reason}");
+    expect!["the BMC has 2 systems, so `system` must name one: s1, s2"].assert_eq(&reason);
     let (_, limited_url) =
         start_bmc(MockBmc { allowed_reset_types: Some(vec!["On", "GracefulShutdown"]), ..single_system() }).await;
     let reason = failure_reason(run_action(&limited_url, FenceAgentAction::Off, 5_000, &[]).await.0);
-    assert!(reason.contains("cannot do `ForceOff`, only On, GracefulShutdown"), "{reason}");
+    expect!["system `/redfish/v1/Systems/s1` cannot do `ForceOff`, only On, GracefulShutdown"].assert_eq(&reason);
 }
 
 #[tokio::test]
@@ -247,13 +266,15 @@ async fn a_system_is_found_by_id_by_name_or_by_the_nodes_target() {
 
 #[tokio::test]
 async fn the_password_goes_nowhere_else() {
-    let (_, url) = start_bmc(MockBmc { reset_action_path: Some("http://192.0.2.66/reset"), ..single_system() }).await;
-    let reason = failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[]).await.0);
-    assert!(reason.contains("which is not on itself"), "{reason}");
-    let (_, url) = start_bmc(MockBmc { reset_action_path: Some("//192.0.2.66/reset"), ..single_system() }).await;
-    assert!(
-        failure_reason(run_action(&url, FenceAgentAction::Off, 5_000, &[]).await.0).contains("which is not on itself")
-    );
+    let (other_bmc, other_url) = start_bmc(single_system()).await;
+    let reset_url = format!("{other_url}/redfish/v1/Systems/s1/Actions/ComputerSystem.Reset");
+    for reset_path in [reset_url.as_str(), reset_url.trim_start_matches("http:")] {
+        let (_, url) = start_bmc(MockBmc { reset_action_path: Some(reset_path.to_owned()), ..single_system() }).await;
+        let error = action_error(&url, FenceAgentAction::Off, &[]).await;
+        let Permanent(PermanentError::ResetRefused { cause, .. }) = error else { panic!("{error}") };
+        assert!(matches!(&*cause, PermanentError::PathOnOtherHost { path } if path == reset_path), "{cause}");
+    }
+    assert!(other_bmc.lock().unwrap().reset_requests.is_empty());
 }
 
 /// A TLS server that presents this certificate and answers one request with an empty list of systems.
@@ -301,19 +322,19 @@ async fn a_self_signed_bmc_is_trusted_by_its_file_or_on_request_and_never_by_def
     let (_, _, other_certificate_file) = make_certificate("other.pem");
     let port = tls_server(&key, &certificate).await.to_string();
     let address_params = [("ip", "127.0.0.1"), ("ipport", port.as_str()), ("username", "admin")];
-    let status_error = async |extra_params: &[(&str, &str)]| {
-        let params: Vec<_> = address_params.iter().chain(extra_params).copied().collect();
-        failure_reason(run(&request(FenceAgentAction::Status, 5_000, &params), &BTreeMap::new()).await.0)
+    let status_request = |extra_params: &[(&str, &str)]| {
+        request(FenceAgentAction::Status, 5_000, &[&address_params, extra_params].concat())
     };
     for extra_params in [&[][..], &[("ca", other_certificate_file.as_str())], &[("insecure", "false")]] {
-        let reason = status_error(extra_params).await;
-        assert!(reason.contains("is not trusted") && reason.contains("`ca`"), "{extra_params:?}: {reason}");
+        let error = request_error(&status_request(extra_params)).await;
+        assert!(matches!(error, Permanent(PermanentError::UntrustedCertificate { .. })), "{extra_params:?}: {error}");
+        assert!(error.to_string().contains("`ca`"), "{error}");
     }
     for extra_params in [[("ca", file.as_str())], [("insecure", "true")]] {
-        let reason = status_error(&extra_params).await;
-        assert!(reason.contains("lists no systems"), "{extra_params:?}: {reason}");
+        let error = request_error(&status_request(&extra_params)).await;
+        assert!(matches!(error, Permanent(PermanentError::NoSystems)), "{extra_params:?}: {error}");
     }
-    let reason = status_error(&[("ca", "/nowhere/ca.pem")]).await;
+    let reason = failure_reason(run(&status_request(&[("ca", "/nowhere/ca.pem")]), &BTreeMap::new()).await.0);
     assert!(reason.contains("/nowhere/ca.pem") && reason.contains("`ca`"), "{reason}");
 }
 
@@ -342,14 +363,17 @@ async fn start_redirect_server(to: String) -> String {
 #[tokio::test]
 async fn redirects_are_followed_on_the_same_host_only() {
     let (bmc, url) = start_bmc(single_system()).await;
-    let power_off_via =
-        async |to: String| run_action(&start_redirect_server(to).await, FenceAgentAction::Off, 20_000, &[]).await.0;
-    assert!(
-        failure_reason(power_off_via(url.replace("127.0.0.1", "localhost")).await)
-            .contains("redirects to http://localhost")
-    );
-    assert!(failure_reason(power_off_via(String::new()).await).contains("more than 5 times"));
-    assert_eq!(power_off_via(url).await, FenceDeviceResult::PoweredOff);
+    let redirect_to_other_host = start_redirect_server(url.replace("127.0.0.1", "localhost")).await;
+    let error = action_error(&redirect_to_other_host, FenceAgentAction::Off, &[]).await;
+    let Permanent(PermanentError::RedirectToOtherHost { origin }) = error else { panic!("{error}") };
+    assert!(origin.starts_with("http://localhost"), "{origin}");
+
+    let redirect_to_itself = start_redirect_server(String::new()).await;
+    let error = action_error(&redirect_to_itself, FenceAgentAction::Off, &[]).await;
+    expect!["the BMC redirects more than 5 times, last to `/redfish/v1/Systems`"].assert_eq(&error.to_string());
+
+    let redirect_to_bmc = start_redirect_server(url).await;
+    assert_eq!(run_action(&redirect_to_bmc, FenceAgentAction::Off, 20_000, &[]).await.0, FenceDeviceResult::PoweredOff);
     assert_eq!(bmc.lock().unwrap().reset_requests, ["ForceOff"]);
 }
 
@@ -365,6 +389,7 @@ async fn a_bmc_with_old_ciphers_gets_the_name_of_an_agent_that_has_them() {
         stream.write_all(&HANDSHAKE_FAILURE).await.unwrap();
         stream.read_to_end(&mut Vec::new()).await
     });
-    let reason = failure_reason(run_action(&url, FenceAgentAction::Status, 20_000, &[("insecure", "true")]).await.0);
-    assert!(reason.contains("old ciphers") && reason.contains("fence_redfish"), "{reason}");
+    let error = action_error(&url, FenceAgentAction::Status, &[("insecure", "true")]).await;
+    assert!(matches!(error, Permanent(PermanentError::OutdatedTlsOnBmc { .. })), "{error}");
+    assert!(error.to_string().contains("fence_redfish"), "{error}");
 }

@@ -106,7 +106,7 @@ pub enum KeyError {
 }
 
 /// What is wrong with a key file. Each message is printed after the file's path.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileProblem {
     #[error("is not a file")]
     NotAFile,

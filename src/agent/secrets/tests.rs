@@ -58,9 +58,13 @@ fn decrypt_password(secrets: &SecretRefs) -> Result<String, SecretError> {
 #[test]
 fn only_the_recipient_node_decrypts_an_age_secret() {
     assert_eq!(decrypt_password(&age_secret(ENCRYPTED_FOR_NODE)).unwrap(), "Pl4nted");
-    let error = decrypt_password(&age_secret(ENCRYPTED_FOR_OTHER)).unwrap_err().to_string();
-    for part in ["secret `password` (pdu.yaml:13:7)", "for 1 other recipient(s) (X25519)", NODE_RECIPIENT, "age.key"] {
-        assert!(error.contains(part), "{part}: {error}");
+    let error = decrypt_password(&age_secret(ENCRYPTED_FOR_OTHER)).unwrap_err();
+    assert!(
+        matches!(decrypt_cause(&error), DecryptError::WrongRecipient { recipients, .. } if recipients == &["X25519"]),
+        "{error}"
+    );
+    for name in ["password", "pdu.yaml:13:7", "X25519", NODE_RECIPIENT, "age.key"] {
+        assert!(error.to_string().contains(name), "{name}: {error}");
     }
     // Change one letter of the payload.
     let last_payload_line = ENCRYPTED_FOR_NODE.lines().rev().nth(1).unwrap();
@@ -98,69 +102,74 @@ fn decrypt_after_change(text: &str, key: &str, change: impl FnOnce(&mut SopsDocu
     decrypt_password(&secrets)
 }
 
+fn value_index(document: &SopsDocument, key: &str) -> usize {
+    document.values.iter().position(|value| value.key == key).unwrap_or_else(|| panic!("{key}"))
+}
+
+/// Changes a value of the file that SOPS has left unencrypted.
+fn change_clear_value(document: &mut SopsDocument) {
+    let size_index = value_index(document, "size_unencrypted");
+    document.values[size_index].text = SopsText::Clear("17".into());
+}
+
+/// The error with which `db.password` is refused after `change`. Checks that its message reveals no value.
+fn error_after_change(change: impl FnOnce(&mut SopsDocument)) -> DecryptError {
+    let error = decrypt_after_change(include_str!("testdata/both.enc.yaml"), "db.password", change).unwrap_err();
+    let message = error.to_string();
+    assert!(!message.contains("horse") && !message.contains("3306"), "{message}");
+    let SecretError::Decrypt { cause, .. } = error else { panic!("{error}") };
+    *cause
+}
+
 #[test]
 fn a_tampered_sops_file_reveals_no_value() {
+    use DecryptError::UndecryptableSopsValue;
+    use SopsValueError::{GcmAuthenticationFailed, WrongNonceOrTagLength};
+
     let text = include_str!("testdata/both.enc.yaml");
-    let value_index = |document: &SopsDocument, key: &str| {
-        document.values.iter().position(|value| value.key == key).unwrap_or_else(|| panic!("{key}"))
-    };
     assert_eq!(decrypt_after_change(text, "db.password", |_| {}).unwrap(), "correct horse");
-    type SopsTampering = fn(&mut SopsDocument, &dyn Fn(&SopsDocument, &str) -> usize);
-    let changes: [(SopsTampering, &str); 7] = [
-        (
-            |document, index_of| drop(document.values.remove(index_of(document, "db.hosts.0"))),
-            "authentication code does not fit",
-        ),
-        (
-            |document, index_of| {
-                let (a, b) = (index_of(document, "db.hosts.0"), index_of(document, "db.port"));
-                document.values.swap(a, b);
-            },
-            "authentication code does not fit",
-        ),
-        (
-            |document, index_of| {
-                let size_index = index_of(document, "size_unencrypted");
-                document.values[size_index].text = SopsText::Clear("17".into());
-            },
-            "authentication code does not fit",
-        ),
-        // Put the value of another key in the place of the requested one.
-        (
-            |document, index_of| {
-                let (from, to) = (index_of(document, "db.port"), index_of(document, "db.password"));
-                document.values[to].text = document.values[from].text.clone();
-            },
-            "`db.password`: it was changed, or moved",
-        ),
-        (|document, _| document.last_modified = "2026-11-23T01:38:23Z".into(), "`sops.mac`: it was changed"),
-        (
-            |document, _| document.mac = "ENC[AES256_GCM,data:,iv:AAAA,tag:AAAA,type:str]".into(),
-            "nonce or tag has a wrong length",
-        ),
-        (
-            |document, _| document.recipients.retain(|recipient| recipient.recipient != NODE_RECIPIENT),
-            "for 1 other recipient(s) (age1eeg",
-        ),
-    ];
-    for (change, expected) in changes {
-        let error = decrypt_after_change(text, "db.password", |document| change(document, &value_index))
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains(expected), "{expected}: {error}");
-        assert!(!error.contains("horse") && !error.contains("3306"), "{error}");
-    }
+
+    let error = error_after_change(|document| drop(document.values.remove(value_index(document, "db.hosts.0"))));
+    assert!(matches!(error, DecryptError::MacMismatch), "{error}");
+    let error = error_after_change(|document| {
+        let host_index = value_index(document, "db.hosts.0");
+        let port_index = value_index(document, "db.port");
+        document.values.swap(host_index, port_index);
+    });
+    assert!(matches!(error, DecryptError::MacMismatch), "{error}");
+    let error = error_after_change(change_clear_value);
+    assert!(matches!(error, DecryptError::MacMismatch), "{error}");
+
+    // Put the value of another key in the place of the requested one.
+    let error = error_after_change(|document| {
+        let port_index = value_index(document, "db.port");
+        let password_index = value_index(document, "db.password");
+        document.values[password_index].text = document.values[port_index].text.clone();
+    });
+    assert!(matches!(&error, UndecryptableSopsValue { key, cause: GcmAuthenticationFailed } if key == "db.password"));
+    let error = error_after_change(|document| document.last_modified = "2026-11-23T01:38:23Z".into());
+    assert!(matches!(&error, UndecryptableSopsValue { key, cause: GcmAuthenticationFailed } if key == "sops.mac"));
+    let error = error_after_change(|document| document.mac = "ENC[AES256_GCM,data:,iv:AAAA,tag:AAAA,type:str]".into());
+    assert!(matches!(error, UndecryptableSopsValue { cause: WrongNonceOrTagLength, .. }), "{error}");
+
+    let error = error_after_change(|document| document.recipients.retain(|entry| entry.recipient != NODE_RECIPIENT));
+    let DecryptError::WrongRecipient { recipients, .. } = error else { panic!("{error}") };
+    assert!(recipients.len() == 1 && recipients[0].starts_with("age1eeg"), "{recipients:?}");
+
     // With `mac_only_encrypted` the authentication code does not cover the clear values, so a change of them is not
     // detected.
     let mac_only_yaml = include_str!("testdata/mac-only.enc.yaml");
-    let change_clear_value = |document: &mut SopsDocument| {
-        let size_index = value_index(document, "size_unencrypted");
-        document.values[size_index].text = SopsText::Clear("17".into());
-    };
     assert_eq!(decrypt_after_change(mac_only_yaml, "db.password", change_clear_value).unwrap(), "correct horse");
     let error =
         decrypt_after_change(mac_only_yaml, "db.password", |document| document.mac_only_encrypted = false).unwrap_err();
     assert!(matches!(decrypt_cause(&error), DecryptError::MacMismatch), "{error}");
+}
+
+fn key_file_problem(path: &Path) -> KeyFileProblem {
+    match AgeKeys::read(path).err().unwrap() {
+        KeyError::Unusable { problem, .. } => problem,
+        error => panic!("{error}"),
+    }
 }
 
 #[test]
@@ -168,21 +177,21 @@ fn keys_that_others_could_have_read_are_not_used() {
     let (_dir, path) = write_key_file(NODE_KEY, 0o600);
     assert_eq!(AgeKeys::read(&path).unwrap().recipients(), [NODE_RECIPIENT]);
     for (text, mode, expected) in [
-        (NODE_KEY, 0o640, "may be read by others (mode 0640)"),
-        (NODE_KEY, 0o604, "may be read by others (mode 0604)"),
-        ("# nothing\n", 0o600, "has no key"),
-        ("\nAGE-PLUGIN-YUBIKEY-1\n", 0o600, "no age key of kind X25519 in line 2"),
-        (&NODE_KEY.repeat(17), 0o600, "more than 16 keys"),
-        (&"#".repeat(70_000), 0o600, "too large"),
+        (NODE_KEY, 0o640, KeyFileProblem::ReadableByOthers { mode: 0o640 }),
+        (NODE_KEY, 0o604, KeyFileProblem::ReadableByOthers { mode: 0o604 }),
+        ("# nothing\n", 0o600, KeyFileProblem::NoKey),
+        ("\nAGE-PLUGIN-YUBIKEY-1\n", 0o600, KeyFileProblem::InvalidKey { line: 2 }),
+        (&NODE_KEY.repeat(17), 0o600, KeyFileProblem::TooManyKeys),
+        (&"#".repeat(70_000), 0o600, KeyFileProblem::TooLarge),
     ] {
         let (_dir, path) = write_key_file(text, mode);
-        let error = AgeKeys::read(&path).err().unwrap().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert_eq!(key_file_problem(&path), expected);
     }
     assert!(matches!(AgeKeys::read(Path::new("/nowhere/age.key")), Err(KeyError::Missing { .. })));
     assert!(matches!(AgeKeys::read(Path::new("/")), Err(KeyError::Unusable { .. })));
-    let error = decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), Path::new("/nowhere/age.key")).unwrap_err().to_string();
-    assert!(error.contains("this node has no key") && error.contains("hafen keygen"), "{error}");
+    let error = decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), Path::new("/nowhere/age.key")).unwrap_err();
+    assert!(matches!(decrypt_cause(&error), DecryptError::Key(KeyError::Missing { .. })), "{error}");
+    assert!(error.to_string().contains("hafen keygen"), "{error}");
 }
 
 #[test]
@@ -198,7 +207,7 @@ fn a_new_key_comes_first_and_old_keys_still_decrypt() {
     assert_eq!(*decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), &path).unwrap()["password"], "Pl4nted");
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
     assert!(generate_key(&path, true).is_err(), "what is there is not overwritten");
-    assert_eq!(AgeKeys::read(&path).err().map(|error| error.to_string().contains("others")), Some(true));
+    assert_eq!(key_file_problem(&path), KeyFileProblem::ReadableByOthers { mode: 0o644 });
 }
 
 #[test]
@@ -206,7 +215,11 @@ fn secret_files_are_limited_in_size_and_long_lines_are_redacted() {
     let (_dir, path) = write_key_file(&"x".repeat(MAX_SECRET_BYTES + 1), 0o600);
     let file = SecretRef::File { file: path.display().to_string() };
     let (decrypted, errors) = decrypt_as_many_as_possible(&SecretRefs::from([("a".into(), file)]), &path);
-    assert!(decrypted.is_empty() && errors[0].to_string().contains("longer than 64 KiB"), "{errors:?}");
+    assert!(decrypted.is_empty());
+    assert!(
+        matches!(errors[..], [SecretError::ReadFile { cause: SecretFileError::Invalid(InvalidSecret::TooLong), .. }]),
+        "{errors:?}"
+    );
     let key = "-----BEGIN KEY-----\nabc\nseveral words of it\n";
     let decrypted = DecryptedSecrets::from([("key".to_owned(), Zeroizing::new(key.to_owned()))]);
     let redacted_values = values_to_redact(&decrypted);

@@ -1,5 +1,9 @@
 //! Why hafen does not support a call of one of Pacemaker's tools. The tool prints the message after its own name.
 
+/// The words of Pacemaker's tools for a cluster that cannot be reached. Agents search for them, so they must not
+/// change.
+const NOT_CONNECTED_PHRASE: &str = "not connected";
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UsageError {
     #[error("`{0}` is not supported")]
@@ -42,8 +46,9 @@ pub(super) enum UsageError {
     // Errors of `crm_resource`.
     #[error("no resource is named")]
     NoResource,
-    /// The agents VirtualDomain and Xen look for the words "not connected", and then give up without a warning.
-    #[error("agents are not connected to utilization: declare it in git, as `utilization`")]
+    /// The agents VirtualDomain and Xen look for [`NOT_CONNECTED_PHRASE`] in this message, and then give up without a
+    /// warning.
+    #[error("agents are {NOT_CONNECTED_PHRASE} to utilization: declare it in git, as `utilization`")]
     ResourceUtilizationUnsupported,
     #[error("only `--ban` and `--locate` are supported")]
     UnsupportedCrmResourceCommand,

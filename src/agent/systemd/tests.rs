@@ -1,6 +1,7 @@
 //! Tests units without systemd, and with the real systemd on a node of the lab.
 
 use super::*;
+use hafen_model::compat::ProblemWithFix;
 use std::fs;
 use std::path::Path;
 
@@ -9,7 +10,7 @@ async fn without_systemd_a_unit_is_not_installed() {
     let systemd = Systemd { unit_dir: "/nonexistent".into(), ..Systemd::new() };
     let (status, output) = systemd.run_action(ActionKind::Start, "nginx", Duration::from_secs(5)).await;
     assert_eq!(status, ExecStatus::NotInstalled);
-    assert!(output.starts_with("systemd is not running on this node"), "{output}");
+    assert_eq!(output, SystemdError::NotRunning.to_string());
 }
 
 /// The tests with real units write unit files and enable them, so they run on a node of the lab, not on this host.
@@ -81,7 +82,7 @@ async fn a_real_unit_that_hangs_times_out_and_one_that_is_enabled_bans_the_node(
     for kind in [ActionKind::Probe, ActionKind::Start] {
         let (status, output) = systemd.run_action(kind, &unit, timeout).await;
         assert_eq!(status, ExecStatus::NotInstalled);
-        assert!(output.contains("is enabled at boot"), "{output}");
+        assert_eq!(ProblemWithFix::parse(&output).command, Some(format!("systemctl disable {unit}").as_str()));
     }
     systemctl(&["--runtime", "disable"]);
     let _ = fs::remove_file(file);

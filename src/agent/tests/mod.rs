@@ -2,9 +2,12 @@
 
 mod snapshot;
 
+use super::exit_watcher::describe_exit;
 use super::ocf::tests::{promotable_clone, request, resource};
 use super::*;
+use expect_test::expect;
 use hafen_model::{ActionKind, AgentOutcome, AgentRequest, ExecStatus, InstanceId, MonitorResult, Resource};
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -46,6 +49,11 @@ impl RunnerFixture {
 
     async fn run(&self, kind: ActionKind, instance: &InstanceId, resource: &Resource) -> AgentOutcome {
         self.runner.run(request(kind, instance.clone(), resource.clone(), None)).await
+    }
+
+    /// Replaces the temporary directory of this test with `$D`, so that a text fits a snapshot.
+    fn hide_dir(&self, text: &str) -> String {
+        text.replace(self.dir.path().to_str().unwrap(), "$D")
     }
 
     fn read_file(&self, name: &str) -> String {
@@ -181,11 +189,7 @@ async fn as_root_the_death_of_a_main_process_is_reported_at_once_although_worker
     let death = tokio::time::timeout(Duration::from_secs(5), fixture.deaths.recv()).await.unwrap().unwrap();
     let latency = killed_at.elapsed();
     assert_eq!(death.instance, instance);
-    assert!(
-        death.description.starts_with("main process") && death.description.ends_with("; 1 left"),
-        "{}",
-        death.description
-    );
+    assert_eq!(death.description, describe_exit(fixture.read_file("master").parse().ok(), 1));
     // The goal is 20 ms. A busy test machine may take longer, but polling once a second would still fail this test.
     assert!(latency < Duration::from_millis(300), "{latency:?}");
     println!("told after {latency:?}");
@@ -196,7 +200,9 @@ async fn as_root_the_death_of_a_main_process_is_reported_at_once_although_worker
     }
     // The worker has become a main process, so its end is reported too.
     kill(&fixture.read_file("worker"));
-    let last_death = async { while !fixture.deaths.recv().await.unwrap().description.ends_with("; 0 left") {} };
+    // The exit of the worker races with the emptying of the cgroup, and either one may be reported.
+    let last_descriptions = [describe_exit(fixture.read_file("worker").parse().ok(), 0), describe_exit(None, 0)];
+    let last_death = async { while !last_descriptions.contains(&fixture.deaths.recv().await.unwrap().description) {} };
     tokio::time::timeout(Duration::from_secs(5), last_death).await.unwrap();
 }
 
@@ -254,16 +260,18 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
     // Without a key, a probe and a stop still run. All other actions fail.
     let outcome = fixture.run(ActionKind::Probe, &instance, &leaky_resource).await;
     assert_eq!(outcome.monitor_result(), MonitorResult::Stopped, "{}", outcome.output);
-    assert!(outcome.output.contains("without its secrets: secret `passwd` (db.yaml:7:3)"), "{}", outcome.output);
+    expect![[r#"
+        (without its secrets: secret `passwd` (db.yaml:7:3) cannot be opened: this node has no key: there is no `$D/age.key`; `hafen keygen` makes one)
+        told"#]].assert_eq(&fixture.hide_dir(&outcome.output));
+    let mut distinct_outputs = BTreeSet::new();
     for kind in [ActionKind::Start, ActionKind::Monitor, ActionKind::Promote, ActionKind::Reload] {
         let outcome = fixture.run(kind, &instance, &leaky_resource).await;
         assert_eq!(outcome.status, ExecStatus::NotRun, "{kind}");
-        assert!(
-            outcome.output.contains("not run: secret") && outcome.output.contains("has no key"),
-            "{}",
-            outcome.output
-        );
+        distinct_outputs.insert(fixture.hide_dir(&outcome.output));
     }
+    expect![[r#"
+        not run: secret `passwd` (db.yaml:7:3) cannot be opened: this node has no key: there is no `$D/age.key`; `hafen keygen` makes one"#]]
+.assert_eq(&Vec::from_iter(distinct_outputs).join("\n"));
     assert!(!fixture.dir.path().join("up").exists(), "it was not run");
     assert_eq!(fixture.run(ActionKind::Stop, &instance, &leaky_resource).await.status, ExecStatus::Exited(0));
     assert_eq!(fixture.read_file("given"), "");

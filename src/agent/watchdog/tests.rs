@@ -86,8 +86,10 @@ fn create_device_file(dir: &Path) -> PathBuf {
 fn a_file_that_is_no_watchdog_is_refused_with_its_path() {
     let dir = tempfile::tempdir().unwrap();
     let watchdog = Watchdog::resume(dir.path(), &BootId::new("b"));
-    let error = arm(&watchdog, Path::new("/dev/null")).unwrap_err();
-    assert!(error.to_string().starts_with("`/dev/null` does not answer as a watchdog"), "{error}");
+    let plain_file = create_device_file(dir.path());
+    let error = arm(&watchdog, &plain_file).unwrap_err();
+    assert!(matches!(&error, WatchdogError::Ioctl { path, .. } if *path == plain_file), "{error}");
+    assert!(error.to_string().contains(plain_file.to_str().unwrap()), "{error}");
     let error = arm(&watchdog, &dir.path().join("none")).unwrap_err();
     assert!(matches!(error, WatchdogError::Open { .. }));
 }
@@ -126,7 +128,7 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
         let watchdog = driver.start_watchdog(dir.path());
         arm(&watchdog, &path).unwrap();
         watchdog.pet_until(time_since_boot());
-        assert!(release(&watchdog).unwrap().contains("`nowayout`"));
+        assert!(release(&watchdog).unwrap().contains("nowayout"));
         assert!(driver.is_petted(), "whatever the lease says");
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "", "`V` would end nothing, and a close all petting");
@@ -149,13 +151,14 @@ fn an_unusable_device_is_not_opened() {
         Some(WatchdogTimeouts { current: current_timeout, min: min_timeout, max: None, is_fixed: false });
     // The file does not exist, so opening it would give another error.
     let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
-    assert!(error.to_string().contains("2 x 30s watchdog time-out"), "{error}");
+    let WatchdogError::Unusable { why, .. } = error else { panic!("{error}") };
+    assert!(why.contains(&LeaseTiming::DEFAULT.inequality(min_timeout).to_string()), "{why}");
     driver.sysfs_info = WatchdogSysfsInfo {
         why_it_cannot_reset_machine: Some("it resets nothing".into()),
         ..WatchdogSysfsInfo::default()
     };
     let error = arm(&driver.start_watchdog(dir.path()), &dir.path().join("none")).unwrap_err();
-    assert!(error.to_string().ends_with("it resets nothing"), "{error}");
+    assert!(matches!(&error, WatchdogError::Unusable { why, .. } if why == "it resets nothing"), "{error}");
 }
 
 #[test]

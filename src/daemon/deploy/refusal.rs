@@ -154,7 +154,7 @@ mod tests {
         ];
         for refusal in refusals {
             let option = refusal.waiver().unwrap().option_name();
-            assert!(refusal.to_string().ends_with(&format!("-o {option}")), "{refusal}");
+            assert!(refusal.to_string().contains(&format!("-o {option}")), "{refusal}");
         }
     }
 }

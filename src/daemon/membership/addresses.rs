@@ -235,6 +235,7 @@ fn address_problem_message(config: &LocalNodeConfig, state: &State, missing_addr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_model::{Digest, LogIndex};
     use hafen_state::testing::TestCluster;
     use hafen_state::{AdmittedNode, Target};
@@ -285,7 +286,7 @@ mod tests {
         );
         let problem_message =
             address_problem_message(&waiting_config, &state, &["192.0.2.11 (no)".into()]).expect("it says so");
-        assert!(problem_message.starts_with("n1 waits for its address 192.0.2.11"), "{problem_message}");
+        expect!["n1 waits for its address 192.0.2.11 (no): give it to the machine, or correct `addresses` of Node n1 in git; until then it uses 192.0.2.1"].assert_eq(&problem_message);
         let switched_config =
             config_with_updated_addresses(&waiting_config, &state, wanted_addresses, true).expect("it moves");
         assert_eq!((&switched_config.addresses, switched_config.pending_addresses.is_empty()), (&ip(11), true));
@@ -298,9 +299,10 @@ mod tests {
         let old_state = state(1, 2);
         assert_eq!(desired_addresses(&renumbered_config, &old_state), ip(11));
         assert_eq!(config_with_updated_addresses(&renumbered_config, &old_state, ip(11), true), None);
-        assert!(
-            address_problem_message(&renumbered_config, &old_state, &[]).expect("git is behind").contains("for n1, n2")
-        );
+        expect![
+            "git has other addresses for n1, n2 than `hafen renumber` was told: change their Node documents and push"
+        ]
+        .assert_eq(&address_problem_message(&renumbered_config, &old_state, &[]).expect("git is behind"));
         let pushed_state = state(11, 12);
         let settled_config =
             config_with_updated_addresses(&renumbered_config, &pushed_state, ip(11), true).expect("it forgets them");

@@ -120,6 +120,7 @@ fn membership_name(membership: Membership) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_model::{AttemptId, FencingAction, Incarnation};
     use hafen_state::testing::TestCluster;
     use hafen_state::{FenceAttempt, NodeState, PowerOnAfterFenceState};
@@ -131,17 +132,25 @@ mod tests {
         state
     }
 
+    fn message_and_hints(error: &ApiError) -> String {
+        format!("{}\n{}\n", error.message, error.hints.join("\n"))
+    }
+
     #[test]
     fn a_refusal_names_the_commands_that_prove_the_old_machine_off() {
         let suspect_node_error = name_taken_error(&state_with_n3(Membership::Suspect), &"n3".into(), &"n1".into());
-        assert!(suspect_node_error.message.contains("n3 already (Suspect)"), "{suspect_node_error:?}");
-        let confirm_hint = "on n1 `hafen fence confirm n3 --reason 'switched it off by hand'`";
-        assert!(
-            suspect_node_error.hints[0].ends_with(confirm_hint),
-            "it is in no manifest, so no device counts: {suspect_node_error:?}"
-        );
+        // The node has no Node document, and therefore no device with which `hafen fence` could switch it off.
+        expect![[r#"
+            there is a node n3 already (Suspect), and nothing proves that its machine is off
+            without a device: switch it off by hand, then on n1 `hafen fence confirm n3 --reason 'switched it off by hand'`
+            then repeat this command: the token still works; or choose another name
+        "#]].assert_eq(&message_and_hints(&suspect_node_error));
         let online_node_error = name_taken_error(&state_with_n3(Membership::Online), &"n3".into(), &"n1".into());
-        assert!(online_node_error.hints[0].contains("shows it as Suspect"), "{online_node_error:?}");
+        expect![[r#"
+            there is a node n3 already (Online), and nothing proves that its machine is off
+            without a device: switch it off by hand, wait until `hafen status` on n1 shows it as Suspect, then `hafen fence confirm n3 --reason 'switched it off by hand'` there
+            then repeat this command: the token still works; or choose another name
+        "#]].assert_eq(&message_and_hints(&online_node_error));
 
         let mut state = state_with_n3(Membership::Suspect);
         let attempt = FenceAttempt {
@@ -161,18 +170,20 @@ mod tests {
         };
         state.attempts.insert(AttemptId(1), attempt);
         let open_attempt_error = name_taken_error(&state, &"n3".into(), &"n1".into());
-        assert!(
-            open_attempt_error.hints.len() == 1
-                && open_attempt_error.hints[0].starts_with("n2 is switching it off now"),
-            "{open_attempt_error:?}"
-        );
+        expect![[r#"
+            there is a node n3 already (Suspect), and nothing proves that its machine is off
+            n2 is switching it off now: repeat this command as soon as `hafen status` on n1 shows it as Fenced
+        "#]]
+        .assert_eq(&message_and_hints(&open_attempt_error));
     }
 
     #[test]
     fn an_unfinished_join_and_a_fenced_machine_get_different_notes() {
         let mut state = state_with_n3(Membership::Fenced);
-        assert!(describe_replaced_machine(&state, &"n3".into()).contains("proven off"));
+        expect!["this machine takes the place of n3, which is proven off"]
+            .assert_eq(&describe_replaced_machine(&state, &"n3".into()));
         state.nodes.remove("n3");
-        assert!(describe_replaced_machine(&state, &"n3".into()).contains("begins anew"));
+        expect!["an earlier join as n3 did not end: this one begins anew"]
+            .assert_eq(&describe_replaced_machine(&state, &"n3".into()));
     }
 }

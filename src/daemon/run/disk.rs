@@ -72,6 +72,7 @@ impl FreeSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn low_free_space_is_reported_with_the_remaining_amount() {
@@ -80,9 +81,12 @@ mod tests {
         };
         assert_eq!(warning_for(1 << 30, Some(100_000), false), None);
         assert_eq!(warning_for(1 << 30, None, false), None, "btrfs counts no files");
-        assert!(warning_for(5 << 20, None, false).is_some_and(|text| text.contains("nearly full (5 MiB left)")));
-        assert!(warning_for(1 << 30, Some(7), false).is_some_and(|text| text.contains("7 more files")));
-        assert!(warning_for(1 << 30, None, true).is_some_and(|text| text.contains("read-only")));
+        expect!["the disk of `/d` on n1 is nearly full (5 MiB left): n1 stops when it is"]
+            .assert_eq(&warning_for(5 << 20, None, false).unwrap());
+        expect!["the disk of `/d` on n1 has room for 7 more files: n1 stops when there is none"]
+            .assert_eq(&warning_for(1 << 30, Some(7), false).unwrap());
+        expect!["the disk of `/d` on n1 is read-only: n1 stops at its next write"]
+            .assert_eq(&warning_for(1 << 30, None, true).unwrap());
         assert!(FreeSpace::measure(Path::new("/")).is_some_and(|space| space.free_bytes > 0));
     }
 }

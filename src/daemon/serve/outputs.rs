@@ -175,6 +175,7 @@ pub(crate) fn no_output_error(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_model::{Epoch, InstanceDefinition, Resource};
     use hafen_state::testing::TestCluster;
     use std::time::Duration;
@@ -237,7 +238,7 @@ mod tests {
         let (ip, db) = ("ip".into(), "db".into());
         let error_for = |name: &str| no_output_error(&cluster.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
         // The test cluster has no target commit, so it knows only the resources that run.
-        assert_eq!(error_for("ip").hints, ["`hafen output db` on n2 may have it"]);
-        assert_eq!(error_for("ipp").hints, ["did you mean `ip`?"]);
+        expect!["`hafen output db` on n2 may have it"].assert_eq(&error_for("ip").hints.join("\n"));
+        expect!["did you mean `ip`?"].assert_eq(&error_for("ipp").hints.join("\n"));
     }
 }
