@@ -304,7 +304,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_operation_left_running_is_ended_and_reported() {
-        let (dir, leftovers_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let leftovers_dir = tempfile::tempdir().unwrap();
         let leftovers =
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();
@@ -326,7 +327,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_recycled_process_id_is_left_alone() {
-        let (dir, leftovers_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let leftovers_dir = tempfile::tempdir().unwrap();
         let leftovers =
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();
@@ -350,7 +352,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_entry_without_a_process_never_ran_and_one_of_another_boot_is_dropped() {
-        let (dir, leftovers_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let leftovers_dir = tempfile::tempdir().unwrap();
         let leftovers =
             LeftoverProcesses::open(leftovers_dir.path().into(), "b1".into(), leftovers_dir.path()).unwrap();
         let journal = OperationJournal::open(dir.path().into()).unwrap();

@@ -209,7 +209,8 @@ mod tests {
     async fn only_recorded_or_marked_processes_are_terminated() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket").display().to_string();
-        let (db, web) = (InstanceId::plain("db"), InstanceId::plain("web"));
+        let db = InstanceId::plain("db");
+        let web = InstanceId::plain("web");
         let mut recorded_process = spawn_sleeper(&[]);
         let mut process_with_instance_env = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", &socket)]);
         let mut other_instance_process = spawn_sleeper(&[("HAFEN_INSTANCE", "web"), ("HAFEN_SOCKET", &socket)]);

@@ -75,7 +75,8 @@ mod tests {
         let request_for = |kind| request(kind, InstanceId::plain("db"), resource("ocf:custom:Svc", &[]), None);
         let probe = request_for(ActionKind::Probe);
         let probe_under_claim = AgentRequest { epoch: Some(Epoch(1)), ..probe.clone() };
-        let (below_timeout, full_timeout) = (Duration::from_secs(19), Duration::from_secs(20));
+        let below_timeout = Duration::from_secs(19);
+        let full_timeout = Duration::from_secs(20);
         assert_eq!(missing_agent_status(&probe, false, Duration::ZERO), ExecStatus::NotInstalled);
         assert_eq!(missing_agent_status(&probe, true, below_timeout), ExecStatus::NotRun);
         assert_eq!(missing_agent_status(&probe, true, full_timeout), ExecStatus::NotInstalled);

@@ -40,7 +40,8 @@ mod tests {
     #[tokio::test]
     async fn init_writes_private_files_and_wider_permissions_are_restricted() {
         let dir = tempfile::tempdir().unwrap();
-        let (data_dir, addresses) = (dir.path().join("data"), vec![[127, 0, 0, 1].into()]);
+        let data_dir = dir.path().join("data");
+        let addresses = vec![[127, 0, 0, 1].into()];
         let options = InitOptions { data_dir, cluster: "c".into(), name: "n1".into(), addresses, port: 7443 };
         setup::init(&options).await.unwrap();
         let exposed_files = || -> Vec<_> {

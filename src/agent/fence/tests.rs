@@ -247,9 +247,16 @@ async fn a_real_agent_without_its_device_fails_or_times_out() {
 fn an_agent_drops_its_own_timeouts_unless_the_manifest_sets_one() {
     let mut metadata = AgentMetadata::default();
     metadata.parameters.insert("disable_timeout".into(), Default::default());
-    let (name, device, target) = ("bmc".into(), FencingDevice::new("fence_ipmilan"), "n2".into());
-    let mut request =
-        FenceAgentRequest { device_id: name, device, target, action: FenceAgentAction::Off, timeout: Duration::ZERO };
+
+    let device = FencingDevice::new("fence_ipmilan");
+    let target = "n2".into();
+    let mut request = FenceAgentRequest {
+        device_id: "bmc".into(),
+        device,
+        target,
+        action: FenceAgentAction::Off,
+        timeout: Duration::ZERO,
+    };
     assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "disable_timeout=true\n");
     request.device.params.insert("login_timeout".into(), "9".into());
     assert_eq!(*build_stdin(&request, Some(&metadata), &DecryptedSecrets::new()).unwrap(), "login_timeout=9\n");

@@ -210,7 +210,8 @@ mod tests {
     #[test]
     fn a_swapped_in_symlink_cannot_redirect_a_write() {
         let root = tempfile::tempdir().unwrap();
-        let (shared_dir, victim_dir) = (root.path().join("shared"), root.path().join("victim"));
+        let shared_dir = root.path().join("shared");
+        let victim_dir = root.path().join("victim");
         fs::create_dir(&victim_dir).unwrap();
         fs::write(victim_dir.join("a"), "precious").unwrap();
         let path = shared_dir.join("conf/a");

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn a_short_change_is_never_written_and_a_lasting_one_is() {
-        let (mut dampening, key) = (Dampening::default(), ("n1".into(), "pingd".into()));
+        let mut dampening = Dampening::default();
+        let key = ("n1".into(), "pingd".into());
         let mut change = |current_value, new_value| {
             dampening.on_change(&key, current_value, Some(new_value), Duration::from_secs(5))
         };

@@ -174,7 +174,9 @@ fn installed_shims_run_hafen() {
 #[test]
 fn a_value_is_set_together_with_its_delay() {
     for delay in ["5", "5s", "5sec", "5000ms"] {
-        let (owner, name, value) = (node_owner("", AttributeLifetime::Reboot), "pingd".into(), Some("2".into()));
+        let owner = node_owner("", AttributeLifetime::Reboot);
+        let name = "pingd".into();
+        let value = Some("2".into());
         let expected = ShimRequest::SetAttribute { owner, name, value, delay: Duration::from_secs(5) };
         assert_eq!(parse_line(&format!("attrd_updater -n pingd -B 2 -d {delay}")), expected);
     }
@@ -186,7 +188,8 @@ fn agents_find_the_primary_and_their_peers() {
         let attributes = [("broker".to_owned(), format!("<{name}>"))].into();
         ShimNode { name: name.into(), is_online, attributes, ..ShimNode::default() }
     };
-    let (resource, agent) = ("db".into(), "ocf:heartbeat:redis".into());
+    let resource = "db".into();
+    let agent = "ocf:heartbeat:redis".into();
     let instances = vec![ShimInstance { resource, agent, node: "n1".into(), role: "Promoted", has_failed: false }];
     let status = ShimClusterStatus { is_quorate: true, nodes: vec![node("n1", true), node("n2", false)], instances };
     let stdout_of = |line: &str| render(&parse_line(line), &ShimResponse::Status(status.clone())).stdout;
@@ -205,6 +208,7 @@ fn agents_find_the_primary_and_their_peers() {
 
 #[test]
 fn utilization_calls_of_vm_agents_cause_no_warning() {
+    // The agents VirtualDomain and Xen search for these words of Pacemaker.
     assert!(
         render(&parse_line("crm_resource -Q -r vm -z -g cpu"), &ShimResponse::Done).stderr.contains("not connected")
     );
@@ -227,7 +231,10 @@ fn tool_calls_in(script: &str) -> Vec<(&str, Vec<&str>)> {
             if PACEMAKER_TOOLS.contains(&name) || UNSUPPORTED_TOOLS.contains(&name) {
                 calls.push((name, Vec::new()));
                 is_in_tool_call = true;
-            } else if let Some((_, options)) = calls.last_mut().filter(|_| is_in_tool_call && word.starts_with('-')) {
+            } else if is_in_tool_call
+                && word.starts_with('-')
+                && let Some((_, options)) = calls.last_mut()
+            {
                 options.push(word);
             }
         }
@@ -245,7 +252,8 @@ fn every_tool_that_an_agent_calls_is_answered_or_the_agent_is_refused() {
         ("linbit", unpacked_agents_dir.join("linbit")),
         ("pacemaker", unpacked_agents_dir.join("pacemaker")),
     ];
-    let (mut call_count, mut unsupported_calls) = (0, Vec::new());
+    let mut call_count = 0;
+    let mut unsupported_calls = Vec::new();
     for (provider, dir) in dirs {
         let files = fs::read_dir(&dir).expect("`make deps` installs the agents");
         for file in files.flatten() {

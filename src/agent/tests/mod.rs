@@ -64,7 +64,8 @@ impl RunnerFixture {
 #[tokio::test]
 async fn the_real_dummy_starts_runs_and_stops() {
     let fixture = RunnerFixture::new();
-    let (dummy, instance) = (resource("ocf:heartbeat:Dummy", &[]), InstanceId::plain("d"));
+    let dummy = resource("ocf:heartbeat:Dummy", &[]);
+    let instance = InstanceId::plain("d");
     for (kind, code) in [
         (ActionKind::Probe, 7),
         (ActionKind::Start, 0),
@@ -123,7 +124,8 @@ async fn as_root_the_real_ipaddr2_starts_and_stops_without_a_death_event() {
         &format!("exec ip netns exec {namespace} $OCF_ROOT/resource.d/heartbeat/IPaddr2 \"$@\""),
     );
     let params = [("ip", "192.0.2.50"), ("cidr_netmask", "24"), ("nic", "d0"), ("arp_count", "1"), ("arp_bg", "no")];
-    let (address_resource, instance) = (resource("ocf:test:address", &params), InstanceId::plain("ip"));
+    let address_resource = resource("ocf:test:address", &params);
+    let instance = InstanceId::plain("ip");
     let mut statuses_and_outputs = Vec::new();
     for kind in [ActionKind::Probe, ActionKind::Start, ActionKind::Monitor, ActionKind::Stop, ActionKind::Monitor] {
         let outcome = fixture.run(kind, &instance, &address_resource).await;
@@ -180,7 +182,8 @@ fn kill(pid: &str) {
 async fn as_root_the_death_of_a_main_process_is_reported_at_once_although_workers_live() {
     let mut fixture = RunnerFixture::new();
     fixture.write_agent("service", SERVICE_SCRIPT);
-    let (service, instance) = (resource("ocf:test:service", &[]), InstanceId::plain("svc"));
+    let service = resource("ocf:test:service", &[]);
+    let instance = InstanceId::plain("svc");
     assert_eq!(fixture.run(ActionKind::Start, &instance, &service).await.status, ExecStatus::Exited(0));
     // The end of a worker causes no event while the main process lives.
     assert!(fixture.deaths.try_recv().is_err());
@@ -210,7 +213,8 @@ async fn as_root_the_death_of_a_main_process_is_reported_at_once_although_worker
 async fn as_root_a_stop_is_no_death_and_an_adopted_instance_is_watched() {
     let mut fixture = RunnerFixture::new();
     fixture.write_agent("service", SERVICE_SCRIPT);
-    let (service, instance) = (resource("ocf:test:service", &[]), InstanceId::numbered("svc", 2));
+    let service = resource("ocf:test:service", &[]);
+    let instance = InstanceId::numbered("svc", 2);
     fixture.run(ActionKind::Start, &instance, &service).await;
     assert_eq!(fixture.run(ActionKind::Stop, &instance, &service).await.status, ExecStatus::Exited(0));
     fixture.run(ActionKind::Start, &instance, &service).await;
@@ -229,7 +233,8 @@ async fn as_root_a_stop_is_no_death_and_an_adopted_instance_is_watched() {
 async fn an_action_whose_caller_went_away_runs_to_its_end() {
     let fixture = RunnerFixture::new();
     fixture.write_agent("slow", "sleep 0.3; echo done >$D/done");
-    let (slow_resource, instance) = (resource("ocf:test:slow", &[]), InstanceId::plain("slow"));
+    let slow_resource = resource("ocf:test:slow", &[]);
+    let instance = InstanceId::plain("slow");
     let abandoned_run = fixture.run(ActionKind::Start, &instance, &slow_resource);
     assert!(tokio::time::timeout(Duration::from_millis(50), abandoned_run).await.is_err());
     let deadline = Instant::now() + Duration::from_secs(10);

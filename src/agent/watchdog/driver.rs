@@ -207,7 +207,8 @@ mod tests {
     fn the_watchdog_of_a_bmc_is_known_by_the_parameters_of_its_driver() {
         let info_with = |action, nowayout| {
             let dir = "module/ipmi_watchdog/parameters";
-            let (action_path, nowayout_path) = (format!("{dir}/action"), format!("{dir}/nowayout"));
+            let action_path = format!("{dir}/action");
+            let nowayout_path = format!("{dir}/nowayout");
             WatchdogSysfsInfo::read(
                 fake_sysfs(&[(&action_path, action), (&nowayout_path, nowayout)]).path(),
                 DEV_WATCHDOG_MAJOR_MINOR,

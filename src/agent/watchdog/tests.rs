@@ -110,7 +110,8 @@ fn a_daemon_pets_no_longer_than_the_one_before_it_was_allowed_to() {
 #[test]
 fn a_device_that_can_be_stopped_is_stopped_and_forgotten() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, driver) = (create_device_file(dir.path()), FakeWatchdogDriver::new(false));
+    let path = create_device_file(dir.path());
+    let driver = FakeWatchdogDriver::new(false);
     let watchdog = driver.start_watchdog(dir.path());
     arm(&watchdog, &path).unwrap();
     watchdog.pet_until(time_since_boot() + Duration::from_secs(60));
@@ -123,7 +124,8 @@ fn a_device_that_can_be_stopped_is_stopped_and_forgotten() {
 #[test]
 fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, driver) = (create_device_file(dir.path()), FakeWatchdogDriver::new(true));
+    let path = create_device_file(dir.path());
+    let driver = FakeWatchdogDriver::new(true);
     {
         let watchdog = driver.start_watchdog(dir.path());
         arm(&watchdog, &path).unwrap();
@@ -146,7 +148,8 @@ fn a_nowayout_device_is_still_petted_by_this_daemon_and_the_next() {
 fn an_unusable_device_is_not_opened() {
     let dir = tempfile::tempdir().unwrap();
     let mut driver = FakeWatchdogDriver::new(true);
-    let (current_timeout, min_timeout) = (Duration::from_secs(60), Duration::from_secs(30));
+    let current_timeout = Duration::from_secs(60);
+    let min_timeout = Duration::from_secs(30);
     driver.sysfs_info.timeouts =
         Some(WatchdogTimeouts { current: current_timeout, min: min_timeout, max: None, is_fixed: false });
     // The file does not exist, so opening it would give another error.

@@ -265,7 +265,8 @@ mod tests {
             cluster.state.admitted.insert(name.into(), AdmittedNode { addresses: ip(last_octet), port: 7443 });
         }
         let digest = Digest::default();
-        let (revision, by) = ("1".into(), String::new());
+        let revision = "1".into();
+        let by = String::new();
         cluster.state.target = Some(Target { revision, spec: digest, accepted_at: LogIndex(1), accepted_ms: 0, by });
         cluster.state.specs.insert(digest, Arc::new(cluster.spec));
         cluster.state
@@ -273,7 +274,8 @@ mod tests {
 
     #[test]
     fn new_addresses_are_used_once_the_machine_has_them() {
-        let (old_config, state) = (config(), state(11, 2));
+        let old_config = config();
+        let state = state(11, 2);
         let wanted_addresses = desired_addresses(&old_config, &state);
         assert_eq!(wanted_addresses, ip(11));
         let waiting_config = config_with_updated_addresses(&old_config, &state, wanted_addresses.clone(), false)

@@ -224,7 +224,8 @@ mod tests {
 
     #[test]
     fn a_used_token_can_be_reused_only_until_its_node_has_joined() {
-        let (secret_hash, used_by) = (Digest::of(b"s"), Some("n2".into()));
+        let secret_hash = Digest::of(b"s");
+        let used_by = Some("n2".into());
         let token =
             StoredToken { secret_hash, role: StoredTokenRole::Node, expires_ms: u64::MAX, by: "ann".into(), used_by };
         let mut state = State::default();

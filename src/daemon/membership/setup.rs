@@ -250,7 +250,8 @@ mod tests {
     #[test]
     fn an_unfinished_join_can_be_repeated_but_not_in_another_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let (name, other_name) = (NodeId::new("n2"), NodeId::new("n3"));
+        let name = NodeId::new("n2");
+        let other_name = NodeId::new("n3");
         let token_of = |identity: &NodeIdentity| {
             let creation_result = token::create(Vec::new(), identity.ca_fingerprint().unwrap(), TokenRole::Node, 0);
             creation_result.unwrap().0

@@ -235,7 +235,8 @@ mod tests {
             .add_group("g", &["ip", "db"])
             .add_running(&["ip@n2"])
             .add_history("db@n2", 1);
-        let (ip, db) = ("ip".into(), "db".into());
+        let ip = "ip".into();
+        let db = "db".into();
         let error_for = |name: &str| no_output_error(&cluster.state, &name.parse().unwrap(), &[&ip, &db], &"n1".into());
         // The test cluster has no target commit, so it knows only the resources that run.
         expect!["`hafen output db` on n2 may have it"].assert_eq(&error_for("ip").hints.join("\n"));
