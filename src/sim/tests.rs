@@ -110,6 +110,12 @@ fn a_primary_without_a_disk_does_not_outdate_its_peer() {
     assert_eq!(run(&Schedule::from_seed(29_401_651)).err(), None);
 }
 
+/// With this seed, a start is delayed because its agent cannot be run, and a commit then removes its prerequisite.
+#[test]
+fn a_delayed_start_does_not_wait_for_a_removed_prerequisite() {
+    assert_eq!(run(&Schedule::from_seed(29_500_215)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

@@ -90,7 +90,7 @@ impl InstanceOperations {
         let key = &step.key;
         match step.kind {
             StepKind::Start => {
-                if claim.phase == Phase::Starting && are_prerequisites_running(&cx.state, claim) {
+                if claim.phase == Phase::Starting && are_start_preconditions_met(&cx.state, key) {
                     self.start(cx, key, claim, ActionKind::Start, out);
                 }
             }
@@ -184,13 +184,14 @@ fn request_claim(cx: &Context, key: &ClaimKey, out: &mut Output) {
     out.propose_for_claim(key, command);
 }
 
-/// Whether all instances that must start before this claim's instance are still running. This matters when a restarted
-/// daemon repeats an interrupted start: in the meantime another node may have stopped them without a quorum.
-fn are_prerequisites_running(state: &State, claim: &Claim) -> bool {
+/// Whether the preconditions for starting this instance still hold. The log checked them when it granted the claim, but
+/// a start may begin much later, for example after a restart of the daemon.
+///
+/// They are taken from the assignment and not from the claim, because a commit may have changed the orders since.
+fn are_start_preconditions_met(state: &State, key: &ClaimKey) -> bool {
     if planted(Planted::OrderIgnored) {
         return true;
     }
-    claim.after.iter().all(|prerequisite| {
-        state.claims_of(&prerequisite.resource).any(|(key, claim)| &key.instance == prerequisite && claim.is_running())
-    })
+    let Some(assignment) = state.assignment.get(&key.instance) else { return false };
+    assignment.to.after.iter().all(|precondition| state.is_satisfied(precondition))
 }
