@@ -116,6 +116,12 @@ fn a_delayed_start_does_not_wait_for_a_removed_prerequisite() {
     assert_eq!(run(&Schedule::from_seed(29_500_215)).err(), None);
 }
 
+/// With this seed, the destination of a live migration is lost before the source has cleaned up.
+#[test]
+fn the_stop_after_a_migration_need_not_wait_for_dependants() {
+    assert_eq!(run(&Schedule::from_seed(29_514_725)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

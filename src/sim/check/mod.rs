@@ -165,6 +165,8 @@ pub struct InvariantChecker {
     /// The services, by host, whose stop, demotion or probe failed because of an injected fault. The checkers do not
     /// expect them to stop in time.
     pub services_with_stop_faults: BTreeSet<(usize, ServiceId)>,
+    /// The services, by host, that have migrated to another host and were not yet stopped on this one.
+    pub(super) migrated_away: BTreeSet<(usize, ServiceId)>,
     /// The boot that was last fenced for a failed stop of each resource.
     boots_fenced_for_failed_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
 }
@@ -237,6 +239,8 @@ impl InvariantChecker {
 
     /// Records that a service moved to another host while it ran.
     pub fn record_migration(&mut self, from: usize, to: usize, service_id: &ServiceId) {
+        self.migrated_away.insert((from, Arc::clone(service_id)));
+        self.migrated_away.remove(&(to, Arc::clone(service_id)));
         self.reloads_with_unknown_outcome.remove(&(to, Arc::clone(service_id)));
         if self.reloads_with_unknown_outcome.remove(&(from, Arc::clone(service_id))) {
             self.record_reload_with_unknown_outcome(to, service_id);
@@ -247,10 +251,12 @@ impl InvariantChecker {
     pub fn record_host_crash(&mut self, host: usize) {
         self.reloads_with_unknown_outcome.retain(|(other_host, _)| *other_host != host);
         self.services_with_stop_faults.retain(|(other_host, _)| *other_host != host);
+        self.migrated_away.retain(|(other_host, _)| *other_host != host);
     }
 
     pub fn record_service_stop(&mut self, host: usize, service_id: &ServiceId) {
         self.died_services.remove(&(host, Arc::clone(service_id)));
+        self.migrated_away.remove(&(host, Arc::clone(service_id)));
     }
 
     /// Records that a service is started or promoted again. The restart shows that the cluster has noticed its death,

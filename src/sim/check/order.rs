@@ -91,6 +91,10 @@ impl Sim {
         if is_taken_over && !action.is_isolated {
             return;
         }
+        // The stop after a live migration takes nothing away, even if the service has since been lost on its new host.
+        if self.checker.migrated_away.contains(&(action.host, action.service_id())) {
+            return;
+        }
         // Skip the check if the action was granted under a previous target, whose order constraints may have been
         // different.
         if let Some(claim) = state.claims.get(&action.key)
