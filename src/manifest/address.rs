@@ -31,19 +31,19 @@ pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDoc
     for (_, clone) in document_roots_of_kind(documents, Kind::Clone) {
         clone_by_resource.insert(clone.str_at(&["spec", "resource"]), clone);
     }
-    let mut generated = Vec::new();
+    let mut generated_documents = Vec::new();
     for (file, resource) in document_roots_of_kind(documents, Kind::Resource) {
         let clone = clone_by_resource.get(&resource.name()).copied();
         if let Some(new_documents) = generate_address_documents(resource, clone) {
-            generated.extend(new_documents.map(|document| (file, document)));
+            generated_documents.extend(new_documents.map(|document| (file, document)));
         }
     }
-    if !generated.is_empty() {
+    if !generated_documents.is_empty() {
         let existing_documents: BTreeSet<_> =
             documents.iter().map(|(_, document)| document_dedup_key(&document.root)).collect();
-        generated.retain(|(_, document)| !existing_documents.contains(&document_dedup_key(&document.root)));
+        generated_documents.retain(|(_, document)| !existing_documents.contains(&document_dedup_key(&document.root)));
     }
-    generated
+    generated_documents
 }
 
 /// The key that decides whether a generated document already exists: kind, name and IP address. A resource with the
@@ -56,32 +56,32 @@ fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 3] {
 fn generate_address_documents(resource: &YamlNode, clone: Option<&YamlNode>) -> Option<[YamlDocument; 3]> {
     let address_node = resource.get_path(&["spec", "address"])?;
     let (ip, prefix) = parse_cidr(address_node.as_str()?)?;
-    let name = format!("{}-address", resource.name()?);
-    let service = clone.unwrap_or(resource).name()?;
+    let address_name = format!("{}-address", resource.name()?);
+    let service_name = clone.unwrap_or(resource).name()?;
 
-    let mut address = json!({ "agent": "ocf:heartbeat:IPaddr2", "params": { "ip": ip } });
+    let mut address_spec = json!({ "agent": "ocf:heartbeat:IPaddr2", "params": { "ip": ip } });
     if let Some(prefix) = prefix {
-        address["params"]["cidr_netmask"] = prefix.to_string().into();
+        address_spec["params"]["cidr_netmask"] = prefix.to_string().into();
     }
     for field in FIELDS_COPIED_FROM_SERVICE {
         let path = ["spec", field];
         if let Some(value) = resource.get_path(&path).or_else(|| clone?.get_path(&path)) {
-            address[field] = to_json(value);
+            address_spec[field] = to_json(value);
         }
     }
 
-    let mut order = match clone {
-        Some(_) => json!({ "first": { "resource": service }, "then": { "resource": name } }),
-        None => json!({ "first": { "resource": name }, "then": { "resource": service } }),
+    let mut order_spec = match clone {
+        Some(_) => json!({ "first": { "resource": service_name }, "then": { "resource": address_name } }),
+        None => json!({ "first": { "resource": address_name }, "then": { "resource": service_name } }),
     };
-    let mut colocation = json!({ "resource": name, "with": { "resource": service } });
+    let mut colocation_spec = json!({ "resource": address_name, "with": { "resource": service_name } });
     if clone.is_some_and(|clone| clone.get_path(&["spec", "promotable"]).is_some()) {
-        order["first"]["action"] = "Promote".into();
-        colocation["with"]["role"] = "Promoted".into();
+        order_spec["first"]["action"] = "Promote".into();
+        colocation_spec["with"]["role"] = "Promoted".into();
     }
     Some([
-        new_document(Kind::Resource, &name, &address, address_node.span),
-        new_document(Kind::Order, &name, &order, address_node.span),
-        new_document(Kind::Colocation, &name, &colocation, address_node.span),
+        new_document(Kind::Resource, &address_name, &address_spec, address_node.span),
+        new_document(Kind::Order, &address_name, &order_spec, address_node.span),
+        new_document(Kind::Colocation, &address_name, &colocation_spec, address_node.span),
     ])
 }

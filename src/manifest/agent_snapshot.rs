@@ -20,14 +20,14 @@ const BUNDLED_AGENT_METADATA: &str = include_str!("agents.txt");
 /// with no agent installed on this machine, it adds the names of all agents. For the agents in `names` that are not
 /// installed, it also adds the metadata.
 pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> AgentCatalogue {
-    let installed_families: BTreeSet<String> =
+    let installed_name_prefixes: BTreeSet<String> =
         catalogue.installed.iter().filter_map(|name| agent_name_prefix(name)).map(str::to_owned).collect();
     for agent in parse_bundled_agents(BUNDLED_AGENT_METADATA) {
         let is_installed = catalogue.installed.contains(agent.name) || catalogue.metadata.contains_key(agent.name);
         let is_referenced = names.contains(agent.name);
-        let family_is_installed =
-            agent_name_prefix(agent.name).is_some_and(|family| installed_families.contains(family));
-        if is_installed || (family_is_installed && !is_referenced) {
+        let is_prefix_installed =
+            agent_name_prefix(agent.name).is_some_and(|prefix| installed_name_prefixes.contains(prefix));
+        if is_installed || (is_prefix_installed && !is_referenced) {
             continue;
         }
         catalogue.bundled.insert(agent.name.to_owned(), agent.package.to_owned());
@@ -100,10 +100,10 @@ struct BundledAgent<'a> {
 /// Parses text in the format of `agents.txt` into one entry per agent. Malformed lines are skipped; a test checks that
 /// `agents.txt` has none.
 fn parse_bundled_agents(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
-    let mut rest = snapshot;
+    let mut unparsed_text = snapshot;
     std::iter::from_fn(move || {
-        while !rest.is_empty() {
-            let (line, following_lines) = rest.split_once('\n').unwrap_or((rest, ""));
+        while !unparsed_text.is_empty() {
+            let (line, following_lines) = unparsed_text.split_once('\n').unwrap_or((unparsed_text, ""));
             let mut parameters_len = 0;
             while following_lines[parameters_len..].starts_with(' ') {
                 parameters_len += following_lines[parameters_len..]
@@ -111,7 +111,7 @@ fn parse_bundled_agents(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>
                     .map_or(following_lines.len() - parameters_len, |end| end + 1);
             }
             let parameters = &following_lines[..parameters_len];
-            rest = &following_lines[parameters_len..];
+            unparsed_text = &following_lines[parameters_len..];
             if line.starts_with('#') {
                 continue;
             }
@@ -173,31 +173,32 @@ mod tests {
 
     #[test]
     fn the_snapshot_reads_back_as_it_was_written() {
-        let parsed = parse_bundled_agents(BUNDLED_AGENT_METADATA)
+        let parsed_agents = parse_bundled_agents(BUNDLED_AGENT_METADATA)
             .map(|agent| (agent.name.to_owned(), (agent.package.to_owned(), agent.to_metadata())))
             .collect::<BTreeMap<_, _>>();
-        assert!(parsed.len() > 200, "{}", parsed.len());
-        let rewritten = format_snapshot(&parsed);
-        let first_difference = rewritten.lines().zip(BUNDLED_AGENT_METADATA.lines()).find(|(a, b)| a != b);
+        assert!(parsed_agents.len() > 200, "{}", parsed_agents.len());
+        let rewritten_snapshot = format_snapshot(&parsed_agents);
+        let first_difference = rewritten_snapshot.lines().zip(BUNDLED_AGENT_METADATA.lines()).find(|(a, b)| a != b);
         assert!(
-            rewritten == BUNDLED_AGENT_METADATA,
+            rewritten_snapshot == BUNDLED_AGENT_METADATA,
             "written again it differs, run `make agents`: {first_difference:?}"
         );
-        let (package, address) = &parsed["ocf:heartbeat:IPaddr2"];
+        let (package, ipaddr2_metadata) = &parsed_agents["ocf:heartbeat:IPaddr2"];
         assert!(package.starts_with("resource-agents "));
-        assert!(address.parameters["ip"].must_be_set() && address.parameters["ip"].unique);
-        assert_eq!(address.parameters["cidr_netmask"].kind, ParameterKind::Text);
-        assert_eq!(parsed["fence_ipmilan"].1.parameters["lanplus"].kind, ParameterKind::Boolean);
+        assert!(ipaddr2_metadata.parameters["ip"].must_be_set() && ipaddr2_metadata.parameters["ip"].unique);
+        assert_eq!(ipaddr2_metadata.parameters["cidr_netmask"].kind, ParameterKind::Text);
+        assert_eq!(parsed_agents["fence_ipmilan"].1.parameters["lanplus"].kind, ParameterKind::Boolean);
     }
 
     #[test]
     fn installed_agents_take_precedence_over_the_snapshot() {
         let names: BTreeSet<String> = ["ocf:heartbeat:IPaddr2", "fence_apc"].map(str::to_owned).into();
-        let from_empty = complete(AgentCatalogue::default(), &names);
+        let snapshot_only_catalogue = complete(AgentCatalogue::default(), &names);
         assert!(
-            from_empty.bundled.contains_key("ocf:heartbeat:Filesystem") && from_empty.bundled.contains_key("fence_apc")
+            snapshot_only_catalogue.bundled.contains_key("ocf:heartbeat:Filesystem")
+                && snapshot_only_catalogue.bundled.contains_key("fence_apc")
         );
-        assert_eq!(from_empty.metadata.keys().collect::<Vec<_>>(), ["fence_apc", "ocf:heartbeat:IPaddr2"]);
+        assert_eq!(snapshot_only_catalogue.metadata.keys().collect::<Vec<_>>(), ["fence_apc", "ocf:heartbeat:IPaddr2"]);
         let installed_metadata = AgentMetadata { name: "mine".into(), ..AgentMetadata::default() };
         let catalogue = AgentCatalogue {
             metadata: [("ocf:heartbeat:IPaddr2".to_owned(), installed_metadata)].into(),

@@ -116,29 +116,29 @@ fn dearmor(text: &str) -> Result<Vec<u8>, ArmorError> {
 /// Parses an age header, and returns the type (the first word) of each recipient stanza. Returns `None` if the header
 /// is invalid or no payload follows it.
 fn parse_header(bytes: &[u8]) -> Option<Vec<String>> {
-    let mut rest = bytes;
+    let mut unread_bytes = bytes;
 
-    if take_line(&mut rest)? != AGE_VERSION_LINE {
+    if take_line(&mut unread_bytes)? != AGE_VERSION_LINE {
         return None;
     }
     let mut recipient_types = Vec::new();
     loop {
-        let text = take_line(&mut rest)?;
-        if let Some(mac) = text.strip_prefix("--- ") {
+        let line = take_line(&mut unread_bytes)?;
+        if let Some(mac) = line.strip_prefix("--- ") {
             STANDARD_NO_PAD.decode(mac).ok()?;
-            return (!recipient_types.is_empty() && rest.len() >= MIN_PAYLOAD_BYTES).then_some(recipient_types);
+            return (!recipient_types.is_empty() && unread_bytes.len() >= MIN_PAYLOAD_BYTES).then_some(recipient_types);
         }
-        recipient_types.push(text.strip_prefix("-> ")?.split(' ').next()?.to_owned());
+        recipient_types.push(line.strip_prefix("-> ")?.split(' ').next()?.to_owned());
         // The body of a stanza ends with the first line that is shorter than a full line.
-        while take_line(&mut rest)?.len() == ARMOR_LINE_LENGTH {}
+        while take_line(&mut unread_bytes)?.len() == ARMOR_LINE_LENGTH {}
     }
 }
 
 /// Removes the first line from the bytes, and returns it without its line feed.
 fn take_line<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
-    let end = bytes.iter().position(|byte| *byte == b'\n')?;
-    let (line, after) = bytes.split_at(end);
-    *bytes = &after[1..];
+    let line_len = bytes.iter().position(|byte| *byte == b'\n')?;
+    let (line, remainder) = bytes.split_at(line_len);
+    *bytes = &remainder[1..];
     std::str::from_utf8(line).ok()
 }
 
@@ -160,8 +160,8 @@ mod tests {
 
     #[test]
     fn recipients_are_counted_and_named_by_their_kinds() {
-        let ssh = "-> ssh-ed25519 abc share\nYm9keQ\n";
-        let text = armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{ssh}{MAC_LINE}"), 40);
+        let ssh_stanza = "-> ssh-ed25519 abc share\nYm9keQ\n";
+        let text = armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{ssh_stanza}{MAC_LINE}"), 40);
         assert_eq!(recipient_kinds(&text).unwrap(), ["X25519", "ssh-ed25519"]);
         assert_eq!(recipient_kinds(&text.replace('\n', "\r\n")).unwrap().len(), 2);
     }
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn files_that_no_node_can_decrypt_are_refused_with_a_reason() {
         let with_stanzas = |stanzas: &str| armor(&format!("{AGE_VERSION_LINE}\n{stanzas}{MAC_LINE}"), 40);
-        let good = with_stanzas(X25519_STANZA);
+        let valid_armor = with_stanzas(X25519_STANZA);
         for (text, expected) in [
             (with_stanzas("-> scrypt salt 18\nYm9keQ\n"), ArmorError::PassphraseEncrypted),
             (
@@ -181,10 +181,10 @@ mod tests {
             (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{MAC_LINE}"), 31), ArmorError::InvalidHeader),
             (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}"), 40), ArmorError::InvalidHeader),
             (armor(&format!("age-encryption.org/v9\n{X25519_STANZA}{MAC_LINE}"), 40), ArmorError::InvalidHeader),
-            (good.replace(ARMOR_END, ""), ArmorError::MissingEndMarker),
-            (good.replace(ARMOR_BEGIN, ""), ArmorError::MissingBeginMarker),
-            (good.replacen("YWdl", "YW l", 1), ArmorError::InvalidBase64),
-            (good.replacen("YWdl", "", 1), ArmorError::WrongLineLength),
+            (valid_armor.replace(ARMOR_END, ""), ArmorError::MissingEndMarker),
+            (valid_armor.replace(ARMOR_BEGIN, ""), ArmorError::MissingBeginMarker),
+            (valid_armor.replacen("YWdl", "YW l", 1), ArmorError::InvalidBase64),
+            (valid_armor.replacen("YWdl", "", 1), ArmorError::WrongLineLength),
             (format!("{ARMOR_BEGIN}\n{ARMOR_END}"), ArmorError::WrongLineLength),
             (format!("{ARMOR_BEGIN}\n{}\n{ARMOR_END}", "A".repeat(MAX_ARMOR_BYTES)), ArmorError::TooLong),
             ("hunter2".into(), ArmorError::MissingBeginMarker),

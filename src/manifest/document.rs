@@ -18,6 +18,7 @@ use std::time::Duration;
 
 /// One manifest document: its YAML nodes, its kind, name and labels, and its deserialized `spec`.
 pub(super) struct ManifestDoc {
+    /// The index of the file in the list of source files.
     pub file: usize,
     pub root: YamlNode,
     pub kind: Kind,
@@ -160,7 +161,7 @@ impl DocumentTree {
     /// position in the file.
     pub fn resource_declaration_order(&self) -> BTreeMap<&str, u32> {
         let services = self.docs.iter().filter(|doc| name_space_of_kind(doc.kind) == NameSpace::Resources);
-        services.zip(0..).map(|(doc, rank)| (doc.name.as_str(), rank)).collect()
+        services.zip(0..).map(|(doc, position)| (doc.name.as_str(), position)).collect()
     }
 
     /// All names that a reference to this kind can use.
@@ -202,11 +203,11 @@ fn register_document(tree: &mut DocumentTree, doc: ManifestDoc, report: &mut Fin
     // is.
     match names.get(&doc.name) {
         Some(_) if doc.kind == Kind::Cluster => {}
-        Some(first) => {
-            let first = &tree.docs[*first];
-            let article = if first.kind == doc.kind { "another" } else { "a" };
-            let location = report.format_location(first.file, first.name_span());
-            let message = format!("the name `{}` is taken by {article} {} at {location}", doc.name, first.kind);
+        Some(first_doc) => {
+            let first_doc = &tree.docs[*first_doc];
+            let article = if first_doc.kind == doc.kind { "another" } else { "a" };
+            let location = report.format_location(first_doc.file, first_doc.name_span());
+            let message = format!("the name `{}` is taken by {article} {} at {location}", doc.name, first_doc.kind);
             report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some("rename one of them".into()));
         }
         None if doc.name.is_empty() => {}

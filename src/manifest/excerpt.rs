@@ -26,8 +26,8 @@ impl<'a> DocumentExcerpt<'a> {
     /// the end.
     pub fn at_line(file: &'a str, line: Option<u32>) -> Self {
         let line = line.filter(|line| *line as usize <= file.lines().count());
-        let mut start = 0;
-        let mut end = 0;
+        let mut start_offset = 0;
+        let mut end_offset = 0;
         for (text, line_number) in file.split_inclusive('\n').zip(1..) {
             let is_separator =
                 text.strip_prefix("---").is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace));
@@ -36,11 +36,15 @@ impl<'a> DocumentExcerpt<'a> {
                     break;
                 }
                 // If more text follows `---` on the same line, that line belongs to the excerpt.
-                start = if text.trim_end() == "---" { end + text.len() } else { end };
+                start_offset = if text.trim_end() == "---" { end_offset + text.len() } else { end_offset };
             }
-            end += text.len();
+            end_offset += text.len();
         }
-        Self { text_before: &file[..start], text: &file[start..end], text_after: &file[end..] }
+        Self {
+            text_before: &file[..start_offset],
+            text: &file[start_offset..end_offset],
+            text_after: &file[end_offset..],
+        }
     }
 
     pub fn first_line(&self) -> u32 {
@@ -80,17 +84,15 @@ impl<'a> DocumentExcerpt<'a> {
         let documents = parser::parse_ignoring_errors(&file);
         let line_starts: Vec<usize> =
             [0].into_iter().chain(self.text.match_indices('\n').map(|(offset, _)| offset + 1)).collect();
-        let mut stack: Vec<(String, &YamlNode)> =
+        let mut unvisited_nodes: Vec<(String, &YamlNode)> =
             documents.iter().filter_map(|document| Some((String::new(), document.root.get("spec")?))).collect();
         let mut fields = Vec::new();
-        while let Some((name, node)) = stack.pop() {
+        while let Some((name, node)) = unvisited_nodes.pop() {
             match &node.value {
-                YamlValue::Map(entries) => {
-                    stack.extend(entries.iter().rev().map(|entry| (format!("{name}.{}", entry.key.text), &entry.value)))
-                }
-                YamlValue::List(items) => {
-                    stack.extend(items.iter().enumerate().rev().map(|(index, item)| (format!("{name}[{index}]"), item)))
-                }
+                YamlValue::Map(entries) => unvisited_nodes
+                    .extend(entries.iter().rev().map(|entry| (format!("{name}.{}", entry.key.text), &entry.value))),
+                YamlValue::List(items) => unvisited_nodes
+                    .extend(items.iter().enumerate().rev().map(|(index, item)| (format!("{name}[{index}]"), item))),
                 YamlValue::Scalar(scalar) => {
                     fields.extend(self.editable_value_byte_range(&line_starts, node, &scalar.text).map(|byte_range| {
                         EditableField {
@@ -110,14 +112,15 @@ impl<'a> DocumentExcerpt<'a> {
 
     fn editable_value_byte_range(&self, line_starts: &[usize], node: &YamlNode, value: &str) -> Option<Range<usize>> {
         let line_start = *line_starts.get((node.span.line as usize).checked_sub(1)?)?;
-        let start =
+        let value_start =
             line_start + self.text[line_start..].char_indices().nth((node.span.column as usize).checked_sub(1)?)?.0;
         let is_plain = matches!(&node.value, YamlValue::Scalar(scalar) if scalar.is_plain);
-        let source_text = if is_plain { value.to_owned() } else { quote_in_same_style(value, &self.text[start..]) };
+        let source_text =
+            if is_plain { value.to_owned() } else { quote_in_same_style(value, &self.text[value_start..]) };
         let is_editable = !source_text.is_empty()
-            && self.text[start..].starts_with(&source_text)
+            && self.text[value_start..].starts_with(&source_text)
             && !value.contains(char::is_control);
-        is_editable.then_some(start..start + source_text.len())
+        is_editable.then_some(value_start..value_start + source_text.len())
     }
 
     /// Returns the whole file with some values replaced. `new_value_at` gives the new value for an index into
@@ -160,8 +163,8 @@ mod tests {
     fn an_edit_changes_only_what_was_typed() {
         for line in [None, Some(1), Some(4), Some(10), Some(99)] {
             let excerpt = DocumentExcerpt::at_line(FILE, line);
-            let from_browser = excerpt.text.replace("\r\n", "\n").replace('\n', "\r\n");
-            assert_eq!(excerpt.file_with_edited_text(&from_browser), FILE, "{line:?}");
+            let text_from_browser = excerpt.text.replace("\r\n", "\n").replace('\n', "\r\n");
+            assert_eq!(excerpt.file_with_edited_text(&text_from_browser), FILE, "{line:?}");
         }
         let excerpt = DocumentExcerpt::at_line(FILE, Some(4));
         assert_eq!(excerpt.first_line(), 3);
@@ -179,8 +182,8 @@ mod tests {
         #[test]
         fn a_value_reads_as_it_was_typed(values in prop::collection::vec("[ -~é]{0,6}|[a:.-]{1,3}", 3)) {
             let file = DocumentExcerpt::at_line(FILE, Some(4)).file_with_edited_values(|index| Some(&values[index]));
-            let read_back: Vec<String> = DocumentExcerpt::at_line(&file, Some(4)).fields().into_iter().map(|field| field.value).collect();
-            prop_assert_eq!(read_back, values);
+            let values_read_back: Vec<String> = DocumentExcerpt::at_line(&file, Some(4)).fields().into_iter().map(|field| field.value).collect();
+            prop_assert_eq!(values_read_back, values);
         }
     }
 }

@@ -20,10 +20,10 @@ pub fn listing(files: &[SourceFile]) -> ManifestListing {
     let mut report = FindingReport::new(Purpose::Plan, &files);
     let documents = parse_files(&files, &mut report);
     for (file, document) in overlay::apply_overlays(&files, documents, &mut report) {
-        if let Some((kind, name, mut object)) = list_document_fields(&files, file, &document) {
-            redact_secrets(&mut object, &files);
-            add_template_digest_fields(&mut object, &files, file, &document.root);
-            listing.objects.entry(kind).or_default().entry(name).or_insert(object);
+        if let Some((kind, name, mut listed_document)) = list_document_fields(&files, file, &document) {
+            redact_secrets(&mut listed_document, &files);
+            add_template_digest_fields(&mut listed_document, &files, file, &document.root);
+            listing.objects.entry(kind).or_default().entry(name).or_insert(listed_document);
         }
     }
     listing
@@ -51,7 +51,12 @@ fn list_document_fields(
 
 /// Adds a field `files.PATH.content` for each template. It holds a digest of the template and its includes, so that a
 /// change to any of them appears in a diff.
-fn add_template_digest_fields(object: &mut ListedDocument, files: &[&SourceFile], file: usize, root: &YamlNode) {
+fn add_template_digest_fields(
+    listed_document: &mut ListedDocument,
+    files: &[&SourceFile],
+    file: usize,
+    root: &YamlNode,
+) {
     for entry in root.entries_at(&["spec", "files"]) {
         let mut unvisited_paths = templates::templates_of_file_entry(files, file, &entry.value);
         let mut visited_files = Vec::new();
@@ -66,10 +71,10 @@ fn add_template_digest_fields(object: &mut ListedDocument, files: &[&SourceFile]
             combined_text += &text;
             visited_files.push(file_index);
         }
-        if let Some(first) = visited_files.first() {
+        if let Some(first_file_index) = visited_files.first() {
             let value = format!("(template {})", Digest::of(combined_text.as_bytes()).short());
-            let location = Origin { file: files[*first].path.clone(), line: 1, column: 1 };
-            object.fields.insert(
+            let location = Origin { file: files[*first_file_index].path.clone(), line: 1, column: 1 };
+            listed_document.fields.insert(
                 join_field_path(&join_field_path("files", &entry.key.text), "content"),
                 ListedField { value, name: "content".to_owned(), at: location },
             );
@@ -79,9 +84,9 @@ fn add_template_digest_fields(object: &mut ListedDocument, files: &[&SourceFile]
 
 /// Replaces each encrypted value by a short digest, so that a diff shows a change but no ciphertext. A value in a SOPS
 /// file is not part of the manifest, so its digest is added as an extra field.
-fn redact_secrets(object: &mut ListedDocument, files: &[&SourceFile]) {
+fn redact_secrets(listed_document: &mut ListedDocument, files: &[&SourceFile]) {
     let mut sops_keys = BTreeMap::new();
-    for (name, field) in object.fields.iter_mut().filter(|(name, _)| name.starts_with("secrets")) {
+    for (name, field) in listed_document.fields.iter_mut().filter(|(name, _)| name.starts_with("secrets")) {
         if name.ends_with(".age") {
             field.value = encrypted_placeholder(&Digest::of(armor::normalize(&field.value).as_bytes()));
         } else if let Some(secret) = name.strip_suffix(".sops.key") {
@@ -89,7 +94,7 @@ fn redact_secrets(object: &mut ListedDocument, files: &[&SourceFile]) {
         }
     }
     for (secret, key) in sops_keys {
-        let Some(file_field) = object.fields.get(&format!("{secret}.sops.file")) else { continue };
+        let Some(file_field) = listed_document.fields.get(&format!("{secret}.sops.file")) else { continue };
         let path = secret_refs::resolve_path_from_file(&file_field.at.file, &file_field.value);
         let Some(file) = path.and_then(|path| files.iter().find(|file| file.path == path)) else { continue };
         let Ok(sops_file) = sops::parse_file(file) else { continue };
@@ -100,7 +105,7 @@ fn redact_secrets(object: &mut ListedDocument, files: &[&SourceFile]) {
             let value = encrypted_placeholder(&Digest::of(text.as_bytes()));
             let location = Origin { file: file.path.clone(), line: span.line, column: span.column };
             let field = ListedField { value, name: "value".to_owned(), at: location };
-            object.fields.insert(format!("{secret}.sops.value"), field);
+            listed_document.fields.insert(format!("{secret}.sops.value"), field);
         }
     }
 }
@@ -118,6 +123,7 @@ pub(super) fn join_field_path(path: &str, key: &str) -> String {
 
 struct FieldLister<'a> {
     files: &'a [&'a SourceFile],
+    /// The index of the file in the list of source files.
     file: usize,
     fields: BTreeMap<String, ListedField>,
 }
@@ -169,8 +175,11 @@ mod tests {
     fn listed_fields(text: &str) -> Vec<String> {
         let file = SourceFile { path: "a.yaml".into(), bytes: text.as_bytes().to_vec() };
         let listing = listing(&[file]);
-        let lines = listing.documents().flat_map(|(kind, name, object)| {
-            object.fields.iter().map(move |(path, field)| format!("{kind}/{name} {path}={} {}", field.value, field.at))
+        let lines = listing.documents().flat_map(|(kind, name, listed_document)| {
+            listed_document
+                .fields
+                .iter()
+                .map(move |(path, field)| format!("{kind}/{name} {path}={} {}", field.value, field.at))
         });
         lines.collect()
     }
@@ -205,16 +214,17 @@ mod tests {
             );
             let file = |path: &str, text: String| SourceFile { path: path.into(), bytes: text.into_bytes() };
             let listing = listing(&[file("db/db.yaml", text), file("s.enc.yaml", sops(value))]);
-            let db = listing.get(Kind::Resource, "db").unwrap().clone();
-            db.fields
+            let db_document = listing.get(Kind::Resource, "db").unwrap().clone();
+            db_document
+                .fields
                 .into_iter()
                 .map(|(path, field)| format!("{path}={} {}", field.value, field.at))
                 .collect::<Vec<_>>()
         };
-        let original = listed("begin\nend", "x");
+        let original_fields = listed("begin\nend", "x");
         let redacted = |text: &str| format!("(sealed {})", &Digest::of(text.as_bytes()).to_string()[..12]);
         assert_eq!(
-            original,
+            original_fields,
             [
                 format!("secrets.a.age={} db/db.yaml:5:15", redacted("begin\nend\n")),
                 "secrets.b.sops.file=../s.enc.yaml db/db.yaml:6:24".to_owned(),
@@ -223,8 +233,9 @@ mod tests {
                 "secrets.c.file=/etc/c db/db.yaml:7:16".to_owned(),
             ]
         );
-        assert_eq!(listed("begin \r\nend\n", "x"), original, "how it was pasted is no difference");
-        let count_differences = |other: Vec<String>| original.iter().zip(other).filter(|(a, b)| **a != *b).count();
+        assert_eq!(listed("begin \r\nend\n", "x"), original_fields, "how it was pasted is no difference");
+        let count_differences =
+            |other: Vec<String>| original_fields.iter().zip(other).filter(|(a, b)| **a != *b).count();
         assert_eq!(count_differences(listed("begin\nEnd", "x")), 1);
         assert_eq!(count_differences(listed("begin\nend", "y")), 1);
     }

@@ -141,6 +141,7 @@ fn render_document(
 struct YamlWriter<'a, 'r> {
     files: &'a [&'a SourceFile],
     report: &'a FindingReport<'r>,
+    /// The index of the file in the list of source files.
     file: usize,
     lines: Vec<RenderedLine>,
 }
@@ -173,12 +174,14 @@ impl YamlWriter<'_, '_> {
     fn write_list(&mut self, items: &[YamlNode], depth: usize, path: &str) {
         for (index, item) in items.iter().enumerate() {
             let path = format!("{path}[{index}]");
-            let dash = format!("{}- ", "  ".repeat(depth));
+            let item_prefix = format!("{}- ", "  ".repeat(depth));
             match &item.value {
-                YamlValue::Map(fields) if !fields.is_empty() => self.write_map(item, depth + 1, &dash, &path),
+                YamlValue::Map(fields) if !fields.is_empty() => self.write_map(item, depth + 1, &item_prefix, &path),
                 // Everything else goes on one line. That includes a nested list, even if `should_write_list_inline`
                 // would reject it.
-                YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => self.write_line(dash, item, &path),
+                YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {
+                    self.write_line(item_prefix, item, &path)
+                }
             }
         }
     }
@@ -283,11 +286,11 @@ fn format_scalar(value: &YamlScalar) -> String {
     if value.resolve() != ResolvedScalar::Str {
         return if content.is_empty() { "~".to_owned() } else { content.clone() };
     }
-    let as_plain = YamlScalar { is_plain: true, ..value.clone() };
+    let unquoted_scalar = YamlScalar { is_plain: true, ..value.clone() };
     let is_plain_safe = content.starts_with(|c: char| c.is_ascii_alphanumeric() || "_/".contains(c))
         && content.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:+@%".contains(c))
         && !content.ends_with(':')
-        && as_plain.resolve() == ResolvedScalar::Str
+        && unquoted_scalar.resolve() == ResolvedScalar::Str
         && (yaml11_meaning(content).is_none() || duration::parse(content).is_ok());
     if is_plain_safe { content.clone() } else { text::quoted(content) }
 }

@@ -38,17 +38,17 @@ fn scenario_step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
     }
     faults.extend(names_to_ids(&raw.node_up).map(ScenarioFault::NodeUp));
     faults.extend(names_to_ids(&raw.node_down).map(ScenarioFault::NodeDown));
-    faults.extend(raw.fail.iter().flatten().map(|failing| {
+    faults.extend(raw.fail.iter().flatten().map(|failing_operation| {
         ScenarioFault::Fail(FailedOperation {
-            resource: ResourceId::new(failing.resource.0.as_str()),
-            operation: match failing.operation {
+            resource: ResourceId::new(failing_operation.resource.0.as_str()),
+            operation: match failing_operation.operation {
                 FailingOperation::Monitor => OpName::Monitor,
                 FailingOperation::Start => OpName::Start,
                 FailingOperation::Stop => OpName::Stop,
                 FailingOperation::Promote => OpName::Promote,
                 FailingOperation::Demote => OpName::Demote,
             },
-            node: NodeId::new(failing.node.0.as_str()),
+            node: NodeId::new(failing_operation.node.0.as_str()),
         })
     }));
     faults

@@ -273,8 +273,8 @@ mod tests {
     #[test]
     fn an_escaped_surrogate_pair_is_read_as_one_character() {
         let values = |path: &str, text: String| parse_file(&file(path, &text)).unwrap().document.values;
-        let meta = r#""sops": {"mac": "ENC[AES256_GCM,data:x]", "lastmodified": "t", "age": [{"recipient": "a", "enc": "b"}]}"#;
-        let json = format!(r#"{{"a": "x\ud83d\ude00", {meta}}}"#);
+        let sops_metadata = r#""sops": {"mac": "ENC[AES256_GCM,data:x]", "lastmodified": "t", "age": [{"recipient": "a", "enc": "b"}]}"#;
+        let json = format!(r#"{{"a": "x\ud83d\ude00", {sops_metadata}}}"#);
         for path in ["s.enc.json", "s.enc.yaml"] {
             assert_eq!(values(path, json.clone())[0].text, SopsText::Clear("x😀".to_owned()), "{path}");
         }
@@ -282,9 +282,9 @@ mod tests {
 
     #[test]
     fn a_byte_order_mark_makes_no_difference() {
-        let with_bom = file("s.yaml", &format!("\u{feff}{SOPS_METADATA}"));
-        assert!(is_sops_file(&with_bom));
-        assert_eq!(parse_file(&with_bom), parse_text("s.yaml", SOPS_METADATA));
+        let file_with_bom = file("s.yaml", &format!("\u{feff}{SOPS_METADATA}"));
+        assert!(is_sops_file(&file_with_bom));
+        assert_eq!(parse_file(&file_with_bom), parse_text("s.yaml", SOPS_METADATA));
         assert_eq!(parse_text("s.enc.json", "\u{feff}[]"), Err(SopsError::NotEncrypted));
     }
 

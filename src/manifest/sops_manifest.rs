@@ -53,10 +53,10 @@ fn params_to_secrets(spec: &mut Vec<YamlEntry>, file_name: &str) {
     let Some(params) = map_entries_mut(spec, "params") else { return };
     let encrypted_params = params.extract_if(.., |param| is_encrypted(&param.value));
     let secrets: Vec<YamlEntry> = encrypted_params.map(|param| secret_entry(&param, file_name)).collect();
-    if let Some(existing) = map_entries_mut(spec, "secrets") {
-        existing.extend(secrets);
-    } else if let Some(first) = secrets.first() {
-        spec.push(new_entry("secrets", first.key_span, YamlValue::Map(secrets)));
+    if let Some(existing_secrets) = map_entries_mut(spec, "secrets") {
+        existing_secrets.extend(secrets);
+    } else if let Some(first_secret) = secrets.first() {
+        spec.push(new_entry("secrets", first_secret.key_span, YamlValue::Map(secrets)));
     }
 }
 

@@ -37,12 +37,12 @@ fn format_findings(files: &[SourceFile], diagnostics: &[Diagnostic]) -> String {
         if let Some(line) =
             source.as_deref().and_then(|source| source.lines().nth((diagnostic.line as usize).wrapping_sub(1)))
         {
-            let end = if diagnostic.end_line == diagnostic.line {
+            let end_column = if diagnostic.end_line == diagnostic.line {
                 diagnostic.end_column as usize
             } else {
                 line.chars().count() + 1
             };
-            let width = end.saturating_sub(diagnostic.column as usize).max(1);
+            let width = end_column.saturating_sub(diagnostic.column as usize).max(1);
             writeln!(text, "  | {line}\n  | {}{}", " ".repeat(diagnostic.column as usize - 1), "^".repeat(width))
                 .unwrap();
         }
@@ -94,7 +94,7 @@ fn cases_produce_their_expected_findings() {
 fn small_catalogue() -> AgentCatalogue {
     let parameter = |required, unique| ParameterMeta { required, unique, ..Default::default() };
     let action = |seconds| ActionMeta { timeout: Some(Duration::from_secs(seconds)), interval: None };
-    let address = AgentMetadata {
+    let ipaddr2_metadata = AgentMetadata {
         name: "IPaddr2".into(),
         parameters: BTreeMap::from([
             // The real metadata also marks this parameter as required and gives it an empty default.
@@ -112,13 +112,13 @@ fn small_catalogue() -> AgentCatalogue {
         actions: BTreeMap::from([("start".into(), action(20)), ("stop".into(), action(20))]),
         ..Default::default()
     };
-    let web = AgentMetadata {
+    let nginx_metadata = AgentMetadata {
         name: "nginx".into(),
         parameters: BTreeMap::from([("configfile".into(), parameter(false, true))]),
         actions: BTreeMap::from([("start".into(), action(40)), ("stop".into(), action(60))]),
         ..Default::default()
     };
-    let power = AgentMetadata {
+    let ipmilan_metadata = AgentMetadata {
         name: "fence_ipmilan".into(),
         parameters: ["action", "ip", "ipaddr", "plug", "username", "login", "password", "passwd"]
             .map(|name| (name.to_owned(), parameter(matches!(name, "action" | "ip" | "ipaddr"), false)))
@@ -126,16 +126,16 @@ fn small_catalogue() -> AgentCatalogue {
         actions: ["off", "on", "status"].map(|name| (name.to_owned(), ActionMeta::default())).into(),
         ..Default::default()
     };
-    let without_status = AgentMetadata {
+    let metadata_without_status = AgentMetadata {
         name: "fence_unread".into(),
         actions: [("off".to_owned(), ActionMeta::default())].into(),
         ..Default::default()
     };
     let metadata = [
-        ("ocf:heartbeat:IPaddr2", address),
-        ("ocf:heartbeat:nginx", web),
-        ("fence_ipmilan", power),
-        ("fence_unread", without_status),
+        ("ocf:heartbeat:IPaddr2", ipaddr2_metadata),
+        ("ocf:heartbeat:nginx", nginx_metadata),
+        ("fence_ipmilan", ipmilan_metadata),
+        ("fence_unread", metadata_without_status),
     ];
     let installed = [
         "ocf:heartbeat:IPaddr2",
@@ -163,11 +163,11 @@ fn example_files(name: &str) -> Vec<SourceFile> {
 
 #[test]
 fn examples_load_without_findings() {
-    for (name, resources) in [("office", 5), ("quickstart", 2), ("mariadb", 2), ("drbd", 4)] {
+    for (name, resource_count) in [("office", 5), ("quickstart", 2), ("mariadb", 2), ("drbd", 4)] {
         let files = example_files(name);
         let loaded = load(&files, &AgentCatalogue::default());
         assert_eq!(loaded.diagnostics, [], "{name}");
-        assert_eq!(loaded.spec.unwrap().resources.len(), resources, "{name}");
+        assert_eq!(loaded.spec.unwrap().resources.len(), resource_count, "{name}");
     }
 }
 
@@ -190,7 +190,7 @@ fn the_containers_example_warns_that_it_is_only_planned() {
 fn schemas_accept_the_examples() {
     let schemas = json_schemas();
     let validator = jsonschema::validator_for(&schemas["manifest.json"]).unwrap();
-    let mut documents = 0;
+    let mut document_count = 0;
     for name in
         ["quickstart", "mariadb", "drbd", "containers", "office", "clusters/base", "clusters/prod", "clusters/test"]
     {
@@ -199,23 +199,23 @@ fn schemas_accept_the_examples() {
         for (_, document) in parse_files(&files, &mut FindingReport::new(Purpose::Run, &files)) {
             let value = schema::structure::to_json(&document.root);
             assert!(validator.is_valid(&value), "{name}: {value}");
-            documents += 1;
+            document_count += 1;
         }
     }
-    assert!(documents > 20);
-    let null = serde_json::json!({ "apiVersion": API_VERSION, "kind": "Cluster", "metadata": {"name": "a"}, "spec": {"fencing": null} });
-    assert!(!validator.is_valid(&null));
+    assert!(document_count > 20);
+    let document_with_null = serde_json::json!({ "apiVersion": API_VERSION, "kind": "Cluster", "metadata": {"name": "a"}, "spec": {"fencing": null} });
+    assert!(!validator.is_valid(&document_with_null));
 }
 
 #[test]
 fn a_manifest_reads_the_same_however_it_was_saved() {
-    let plain = load_text(BASE);
-    assert!(plain.spec.is_some());
-    let with_bom = format!("\u{feff}{BASE}");
-    let joined = with_bom.replace("\n---\n", "\r\n\u{feff}---\r\n");
-    let utf16 = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [with_bom.into_bytes(), joined.into_bytes(), utf16] {
-        assert_eq!(load(&[file("a.yaml", bytes)], &AgentCatalogue::default()), plain);
+    let loaded_from_utf8 = load_text(BASE);
+    assert!(loaded_from_utf8.spec.is_some());
+    let text_with_bom = format!("\u{feff}{BASE}");
+    let concatenated_files = text_with_bom.replace("\n---\n", "\r\n\u{feff}---\r\n");
+    let utf16_bytes = text_with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text_with_bom.into_bytes(), concatenated_files.into_bytes(), utf16_bytes] {
+        assert_eq!(load(&[file("a.yaml", bytes)], &AgentCatalogue::default()), loaded_from_utf8);
     }
 }
 
@@ -223,11 +223,11 @@ fn a_manifest_reads_the_same_however_it_was_saved() {
 fn the_order_of_files_does_not_matter() {
     let mut files = example_files("drbd");
     files.sort_by(|a, b| a.path.cmp(&b.path));
-    let forwards = load(&files, &AgentCatalogue::default());
+    let loaded_in_order = load(&files, &AgentCatalogue::default());
     files.reverse();
-    let backwards = load(&files, &AgentCatalogue::default());
-    assert!(forwards.spec.is_some());
-    assert_eq!(forwards, backwards);
+    let loaded_in_reverse = load(&files, &AgentCatalogue::default());
+    assert!(loaded_in_order.spec.is_some());
+    assert_eq!(loaded_in_order, loaded_in_reverse);
 }
 
 #[test]
@@ -296,9 +296,12 @@ fn a_resource_gets_the_documented_defaults() {
     assert_eq!((resource.stickiness, resource.priority, resource.managed), (1, 0, true));
     assert_eq!((resource.requires, resource.quorum_loss), (Requires::Fencing, QuorumLoss::Stop));
 
-    let unfenced = resolved_resource("fencing: { enabled: false }, quorumLoss: Freeze", "", "", "");
-    assert_eq!(unfenced.operations[&OpName::Stop].on_fail, OnFail::Block);
-    assert_eq!((unfenced.requires, unfenced.quorum_loss), (Requires::Quorum, QuorumLoss::Freeze));
+    let resource_without_fencing = resolved_resource("fencing: { enabled: false }, quorumLoss: Freeze", "", "", "");
+    assert_eq!(resource_without_fencing.operations[&OpName::Stop].on_fail, OnFail::Block);
+    assert_eq!(
+        (resource_without_fencing.requires, resource_without_fencing.quorum_loss),
+        (Requires::Quorum, QuorumLoss::Freeze)
+    );
 }
 
 #[test]
@@ -312,17 +315,17 @@ fn the_nearest_setting_wins_field_by_field() {
     assert_eq!(stickiness_with("", clone, ""), 300);
     assert_eq!(stickiness_with("", "", ""), 1);
 
-    let merged = resolved_resource(
+    let merged_resource = resolved_resource(
         &defaults,
         "operations: { start: { timeout: 33s }, monitor: { interval: 5s } }",
         "failure: { threshold: 9 }",
         "operations: { monitor: { timeout: 44s } }",
     );
-    assert_eq!(merged.operations[&OpName::Start].timeout, Duration::from_secs(33));
-    let monitor = &merged.operations[&OpName::Monitor];
+    assert_eq!(merged_resource.operations[&OpName::Start].timeout, Duration::from_secs(33));
+    let monitor = &merged_resource.operations[&OpName::Monitor];
     assert_eq!((monitor.interval, monitor.timeout), (Duration::from_secs(5), Duration::from_secs(44)));
-    assert_eq!((merged.failure.threshold, merged.failure.timeout), (9, Duration::from_secs(300)));
-    assert_eq!(merged.priority, 7);
+    assert_eq!((merged_resource.failure.threshold, merged_resource.failure.timeout), (9, Duration::from_secs(300)));
+    assert_eq!(merged_resource.priority, 7);
 }
 
 #[test]
@@ -348,17 +351,17 @@ metadata: { name: other }
 spec: { agent: 'ocf:heartbeat:Dummy', operations: { monitorDeep: { interval: 0s } } }
 ";
     let spec = load_text(text).spec.unwrap();
-    let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-    let data = MonitorDepths { monitor: Some(10), monitor_promoted: None, deep: Some(deep) };
-    assert_eq!(spec.depths, BTreeMap::from([("data".into(), data)]));
+    let deep_monitor = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
+    let expected_depths = MonitorDepths { monitor: Some(10), monitor_promoted: None, deep: Some(deep_monitor) };
+    assert_eq!(spec.depths, BTreeMap::from([("data".into(), expected_depths)]));
 }
 
 #[test]
 fn limits_hold_and_findings_stay_bounded() {
-    let deep = "[".repeat(100_000);
-    assert!(load_text(&deep).spec.is_none());
-    let deep = format!("a: {}{}", "[".repeat(200), "]".repeat(200));
-    assert!(load_text(&deep).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
+    let deeply_nested_text = "[".repeat(100_000);
+    assert!(load_text(&deeply_nested_text).spec.is_none());
+    let deeply_nested_text = format!("a: {}{}", "[".repeat(200), "]".repeat(200));
+    assert!(load_text(&deeply_nested_text).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
     let mut billion_laughs = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
     for level in 1..12 {
         let aliases = vec![format!("*a{}", level - 1); 10].join(", ");
@@ -366,33 +369,33 @@ fn limits_hold_and_findings_stay_bounded() {
     }
     assert!(load_text(&billion_laughs).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
     // A long text counts with its length, in all documents of a file together, and nothing is read behind the limit.
-    let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 5].join(", "));
+    let document_with_long_aliases = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 5].join(", "));
     let count_limit_errors = |documents: usize| {
-        let diagnostics = load_text(&vec![long.as_str(); documents].join("---\n")).diagnostics;
+        let diagnostics = load_text(&vec![document_with_long_aliases.as_str(); documents].join("---\n")).diagnostics;
         diagnostics.iter().filter(|diagnostic| diagnostic.code == "HA0106").count()
     };
     assert_eq!([2, 3, 9].map(count_limit_errors), [0, 1, 1]);
-    let keys: String = (0..3_000).map(|number| format!("k{number}: v\n")).collect();
-    assert!(load_text(&keys).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
-    let noise = "---\n'\n".repeat(5_000);
-    assert!(load_text(&noise).diagnostics.len() < 100);
-    let wrong = format!("{BASE}---\nkind: Resource\n").repeat(2_000);
-    let loaded = load_text(&wrong);
+    let map_with_many_keys: String = (0..3_000).map(|number| format!("k{number}: v\n")).collect();
+    assert!(load_text(&map_with_many_keys).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
+    let broken_documents = "---\n'\n".repeat(5_000);
+    assert!(load_text(&broken_documents).diagnostics.len() < 100);
+    let invalid_documents = format!("{BASE}---\nkind: Resource\n").repeat(2_000);
+    let loaded = load_text(&invalid_documents);
     assert_eq!(loaded.diagnostics.len(), findings::report::MAX_DIAGNOSTICS + 1);
     assert_eq!(loaded.diagnostics.last().unwrap().code, "HA0901");
 }
 
-fn large_tree(resources: usize) -> Vec<SourceFile> {
+fn large_tree(resource_count: usize) -> Vec<SourceFile> {
     let mut text = String::from(BASE);
-    for number in 0..resources {
+    for number in 0..resource_count {
         write!(
             text,
             "---\napiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: r{number} }}\nspec:\n  agent: ocf:heartbeat:IPaddr2\n  params:\n    ip: 10.1.2.3\n    cidr_netmask: \"24\"\n  operations:\n    monitor: {{ interval: 10s, timeout: 20s }}\n"
         )
         .unwrap();
         if number % 4 == 3 {
-            let before = number - 1;
-            write!(text, "---\napiVersion: hafen/v1alpha1\nkind: Order\nmetadata: {{ name: o{number} }}\nspec:\n  first: {{ resource: r{before} }}\n  then: {{ resource: r{number} }}\n---\napiVersion: hafen/v1alpha1\nkind: Location\nmetadata: {{ name: l{number} }}\nspec: {{ resource: r{number}, nodes: [n1], strength: Preferred }}\n").unwrap();
+            let previous_number = number - 1;
+            write!(text, "---\napiVersion: hafen/v1alpha1\nkind: Order\nmetadata: {{ name: o{number} }}\nspec:\n  first: {{ resource: r{previous_number} }}\n  then: {{ resource: r{number} }}\n---\napiVersion: hafen/v1alpha1\nkind: Location\nmetadata: {{ name: l{number} }}\nspec: {{ resource: r{number}, nodes: [n1], strength: Preferred }}\n").unwrap();
         }
     }
     vec![file("large.yaml", text)]
@@ -403,9 +406,9 @@ fn large_tree(resources: usize) -> Vec<SourceFile> {
 fn time_grows_with_the_size_and_not_with_its_square() {
     let time = |resources| {
         let files = large_tree(resources);
-        let start = Instant::now();
+        let started_at = Instant::now();
         assert!(load(&files, &AgentCatalogue::default()).spec.is_some());
-        start.elapsed()
+        started_at.elapsed()
     };
     let (small, large) = (time(300).max(Duration::from_millis(20)), time(3_000));
     assert!(large < small * 60, "{small:?} for 300 and {large:?} for 3,000 resources");
@@ -415,9 +418,9 @@ fn time_grows_with_the_size_and_not_with_its_square() {
 #[ignore = "a measurement"]
 fn measure_loading_ten_thousand_documents() {
     let files = large_tree(6_700);
-    let start = Instant::now();
+    let started_at = Instant::now();
     let loaded = load(&files, &AgentCatalogue::default());
-    println!("{:?} for {} documents", start.elapsed(), loaded.spec.unwrap().origins.len());
+    println!("{:?} for {} documents", started_at.elapsed(), loaded.spec.unwrap().origins.len());
 }
 
 #[test]
@@ -452,9 +455,14 @@ fn hostile_files_take_time_in_proportion() {
         ),
     ];
     for text in texts {
-        let start = Instant::now();
+        let started_at = Instant::now();
         let finding_count = load_text(&text).diagnostics.len();
-        println!("{:>9.1?} {finding_count:>5} findings {} kB {:?}", start.elapsed(), text.len() / 1000, &text[..12]);
+        println!(
+            "{:>9.1?} {finding_count:>5} findings {} kB {:?}",
+            started_at.elapsed(),
+            text.len() / 1000,
+            &text[..12]
+        );
     }
 }
 
@@ -537,8 +545,8 @@ fn sets_that_expand_to_too_many_pairs_are_refused_at_once() {
     };
     assert_eq!(messages(order("wide", 750)), ["these sets stand for 562500 pairs; the limit is 10000"]);
     assert_eq!(messages(order("fits", 100)), Vec::<String>::new());
-    let many: String = (0..6).map(|n| order(&format!("o{n}"), 100)).collect();
-    assert_eq!(messages(many), ["with these, all sets stand for 60000 pairs; the limit is 50000"]);
+    let many_orders: String = (0..6).map(|n| order(&format!("o{n}"), 100)).collect();
+    assert_eq!(messages(many_orders), ["with these, all sets stand for 60000 pairs; the limit is 50000"]);
 }
 
 proptest! {
@@ -575,16 +583,16 @@ proptest! {
 
     /// A valid tree with one edit is either loaded or refused, never both and never neither.
     #[test]
-    fn every_edit_is_loaded_or_refused(place in any::<proptest::sample::Index>(), with in "[ -~\\n]{0,3}", cut in 0..4_usize) {
+    fn every_edit_is_loaded_or_refused(edit_position in any::<proptest::sample::Index>(), inserted_text in "[ -~\\n]{0,3}", removed_len in 0..4_usize) {
         let text = std::fs::read_to_string(repository_path("manifests/drbd/db.yaml")).unwrap();
-        let start = place.index(text.len() - 4);
-        prop_assume!(text.is_char_boundary(start) && text.is_char_boundary(start + cut));
-        let edited = format!("{}{with}{}", &text[..start], &text[start + cut..]);
+        let start = edit_position.index(text.len() - 4);
+        prop_assume!(text.is_char_boundary(start) && text.is_char_boundary(start + removed_len));
+        let edited_text = format!("{}{inserted_text}{}", &text[..start], &text[start + removed_len..]);
         let mut files = example_files("drbd");
         files.retain(|file| file.path != "db.yaml");
-        files.push(file("db.yaml", edited));
+        files.push(file("db.yaml", edited_text));
         let loaded = load(&files, &AgentCatalogue::default());
-        let errors = loaded.diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error);
-        prop_assert_eq!(loaded.spec.is_none(), errors);
+        let has_errors = loaded.diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error);
+        prop_assert_eq!(loaded.spec.is_none(), has_errors);
     }
 }

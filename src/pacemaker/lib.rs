@@ -17,14 +17,14 @@
 //! - `values` parses single values.
 //! - `config` reads the `configuration` section into a spec.
 //! - `status` reads the `status` section into a state.
-//! - `unsupported` reports what `known_names` does not list, and `loss` collects everything that is left out.
+//! - `unsupported` reports what `known_names` does not list, and `omissions` collects everything that is left out.
 //! - `manifests` writes the spec as documents.
 
 mod config;
 mod detect_format;
 mod known_names;
-mod loss;
 pub mod manifests;
+mod omissions;
 mod renames;
 mod status;
 #[cfg(test)]
@@ -35,7 +35,7 @@ mod xml;
 
 pub use config::constraints::ResourceSetConstraints;
 pub use config::transient::TemporaryConstraint;
-pub use loss::ImportOmission;
+pub use omissions::ImportOmission;
 pub use xml::{MAX_XML_BYTES, XmlError, XmlErrorKind};
 
 use config::bundles::BundleLayout;
@@ -50,7 +50,7 @@ use hafen_model::{
     QuorumLoss, Score, Scoring, Spec,
 };
 use hafen_state::{Leader, OverrideScope, State};
-use loss::OmissionCollector;
+use omissions::OmissionCollector;
 use renames::sanitize_name;
 use status::StatusReader;
 use status::nodes::ImportedNode;
@@ -63,7 +63,7 @@ use xml::{XmlElement, XmlTree};
 pub struct CibImport {
     pub spec: Spec,
     pub state: State,
-    pub losses: Vec<ImportOmission>,
+    pub omissions: Vec<ImportOmission>,
     /// The order and colocation constraints that use resource sets, in their original form.
     pub sets: ResourceSetConstraints,
     /// Temporary constraints, such as those of `crm_resource --move`. `spec` includes them, because they are in force
@@ -99,7 +99,7 @@ impl CibImport {
 
     /// Whether something was left out that can change a plan.
     pub fn has_plan_changing_omission(&self) -> bool {
-        self.losses.iter().any(|loss| loss.changes_plan)
+        self.omissions.iter().any(|omission| omission.changes_plan)
     }
 }
 
@@ -123,13 +123,13 @@ pub enum ImportError {
 }
 
 /// Reads a CIB. `now` is in seconds since 1970. Rules with dates and the expiry of failures depend on it.
-pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
+pub fn import(text: &str, now_secs: Option<i64>) -> Result<CibImport, ImportError> {
     if !text.trim_start().starts_with('<') {
         return Err(ImportError::Other { what: detect_format::describe_non_cib_format(text) });
     }
     let mut tree = XmlTree::parse(text)?;
-    let mut losses = OmissionCollector::default();
-    renames::rename_invalid_names(&mut tree, &mut losses);
+    let mut omissions = OmissionCollector::default();
+    renames::rename_invalid_names(&mut tree, &mut omissions);
     let root = tree.root();
     let configuration = match root.tag() {
         "cib" => root.child("configuration").ok_or(ImportError::NoConfiguration)?,
@@ -138,7 +138,7 @@ pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
         tag => return Err(ImportError::NotACib { found: tag.chars().take(40).collect() }),
     };
     let bundles = config::bundles::read_bundle_layouts(configuration);
-    Ok(convert_cib(text, root, configuration, &bundles, losses, now))
+    Ok(convert_cib(text, root, configuration, &bundles, omissions, now_secs))
 }
 
 /// The parts of a CIB that are read first, and that constraints and histories refer to.
@@ -147,14 +147,14 @@ struct ImportContext<'g, 'a> {
     status: Option<XmlElement<'a>>,
     id_ref_resolver: &'g IdRefResolver<'a>,
     options: &'g CibOptions<'a>,
-    services: &'g CibResources<'a>,
-    facts: &'g [CibNodeProperties<'a>],
-    /// The number of nodes in the `configuration` section. They are the first entries of `facts`; the rest appear only
-    /// in the status section.
+    cib_resources: &'g CibResources<'a>,
+    node_properties: &'g [CibNodeProperties<'a>],
+    /// The number of nodes in the `configuration` section. They are the first entries of `node_properties`; the rest
+    /// appear only in the status section.
     configured_node_count: usize,
     bundles: &'a [BundleLayout],
-    fencing_enabled: bool,
-    now: Option<i64>,
+    is_fencing_enabled: bool,
+    now_secs: Option<i64>,
 }
 
 fn convert_cib<'a>(
@@ -162,19 +162,19 @@ fn convert_cib<'a>(
     root: XmlElement<'a>,
     configuration: XmlElement<'a>,
     bundles: &'a [BundleLayout],
-    mut losses: OmissionCollector,
-    now: Option<i64>,
+    mut omissions: OmissionCollector,
+    now_secs: Option<i64>,
 ) -> CibImport {
-    unsupported::report_unimported_content(root, &mut losses);
-    config::bundles::report_replicas_over_limit(configuration, &mut losses);
+    unsupported::report_unimported_content(root, &mut omissions);
+    config::bundles::report_replicas_over_limit(configuration, &mut omissions);
     let id_ref_resolver = IdRefResolver::new(configuration);
-    let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
+    let rule_input = CibRuleInput { now_secs, ..CibRuleInput::default() };
     let crm_config = configuration.child("crm_config");
-    let values = crm_config
+    let cluster_properties = crm_config
         .map(|element| id_ref_resolver.merge_nvpair_blocks(element, "cluster_property_set", &rule_input))
         .unwrap_or_default();
-    let options = CibOptions(values);
-    let fencing_enabled = status::nodes::fencing_enabled(&options);
+    let options = CibOptions(cluster_properties);
+    let is_fencing_enabled = status::nodes::is_fencing_enabled(&options);
     let no_quorum_policy = options.get(&["no-quorum-policy"]).unwrap_or("stop");
     // Pacemaker sets `no-quorum-panic` once the partition has had quorum. A partition that never had quorum does not
     // fence itself.
@@ -182,27 +182,27 @@ fn convert_cib<'a>(
     let quorum_loss = match no_quorum_policy {
         "freeze" => QuorumLoss::Freeze,
         "demote" => QuorumLoss::Demote,
-        "suicide" | "fence" if fencing_enabled && had_quorum_before => QuorumLoss::Fence,
+        "suicide" | "fence" if is_fencing_enabled && had_quorum_before => QuorumLoss::Fence,
         _ => QuorumLoss::Stop,
     };
     let status = root.child("status");
     match status {
-        None => losses.add_note_about_whole_cib(root, NO_STATUS_MESSAGE),
+        None => omissions.add_note_about_whole_cib(root, NO_STATUS_MESSAGE),
         Some(status) if status.child("node_state").is_none() => {
-            losses.add_harmless_omission(status, "no node is known to be up")
+            omissions.add_harmless_omission(status, "no node is known to be up")
         }
         Some(_) => {}
     }
 
     let resources = configuration.child("resources");
     let settings = CibClusterSettings {
-        fencing_enabled,
+        is_fencing_enabled,
         quorum_loss,
         ignores_quorum: no_quorum_policy == "ignore",
         uses_utilization: status::nodes::uses_utilization(&options),
         has_unfencing_provider: resources
             .is_some_and(|element| has_unfencing_device(element, &id_ref_resolver, &rule_input)),
-        now,
+        now_secs,
     };
     let reader = ResourceReader {
         id_ref_resolver: &id_ref_resolver,
@@ -211,36 +211,36 @@ fn convert_cib<'a>(
         templates: BTreeMap::new(),
         rsc_defaults: configuration.child("rsc_defaults"),
         op_defaults: configuration.child("op_defaults"),
-        losses: &mut losses,
-        services: CibResources::default(),
+        omissions: &mut omissions,
+        cib_resources: CibResources::default(),
         last_definition_position: 0,
     };
-    let services = match resources {
+    let cib_resources = match resources {
         Some(resources) => reader.read(resources),
         None => CibResources::default(),
     };
     let dc_uuid = root.attr("dc-uuid");
-    let (facts, mut nodes) =
-        status::nodes::read_nodes(&id_ref_resolver, configuration, status, &options, dc_uuid, &services, now);
+    let (node_properties, mut nodes) =
+        status::nodes::read_nodes(&id_ref_resolver, configuration, status, &options, dc_uuid, &cib_resources, now_secs);
     let configured_node_count = nodes.iter().filter(|node| node.is_configured).count();
-    report_dropped_nodes(configuration, &nodes, &mut losses);
+    report_dropped_nodes(configuration, &nodes, &mut omissions);
     let context = ImportContext {
         configuration,
         status,
         id_ref_resolver: &id_ref_resolver,
         options: &options,
-        services: &services,
-        facts: &facts,
+        cib_resources: &cib_resources,
+        node_properties: &node_properties,
         configured_node_count,
         bundles,
-        fencing_enabled,
-        now,
+        is_fencing_enabled,
+        now_secs,
     };
-    report_standby_and_maintenance(&context, &nodes, &mut losses);
-    let mut spec = build_spec(&context, &nodes, quorum_loss, &mut losses);
+    report_standby_and_maintenance(&context, &nodes, &mut omissions);
+    let mut spec = build_spec(&context, &nodes, quorum_loss, &mut omissions);
     let ConstraintDataOutsideSpec { mut skipped_probes, sets, temporary_constraints } =
-        read_constraints(&mut spec, &context, &mut losses);
-    config::containers::apply_container_meta_attributes(&mut spec, &services);
+        read_constraints(&mut spec, &context, &mut omissions);
+    config::containers::apply_container_meta_attributes(&mut spec, &cib_resources);
     let reader = StatusReader::new(&spec, &context, &mut nodes);
     let mut state = reader.read();
     // On the cluster nodes, Pacemaker probes neither a bundle's remote connection nor the resource inside its
@@ -248,18 +248,26 @@ fn convert_cib<'a>(
     for layout in bundles {
         for part in [BundlePart::Connection, BundlePart::Inner] {
             let Some(id) = layout.part_id(part) else { continue };
-            skipped_probes.extend(facts.iter().map(|node| (id.as_str(), node.name)));
+            skipped_probes.extend(node_properties.iter().map(|node| (id.as_str(), node.name)));
         }
     }
-    config::locks::record_skipped_probes(&mut state, &spec, &services, &skipped_probes);
-    for element in config::locks::apply_shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
-        losses.add_plan_changing_omission(
+    config::locks::record_skipped_probes(&mut state, &spec, &cib_resources, &skipped_probes);
+    for element in config::locks::apply_shutdown_locks(
+        &mut spec,
+        &cib_resources,
+        &node_properties,
+        &nodes,
+        &options,
+        &state,
+        now_secs,
+    ) {
+        omissions.add_plan_changing_omission(
             element,
             "the resource waits for its node; this is written as the Location `shutdown-lock-NAME`",
         );
     }
     state.tickets = config::tickets::read_ticket_states(root);
-    state.leader = facts.iter().find(|node| node.is_dc).map(|node| {
+    state.leader = node_properties.iter().find(|node| node.is_dc).map(|node| {
         let incarnation = status::incarnation(node.name);
         Leader { node: NodeId::new(node.name), incarnation, term: 0, may_set_clock: false }
     });
@@ -267,7 +275,7 @@ fn convert_cib<'a>(
     let has_quorum =
         status.is_none() || root.attr("have-quorum").is_none_or(|value| config::rules::is_true(Some(value)));
     state.without_quorum = !has_quorum && no_quorum_policy != "ignore";
-    CibImport { spec, state, losses: losses.finish(text), sets, temporary_constraints }
+    CibImport { spec, state, omissions: omissions.finish(text), sets, temporary_constraints }
 }
 
 /// Whether a top-level fence device has the meta-attribute `provides=unfencing`.
@@ -284,7 +292,7 @@ fn has_unfencing_device<'a>(
 }
 
 /// Reports the `node` elements that did not become one of `nodes`.
-fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], losses: &mut OmissionCollector) {
+fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], omissions: &mut OmissionCollector) {
     for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
         if nodes.iter().any(|node| node.element.index() == element.index()) {
             continue;
@@ -292,10 +300,9 @@ fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>
         match element.attr("type").unwrap_or("") {
             // A remote node is dropped if no connection resource leads to it, or if it is a bundle node (the inside of
             // a container).
-            "remote" => losses.add_harmless_omission(element, "no connection leads there"),
-            node_type => {
-                losses.add_plan_changing_omission(element, format!("a node of type {node_type} has no counterpart yet"))
-            }
+            "remote" => omissions.add_harmless_omission(element, "no connection leads there"),
+            node_type => omissions
+                .add_plan_changing_omission(element, format!("a node of type {node_type} has no counterpart yet")),
         }
     }
 }
@@ -304,15 +311,16 @@ fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>
 fn report_standby_and_maintenance(
     context: &ImportContext<'_, '_>,
     nodes: &[ImportedNode<'_>],
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     for node in nodes {
-        let name = context.facts[node.node_properties_index].name;
+        let name = context.node_properties[node.node_properties_index].name;
         if node.in_standby {
-            losses.add_harmless_omission(node.element, format!("drained by hand: `hafen drain {name}` does the same"));
+            omissions
+                .add_harmless_omission(node.element, format!("drained by hand: `hafen drain {name}` does the same"));
         }
         if node.in_maintenance {
-            losses.add_harmless_omission(
+            omissions.add_harmless_omission(
                 node.element,
                 format!("set by hand: `hafen maintenance on --node {name}` does the same"),
             );
@@ -321,7 +329,7 @@ fn report_standby_and_maintenance(
     if context.options.bool_or(&["maintenance-mode"], false)
         && let Some(element) = context.configuration.child("crm_config")
     {
-        losses
+        omissions
             .add_harmless_omission(element, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
     }
 }
@@ -331,39 +339,39 @@ fn build_spec<'a>(
     context: &ImportContext<'_, 'a>,
     nodes: &[ImportedNode<'a>],
     quorum_loss: QuorumLoss,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) -> Spec {
-    let ImportContext { configuration, status, options, services, .. } = *context;
+    let ImportContext { configuration, status, options, cib_resources, .. } = *context;
     // A fence device may name nodes that appear only in the status section. Ignore those nodes, because they get no
     // Node document.
     let configured_nodes = nodes.iter().filter(|node| node.is_configured);
     let node_names: Vec<&str> =
-        configured_nodes.clone().map(|node| context.facts[node.node_properties_index].name).collect();
-    let fence_devices = read_fence_devices(services, options, status, &node_names, losses);
-    let mut definitions = BTreeMap::new();
+        configured_nodes.clone().map(|node| context.node_properties[node.node_properties_index].name).collect();
+    let fence_devices = read_fence_devices(cib_resources, options, status, &node_names, omissions);
+    let mut node_definitions = BTreeMap::new();
     for node in configured_nodes {
-        let facts = &context.facts[node.node_properties_index];
+        let node_properties = &context.node_properties[node.node_properties_index];
         let mut definition = NodeDefinition::new(if node.is_remote { NodeRole::Remote } else { NodeRole::Voter });
         if node.is_remote {
-            definition.connection = Some(facts.name.into());
+            definition.connection = Some(node_properties.name.into());
         }
-        definition.labels = config::options::to_owned_map(&facts.permanent_attrs);
+        definition.labels = config::options::to_owned_map(&node_properties.permanent_attrs);
         // `standby` and `maintenance` become overrides in the state, not node labels.
         definition.labels.remove("standby");
         definition.labels.remove("maintenance");
         definition.capacity = node.capacity.clone();
-        definition.fencing = fencing_levels(configuration, facts, &fence_devices);
-        definitions.insert(NodeId::new(facts.name), definition);
+        definition.fencing = fencing_levels(configuration, node_properties, &fence_devices);
+        node_definitions.insert(NodeId::new(node_properties.name), definition);
     }
     Spec {
-        nodes: definitions,
-        resources: services.resources.clone(),
-        groups: services.groups.clone(),
-        clones: services.clones.clone(),
-        bundles: services.bundles.clone(),
-        depths: services.depths.clone(),
+        nodes: node_definitions,
+        resources: cib_resources.resources.clone(),
+        groups: cib_resources.groups.clone(),
+        clones: cib_resources.clones.clone(),
+        bundles: cib_resources.bundles.clone(),
+        depths: cib_resources.depths.clone(),
         files: Default::default(),
-        devices: fence_devices.into_iter().map(|(name, fencer)| (name, fencer.device)).collect(),
+        devices: fence_devices.into_iter().map(|(name, imported_device)| (name, imported_device.device)).collect(),
         ..Spec::new(build_cluster(options, quorum_loss))
     }
 }
@@ -373,11 +381,11 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
         Some("off" | "poweroff") => FencingAction::Off,
         Some(_) | None => FencingAction::Reboot,
     };
-    let timeout = options.duration_ms(&["fencing-timeout", "stonith-timeout"]);
+    let timeout_ms = options.duration_ms(&["fencing-timeout", "stonith-timeout"]);
     Cluster {
         fencing: FencingPolicy {
-            enabled: status::nodes::fencing_enabled(options),
-            timeout: Duration::from_millis(timeout.unwrap_or(DEFAULT_FENCING_TIMEOUT_MS)),
+            enabled: status::nodes::is_fencing_enabled(options),
+            timeout: Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_FENCING_TIMEOUT_MS)),
             action,
             when: FenceWhen::Always,
             ..FencingPolicy::DEFAULT
@@ -399,13 +407,13 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
 /// Constraints may name a tag or a template instead of a resource.
 fn members_by_tag_or_template<'a>(
     configuration: XmlElement<'a>,
-    services: &CibResources<'a>,
+    cib_resources: &CibResources<'a>,
 ) -> BTreeMap<&'a str, Vec<&'a str>> {
     let tags = configuration.child("tags").into_iter().flat_map(|tags| tags.children_named("tag"));
     let mut members_by_name: BTreeMap<&str, Vec<&str>> =
         tags.map(|tag| (tag.id(), tag.children_named("obj_ref").map(XmlElement::id).collect())).collect();
     let mut template_uses: Vec<(&str, &str, u32)> = Vec::new();
-    for (name, primitive) in &services.primitives {
+    for (name, primitive) in &cib_resources.primitives {
         template_uses
             .extend(primitive.element.attr("template").map(|template| (template, *name, primitive.element.index())));
     }
@@ -428,15 +436,15 @@ struct ConstraintDataOutsideSpec<'a> {
 fn read_constraints<'a>(
     spec: &mut Spec,
     context: &ImportContext<'_, 'a>,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) -> ConstraintDataOutsideSpec<'a> {
-    let ImportContext { configuration, id_ref_resolver, services, now, .. } = *context;
-    let facts = &context.facts[..context.configured_node_count];
-    let tags = members_by_tag_or_template(configuration, services);
+    let ImportContext { configuration, id_ref_resolver, cib_resources, now_secs, .. } = *context;
+    let node_properties = &context.node_properties[..context.configured_node_count];
+    let tags = members_by_tag_or_template(configuration, cib_resources);
     let mut constraints = ConstraintReader {
-        services,
+        cib_resources,
         tags: &tags,
-        losses,
+        omissions,
         orders: BTreeMap::new(),
         colocations: BTreeMap::new(),
         sets: ResourceSetConstraints::default(),
@@ -444,9 +452,9 @@ fn read_constraints<'a>(
     };
     let mut location_reader = LocationReader {
         id_ref_resolver,
-        nodes: facts,
-        bundle_node_names: services.bundle_node_names.clone(),
-        now,
+        nodes: node_properties,
+        bundle_node_names: cib_resources.bundle_node_names.clone(),
+        now_secs,
         locations: BTreeMap::new(),
         skipped_probes: Vec::new(),
         temporary_constraints: Vec::new(),
@@ -458,11 +466,11 @@ fn read_constraints<'a>(
             "rsc_location" => location_reader.read_location(element, &mut constraints),
             "rsc_ticket" => constraints.read_ticket(element, &mut spec.tickets),
             tag => constraints
-                .losses
+                .omissions
                 .add_plan_changing_omission(element, format!("constraints of kind {tag} are not known")),
         }
     }
-    add_node_health_locations(&mut location_reader, context, constraints.losses);
+    add_node_health_locations(&mut location_reader, context, constraints.omissions);
     spec.orders = constraints.orders;
     spec.colocations = constraints.colocations;
     spec.locations = location_reader.locations;
@@ -478,13 +486,13 @@ fn read_constraints<'a>(
 fn add_node_health_locations(
     reader: &mut LocationReader<'_, '_>,
     context: &ImportContext<'_, '_>,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     let mut scores = BTreeMap::new();
-    for facts in reader.nodes {
-        let score = status::nodes::node_health_score(facts, context.options);
+    for node_properties in reader.nodes {
+        let score = status::nodes::node_health_score(node_properties, context.options);
         if score != Score::ZERO {
-            scores.insert(facts.name, score);
+            scores.insert(node_properties.name, score);
         }
     }
     if scores.is_empty() {
@@ -492,12 +500,12 @@ fn add_node_health_locations(
     }
     if let Some(element) = context.configuration.child("crm_config") {
         let message = "`node-health-strategy` is written as what it comes to now, in the Locations `health-NAME`";
-        losses.add_plan_changing_omission(element, message);
+        omissions.add_plan_changing_omission(element, message);
     }
-    let services = context.services;
-    for name in &services.top_level_resource_ids {
-        let allows_unhealthy_nodes = services.primitives_of(name).iter().all(|member| {
-            config::rules::is_true(services.primitives[member].meta.get("allow-unhealthy-nodes").copied())
+    let cib_resources = context.cib_resources;
+    for name in &cib_resources.top_level_resource_ids {
+        let allows_unhealthy_nodes = cib_resources.primitives_of(name).iter().all(|member| {
+            config::rules::is_true(cib_resources.primitives[member].meta.get("allow-unhealthy-nodes").copied())
         });
         if !allows_unhealthy_nodes {
             reader.add_locations_by_score(&format!("health-{name}"), name, None, &scores);

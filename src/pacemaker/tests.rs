@@ -59,12 +59,16 @@ fn xml_that_is_no_cib_is_refused() {
 
 #[test]
 fn a_configuration_alone_is_a_cib_without_a_status() {
-    let whole =
+    let whole_cib =
         format!("<cib><configuration>{NODES}<resources>{}</resources></configuration></cib>", dummy_primitive("x", ""));
-    let part = whole.replace("<cib>", "").replace("</cib>", "");
-    let [whole, part] = [whole, part].map(|text| import(&text, None).unwrap());
-    assert_eq!((whole.spec, whole.state), (part.spec, part.state));
-    assert!(part.losses[0].message.starts_with("this file holds no status"), "{:?}", part.losses);
+    let configuration_only = whole_cib.replace("<cib>", "").replace("</cib>", "");
+    let [whole_cib, configuration_only] = [whole_cib, configuration_only].map(|text| import(&text, None).unwrap());
+    assert_eq!((whole_cib.spec, whole_cib.state), (configuration_only.spec, configuration_only.state));
+    assert!(
+        configuration_only.omissions[0].message.starts_with("this file holds no status"),
+        "{:?}",
+        configuration_only.omissions
+    );
 }
 
 #[test]
@@ -75,10 +79,10 @@ fn a_member_inherits_settings_and_priority_from_its_group() {
         meta_attributes(&(nvpair("priority", "5") + &nvpair("is-managed", "no")))
     );
     let imported = import_cib("", &group, "", "");
-    let x = &imported.spec.resources["x"];
+    let member_resource = &imported.spec.resources["x"];
     // A group is placed as one: a member has no priority of its own.
-    assert_eq!((x.priority, x.managed, x.stickiness), (5, false, 0));
-    assert!(imported.spec.groups["g"].rank < x.rank);
+    assert_eq!((member_resource.priority, member_resource.managed, member_resource.stickiness), (5, false, 0));
+    assert!(imported.spec.groups["g"].rank < member_resource.rank);
 }
 
 #[test]
@@ -96,7 +100,7 @@ fn members_get_the_parameters_of_their_group_and_clone_and_the_nearest_count() {
     };
     assert_eq!(params("x"), "delay=own fake=group state=clone");
     assert_eq!(params("y"), "delay=group fake=group state=clone");
-    assert!(imported.losses.is_empty(), "{:?}", imported.losses);
+    assert!(imported.omissions.is_empty(), "{:?}", imported.omissions);
 }
 
 #[test]
@@ -138,8 +142,8 @@ fn several_rules_with_exclusive_discovery_forbid_no_node_of_another_constraint()
     assert!(imported.spec.locations.values().all(|location| location.strength == Strength::Preferred));
     let exclusive = |location: &&Location| location.discovery == Discovery::Exclusive;
     let exclusive: Vec<&Location> = imported.spec.locations.values().filter(exclusive).collect();
-    let both = NodeSelector::Names(vec!["a".into(), "b".into()]);
-    assert!(matches!(exclusive.as_slice(), [only] if only.nodes == both && only.weight == 0), "{exclusive:?}");
+    let both_nodes = NodeSelector::Names(vec!["a".into(), "b".into()]);
+    assert!(matches!(exclusive.as_slice(), [only] if only.nodes == both_nodes && only.weight == 0), "{exclusive:?}");
 }
 
 #[test]
@@ -230,8 +234,8 @@ fn nodes_are_online_unclean_or_gone() {
         imported.state.nodes.get(&NodeId::new("a")).map(|node| node.membership)
     };
     let state = |attributes: &str| format!(r#"<node_state id="1" {attributes}/>"#);
-    let member = r#"join="member" expected="member""#;
-    let membership_with = |attributes: &str| membership(&state(&format!("{attributes} {member}")), "");
+    let member_attrs = r#"join="member" expected="member""#;
+    let membership_with = |attributes: &str| membership(&state(&format!("{attributes} {member_attrs}")), "");
     assert_eq!(membership_with(r#"in_ccm="1700000000" crmd="1700000000""#), Some(Membership::Online));
     assert_eq!(membership_with(r#"in_ccm="false" crmd="offline""#), Some(Membership::Suspect));
     assert_eq!(membership_with(r#"in_ccm="true" crmd="offline""#), Some(Membership::Suspect));
@@ -265,11 +269,11 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
         "{:?}",
         imported.state.nodes
     );
-    assert!(imported.losses[0].message.starts_with("this file holds no status"), "{:?}", imported.losses);
+    assert!(imported.omissions[0].message.starts_with("this file holds no status"), "{:?}", imported.omissions);
     assert!(!imported.has_plan_changing_omission(), "the manifests lack nothing");
-    let outcome = hafen_plan::transition(&imported.spec, &imported.state);
-    let starts: Vec<&str> = outcome.actions.iter().map(|action| action.resource.as_str()).collect();
-    assert_eq!(starts, ["x", "y"], "{outcome:?}");
+    let transition = hafen_plan::transition(&imported.spec, &imported.state);
+    let starts: Vec<&str> = transition.actions.iter().map(|action| action.resource.as_str()).collect();
+    assert_eq!(starts, ["x", "y"], "{transition:?}");
 
     let imported = import(&text("true", "<status/>"), None).unwrap();
     assert!(
@@ -277,14 +281,18 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
         "{:?}",
         imported.state.nodes
     );
-    assert!(imported.losses.iter().any(|loss| loss.message == "no node is known to be up"), "{:?}", imported.losses);
+    assert!(
+        imported.omissions.iter().any(|omission| omission.message == "no node is known to be up"),
+        "{:?}",
+        imported.omissions
+    );
 }
 
 #[test]
 fn a_ticket_has_its_resources_and_its_loss_policy() {
     let ticket = |policy: &str| format!(r#"<rsc_ticket id="t" rsc="x" ticket="T" loss-policy="{policy}"/>"#);
-    let runs = history_xml("x", &["start/0/0/0"]);
-    let import_with = |policy: &str| import_cib("", &dummy_primitive("x", ""), &ticket(policy), &runs);
+    let start_history = history_xml("x", &["start/0/0/0"]);
+    let import_with = |policy: &str| import_cib("", &dummy_primitive("x", ""), &ticket(policy), &start_history);
     let policy = |name: &str| import_with(name).spec.tickets["t"].on_loss;
     assert_eq!(
         ["stop", "freeze", "fence", "what"].map(policy),
@@ -304,18 +312,21 @@ fn a_bundle_is_a_clone_whose_parts_keep_pacemakers_names() {
     let members: Vec<&str> = imported.spec.groups["web-replica"].members.iter().map(|member| member.as_str()).collect();
     assert_eq!(members, ["web-ip", "web-docker", "web-remote", "httpd"]);
     assert_eq!(imported.state.claims.keys().next().unwrap().to_string(), "web-docker:1@a");
-    let outcome = hafen_plan::transition(&imported.spec, &imported.state);
-    let has_action = |name: &str| outcome.actions.iter().any(|action| action.resource == name);
-    assert!(has_action("web-ip-10.0.0.10") && has_action("httpd:1"), "{outcome:?}");
-    assert!(outcome.placement.contains_key("web-1") && !outcome.placement.contains_key("httpd"), "{outcome:?}");
+    let transition = hafen_plan::transition(&imported.spec, &imported.state);
+    let has_action = |name: &str| transition.actions.iter().any(|action| action.resource == name);
+    assert!(has_action("web-ip-10.0.0.10") && has_action("httpd:1"), "{transition:?}");
+    assert!(
+        transition.placement.contains_key("web-1") && !transition.placement.contains_key("httpd"),
+        "{transition:?}"
+    );
 }
 
 #[test]
 fn unsupported_elements_are_reported_as_losses() {
     let imported = import_cib("", "<mystery id=\"m\"/>", r#"<rsc_order id="o" first="m" then="m"/>"#, "");
-    let reported: Vec<(&str, bool)> =
-        imported.losses.iter().map(|loss| (loss.element.as_str(), loss.changes_plan)).collect();
-    assert_eq!(reported, [("mystery m", true), ("rsc_order o", true)]);
+    let reported_omissions: Vec<(&str, bool)> =
+        imported.omissions.iter().map(|omission| (omission.element.as_str(), omission.changes_plan)).collect();
+    assert_eq!(reported_omissions, [("mystery m", true), ("rsc_order o", true)]);
     assert!(imported.has_plan_changing_omission());
 }
 
@@ -342,8 +353,8 @@ fn plan_for_history(children: &str, operations: &[&str]) -> hafen_plan::Transiti
     hafen_plan::transition(&imported.spec, &imported.state)
 }
 
-fn where_x_runs(outcome: &hafen_plan::TransitionOutcome) -> Vec<&str> {
-    outcome.placement.get("x").into_iter().flat_map(|nodes| nodes.keys().map(|node| node.as_str())).collect()
+fn where_x_runs(transition: &hafen_plan::TransitionOutcome) -> Vec<&str> {
+    transition.placement.get("x").into_iter().flat_map(|nodes| nodes.keys().map(|node| node.as_str())).collect()
 }
 
 #[test]
@@ -367,17 +378,17 @@ fn on_fail_of_a_monitor_does_not_apply_to_a_probe() {
 
 #[test]
 fn an_unmanaged_resource_ignores_errors_but_can_be_seen_stopped() {
-    let unmanaged = meta_attributes(&nvpair("is-managed", "false"));
-    assert_eq!(where_x_runs(&plan_for_history(&unmanaged, &["start/0/0/0", "monitor/10000/1/0"])), ["a"]);
-    assert!(where_x_runs(&plan_for_history(&unmanaged, &["start/0/0/0", "monitor/10000/7/0"])).is_empty());
+    let unmanaged_meta = meta_attributes(&nvpair("is-managed", "false"));
+    assert_eq!(where_x_runs(&plan_for_history(&unmanaged_meta, &["start/0/0/0", "monitor/10000/1/0"])), ["a"]);
+    assert!(where_x_runs(&plan_for_history(&unmanaged_meta, &["start/0/0/0", "monitor/10000/7/0"])).is_empty());
 }
 
 #[test]
 fn entries_of_a_recurring_operation_are_ordered_by_time() {
-    let op = |id: &str, rc: u32, at: u32| {
+    let op = |id: &str, rc: u32, timestamp_secs: u32| {
         format!(
             r#"<lrm_rsc_op id="{id}" operation="monitor" interval="10000" rc-code="{rc}" op-status="0" call-id="5"
-            transition-key="1:1:0:x" last-rc-change="{at}"/>"#
+            transition-key="1:1:0:x" last-rc-change="{timestamp_secs}"/>"#
         )
     };
     let failed = |first: String, second: String| {
@@ -398,10 +409,10 @@ fn entries_of_a_recurring_operation_are_ordered_by_time() {
 
 #[test]
 fn without_a_fence_device_nothing_is_done_if_fencing_is_enabled() {
-    let stopped = meta_attributes(&nvpair("target-role", "Stopped"));
-    let run = history_xml("x", &["start/0/0/0"]);
+    let stopped_meta = meta_attributes(&nvpair("target-role", "Stopped"));
+    let start_history = history_xml("x", &["start/0/0/0"]);
     let action_count = |options: &str| {
-        let imported = import_cib(options, &dummy_primitive("x", &stopped), "", &run);
+        let imported = import_cib(options, &dummy_primitive("x", &stopped_meta), "", &start_history);
         hafen_plan::transition(&imported.spec, &imported.state).actions.len()
     };
     assert_eq!(
@@ -481,19 +492,19 @@ fn a_removed_guest_node_is_emptied_before_its_connection_stops() {
     );
     let imported = import(&text, None).unwrap();
     assert!(!imported.spec.nodes.contains_key("guest"));
-    let outcome = hafen_plan::transition(&imported.spec, &imported.state);
+    let transition = hafen_plan::transition(&imported.spec, &imported.state);
     let stops: Vec<(&str, &str)> =
-        outcome.actions.iter().map(|a| (a.resource.as_str(), a.from.as_ref().unwrap().as_str())).collect();
+        transition.actions.iter().map(|a| (a.resource.as_str(), a.from.as_ref().unwrap().as_str())).collect();
     assert_eq!(stops, [("app", "guest"), ("guest", "a"), ("vm", "a")]);
 }
 
 #[test]
 fn a_second_monitor_and_a_stopped_role_monitor_are_losses() {
-    let op = |id: &str, rest: &str| format!(r#"<op id="{id}" name="monitor" {rest}/>"#);
+    let op = |id: &str, extra_attrs: &str| format!(r#"<op id="{id}" name="monitor" {extra_attrs}/>"#);
     let stopped_monitor = op("s", r#"interval="30s" role="Stopped""#);
     let operations = stopped_monitor + &op("a", r#"interval="10s""#) + &op("b", r#"interval="20s""#);
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
-    let messages: Vec<&str> = imported.losses.iter().map(|loss| loss.message.as_str()).collect();
+    let messages: Vec<&str> = imported.omissions.iter().map(|omission| omission.message.as_str()).collect();
     assert!(messages.contains(&"one monitor of each role is kept, the first: not that of every 20s"), "{messages:?}");
     assert!(messages.contains(&"copies that are to be stopped are not watched: no monitor every 30s"), "{messages:?}");
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
@@ -503,20 +514,20 @@ fn a_second_monitor_and_a_stopped_role_monitor_are_losses() {
 
 #[test]
 fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
-    let op = |id: &str, rest: &str, depth: &str| {
+    let op = |id: &str, extra_attrs: &str, depth: &str| {
         let depth = format!(r#"<nvpair id="{id}-l" name="OCF_CHECK_LEVEL" value="{depth}"/>"#);
         let depth = format!(r#"<instance_attributes id="{id}-p">{depth}</instance_attributes>"#);
-        format!(r#"<op id="{id}" name="monitor" {rest}>{depth}</op>"#)
+        format!(r#"<op id="{id}" name="monitor" {extra_attrs}>{depth}</op>"#)
     };
     let plain_monitor = r#"<op id="u" name="monitor" interval="10s"/>"#;
     let operations =
         op("a", r#"interval="5m" timeout="60s""#, "20") + plain_monitor + &op("b", r#"interval="10m""#, "10");
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
-    let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-    assert_eq!(imported.spec.depths["x"], MonitorDepths { deep: Some(deep), ..MonitorDepths::default() });
+    let deep_monitor = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
+    assert_eq!(imported.spec.depths["x"], MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, Duration::from_secs(10));
-    let messages: Vec<&str> = imported.losses.iter().map(|loss| loss.message.as_str()).collect();
+    let messages: Vec<&str> = imported.omissions.iter().map(|omission| omission.message.as_str()).collect();
     assert_eq!(messages, ["one deep monitor is kept, the first: not that of every 10m"]);
     assert_eq!(round_trip_spec(&imported), imported.spec);
 }
@@ -533,46 +544,52 @@ fn the_depth_among_the_parameters_of_a_resource_is_that_of_its_monitors() {
 
 #[test]
 fn extreme_timestamps_do_not_overflow() {
-    for (at, runs) in [(i64::MAX, true), (i64::MIN, false)] {
+    for (timestamp_secs, has_claim) in [(i64::MAX, true), (i64::MIN, false)] {
         let op = format!(
-            r#"<lrm_rsc_op id="o" operation="monitor" interval="10000" call-id="3" rc-code="1" op-status="0" last-rc-change="{at}" transition-key="1:1:0:u"/>"#
+            r#"<lrm_rsc_op id="o" operation="monitor" interval="10000" call-id="3" rc-code="1" op-status="0" last-rc-change="{timestamp_secs}" transition-key="1:1:0:u"/>"#
         );
         let lrm = format!(
-            r#"<lrm id="1"><lrm_resources><lrm_resource id="x" class="ocf" provider="pacemaker" type="Dummy" shutdown-lock="{at}">{op}</lrm_resource></lrm_resources></lrm>"#
+            r#"<lrm id="1"><lrm_resources><lrm_resource id="x" class="ocf" provider="pacemaker" type="Dummy" shutdown-lock="{timestamp_secs}">{op}</lrm_resource></lrm_resources></lrm>"#
         );
         let timeout = meta_attributes(&nvpair("failure-timeout", "PT99999999999999999H"));
         let options = nvpair("shutdown-lock", "true") + &nvpair("shutdown-lock-limit", "99999999999999h");
         let imported = import_cib(&options, &dummy_primitive("x", &timeout), "", &lrm);
         // A failure that long ago has expired.
-        assert_eq!(!imported.state.claims.is_empty(), runs);
+        assert_eq!(!imported.state.claims.is_empty(), has_claim);
     }
 }
 
 #[test]
 fn counts_above_the_limits_are_reported_as_losses() {
-    let losses = |resources: &str, constraints: &str| -> Vec<String> {
+    let omissions = |resources: &str, constraints: &str| -> Vec<String> {
         let import = import_cib("", resources, constraints, "");
-        import.losses.iter().filter(|loss| loss.changes_plan).map(ToString::to_string).collect()
+        import.omissions.iter().filter(|omission| omission.changes_plan).map(ToString::to_string).collect()
     };
     let names = |from: usize| (from..from + 750).map(|n| format!("r{n}"));
-    let all: String = names(0).chain(names(1000)).map(|name| dummy_primitive(&name, "")).collect();
+    let primitives: String = names(0).chain(names(1000)).map(|name| dummy_primitive(&name, "")).collect();
     let set = |from: usize| {
         let members: String = names(from).map(|name| format!(r#"<resource_ref id="{name}"/>"#)).collect();
         format!(r#"<resource_set id="s{from}" sequential="false">{members}</resource_set>"#)
     };
     let order = format!(r#"<rsc_order id="wide">{}{}</rsc_order>"#, set(0), set(1000));
-    let reported = losses(&all, &order);
-    assert!(reported.len() == 1 && reported[0].contains("562500 pairs"), "{reported:?}");
+    let reported_omissions = omissions(&primitives, &order);
+    assert!(reported_omissions.len() == 1 && reported_omissions[0].contains("562500 pairs"), "{reported_omissions:?}");
 
     let clone_xml = |max: &str, unique: &str| {
         let meta = meta_attributes(&(nvpair("clone-max", max) + &nvpair("globally-unique", unique)));
         format!(r#"<clone id="c">{meta}{}</clone>"#, dummy_primitive("r", ""))
     };
-    let reported = losses(&clone_xml("20000", "true"), "");
-    assert!(reported.len() == 1 && reported[0].contains("clone c: of its copies 10000 are planned"), "{reported:?}");
-    assert_eq!(losses(&clone_xml("INFINITY", "false"), ""), Vec::<String>::new(), "there is one per node at most");
-    let reported = losses(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
-    assert!(reported.len() == 1 && reported[0].contains("of its replicas 1000 are planned"), "{reported:?}");
+    let reported_omissions = omissions(&clone_xml("20000", "true"), "");
+    assert!(
+        reported_omissions.len() == 1 && reported_omissions[0].contains("clone c: of its copies 10000 are planned"),
+        "{reported_omissions:?}"
+    );
+    assert_eq!(omissions(&clone_xml("INFINITY", "false"), ""), Vec::<String>::new(), "there is one per node at most");
+    let reported_omissions = omissions(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
+    assert!(
+        reported_omissions.len() == 1 && reported_omissions[0].contains("of its replicas 1000 are planned"),
+        "{reported_omissions:?}"
+    );
 }
 
 #[test]
@@ -612,8 +629,9 @@ fn an_exclusive_location_of_the_promoted_role_leaves_no_node() {
 
 #[test]
 fn a_migration_to_a_node_that_was_cleaned_up_since_is_over() {
-    let route = r#"operation="migrate_to" migrate_source="a" migrate_target="b""#;
-    let history = history_xml("x", &["start/0/0/0", "migrate_to/0/0/0"]).replace(r#"operation="migrate_to""#, route);
+    let migration_attrs = r#"operation="migrate_to" migrate_source="a" migrate_target="b""#;
+    let history =
+        history_xml("x", &["start/0/0/0", "migrate_to/0/0/0"]).replace(r#"operation="migrate_to""#, migration_attrs);
     let imported =
         import_cib("", &dummy_primitive("x", &meta_attributes(&nvpair("allow-migrate", "true"))), "", &history);
     let claims: Vec<_> = imported.state.claims.iter().map(|(key, claim)| (key.node.as_str(), claim.phase)).collect();

@@ -29,8 +29,8 @@ pub(super) fn parse_score(text: &str) -> Option<Score> {
 /// Parses a duration to milliseconds. The text is a number with a unit (default: seconds), or ISO 8601 (`PT5M`).
 pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim();
-    if let Some(iso) = text.strip_prefix('P') {
-        return parse_iso_duration_ms(iso);
+    if let Some(iso_duration) = text.strip_prefix('P') {
+        return parse_iso_duration_ms(iso_duration);
     }
     let digit_count = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let number: u64 = text[..digit_count].parse().ok()?;
@@ -82,12 +82,12 @@ pub(super) fn seconds_to_ms(seconds: i64) -> u64 {
 /// (default: UTC).
 pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
     let text = text.trim();
-    let end = text.find(['T', ' ']).unwrap_or(text.len());
-    let (date, rest) = text.split_at(end);
+    let date_end = text.find(['T', ' ']).unwrap_or(text.len());
+    let (date, time_and_zone) = text.split_at(date_end);
     let date = parse_date(date.trim_end_matches('Z'))?;
-    let rest = rest.trim_start_matches(['T', ' ']);
-    let zone_start = rest.find(['Z', '+', '-']).unwrap_or(rest.len());
-    let (time, zone) = rest.split_at(zone_start);
+    let time_and_zone = time_and_zone.trim_start_matches(['T', ' ']);
+    let zone_start = time_and_zone.find(['Z', '+', '-']).unwrap_or(time_and_zone.len());
+    let (time, zone) = time_and_zone.split_at(zone_start);
     let time = match time.trim() {
         "" => jiff::civil::Time::midnight(),
         time => time.parse().ok()?,
@@ -102,14 +102,14 @@ pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
             sign * (hours * 3600 + minutes * 60)
         }
     };
-    let utc = date.to_datetime(time).to_zoned(jiff::tz::TimeZone::UTC).ok()?;
-    Some(utc.timestamp().as_second() - utc_offset_secs)
+    let utc_time = date.to_datetime(time).to_zoned(jiff::tz::TimeZone::UTC).ok()?;
+    Some(utc_time.timestamp().as_second() - utc_offset_secs)
 }
 
 /// Reads a date: `2005-03-01`, `20050301`, `2005-060` (day of the year) or `2005-W09-2` (week and day).
 fn parse_date(text: &str) -> Option<jiff::civil::Date> {
-    if let Some((year, rest)) = text.split_once("-W") {
-        let (week, day) = rest.split_once('-').unwrap_or((rest, "1"));
+    if let Some((year, week_and_day)) = text.split_once("-W") {
+        let (week, day) = week_and_day.split_once('-').unwrap_or((week_and_day, "1"));
         let day = jiff::civil::Weekday::from_monday_one_offset(day.parse().ok()?).ok()?;
         let date = jiff::civil::ISOWeekDate::new(year.parse().ok()?, week.parse().ok()?, day).ok()?;
         return Some(date.date());

@@ -38,15 +38,15 @@ pub fn format_file(file: &SourceFile) -> Result<String, FormatFileError> {
     }
     let documents = parse_documents(file).map_err(FormatFileError::InvalidFile)?;
     let text = file.text().ok_or(FormatFileError::WouldChangeContent)?;
-    let formatted = format_text(&text, &documents);
-    let formatted_file = SourceFile { path: file.path.clone(), bytes: formatted.clone().into_bytes() };
-    let reparsed = parse_documents(&formatted_file).map_err(|_| FormatFileError::WouldChangeContent)?;
-    let has_same_documents = documents.len() == reparsed.len()
-        && documents.iter().zip(&reparsed).all(|(a, b)| has_same_content(&a.root, &b.root));
-    let has_same_lines = whitespace_stripped_lines(&text).eq(whitespace_stripped_lines(&formatted));
-    let is_idempotent = format_text(&formatted, &reparsed) == formatted;
+    let formatted_text = format_text(&text, &documents);
+    let formatted_file = SourceFile { path: file.path.clone(), bytes: formatted_text.clone().into_bytes() };
+    let reparsed_documents = parse_documents(&formatted_file).map_err(|_| FormatFileError::WouldChangeContent)?;
+    let has_same_documents = documents.len() == reparsed_documents.len()
+        && documents.iter().zip(&reparsed_documents).all(|(a, b)| has_same_content(&a.root, &b.root));
+    let has_same_lines = whitespace_stripped_lines(&text).eq(whitespace_stripped_lines(&formatted_text));
+    let is_idempotent = format_text(&formatted_text, &reparsed_documents) == formatted_text;
     if has_same_documents && has_same_lines && is_idempotent {
-        Ok(formatted)
+        Ok(formatted_text)
     } else {
         Err(FormatFileError::WouldChangeContent)
     }
@@ -90,16 +90,16 @@ fn whitespace_stripped_lines(text: &str) -> impl Iterator<Item = String> {
 enum LineIndentRule {
     /// The line contains no part of a value: it is empty, a comment or a `---`.
     BlankCommentOrSeparator,
-    /// A key, a list item or a value begins on this line. `indent` is the new indentation, `dashes` is the number of
-    /// leading list dashes, and `content_column` is the current column of the text after the dashes.
-    ValueStart { indent: usize, dashes: usize, content_column: usize },
-    /// A continuation line of a flow collection (`[…]` or `{…}`). It moves by `shift` columns.
-    FlowCollectionContinuation { shift: isize },
-    /// A continuation line of a plain or quoted scalar. It moves by `shift` columns.
-    ScalarContinuation { shift: isize },
-    /// A line of a block scalar (`|` or `>`). It moves by `shift` columns. `old_indent` is the scalar's current
+    /// A key, a list item or a value begins on this line. `indent` is the new indentation, `dash_count` is the number
+    /// of leading list dashes, and `content_column` is the current column of the text after the dashes.
+    ValueStart { indent: usize, dash_count: usize, content_column: usize },
+    /// A continuation line of a flow collection (`[…]` or `{…}`). It moves by `shift_columns`.
+    FlowCollectionContinuation { shift_columns: isize },
+    /// A continuation line of a plain or quoted scalar. It moves by `shift_columns`.
+    ScalarContinuation { shift_columns: isize },
+    /// A line of a block scalar (`|` or `>`). It moves by `shift_columns`. `old_indent` is the scalar's current
     /// indentation, and `parent_indent` is the new indentation of its key or list dash.
-    BlockScalar { shift: isize, old_indent: usize, parent_indent: usize },
+    BlockScalar { shift_columns: isize, old_indent: usize, parent_indent: usize },
 }
 
 struct YamlFormatter {
@@ -161,13 +161,13 @@ fn is_list_item_dash(line: &[char], column: usize) -> bool {
     if line[column] != '-' || !is_word_start(line, column) {
         return false;
     }
-    let rest: String = line[column + 1..].iter().collect();
-    rest.split_whitespace().all(|word| word.starts_with(['&', '!', '|', '>']))
+    let text_after_dash: String = line[column + 1..].iter().collect();
+    text_after_dash.split_whitespace().all(|word| word.starts_with(['&', '!', '|', '>']))
 }
 
-/// Removes the empty lines at the end, but keeps at least `protected_len` lines.
-fn drop_trailing_blank_lines(output: &mut Vec<String>, protected_len: usize) {
-    while output.len() > protected_len && output.last().is_some_and(String::is_empty) {
+/// Removes the empty lines at the end, but keeps at least `protected_line_count` lines.
+fn drop_trailing_blank_lines(output: &mut Vec<String>, protected_line_count: usize) {
+    while output.len() > protected_line_count && output.last().is_some_and(String::is_empty) {
         output.pop();
     }
 }
@@ -177,18 +177,19 @@ impl YamlFormatter {
         self.lines.get(line).map_or(&[], Vec::as_slice)
     }
 
-    /// The column of the first character at or after `from` that is neither a space nor a tab.
-    fn skip_spaces(&self, line: usize, from: usize) -> usize {
-        let rest = self.line(line).iter().skip(from);
-        from + rest.take_while(|c| matches!(c, ' ' | '\t')).count()
+    /// The column of the first character at or after `start_column` that is neither a space nor a tab.
+    fn skip_spaces(&self, line: usize, start_column: usize) -> usize {
+        let remaining_chars = self.line(line).iter().skip(start_column);
+        start_column + remaining_chars.take_while(|c| matches!(c, ' ' | '\t')).count()
     }
 
-    /// Skips YAML anchors (`&a`) and tags (`!t`) from the column `from` on, and returns the column after them.
-    fn skip_anchors_and_tags(&self, line: usize, from: usize) -> usize {
-        let mut column = self.skip_spaces(line, from);
+    /// Skips YAML anchors (`&a`) and tags (`!t`) from `start_column` on, and returns the column after them.
+    fn skip_anchors_and_tags(&self, line: usize, start_column: usize) -> usize {
+        let mut column = self.skip_spaces(line, start_column);
         while matches!(self.line(line).get(column), Some('&' | '!')) {
-            let property_len = self.line(line).iter().skip(column).take_while(|c| !matches!(c, ' ' | '\t')).count();
-            column = self.skip_spaces(line, column + property_len);
+            let anchor_or_tag_len =
+                self.line(line).iter().skip(column).take_while(|c| !matches!(c, ' ' | '\t')).count();
+            column = self.skip_spaces(line, column + anchor_or_tag_len);
         }
         column
     }
@@ -215,8 +216,8 @@ impl YamlFormatter {
 
     fn record_line_indent(&mut self, line: usize, indent: usize) {
         let content_column = self.skip_spaces(line, 0);
-        if let Some(layout @ LineIndentRule::BlankCommentOrSeparator) = self.line_indent_rules.get_mut(line) {
-            *layout = LineIndentRule::ValueStart { indent, dashes: 0, content_column };
+        if let Some(indent_rule @ LineIndentRule::BlankCommentOrSeparator) = self.line_indent_rules.get_mut(line) {
+            *indent_rule = LineIndentRule::ValueStart { indent, dash_count: 0, content_column };
         }
     }
 
@@ -225,18 +226,18 @@ impl YamlFormatter {
             let (line, column) = start_position(entry.key_span);
             self.record_line_indent(line, indent);
             let key_end = (entry.key_span.end_column as usize).saturating_sub(1);
-            let colon = self.skip_spaces(line, key_end);
-            if self.line(line).get(colon) != Some(&':') {
+            let colon_column = self.skip_spaces(line, key_end);
+            if self.line(line).get(colon_column) != Some(&':') {
                 // This is an explicit YAML key (`? key`). No colon follows it on this line, so there is no spacing to
                 // fix.
                 continue;
             }
-            let value_column = self.skip_spaces(line, colon + 1);
+            let value_column = self.skip_spaces(line, colon_column + 1);
             let has_value = value_column < self.line(line).len() && self.line(line).get(value_column) != Some(&'#');
-            if has_value && value_column > colon + 1 {
+            if has_value && value_column > colon_column + 1 {
                 self.key_value_gaps[line].push((key_end, value_column));
             }
-            self.record_value_indents(&entry.value, line, colon + 1, column, indent);
+            self.record_value_indents(&entry.value, line, colon_column + 1, column, indent);
         }
     }
 
@@ -245,12 +246,12 @@ impl YamlFormatter {
             let Some((line, dash_column)) = self.find_list_item_dash(item) else { continue };
             let content_column = self.skip_spaces(line, dash_column + 1);
             match self.line_indent_rules.get_mut(line) {
-                Some(LineIndentRule::ValueStart { dashes, content_column: dash_content_column, .. }) => {
-                    *dashes += 1;
+                Some(LineIndentRule::ValueStart { dash_count, content_column: dash_content_column, .. }) => {
+                    *dash_count += 1;
                     *dash_content_column = content_column;
                 }
-                Some(layout @ LineIndentRule::BlankCommentOrSeparator) => {
-                    *layout = LineIndentRule::ValueStart { indent, dashes: 1, content_column }
+                Some(indent_rule @ LineIndentRule::BlankCommentOrSeparator) => {
+                    *indent_rule = LineIndentRule::ValueStart { indent, dash_count: 1, content_column }
                 }
                 Some(
                     LineIndentRule::FlowCollectionContinuation { .. }
@@ -283,8 +284,15 @@ impl YamlFormatter {
 
     /// Decides how to re-indent the lines of the value after a key or a list dash. `parent_column` is the current
     /// column of that key or dash, and `indent` is its new column.
-    fn record_value_indents(&mut self, node: &YamlNode, line: usize, from: usize, parent_column: usize, indent: usize) {
-        let column = self.skip_anchors_and_tags(line, from);
+    fn record_value_indents(
+        &mut self,
+        node: &YamlNode,
+        line: usize,
+        start_column: usize,
+        parent_column: usize,
+        indent: usize,
+    ) {
+        let column = self.skip_anchors_and_tags(line, start_column);
         if matches!(self.line(line).get(column), Some('|' | '>')) {
             return self.record_block_scalar_indents(line, column, parent_column, indent);
         }
@@ -310,19 +318,19 @@ impl YamlFormatter {
     fn record_continuation_indents(&mut self, node: &YamlNode, first_line: usize) {
         let span = node.span;
         let last_line = if span.end_column <= 1 { span.end_line.saturating_sub(1) } else { span.end_line } as usize;
-        let Some(LineIndentRule::ValueStart { indent, dashes, content_column }) =
+        let Some(LineIndentRule::ValueStart { indent, dash_count, content_column }) =
             self.line_indent_rules.get(first_line).copied()
         else {
             return;
         };
-        let shift = (indent + dashes * INDENT_WIDTH) as isize - content_column as isize;
-        let layout = match &node.value {
+        let shift_columns = (indent + dash_count * INDENT_WIDTH) as isize - content_column as isize;
+        let indent_rule = match &node.value {
             _ if self.is_alias(node) => return,
-            YamlValue::Scalar(_) => LineIndentRule::ScalarContinuation { shift },
-            YamlValue::List(_) | YamlValue::Map(_) => LineIndentRule::FlowCollectionContinuation { shift },
+            YamlValue::Scalar(_) => LineIndentRule::ScalarContinuation { shift_columns },
+            YamlValue::List(_) | YamlValue::Map(_) => LineIndentRule::FlowCollectionContinuation { shift_columns },
         };
         for line in first_line + 1..last_line.min(self.line_indent_rules.len()) {
-            self.line_indent_rules[line] = layout;
+            self.line_indent_rules[line] = indent_rule;
         }
     }
 
@@ -339,7 +347,7 @@ impl YamlFormatter {
             (None, Some(text_line)) => leading_spaces(self.line(text_line)),
             (None, None) => return,
         };
-        let shift = match explicit_indent {
+        let shift_columns = match explicit_indent {
             Some(_) => indent as isize - parent_column as isize,
             None => (indent + INDENT_WIDTH) as isize - old_indent as isize,
         };
@@ -348,22 +356,26 @@ impl YamlFormatter {
             // The next line is not indented deeper, so the block scalar is empty.
             return;
         }
-        let mut lines = Vec::new();
+        let mut scalar_lines = Vec::new();
         for (index, line) in self.lines.iter().enumerate().skip(header_line + 1) {
             if !is_blank(line) && leading_spaces(line) < old_indent {
                 break;
             }
-            lines.push(index);
+            scalar_lines.push(index);
         }
         if !indicators.contains(&'+') {
             // Trailing blank lines are not part of the block scalar, unless they are longer than its indentation. In
             // that case the extra spaces are content.
-            while lines.last().is_some_and(|line| is_blank(self.line(*line)) && self.line(*line).len() <= old_indent) {
-                lines.pop();
+            while scalar_lines
+                .last()
+                .is_some_and(|line| is_blank(self.line(*line)) && self.line(*line).len() <= old_indent)
+            {
+                scalar_lines.pop();
             }
         }
-        for line in lines {
-            self.line_indent_rules[line] = LineIndentRule::BlockScalar { shift, old_indent, parent_indent: indent };
+        for line in scalar_lines {
+            self.line_indent_rules[line] =
+                LineIndentRule::BlockScalar { shift_columns, old_indent, parent_indent: indent };
         }
     }
 
@@ -371,35 +383,37 @@ impl YamlFormatter {
         let mut output: Vec<String> = Vec::new();
         // The number of output lines up to the end of the last multi-line scalar. Empty lines before this point may be
         // part of a scalar, so they must not be removed.
-        let mut protected_len = 0;
+        let mut protected_line_count = 0;
         let value_line_above = self.nearest_lines_with_yaml_value(0..self.lines.len());
         let value_line_below = self.nearest_lines_with_yaml_value((0..self.lines.len()).rev());
         for (line_index, line) in self.lines.iter().enumerate() {
             match self.line_indent_rules[line_index] {
-                LineIndentRule::BlockScalar { shift, old_indent, .. } => {
+                LineIndentRule::BlockScalar { shift_columns, old_indent, .. } => {
                     output.push(if is_blank(line) && line.len() <= old_indent {
                         String::new()
                     } else {
-                        shift_line_indent(line, shift)
+                        shift_line_indent(line, shift_columns)
                     });
-                    protected_len = output.len();
+                    protected_line_count = output.len();
                 }
-                LineIndentRule::ScalarContinuation { shift } => {
-                    output.push(if is_blank(line) { String::new() } else { shift_line_indent(line, shift) });
-                    protected_len = output.len();
+                LineIndentRule::ScalarContinuation { shift_columns } => {
+                    output.push(if is_blank(line) { String::new() } else { shift_line_indent(line, shift_columns) });
+                    protected_line_count = output.len();
                 }
                 _ if is_blank(line) => {
-                    let follows_text = protected_len > 0 && output.len() == protected_len;
-                    if follows_text || output.last().is_some_and(|last| !last.is_empty() && !is_document_start(last)) {
+                    let follows_multiline_scalar = protected_line_count > 0 && output.len() == protected_line_count;
+                    if follows_multiline_scalar
+                        || output.last().is_some_and(|last| !last.is_empty() && !is_document_start(last))
+                    {
                         output.push(String::new());
                     }
                 }
-                LineIndentRule::FlowCollectionContinuation { shift } => {
-                    output.push(shift_line_indent(line, shift).trim_end().to_owned())
+                LineIndentRule::FlowCollectionContinuation { shift_columns } => {
+                    output.push(shift_line_indent(line, shift_columns).trim_end().to_owned())
                 }
-                LineIndentRule::ValueStart { indent, dashes, content_column } => {
-                    let rest = self.normalize_colon_spacing(line_index, content_column);
-                    let text = format!("{}{}{rest}", " ".repeat(indent), "- ".repeat(dashes));
+                LineIndentRule::ValueStart { indent, dash_count, content_column } => {
+                    let content = self.normalize_colon_spacing(line_index, content_column);
+                    let text = format!("{}{}{content}", " ".repeat(indent), "- ".repeat(dash_count));
                     output.push(text.trim_end().to_owned());
                 }
                 LineIndentRule::BlankCommentOrSeparator => {
@@ -416,7 +430,7 @@ impl YamlFormatter {
                             text.trim_start()
                         ));
                     } else if is_document_start(text) {
-                        drop_trailing_blank_lines(&mut output, protected_len);
+                        drop_trailing_blank_lines(&mut output, protected_line_count);
                         let is_redundant = text == "---" && output.last().is_none_or(|last| last == "---");
                         if !is_redundant {
                             output.push(text.to_owned());
@@ -427,10 +441,10 @@ impl YamlFormatter {
                 }
             }
         }
-        drop_trailing_blank_lines(&mut output, protected_len);
-        while output.len() > protected_len && output.last().is_some_and(|last| last == "---") {
+        drop_trailing_blank_lines(&mut output, protected_line_count);
+        while output.len() > protected_line_count && output.last().is_some_and(|last| last == "---") {
             output.pop();
-            drop_trailing_blank_lines(&mut output, protected_len);
+            drop_trailing_blank_lines(&mut output, protected_line_count);
         }
         output.iter().map(|line| format!("{line}\n")).collect()
     }
@@ -439,22 +453,22 @@ impl YamlFormatter {
     fn normalize_colon_spacing(&self, line_index: usize, content_column: usize) -> String {
         let line = &self.lines[line_index];
         let mut text = String::new();
-        let mut from = content_column;
+        let mut start_column = content_column;
         for (start, end) in &self.key_value_gaps[line_index] {
-            text.extend(line.get(from..*start).unwrap_or_default());
+            text.extend(line.get(start_column..*start).unwrap_or_default());
             text.push_str(": ");
-            from = *end;
+            start_column = *end;
         }
-        text.extend(line.get(from..).unwrap_or_default());
+        text.extend(line.get(start_column..).unwrap_or_default());
         text
     }
 
-    /// For each line, finds the nearest line of the same document that holds part of a value. An ascending `order`
-    /// finds the nearest such line above, and a descending `order` the nearest below.
-    fn nearest_lines_with_yaml_value(&self, order: impl Iterator<Item = usize>) -> Vec<Option<usize>> {
+    /// For each line, finds the nearest line of the same document that holds part of a value. An ascending `line_order`
+    /// finds the nearest such line above, and a descending one the nearest below.
+    fn nearest_lines_with_yaml_value(&self, line_order: impl Iterator<Item = usize>) -> Vec<Option<usize>> {
         let mut nearest_lines = vec![None; self.lines.len()];
         let mut last_value_line = None;
-        for line in order {
+        for line in line_order {
             nearest_lines[line] = last_value_line;
             if self.line_indent_rules[line] != LineIndentRule::BlankCommentOrSeparator {
                 last_value_line = Some(line);
@@ -506,8 +520,8 @@ impl YamlFormatter {
             | None => usize::MAX,
         };
 
-        let lines = value_line_above.map_or(0..0, |line| line.saturating_sub(MAX_LOOKBACK_LINES)..line + 1);
-        let enclosing_line = lines
+        let candidate_lines = value_line_above.map_or(0..0, |line| line.saturating_sub(MAX_LOOKBACK_LINES)..line + 1);
+        let enclosing_line = candidate_lines
             .rev()
             .take_while(|line| !self.is_document_boundary(*line))
             .filter_map(|line| self.old_and_new_indent(line))
@@ -522,9 +536,9 @@ impl YamlFormatter {
     }
 }
 
-fn shift_line_indent(line: &[char], shift: isize) -> String {
+fn shift_line_indent(line: &[char], shift_columns: isize) -> String {
     let old_indent = leading_spaces(line);
-    let new_indent = old_indent.saturating_add_signed(shift);
+    let new_indent = old_indent.saturating_add_signed(shift_columns);
     " ".repeat(new_indent).chars().chain(line[old_indent..].iter().copied()).collect()
 }
 

@@ -119,7 +119,7 @@ fn invalid_files_are_reported_and_not_formatted() {
 /// Every file of the repository that contains manifests: examples, test cases and files with deliberate mistakes.
 fn repository_manifests() -> Vec<(PathBuf, String)> {
     let mut texts = Vec::new();
-    let mut pending: Vec<PathBuf> = [
+    let mut unvisited_paths: Vec<PathBuf> = [
         "manifests",
         "src/manifest/cases",
         "src/manifest/examples.txt",
@@ -128,9 +128,9 @@ fn repository_manifests() -> Vec<(PathBuf, String)> {
     ]
     .map(hafen_model::testing::repository_path)
     .into();
-    while let Some(path) = pending.pop() {
+    while let Some(path) = unvisited_paths.pop() {
         if path.is_dir() {
-            pending.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            unvisited_paths.extend(std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         } else if let Ok(text) = std::fs::read_to_string(&path) {
             // One file of test cases contains several manifests.
             for part in text.split("==> ").flat_map(|part| part.split("\n== ")) {
@@ -150,28 +150,34 @@ fn repository_manifests() -> Vec<(PathBuf, String)> {
 fn formatting_keeps_the_findings_of_every_manifest_in_the_repository() {
     let texts = repository_manifests();
     assert!(texts.len() > 200, "{}", texts.len());
-    let mut formatted = 0;
+    let mut formatted_count = 0;
     for (path, text) in texts {
         match format_file(&file(&text)) {
-            Ok(new) => {
-                formatted += 1;
+            Ok(formatted_text) => {
+                formatted_count += 1;
                 // Compare only codes and reasons: places change, and so do messages that contain places.
                 let findings = |text: &str| {
                     let loaded = load(&[file(text)], &AgentCatalogue::default());
                     let mut codes: Vec<String> =
                         loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect();
                     codes.sort();
-                    let mut waived: Vec<String> = loaded.waived.into_iter().map(|waived| waived.reason).collect();
-                    waived.sort();
-                    (codes, waived)
+                    let mut waived_reasons: Vec<String> =
+                        loaded.waived.into_iter().map(|waived| waived.reason).collect();
+                    waived_reasons.sort();
+                    (codes, waived_reasons)
                 };
-                assert_eq!(findings(&text), findings(&new), "{}:\n{text}\nformatted:\n{new}", path.display());
+                assert_eq!(
+                    findings(&text),
+                    findings(&formatted_text),
+                    "{}:\n{text}\nformatted:\n{formatted_text}",
+                    path.display()
+                );
             }
             Err(FormatFileError::InvalidFile(_)) => {}
             Err(FormatFileError::WouldChangeContent) => panic!("{}:\n{text}", path.display()),
         }
     }
-    assert!(formatted > 150, "{formatted}");
+    assert!(formatted_count > 150, "{formatted_count}");
 }
 
 #[test]
@@ -209,23 +215,26 @@ impl RandomYamlWriter<'_> {
     }
 
     fn write_line_end(&mut self) {
-        let end = ["\n", "   \n", "  # behind\n", " #x\n"][usize::from(self.pick(4))];
-        self.text += end;
+        let line_end = ["\n", "   \n", "  # behind\n", " #x\n"][usize::from(self.pick(4))];
+        self.text += line_end;
     }
 
     /// Writes the value after a key or a dash in column `held`, with the end of its line.
     fn write_value(&mut self, parent_column: usize, depth: usize, in_list: bool) {
         let inner_indent = parent_column + 1 + usize::from(self.pick(4));
-        let pad = " ".repeat(inner_indent);
+        let indentation = " ".repeat(inner_indent);
         match self.pick(if depth > 3 { 8 } else { 12 }) {
             0 => self.write_line_end(),
             1 => self.write_line("  \"quoted # no comment\""),
             2 => self.write_line("   plain words"),
             3 => self.write_line(" [a,  {b: c}]"),
-            4 => self.text += &format!(" |\n{pad}text\n{pad}   deeper # no comment\n\n{pad}end  \n"),
-            5 => self.text += &format!(" >-\n\n{pad}- folded\n{pad}k: v\n"),
-            6 => self.text += &format!(" \"one\n\n{pad}two\"\n"),
-            7 => self.text += &format!(" [a, # of a\n{pad}b,\n\n{pad}c]\n"),
+            4 => {
+                self.text +=
+                    &format!(" |\n{indentation}text\n{indentation}   deeper # no comment\n\n{indentation}end  \n")
+            }
+            5 => self.text += &format!(" >-\n\n{indentation}- folded\n{indentation}k: v\n"),
+            6 => self.text += &format!(" \"one\n\n{indentation}two\"\n"),
+            7 => self.text += &format!(" [a, # of a\n{indentation}b,\n\n{indentation}c]\n"),
             8 | 9 => {
                 self.write_line_end();
                 self.write_filler(inner_indent);
@@ -233,9 +242,9 @@ impl RandomYamlWriter<'_> {
             }
             10 if in_list => {
                 // The map begins on the same line as the dash.
-                let gap = 1 + usize::from(self.pick(3));
-                self.text += &" ".repeat(gap);
-                self.write_map_entries(parent_column + 1 + gap, depth + 1);
+                let gap_width = 1 + usize::from(self.pick(3));
+                self.text += &" ".repeat(gap_width);
+                self.write_map_entries(parent_column + 1 + gap_width, depth + 1);
             }
             _ => {
                 self.write_line_end();
@@ -296,7 +305,7 @@ proptest! {
         let documents = parse_documents(&file(&text));
         prop_assert!(documents.is_ok(), "{documents:?}\n{text}");
         match format_file(&file(&text)) {
-            Ok(new) => prop_assert_eq!(format_file(&file(&new)), Ok(new)),
+            Ok(formatted_text) => prop_assert_eq!(format_file(&file(&formatted_text)), Ok(formatted_text)),
             Err(error) => prop_assert!(false, "{error:?}\n{text}\nformatted:\n{}", format_text(&text, &documents.unwrap())),
         }
     }

@@ -17,7 +17,7 @@ use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, OperationSett
 use std::collections::BTreeMap;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &AgentCatalogue, report: &mut FindingReport) {
-    let mut agent_lookup = AgentExistenceChecker {
+    let mut existence_checker = AgentExistenceChecker {
         catalogue,
         agents_by_prefix: agents_by_name_prefix(catalogue),
         suggestions: BTreeMap::new(),
@@ -30,7 +30,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
             let message = format!("`{}` works only with Pacemaker: it {reason}", resource.agent);
             report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(alternative.into()));
         }
-        agent_lookup.check_installed(doc, &resource.agent, report);
+        existence_checker.check_installed(doc, &resource.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {
             check_resource_params(doc, resource, metadata, catalogue, report);
             let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, resource);
@@ -49,7 +49,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
         if device.agent.starts_with(hafen_model::FencingDevice::STONITH_PREFIX) {
             report_unsupported_agent(doc, &device.agent, report);
         }
-        agent_lookup.check_installed(doc, &device.agent, report);
+        existence_checker.check_installed(doc, &device.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&device.agent) {
             check_device_params(doc, device, metadata, catalogue, report);
             if !catalogue.bundled.contains_key(&device.agent) {
@@ -70,16 +70,16 @@ pub fn agent_name_prefix(agent: &str) -> Option<&str> {
     if agent.starts_with("fence_") {
         return Some("fence_");
     }
-    let end = agent.strip_prefix("ocf:")?.find(':')?;
-    agent.get(.."ocf:".len() + end + 1)
+    let provider_len = agent.strip_prefix("ocf:")?.find(':')?;
+    agent.get(.."ocf:".len() + provider_len + 1)
 }
 
 /// Groups the known agents by their name prefix, such as `ocf:heartbeat:`. The listed names have that prefix removed.
 fn agents_by_name_prefix(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
     let mut agents_by_prefix: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for agent in catalogue.installed.iter().chain(catalogue.bundled.keys()) {
-        if let Some(family) = agent_name_prefix(agent) {
-            agents_by_prefix.entry(family).or_default().push(&agent[family.len()..]);
+        if let Some(name_prefix) = agent_name_prefix(agent) {
+            agents_by_prefix.entry(name_prefix).or_default().push(&agent[name_prefix.len()..]);
         }
     }
     agents_by_prefix
@@ -95,8 +95,8 @@ struct AgentExistenceChecker<'a> {
 
 impl AgentExistenceChecker<'_> {
     fn check_installed(&mut self, doc: &ManifestDoc, agent: &str, report: &mut FindingReport) {
-        let Some(family) = agent_name_prefix(agent) else { return };
-        let Some(family_agents) = self.agents_by_prefix.get(family) else { return };
+        let Some(name_prefix) = agent_name_prefix(agent) else { return };
+        let Some(agents_with_prefix) = self.agents_by_prefix.get(name_prefix) else { return };
         let catalogue = self.catalogue;
         if catalogue.installed.contains(agent)
             || catalogue.metadata.contains_key(agent)
@@ -104,16 +104,16 @@ impl AgentExistenceChecker<'_> {
         {
             return;
         }
-        let is_family_installed = catalogue.installed.iter().any(|other| other.starts_with(family));
-        let name = &agent[family.len()..];
+        let is_prefix_installed = catalogue.installed.iter().any(|other| other.starts_with(name_prefix));
+        let name = &agent[name_prefix.len()..];
         let suggestion = self.suggestions.entry(agent.to_owned()).or_insert_with(|| {
-            suggest::closest_match(name, family_agents.iter().copied())
-                .map(|nearest| format!("did you mean `{family}{nearest}`?"))
+            suggest::closest_match(name, agents_with_prefix.iter().copied())
+                .map(|nearest| format!("did you mean `{name_prefix}{nearest}`?"))
         });
-        let missing_package = if is_family_installed {
+        let missing_package = if is_prefix_installed {
             None
         } else {
-            catalogue.bundled.iter().find(|(other, _)| other.starts_with(family)).map(|(_, package)| package)
+            catalogue.bundled.iter().find(|(other, _)| other.starts_with(name_prefix)).map(|(_, package)| package)
         };
         let (code, message) = match missing_package {
             // The built-in agent snapshot covers one version of the package, and other versions may have more agents.
@@ -124,7 +124,7 @@ impl AgentExistenceChecker<'_> {
             Some(package) => (Code::UnknownAgent, format!("there is no agent `{agent}` in {package}")),
             // Fence agents come in many packages, so one that is missing here may still be installed on the nodes. That
             // is only a warning, unless the name looks like a typo.
-            None if family == "fence_" && suggestion.is_none() => {
+            None if name_prefix == "fence_" && suggestion.is_none() => {
                 (Code::UnknownFenceAgent, format!("there is no agent `{agent}` here"))
             }
             None => (Code::UnknownAgent, format!("there is no agent `{agent}` here")),
@@ -156,25 +156,27 @@ fn check_suggested_timeouts(
 ) {
     let mut suggested_timeouts = Vec::new();
     for &(name, action) in operations {
-        let name_text = name.to_string();
-        let Some(suggested) = metadata.actions.get(action).and_then(|action| action.timeout) else { continue };
+        let operation_key = name.to_string();
+        let Some(suggested_timeout) = metadata.actions.get(action).and_then(|action| action.timeout) else { continue };
         let configured_timeout = settings.operation(name).and_then(|operation| operation.timeout).map(|time| time.0);
         match configured_timeout {
-            None if suggested > OperationSettings::DEFAULT_TIMEOUT => {
-                suggested_timeouts.push(format!("{name}: {{ timeout: {} }}", duration::format(suggested)));
+            None if suggested_timeout > OperationSettings::DEFAULT_TIMEOUT => {
+                suggested_timeouts.push(format!("{name}: {{ timeout: {} }}", duration::format(suggested_timeout)));
             }
-            Some(configured_timeout) if configured_timeout < suggested => {
-                let suggested = duration::format(suggested);
+            Some(configured_timeout) if configured_timeout < suggested_timeout => {
+                let suggested_timeout = duration::format(suggested_timeout);
                 let message = format!(
-                    "`{}` suggests {suggested} for `{name}`, not {}",
+                    "`{}` suggests {suggested_timeout} for `{name}`, not {}",
                     resource.agent,
                     duration::format(configured_timeout)
                 );
                 let help = match name {
-                    OpName::Stop => format!("write `timeout: {suggested}`; a stop that takes too long fences its node"),
-                    _ => format!("write `timeout: {suggested}`, or waive this if you have measured it"),
+                    OpName::Stop => {
+                        format!("write `timeout: {suggested_timeout}`; a stop that takes too long fences its node")
+                    }
+                    _ => format!("write `timeout: {suggested_timeout}`, or waive this if you have measured it"),
                 };
-                let span = doc.span(&["operations", &name_text, "timeout"]);
+                let span = doc.span(&["operations", &operation_key, "timeout"]);
                 report.add(Code::ShortExplicitTimeout, doc.file, span, message, Some(help));
             }
             None | Some(_) => {}
@@ -209,8 +211,9 @@ fn check_unique_params(tree: &DocumentTree, catalogue: &AgentCatalogue, report: 
                 continue;
             }
             match first_doc_by_value.get(&(resource.agent.as_str(), key.as_str(), value.0.as_str())) {
-                Some(other) => {
-                    let message = format!("`{}` already has `{key}: {}`, which must be unique", other.name, value.0);
+                Some(first_doc) => {
+                    let message =
+                        format!("`{}` already has `{key}: {}`, which must be unique", first_doc.name, value.0);
                     report.add(Code::DuplicateUniqueParam, doc.file, doc.span(&["params", key]), message, None);
                 }
                 None => {

@@ -30,8 +30,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
 
 fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, order) in tree.orders() {
-        let has_end = [order.first.is_some(), order.then.is_some()];
-        check_resource_pair_or_sets(doc, has_end, ["first", "then"], order.sets.as_ref().map(Vec::len), report);
+        let is_side_set = [order.first.is_some(), order.then.is_some()];
+        check_resource_pair_or_sets(doc, is_side_set, ["first", "then"], order.sets.as_ref().map(Vec::len), report);
         check_order_any_of_field(doc, order, report);
         for pair in constraints::expand_order_to_pairs(order) {
             for first in std::iter::once(&pair.first).chain(&pair.alternatives) {
@@ -62,22 +62,22 @@ fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut F
 /// not both.
 fn check_resource_pair_or_sets(
     doc: &ManifestDoc,
-    has_end: [bool; 2],
-    end_names: [&str; 2],
+    is_side_set: [bool; 2],
+    side_fields: [&str; 2],
     set_count: Option<usize>,
     report: &mut FindingReport,
 ) {
     match set_count {
         None => {
-            let Some(missing_index) = has_end.iter().position(|is_set| !is_set) else { return };
-            let help = format!("write `{}` and `{}`, or `sets`", end_names[0], end_names[1]);
-            let message = format!("`{}` is missing in `spec`", end_names[missing_index]);
+            let Some(missing_index) = is_side_set.iter().position(|is_set| !is_set) else { return };
+            let help = format!("write `{}` and `{}`, or `sets`", side_fields[0], side_fields[1]);
+            let message = format!("`{}` is missing in `spec`", side_fields[missing_index]);
             report.add(Code::MissingField, doc.file, doc.span(&[]), message, Some(help));
         }
         Some(0) => report.add(Code::EmptyList, doc.file, doc.span(&["sets"]), "no sets are named", None),
-        Some(_) if !has_end.contains(&true) => {}
+        Some(_) if !is_side_set.contains(&true) => {}
         Some(_) => {
-            let message = format!("`sets` stand instead of `{}` and `{}`", end_names[0], end_names[1]);
+            let message = format!("`sets` stand instead of `{}` and `{}`", side_fields[0], side_fields[1]);
             let help = "keep one of the two forms".to_owned();
             report.add(Code::ContradictingFields, doc.file, doc.key_span(&["sets"]), message, Some(help));
         }
@@ -108,19 +108,19 @@ fn check_order_any_of_field(doc: &ManifestDoc, order: &RawOrder, report: &mut Fi
 fn check_constraint_self_reference(
     doc: &ManifestDoc,
     topology: &ResourceTopology,
-    left: &ResourceId,
-    right: &ResourceId,
+    first_name: &ResourceId,
+    second_name: &ResourceId,
     path: &[&str],
     report: &mut FindingReport,
 ) {
-    let left = left.as_str();
-    let right = right.as_str();
-    let message = if left == right {
-        format!("`{left}` is at both ends")
-    } else if topology.contains(left, right) {
-        format!("`{right}` is a part of `{left}`")
-    } else if topology.contains(right, left) {
-        format!("`{left}` is a part of `{right}`")
+    let first_name = first_name.as_str();
+    let second_name = second_name.as_str();
+    let message = if first_name == second_name {
+        format!("`{first_name}` is at both ends")
+    } else if topology.contains(first_name, second_name) {
+        format!("`{second_name}` is a part of `{first_name}`")
+    } else if topology.contains(second_name, first_name) {
+        format!("`{first_name}` is a part of `{second_name}`")
     } else {
         return;
     };
@@ -174,8 +174,14 @@ fn check_weight_has_effect(
 
 fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, colocation) in tree.colocations() {
-        let has_end = [colocation.resource.is_some(), colocation.with.is_some()];
-        check_resource_pair_or_sets(doc, has_end, ["resource", "with"], colocation.sets.as_ref().map(Vec::len), report);
+        let is_side_set = [colocation.resource.is_some(), colocation.with.is_some()];
+        check_resource_pair_or_sets(
+            doc,
+            is_side_set,
+            ["resource", "with"],
+            colocation.sets.as_ref().map(Vec::len),
+            report,
+        );
         for pair in constraints::expand_colocation_to_pairs(colocation, |_| Influence::Always) {
             check_constraint_self_reference(
                 doc,
@@ -222,42 +228,55 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
             }
         }
     }
-    let required: Vec<_> =
+    let required_colocations: Vec<_> =
         colocation_pairs_with_doc.iter().filter(|(_, pair)| pair.strength == Strength::Required).collect();
-    let mut unit_ids: BTreeMap<ContainerAndRole, usize> = BTreeMap::new();
+    let mut index_by_side: BTreeMap<ContainerAndRole, usize> = BTreeMap::new();
     let mut requiring_doc_by_pair: BTreeMap<_, &ManifestDoc> = BTreeMap::new();
-    for (doc, colocation) in &required {
-        let left = outermost_container_and_role(topology, &colocation.resource);
-        let right = outermost_container_and_role(topology, &colocation.with);
-        requiring_doc_by_pair.entry((left.min(right), left.max(right))).or_insert(doc);
-        for end in [left, right] {
-            let next_id = unit_ids.len();
-            unit_ids.entry(end).or_insert(next_id);
+    for (doc, colocation) in &required_colocations {
+        let dependent_side = outermost_container_and_role(topology, &colocation.resource);
+        let with_side = outermost_container_and_role(topology, &colocation.with);
+        requiring_doc_by_pair.entry((dependent_side.min(with_side), dependent_side.max(with_side))).or_insert(doc);
+        for end in [dependent_side, with_side] {
+            let next_index = index_by_side.len();
+            index_by_side.entry(end).or_insert(next_index);
         }
     }
 
-    let mut colocated_units = UnionFind::<usize>::new(unit_ids.len());
-    for (_, colocation) in &required {
-        let left = outermost_container_and_role(topology, &colocation.resource);
-        let right = outermost_container_and_role(topology, &colocation.with);
-        if runs_on_one_node(topology, left) && runs_on_one_node(topology, right) {
-            colocated_units.union(unit_ids[&left], unit_ids[&right]);
+    let mut colocated_sides = UnionFind::<usize>::new(index_by_side.len());
+    for (_, colocation) in &required_colocations {
+        let dependent_side = outermost_container_and_role(topology, &colocation.resource);
+        let with_side = outermost_container_and_role(topology, &colocation.with);
+        if runs_on_one_node(topology, dependent_side) && runs_on_one_node(topology, with_side) {
+            colocated_sides.union(index_by_side[&dependent_side], index_by_side[&with_side]);
         }
     }
     for (doc, colocation) in colocation_pairs_with_doc.iter().filter(|(_, pair)| pair.strength == Strength::Forbidden) {
-        let left = outermost_container_and_role(topology, &colocation.resource);
-        let right = outermost_container_and_role(topology, &colocation.with);
-        let a = &colocation.resource.resource;
-        let b = &colocation.with.resource;
-        let message = if let Some(first) = requiring_doc_by_pair.get(&(left.min(right), left.max(right))) {
-            let location = report.format_location(first.file, first.name_span());
-            format!("`{a}` and `{b}` must be together by the colocation `{}` ({location})", first.name)
-        } else if left == right && runs_on_one_node(topology, left) && a != b {
-            format!("`{a}` and `{b}` are together in the group `{}`", left.0)
-        } else if unit_ids.get(&left).zip(unit_ids.get(&right)).is_some_and(|(a, b)| colocated_units.equiv(*a, *b))
-            && left != right
+        let dependent_side = outermost_container_and_role(topology, &colocation.resource);
+        let with_side = outermost_container_and_role(topology, &colocation.with);
+        let dependent = &colocation.resource.resource;
+        let with_resource = &colocation.with.resource;
+        let message = if let Some(requiring_doc) =
+            requiring_doc_by_pair.get(&(dependent_side.min(with_side), dependent_side.max(with_side)))
         {
-            format!("`{a}` and `{b}` are kept together by other colocations with `strength: Required`")
+            let location = report.format_location(requiring_doc.file, requiring_doc.name_span());
+            format!(
+                "`{dependent}` and `{with_resource}` must be together by the colocation `{}` ({location})",
+                requiring_doc.name
+            )
+        } else if dependent_side == with_side
+            && runs_on_one_node(topology, dependent_side)
+            && dependent != with_resource
+        {
+            format!("`{dependent}` and `{with_resource}` are together in the group `{}`", dependent_side.0)
+        } else if index_by_side
+            .get(&dependent_side)
+            .zip(index_by_side.get(&with_side))
+            .is_some_and(|(dependent, with_resource)| colocated_sides.equiv(*dependent, *with_resource))
+            && dependent_side != with_side
+        {
+            format!(
+                "`{dependent}` and `{with_resource}` are kept together by other colocations with `strength: Required`"
+            )
         } else {
             continue;
         };
@@ -267,7 +286,7 @@ fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, 
 }
 
 fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let all_nodes_known = !tree.has_unreadable_documents && !tree.kinds_with_invalid_docs.contains(&Kind::Node);
+    let are_all_nodes_known = !tree.has_unreadable_documents && !tree.kinds_with_invalid_docs.contains(&Kind::Node);
     for (doc, location) in tree.locations() {
         if role_needs_promotable_clone(location.role) {
             check_resource_is_promotable(
@@ -312,7 +331,7 @@ fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
             RawSelector::Nodes(nodes) => {
                 if let Some(rule) = &nodes.rule {
                     rules::check(doc, &["nodes", "rule"], rule, report);
-                } else if all_nodes_known
+                } else if are_all_nodes_known
                     && !tree.nodes().any(|(node, _)| selects_node(&location.nodes, node) == Some(true))
                 {
                     let span = doc.span(&["nodes", "matchLabels"]);
@@ -390,21 +409,23 @@ fn warn_about_witness_in_location(
 /// Reports `Required` and `Forbidden` locations for the same resource and node.
 fn check_location_conflicts(tree: &DocumentTree, report: &mut FindingReport) {
     type LocationsWithDocs<'a> = Vec<(&'a ManifestDoc, &'a RawLocation)>;
-    let mut required: BTreeMap<(&str, Option<Role>), LocationsWithDocs> = BTreeMap::new();
+    let mut required_by_resource_and_role: BTreeMap<(&str, Option<Role>), LocationsWithDocs> = BTreeMap::new();
 
     for (doc, location) in tree.locations().filter(|(_, location)| location.strength() == Strength::Required) {
-        required.entry((&location.resource.0, location.role)).or_default().push((doc, location));
+        required_by_resource_and_role.entry((&location.resource.0, location.role)).or_default().push((doc, location));
     }
     let nodes: Vec<&ManifestDoc> = tree.nodes().map(|(doc, _)| doc).collect();
     for (doc, location) in tree.locations().filter(|(_, location)| location.strength() == Strength::Forbidden) {
-        let required_locations =
-            required.get(&(location.resource.0.as_str(), location.role)).map_or(&[][..], Vec::as_slice);
+        let required_locations = required_by_resource_and_role
+            .get(&(location.resource.0.as_str(), location.role))
+            .map_or(&[][..], Vec::as_slice);
         for node in nodes.iter().filter(|node| selects_node(&location.nodes, node) == Some(true)) {
-            let conflict = required_locations.iter().find(|(_, other)| selects_node(&other.nodes, node) == Some(true));
-            let Some((other, _)) = conflict else { continue };
-            let origin = report.format_location(other.file, other.name_span());
+            let conflicting_location =
+                required_locations.iter().find(|(_, other)| selects_node(&other.nodes, node) == Some(true));
+            let Some((other, _)) = conflicting_location else { continue };
+            let other_position = report.format_location(other.file, other.name_span());
             let message = format!(
-                "`{}` is forbidden on `{}`, but required there by `{}` ({origin})",
+                "`{}` is forbidden on `{}`, but required there by `{}` ({other_position})",
                 location.resource.0, node.name, other.name
             );
             report.add(

@@ -101,10 +101,10 @@ impl<'a> OrderGraphBuilder<'a> {
         index
     }
 
-    fn add_edge(&mut self, from: OrderVertex<'a>, to: OrderVertex<'a>, origin: OrderEdgeOrigin<'a>) {
-        let from = self.vertex_index(from);
-        let to = self.vertex_index(to);
-        self.graph.add_edge(from, to, origin);
+    fn add_edge(&mut self, from_vertex: OrderVertex<'a>, to_vertex: OrderVertex<'a>, origin: OrderEdgeOrigin<'a>) {
+        let from_vertex = self.vertex_index(from_vertex);
+        let to_vertex = self.vertex_index(to_vertex);
+        self.graph.add_edge(from_vertex, to_vertex, origin);
     }
 
     fn add_container_member_edges(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
@@ -127,13 +127,13 @@ impl<'a> OrderGraphBuilder<'a> {
                     self.add_container_member_edges(group, member, action);
                 }
                 for pair in members.windows(2) {
-                    let (before, after) = match action {
+                    let (earlier, later) = match action {
                         OrderAction::Start | OrderAction::Promote => (pair[0], pair[1]),
                         OrderAction::Stop | OrderAction::Demote => (pair[1], pair[0]),
                     };
                     self.add_edge(
-                        OrderVertex::end(before, action),
-                        OrderVertex::begin(after, action),
+                        OrderVertex::end(earlier, action),
+                        OrderVertex::begin(later, action),
                         OrderEdgeOrigin::ImpliedByStructure,
                     );
                 }
@@ -143,12 +143,12 @@ impl<'a> OrderGraphBuilder<'a> {
             for action in ALL_ORDER_ACTIONS {
                 self.add_container_member_edges(name, &clone.resource.0, action);
             }
-            for (before, after) in
+            for (earlier, later) in
                 [(OrderAction::Start, OrderAction::Promote), (OrderAction::Demote, OrderAction::Stop)]
             {
                 self.add_edge(
-                    OrderVertex::end(name, before),
-                    OrderVertex::begin(name, after),
+                    OrderVertex::end(name, earlier),
+                    OrderVertex::begin(name, later),
                     OrderEdgeOrigin::ImpliedByStructure,
                 );
             }
@@ -171,28 +171,30 @@ fn report_cycles(
     let mut builder = OrderGraphBuilder::default();
     builder.add_groups_and_clones(topology);
     for (doc, order) in &orders {
-        let first = order.first.resource.as_str();
-        let then = order.then.resource.as_str();
-        let is_self_reference = first == then || topology.contains(first, then) || topology.contains(then, first);
+        let first_resource = order.first.resource.as_str();
+        let then_resource = order.then.resource.as_str();
+        let is_self_reference = first_resource == then_resource
+            || topology.contains(first_resource, then_resource)
+            || topology.contains(then_resource, first_resource);
         // An Order with `anyOf` waits for no particular resource, so it cannot cause a cycle.
         if is_self_reference || !order.alternatives.is_empty() || !strengths.contains(&order.strength) {
             continue;
         }
-        let first_ends = OrderVertex::end(first, order.first.action);
-        let then_begins = OrderVertex::begin(then, order.then.action);
-        builder.add_edge(first_ends, then_begins, OrderEdgeOrigin::Declared(doc));
+        let end_of_first = OrderVertex::end(first_resource, order.first.action);
+        let begin_of_then = OrderVertex::begin(then_resource, order.then.action);
+        builder.add_edge(end_of_first, begin_of_then, OrderEdgeOrigin::Declared(doc));
         if order.symmetric {
-            let opposite_of_then_ends = OrderVertex::end(then, order.then.action.opposite());
-            let opposite_of_first_begins = OrderVertex::begin(first, order.first.action.opposite());
-            builder.add_edge(opposite_of_then_ends, opposite_of_first_begins, OrderEdgeOrigin::SymmetricReverse(doc));
+            let end_of_opposite_then = OrderVertex::end(then_resource, order.then.action.opposite());
+            let begin_of_opposite_first = OrderVertex::begin(first_resource, order.first.action.opposite());
+            builder.add_edge(end_of_opposite_then, begin_of_opposite_first, OrderEdgeOrigin::SymmetricReverse(doc));
         }
     }
     let graph = &builder.graph;
     let components = kosaraju_scc(graph);
-    let mut component_of = vec![0; graph.node_count()];
+    let mut component_by_vertex = vec![0; graph.node_count()];
     for (component_index, component) in components.iter().enumerate() {
         for vertex in component {
-            component_of[vertex.index()] = component_index;
+            component_by_vertex[vertex.index()] = component_index;
         }
     }
     // Report each combination of Order documents only once: with symmetric Orders, a cycle of starts is also a cycle of
@@ -200,8 +202,8 @@ fn report_cycles(
     let mut reported_cycles = BTreeSet::new();
     let mut starting_edges: BTreeMap<usize, _> = BTreeMap::new();
     for edge in graph.edge_references().filter(|edge| edge.weight().doc().is_some()) {
-        let component = component_of[edge.source().index()];
-        if component == component_of[edge.target().index()] {
+        let component = component_by_vertex[edge.source().index()];
+        if component == component_by_vertex[edge.target().index()] {
             starting_edges.entry(component).or_insert(edge);
         }
     }
@@ -210,7 +212,7 @@ fn report_cycles(
     starting_edges.sort_by_key(|edge| matches!(edge.weight(), OrderEdgeOrigin::SymmetricReverse(_)));
     for edge in starting_edges {
         let Some(doc) = edge.weight().doc() else { continue };
-        let (path, mut docs) = shortest_path(graph, edge.target(), edge.source(), &component_of);
+        let (path, mut docs) = shortest_path(graph, edge.target(), edge.source(), &component_by_vertex);
         docs.insert((doc.file, doc.name.as_str()));
         if reported_cycles.insert(docs.clone()) {
             report_cycle(doc, tree, &path, &docs, code, report);
@@ -226,7 +228,7 @@ fn shortest_path<'a>(
     graph: &DiGraph<OrderVertex<'a>, OrderEdgeOrigin<'a>>,
     from: NodeIndex,
     to: NodeIndex,
-    component_of: &[usize],
+    component_by_vertex: &[usize],
 ) -> (Vec<OrderVertex<'a>>, OrderDocumentIds<'a>) {
     let mut predecessors: BTreeMap<NodeIndex, (NodeIndex, OrderEdgeOrigin)> = BTreeMap::new();
     let mut queue = VecDeque::from([from]);
@@ -234,26 +236,26 @@ fn shortest_path<'a>(
         && vertex != to
     {
         for edge in graph.edges(vertex) {
-            let next = edge.target();
-            let is_same_component = component_of[next.index()] == component_of[vertex.index()];
-            if is_same_component && next != from && !predecessors.contains_key(&next) {
-                predecessors.insert(next, (vertex, *edge.weight()));
-                queue.push_back(next);
+            let next_vertex = edge.target();
+            let is_same_component = component_by_vertex[next_vertex.index()] == component_by_vertex[vertex.index()];
+            if is_same_component && next_vertex != from && !predecessors.contains_key(&next_vertex) {
+                predecessors.insert(next_vertex, (vertex, *edge.weight()));
+                queue.push_back(next_vertex);
             }
         }
     }
     let mut path = vec![graph[to]];
-    let mut docs = BTreeSet::new();
-    let mut current = to;
-    while current != from
-        && let Some((previous, origin)) = predecessors.get(&current)
+    let mut order_docs = BTreeSet::new();
+    let mut current_vertex = to;
+    while current_vertex != from
+        && let Some((previous_vertex, origin)) = predecessors.get(&current_vertex)
     {
-        docs.extend(origin.doc().map(|doc| (doc.file, doc.name.as_str())));
-        path.push(graph[*previous]);
-        current = *previous;
+        order_docs.extend(origin.doc().map(|doc| (doc.file, doc.name.as_str())));
+        path.push(graph[*previous_vertex]);
+        current_vertex = *previous_vertex;
     }
     path.reverse();
-    (path, docs)
+    (path, order_docs)
 }
 
 fn report_cycle(

@@ -78,10 +78,10 @@ impl<'a> FileSetChecker<'a, '_> {
         key_span: SourceSpan,
         error: &TemplateError,
     ) -> Option<SourceSpan> {
-        let template = doc.root.str_at(&["spec", "files", &error.path, "text"])?;
-        let template_line = template.lines().nth(error.line as usize - 1)?;
-        let manifest = self.sources.get(key_span.file_index_or(doc.file))?.text()?;
-        let manifest_line = manifest.lines().nth((key_span.line + error.line) as usize - 1)?;
+        let template_text = doc.root.str_at(&["spec", "files", &error.path, "text"])?;
+        let template_line = template_text.lines().nth(error.line as usize - 1)?;
+        let manifest_text = self.sources.get(key_span.file_index_or(doc.file))?.text()?;
+        let manifest_line = manifest_text.lines().nth((key_span.line + error.line) as usize - 1)?;
         let indent = manifest_line.strip_suffix(template_line)?.len() as u32;
         Some(SourceSpan { file: key_span.file, ..template_error_span(error, key_span.line, indent) })
     }
@@ -142,7 +142,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 };
                 source.below_mount = true;
                 let help = match id.resource() {
-                    Some(owner) if !starts_after(self.spec, owner, mount) => {
+                    Some(owner) if !is_started_after(self.spec, owner, mount) => {
                         format!("add an Order with `{mount}` first, then `{owner}`")
                     }
                     Some(_) if source.adopt => continue,
@@ -243,15 +243,15 @@ impl<'a> FileSetChecker<'a, '_> {
 }
 
 /// Whether groups and Orders start `then` after `first`.
-fn starts_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
+fn is_started_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
     let mut unvisited_resources = vec![then];
-    let mut visited = BTreeSet::new();
+    let mut visited_resources = BTreeSet::new();
     while let Some(later) = unvisited_resources.pop() {
         for earlier in direct_start_predecessors(spec, later) {
             if earlier == first {
                 return true;
             }
-            if visited.insert(earlier) {
+            if visited_resources.insert(earlier) {
                 unvisited_resources.push(earlier);
             }
         }

@@ -148,8 +148,8 @@ fn cluster_port_conflict(
     let address = resource.params.get("ip").and_then(|ip| parse_host_address(ip));
     let is_node_address =
         address.is_none_or(|address| address.is_unspecified() || owner_by_address.contains_key(&address));
-    let blocks_hafen = resource.params.get("portno")?.split(',').any(|ports| contains_port(ports, DEFAULT_PORT));
-    if !is_node_address || !blocks_hafen {
+    let blocks_hafen_port = resource.params.get("portno")?.split(',').any(|ports| contains_port(ports, DEFAULT_PORT));
+    if !is_node_address || !blocks_hafen_port {
         return None;
     }
     Some(NodeDisruptionFinding {
@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn units_mounts_and_ports_that_a_node_needs_are_refused() {
-        for (spec, refused) in [
+        for (spec, should_be_refused) in [
             ("agent: 'systemd:hafen'", true),
             ("agent: 'systemd:var-lib-hafen.mount'", true),
             ("agent: 'systemd:srv-shop.mount'", false),
@@ -226,7 +226,7 @@ mod tests {
             ("agent: 'ocf:heartbeat:portblock', params: { portno: '80,7000:8000' }", true),
             ("agent: 'ocf:heartbeat:portblock', params: { portno: '7443', ip: 192.0.2.80 }", false),
         ] {
-            assert_eq!(is_refused(spec), refused, "{spec}");
+            assert_eq!(is_refused(spec), should_be_refused, "{spec}");
         }
     }
 }

@@ -111,11 +111,11 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
         }
         return;
     };
-    let names = voters.iter().map(|(doc, _)| format!("`{}`", doc.name)).collect::<Vec<_>>().join(", ");
+    let voter_names = voters.iter().map(|(doc, _)| format!("`{}`", doc.name)).collect::<Vec<_>>().join(", ");
     let span = last_voter.name_span();
     match voters.len() {
         2 if !has_witness => {
-            let message = format!("two voters ({names}) without a witness: neither can go on alone");
+            let message = format!("two voters ({voter_names}) without a witness: neither can go on alone");
             let help = "add a third voter, or a small machine with `role: Witness`".to_owned();
             report.add(Code::TwoVoters, last_voter.file, span, message, Some(help));
         }
@@ -148,14 +148,14 @@ fn check_failure_detection(doc: &ManifestDoc, cluster: &RawCluster, report: &mut
     let suspect_after = duration_or_default(detection.suspect_after, FailureDetection::DEFAULT.suspect_after);
     let field = if detection.suspect_after.is_some() { "suspectAfter" } else { "heartbeat" };
     let span = doc.span(&["detection", field]);
-    let description =
+    let timing_text =
         format!("{} with a heartbeat every {}", duration::format(suspect_after), duration::format(heartbeat));
     if suspect_after <= heartbeat {
         report.add(
             Code::SuspectAfterWithinHeartbeat,
             doc.file,
             span,
-            format!("nodes would be suspect after {description}"),
+            format!("nodes would be suspect after {timing_text}"),
             None,
         );
     } else if suspect_after < heartbeat * 3 {
@@ -164,7 +164,7 @@ fn check_failure_detection(doc: &ManifestDoc, cluster: &RawCluster, report: &mut
             Code::SuspectAfterTooShort,
             doc.file,
             span,
-            format!("nodes are suspect after {description}"),
+            format!("nodes are suspect after {timing_text}"),
             Some(help),
         );
     }

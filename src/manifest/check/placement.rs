@@ -37,26 +37,26 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         locations.entry(&location.resource.0).or_default().push((doc, location));
     }
     let checker = PlacementChecker { tree, topology, nodes, locations };
-    let mut units: BTreeMap<&str, ColocatedResources> = BTreeMap::new();
+    let mut colocated_sets: BTreeMap<&str, ColocatedResources> = BTreeMap::new();
     for (doc, resource) in tree.resources() {
-        let resource_unit = checker.placement_limits_of_resource(&doc.name, resource);
-        if resource_unit.eligible_nodes.is_empty() {
-            let reason = checker.describe_excluded_nodes(&[&resource_unit], report);
+        let single_resource_set = checker.single_resource_set_of(&doc.name, resource);
+        if single_resource_set.eligible_nodes.is_empty() {
+            let reason = checker.describe_excluded_nodes(&[&single_resource_set], report);
             let message = format!("`{}` can run nowhere: {reason}", doc.name);
             let help = "remove or weaken one of these constraints".to_owned();
             report.add(Code::RunsNowhere, doc.file, doc.name_span(), message, Some(help));
         }
         let name = topology.group_of(&doc.name).unwrap_or(&doc.name);
-        if let Some(unit) = units.get_mut(name) {
-            unit.merge(&resource_unit);
+        if let Some(colocated_set) = colocated_sets.get_mut(name) {
+            colocated_set.merge(&single_resource_set);
         } else {
-            units.insert(name, resource_unit);
+            colocated_sets.insert(name, single_resource_set);
         }
     }
-    for (name, unit) in &units {
-        checker.check_capacity(name, unit, report);
+    for (name, colocated_set) in &colocated_sets {
+        checker.check_capacity(name, colocated_set, report);
     }
-    checker.check_colocations(units, report);
+    checker.check_colocations(colocated_sets, report);
 }
 
 struct PlacementChecker<'a> {
@@ -70,6 +70,7 @@ struct PlacementChecker<'a> {
 /// This module calls such a set a unit.
 #[derive(Clone)]
 struct ColocatedResources<'a> {
+    /// The nodes that may run all these resources, as indexes into `PlacementChecker::nodes`.
     eligible_nodes: BTreeSet<usize>,
     /// For each excluded node, the first constraint that excludes it.
     excluding_location_by_node: BTreeMap<usize, &'a ManifestDoc>,
@@ -94,7 +95,7 @@ impl<'a> ColocatedResources<'a> {
 
 /// A union-find structure over [`ColocatedResources`]s. A `Required` colocation merges two of them.
 struct ColocationUnionFind<'a> {
-    by_name: BTreeMap<&'a str, ColocatedResources<'a>>,
+    sets_by_name: BTreeMap<&'a str, ColocatedResources<'a>>,
     /// Maps the name of each merged set of colocated resources to the name of the set that absorbed it.
     union_find_parents: BTreeMap<&'a str, &'a str>,
 }
@@ -103,7 +104,7 @@ impl<'a> ColocationUnionFind<'a> {
     /// The name of the [`ColocatedResources`] into which the unit `name` has been merged, or `name` itself if it was
     /// not merged.
     fn find_root(&self, name: &str) -> Option<&'a str> {
-        let (mut root, _) = self.by_name.get_key_value(name)?;
+        let (mut root, _) = self.sets_by_name.get_key_value(name)?;
         while let Some(next) = self.union_find_parents.get(root) {
             root = next;
         }
@@ -112,16 +113,16 @@ impl<'a> ColocationUnionFind<'a> {
 
     /// Records that the set of resources `absorbed_name` was merged into the set `root`, and stores the combined set
     /// under the name `root`.
-    fn replace(&mut self, absorbed_name: &'a str, root: &'a str, merged: ColocatedResources<'a>) {
+    fn record_merge(&mut self, absorbed_name: &'a str, root: &'a str, merged_set: ColocatedResources<'a>) {
         self.union_find_parents.insert(absorbed_name, root);
-        self.by_name.insert(root, merged);
+        self.sets_by_name.insert(root, merged_set);
     }
 }
 
 impl<'a> PlacementChecker<'a> {
     /// Builds the [`ColocatedResources`] of one resource. Its eligible nodes follow from the Locations of the resource
     /// and of its group, clone and bundle.
-    fn placement_limits_of_resource(&self, resource: &'a str, document: &'a RawResource) -> ColocatedResources<'a> {
+    fn single_resource_set_of(&self, resource: &'a str, document: &'a RawResource) -> ColocatedResources<'a> {
         let mut locations: Vec<(&ManifestDoc, &RawLocation)> = Vec::new();
         for name in self.topology.resource_and_containers(resource) {
             locations.extend(self.locations.get(name).into_iter().flatten());
@@ -129,7 +130,7 @@ impl<'a> PlacementChecker<'a> {
         let utilization = document.utilization.iter().flatten();
         let demand =
             utilization.map(|(capacity_name, RawQuantity(amount))| (capacity_name.as_str(), *amount)).collect();
-        let mut unit = ColocatedResources {
+        let mut colocated_set = ColocatedResources {
             eligible_nodes: BTreeSet::new(),
             excluding_location_by_node: BTreeMap::new(),
             demand,
@@ -137,19 +138,21 @@ impl<'a> PlacementChecker<'a> {
         };
         for (node_index, (node, _)) in self.nodes.iter().enumerate() {
             if let Some((doc, _)) = locations.iter().find(|(_, location)| excludes_node(location, node)) {
-                unit.excluding_location_by_node.insert(node_index, doc);
+                colocated_set.excluding_location_by_node.insert(node_index, doc);
             } else {
-                unit.eligible_nodes.insert(node_index);
+                colocated_set.eligible_nodes.insert(node_index);
             }
         }
-        unit
+        colocated_set
     }
 
     /// Lists the excluded nodes with their constraints: ``not on n1, n2 by `a` (f.yaml:1:2), not on n3 by `b`
     /// (f.yaml:5:2)``.
-    fn describe_excluded_nodes(&self, units: &[&ColocatedResources<'a>], report: &FindingReport) -> String {
+    fn describe_excluded_nodes(&self, colocated_sets: &[&ColocatedResources<'a>], report: &FindingReport) -> String {
         let mut nodes_by_constraint: Vec<(&ManifestDoc, Vec<&str>)> = Vec::new();
-        for (node_index, doc) in units.iter().flat_map(|unit| &unit.excluding_location_by_node) {
+        for (node_index, doc) in
+            colocated_sets.iter().flat_map(|colocated_set| &colocated_set.excluding_location_by_node)
+        {
             let node = self.nodes[*node_index].0.name.as_str();
             match nodes_by_constraint.iter_mut().find(|(other, _)| std::ptr::eq(*other, *doc)) {
                 Some((_, nodes)) if nodes.contains(&node) => {}
@@ -157,15 +160,15 @@ impl<'a> PlacementChecker<'a> {
                 None => nodes_by_constraint.push((doc, vec![node])),
             }
         }
-        let mut parts = Vec::new();
+        let mut exclusions = Vec::new();
         for (doc, nodes) in nodes_by_constraint.iter().take(MAX_LISTED_CONSTRAINTS) {
             let location = report.format_location(doc.file, doc.name_span());
-            parts.push(format!("not on {} by `{}` ({location})", nodes.join(", "), doc.name));
+            exclusions.push(format!("not on {} by `{}` ({location})", nodes.join(", "), doc.name));
         }
         if nodes_by_constraint.len() > MAX_LISTED_CONSTRAINTS {
-            parts.push(format!("and {} more", nodes_by_constraint.len() - MAX_LISTED_CONSTRAINTS));
+            exclusions.push(format!("and {} more", nodes_by_constraint.len() - MAX_LISTED_CONSTRAINTS));
         }
-        parts.join(", ")
+        exclusions.join(", ")
     }
 
     fn node_names(&self, nodes: &BTreeSet<usize>) -> String {
@@ -174,15 +177,16 @@ impl<'a> PlacementChecker<'a> {
 
     /// Describes the capacity that the resources need and that no eligible node has. Returns `None` if they fit on at
     /// least one eligible node.
-    fn capacity_shortfall(&self, unit: &ColocatedResources) -> Option<String> {
-        if unit.eligible_nodes.is_empty()
-            || unit.eligible_nodes.iter().any(|node| self.has_enough_capacity(*node, unit))
+    fn capacity_shortfall(&self, colocated_set: &ColocatedResources) -> Option<String> {
+        if colocated_set.eligible_nodes.is_empty()
+            || colocated_set.eligible_nodes.iter().any(|node| self.has_enough_capacity(*node, colocated_set))
         {
             return None;
         }
         let mut demands = Vec::new();
-        for (name, amount) in &unit.demand {
-            let largest_capacity = unit.eligible_nodes.iter().map(|node| self.capacity(*node, name)).max().unwrap_or(0);
+        for (name, amount) in &colocated_set.demand {
+            let largest_capacity =
+                colocated_set.eligible_nodes.iter().map(|node| self.capacity(*node, name)).max().unwrap_or(0);
             if *amount > largest_capacity {
                 return Some(format!(
                     "{amount} of `{name}`, of which no node that may run this has more than {largest_capacity}"
@@ -194,8 +198,8 @@ impl<'a> PlacementChecker<'a> {
     }
 
     /// Whether these colocated resources fit on the node if nothing else runs there.
-    fn has_enough_capacity(&self, node_index: usize, unit: &ColocatedResources) -> bool {
-        unit.demand.iter().all(|(name, amount)| *amount <= self.capacity(node_index, name))
+    fn has_enough_capacity(&self, node_index: usize, colocated_set: &ColocatedResources) -> bool {
+        colocated_set.demand.iter().all(|(name, amount)| *amount <= self.capacity(node_index, name))
     }
 
     fn capacity(&self, node_index: usize, name: &str) -> i64 {
@@ -203,22 +207,24 @@ impl<'a> PlacementChecker<'a> {
         node.capacity.as_ref().and_then(|capacity| capacity.get(name)).map_or(0, |RawQuantity(amount)| *amount)
     }
 
-    fn check_capacity(&self, name: &str, unit: &ColocatedResources, report: &mut FindingReport) {
-        let Some(shortfall) = self.capacity_shortfall(unit) else { return };
+    fn check_capacity(&self, name: &str, colocated_set: &ColocatedResources, report: &mut FindingReport) {
+        let Some(shortfall) = self.capacity_shortfall(colocated_set) else { return };
         let Some(doc) = self.tree.find(Kind::Resource, name) else { return };
         let message = format!("`{name}` takes {shortfall}");
-        let help = format!("correct `utilization` or the `capacity` of {}", self.node_names(&unit.eligible_nodes));
+        let help =
+            format!("correct `utilization` or the `capacity` of {}", self.node_names(&colocated_set.eligible_nodes));
         report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
     }
 
     /// Checks the `Required` and `Forbidden` colocations in order. Each `Required` one merges two
     /// [`ColocatedResources`]s, so later checks see the combined restrictions.
-    fn check_colocations(&self, units: BTreeMap<&'a str, ColocatedResources<'a>>, report: &mut FindingReport) {
-        let mut units = ColocationUnionFind { by_name: units, union_find_parents: BTreeMap::new() };
+    fn check_colocations(&self, colocated_sets: BTreeMap<&'a str, ColocatedResources<'a>>, report: &mut FindingReport) {
+        let mut colocated_sets =
+            ColocationUnionFind { sets_by_name: colocated_sets, union_find_parents: BTreeMap::new() };
         for (doc, raw) in self.tree.colocations() {
             for pair in constraints::expand_colocation_to_pairs(raw, |_| Influence::Always) {
                 if pair.node_label.is_none() && matches!(pair.strength, Strength::Required | Strength::Forbidden) {
-                    self.check_colocation(doc, &pair, &mut units, report);
+                    self.check_colocation(doc, &pair, &mut colocated_sets, report);
                 }
             }
         }
@@ -230,38 +236,47 @@ impl<'a> PlacementChecker<'a> {
         &self,
         doc: &ManifestDoc,
         pair: &Colocation,
-        units: &mut ColocationUnionFind<'a>,
+        colocated_sets: &mut ColocationUnionFind<'a>,
         report: &mut FindingReport,
     ) {
-        let a = &pair.resource.resource;
-        let b = &pair.with.resource;
-        let Some(left_name) = units.find_root(self.group_or_resource_name(a)) else { return };
-        let Some(right_name) = units.find_root(self.group_or_resource_name(b)) else { return };
-        let left = &units.by_name[left_name];
-        let right = &units.by_name[right_name];
-        if left_name == right_name || left.eligible_nodes.is_empty() || right.eligible_nodes.is_empty() {
+        let dependent = &pair.resource.resource;
+        let with_resource = &pair.with.resource;
+        let Some(dependent_set_name) = colocated_sets.find_root(self.group_or_resource_name(dependent)) else { return };
+        let Some(with_set_name) = colocated_sets.find_root(self.group_or_resource_name(with_resource)) else { return };
+        let dependent_set = &colocated_sets.sets_by_name[dependent_set_name];
+        let with_set = &colocated_sets.sets_by_name[with_set_name];
+        if dependent_set_name == with_set_name
+            || dependent_set.eligible_nodes.is_empty()
+            || with_set.eligible_nodes.is_empty()
+        {
             return;
         }
         // Replicas of a clone run on several nodes. A resource that runs with a clone needs only one of these nodes.
-        let has_clone = [a, b].iter().any(|id| self.topology.enclosing_clone(id.as_str()).is_some());
+        let has_clone =
+            [dependent, with_resource].iter().any(|id| self.topology.enclosing_clone(id.as_str()).is_some());
         if pair.strength == Strength::Forbidden {
-            if !has_clone && left.eligible_nodes == right.eligible_nodes && left.eligible_nodes.len() == 1 {
-                let node = self.node_names(&left.eligible_nodes);
-                let reason = self.describe_excluded_nodes(&[left, right], report);
+            if !has_clone
+                && dependent_set.eligible_nodes == with_set.eligible_nodes
+                && dependent_set.eligible_nodes.len() == 1
+            {
+                let node = self.node_names(&dependent_set.eligible_nodes);
+                let reason = self.describe_excluded_nodes(&[dependent_set, with_set], report);
                 let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-                let message = format!("`{a}` must not be with `{b}`, but both may run only on {node}{reason}");
+                let message = format!(
+                    "`{dependent}` must not be with `{with_resource}`, but both may run only on {node}{reason}"
+                );
                 self.report_impossible_colocation(doc, message, report);
             }
             return;
         }
-        let mut merged = left.clone();
-        merged.merge(right);
-        if merged.eligible_nodes.is_empty() {
-            let nodes_of_a = self.node_names(&left.eligible_nodes);
-            let nodes_of_b = self.node_names(&right.eligible_nodes);
-            let reason = self.describe_excluded_nodes(&[left, right], report);
+        let mut merged_set = dependent_set.clone();
+        merged_set.merge(with_set);
+        if merged_set.eligible_nodes.is_empty() {
+            let dependent_nodes = self.node_names(&dependent_set.eligible_nodes);
+            let with_nodes = self.node_names(&with_set.eligible_nodes);
+            let reason = self.describe_excluded_nodes(&[dependent_set, with_set], report);
             let message = format!(
-                "`{a}` must be with `{b}`, but may run only on {nodes_of_a}, and `{b}` on {nodes_of_b}: {reason}"
+                "`{dependent}` must be with `{with_resource}`, but may run only on {dependent_nodes}, and `{with_resource}` on {with_nodes}: {reason}"
             );
             self.report_impossible_colocation(doc, message, report);
             return;
@@ -269,21 +284,21 @@ impl<'a> PlacementChecker<'a> {
         if has_clone {
             return;
         }
-        if let Some(shortfall) = self.capacity_shortfall(&merged)
-            && self.capacity_shortfall(left).is_none()
-            && self.capacity_shortfall(right).is_none()
+        if let Some(shortfall) = self.capacity_shortfall(&merged_set)
+            && self.capacity_shortfall(dependent_set).is_none()
+            && self.capacity_shortfall(with_set).is_none()
         {
-            let message = format!("`{a}` must be with `{b}`, and together they take {shortfall}");
+            let message = format!("`{dependent}` must be with `{with_resource}`, and together they take {shortfall}");
             let help = "correct `utilization` or `capacity`, or weaken this to `Preferred`".to_owned();
             report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
             return;
         }
         // Merge the smaller set of resources into the larger one (union by size), so that `find_root` follows few
         // links.
-        if left.member_count < right.member_count {
-            units.replace(left_name, right_name, merged);
+        if dependent_set.member_count < with_set.member_count {
+            colocated_sets.record_merge(dependent_set_name, with_set_name, merged_set);
         } else {
-            units.replace(right_name, left_name, merged);
+            colocated_sets.record_merge(with_set_name, dependent_set_name, merged_set);
         }
     }
 

@@ -50,12 +50,12 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     }
     for (doc, cluster) in tree.clusters() {
         let Some(source) = &cluster.source else { continue };
-        let forge = source.report.as_ref();
+        let forge_settings = source.report.as_ref();
         let deploy_key_help = "use a deploy key (`ssh://`), or git's credential store on the nodes";
         for (path, url, help) in [
             (&["source", "url"][..], &source.url, deploy_key_help),
-            (&["source", "report", "url"], &forge.and_then(|raw| raw.url.clone()), "`token` names its file"),
-            (&["source", "report", "targetUrl"], &forge.and_then(|raw| raw.target_url.clone()), "remove it"),
+            (&["source", "report", "url"], &forge_settings.and_then(|raw| raw.url.clone()), "`token` names its file"),
+            (&["source", "report", "targetUrl"], &forge_settings.and_then(|raw| raw.target_url.clone()), "remove it"),
         ] {
             if url.as_deref().is_some_and(has_url_password) {
                 let field = path.last().copied().unwrap_or_default();

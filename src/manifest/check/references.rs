@@ -39,7 +39,7 @@ struct ReferenceChecker<'a, 'r> {
 impl<'a> ReferenceChecker<'a, '_> {
     fn check_single_cluster_document(&mut self) {
         let mut clusters = self.tree.docs.iter().filter(|doc| doc.kind == Kind::Cluster);
-        let Some(first) = clusters.next() else {
+        let Some(first_cluster) = clusters.next() else {
             if !self.tree.has_unreadable_documents {
                 let help = "add a document of kind Cluster; its spec may be `{}`".to_owned();
                 let prefix = if self.tree.docs.is_empty() { "there are no manifests here: " } else { "" };
@@ -52,7 +52,7 @@ impl<'a> ReferenceChecker<'a, '_> {
             return;
         };
         for doc in clusters {
-            let location = self.report.format_location(first.file, first.name_span());
+            let location = self.report.format_location(first_cluster.file, first_cluster.name_span());
             let message = format!("a second Cluster document; the first is at {location}");
             self.report.add(Code::SeveralClusters, doc.file, doc.name_span(), message, Some("keep one".into()));
         }
@@ -172,11 +172,11 @@ impl<'a> ReferenceChecker<'a, '_> {
                         format!("`{}` is a {}; members of groups are resources", member.0, referenced_doc.kind);
                     self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&path), message, None);
                 }
-                let Some(first) = group_doc_by_member.insert(&member.0, doc) else { continue };
-                let message = if first.name == doc.name {
+                let Some(first_group) = group_doc_by_member.insert(&member.0, doc) else { continue };
+                let message = if first_group.name == doc.name {
                     format!("`{}` is listed twice", member.0)
                 } else {
-                    format!("`{}` is already a member of the group `{}`", member.0, first.name)
+                    format!("`{}` is already a member of the group `{}`", member.0, first_group.name)
                 };
                 self.report.add(
                     Code::ResourceInTwoGroups,
@@ -201,8 +201,8 @@ impl<'a> ReferenceChecker<'a, '_> {
             } else if let Some(group) = group_by_member.get(name) {
                 let help = format!("clone the group: `resource: {group}`");
                 (format!("`{name}` is a member of the group `{group}`"), Some(help))
-            } else if let Some(first) = clone_by_resource.insert(name, &doc.name) {
-                (format!("`{name}` is already copied by the clone `{first}`"), None)
+            } else if let Some(first_clone) = clone_by_resource.insert(name, &doc.name) {
+                (format!("`{name}` is already copied by the clone `{first_clone}`"), None)
             } else {
                 continue;
             };
@@ -222,7 +222,7 @@ impl<'a> ReferenceChecker<'a, '_> {
                 self.report.add(Code::WrongReferenceKind, doc.file, doc.span(&["connection"]), message, None);
             }
         }
-        let container_of: BTreeMap<&str, &str> = self
+        let container_by_resource: BTreeMap<&str, &str> = self
             .tree
             .resources()
             .filter_map(|(doc, resource)| Some((doc.name.as_str(), resource.inside.as_ref()?.0.as_str())))
@@ -232,8 +232,9 @@ impl<'a> ReferenceChecker<'a, '_> {
             self.check_single_resource_reference(doc, &["inside"], &name.0);
             // Follow the `inside` references outwards. If they lead back to this resource, they form a cycle. The walk
             // is limited in length, because it could otherwise loop forever in a cycle of other resources.
-            let containers = std::iter::successors(Some(name.0.as_str()), |inner| container_of.get(inner).copied());
-            if containers.take(container_of.len()).any(|outer| outer == doc.name) {
+            let containers =
+                std::iter::successors(Some(name.0.as_str()), |inner| container_by_resource.get(inner).copied());
+            if containers.take(container_by_resource.len()).any(|outer| outer == doc.name) {
                 let message = format!("`{}` would run inside of itself", doc.name);
                 self.report.add(Code::SelfReference, doc.file, doc.span(&["inside"]), message, None);
             }
@@ -258,8 +259,8 @@ impl<'a> ReferenceChecker<'a, '_> {
         for (doc, bundle) in self.tree.bundles() {
             let Some(name) = &bundle.resource else { continue };
             self.check_single_resource_reference(doc, &["resource"], &name.0);
-            let description = if let Some(first) = bundle_by_resource.insert(&name.0, &doc.name) {
-                format!("inside of the bundle `{first}`")
+            let description = if let Some(first_bundle) = bundle_by_resource.insert(&name.0, &doc.name) {
+                format!("inside of the bundle `{first_bundle}`")
             } else if let Some(group) = group_by_member.get(name.0.as_str()) {
                 format!("a member of the group `{group}`")
             } else {
@@ -379,15 +380,20 @@ impl<'a> ReferenceChecker<'a, '_> {
         for node in step.attributes.iter().flat_map(BTreeMap::keys) {
             self.check_reference_in_key(doc, &["steps", step_index, "attributes", node], Kind::Node);
         }
-        for (index, failing) in step.fail.iter().flatten().enumerate() {
+        for (index, failing_operation) in step.fail.iter().flatten().enumerate() {
             let index = index.to_string();
             self.resolve_reference_at(
                 doc,
                 &["steps", step_index, "fail", &index, "resource"],
                 Kind::Resource,
-                &failing.resource,
+                &failing_operation.resource,
             );
-            self.resolve_reference_at(doc, &["steps", step_index, "fail", &index, "node"], Kind::Node, &failing.node);
+            self.resolve_reference_at(
+                doc,
+                &["steps", step_index, "fail", &index, "node"],
+                Kind::Node,
+                &failing_operation.node,
+            );
         }
     }
 

@@ -51,8 +51,8 @@ fn check_inheritable_fields(
     report: &mut FindingReport,
 ) {
     for (name, operation) in inherited.operations.into_iter().flat_map(RawOperations::configured) {
-        let name_text = name.to_string();
-        let operation_path = [prefix, &["operations", &name_text]].concat();
+        let operation_key = name.to_string();
+        let operation_path = [prefix, &["operations", &operation_key]].concat();
         check_duration_not_zero(doc, &child_path(&operation_path, "timeout"), operation.timeout, report);
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         if operation.interval.is_some_and(|interval| !interval.0.is_zero()) && !is_recurring {

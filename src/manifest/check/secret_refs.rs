@@ -302,9 +302,9 @@ fn relative_path(from_file: &str, path: &str) -> String {
     let mut dir_parts: Vec<&str> = from_file.split('/').collect();
     dir_parts.pop();
     let parts: Vec<&str> = path.split('/').collect();
-    let common_len = dir_parts.iter().zip(&parts).take_while(|(a, b)| a == b).count();
-    let parent_steps = std::iter::repeat_n("..", dir_parts.len() - common_len);
-    parent_steps.chain(parts[common_len..].iter().copied()).collect::<Vec<_>>().join("/")
+    let common_part_count = dir_parts.iter().zip(&parts).take_while(|(a, b)| a == b).count();
+    let parent_steps = std::iter::repeat_n("..", dir_parts.len() - common_part_count);
+    parent_steps.chain(parts[common_part_count..].iter().copied()).collect::<Vec<_>>().join("/")
 }
 
 #[cfg(test)]

@@ -104,12 +104,12 @@ fn check_signers(doc: &ManifestDoc, rule_index: usize, rule: &RawSignatureRule, 
     let gpg_keys = rule.signers.gpg.as_deref().unwrap_or_default();
     let files = rule.signers.files.as_deref().unwrap_or_default();
     let rule_span = signature_rule_span(doc, rule_index);
-    let accepted_count = match rule.require.unwrap_or_default() {
+    let accepted_signer_count = match rule.require.unwrap_or_default() {
         SignatureKind::Any => ssh_signers.len() + gpg_keys.len(),
         SignatureKind::Ssh => ssh_signers.len(),
         SignatureKind::Gpg => gpg_keys.len(),
     };
-    if accepted_count + files.len() == 0 {
+    if accepted_signer_count + files.len() == 0 {
         let help = "name them in `signers: { ssh: […], gpg: […], files: […] }`";
         report_bad_signature_rule(doc, rule_span, "the rule has no signer whose signature would count", help, report);
     }
@@ -173,10 +173,12 @@ fn check_signature_rules_are_protected(
     if rules.is_empty() {
         return;
     }
-    let own_path = files.get(doc.file).map(|file| file.path.as_str());
+    let cluster_doc_path = files.get(doc.file).map(|file| file.path.as_str());
     let signer_paths = rules.iter().flat_map(|rule| rule.signers.files.iter().flatten().map(String::as_str));
     let signed_paths = SignedPathMatcher::new(rules.iter().flat_map(|rule| &rule.paths));
-    if let Some(file) = own_path.into_iter().chain(signer_paths).find(|file| !signed_paths.matches(file.as_bytes())) {
+    if let Some(file) =
+        cluster_doc_path.into_iter().chain(signer_paths).find(|file| !signed_paths.matches(file.as_bytes()))
+    {
         let message = format!("no rule covers `{file}`: whoever may push could change who must sign");
         let help = format!("add `{file}` to the `paths` of one of them");
         report.add(Code::UnprotectedSignatureRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));

@@ -10,6 +10,6 @@ pub use report::FindingReport;
 
 /// The help for a misspelt word. Returns `None` if no candidate is similar enough.
 pub fn did_you_mean<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<String> {
-    let nearest = hafen_model::text::suggest::closest_match(word, candidates)?;
-    Some(format!("did you mean `{nearest}`?"))
+    let closest_candidate = hafen_model::text::suggest::closest_match(word, candidates)?;
+    Some(format!("did you mean `{closest_candidate}`?"))
 }

@@ -81,14 +81,14 @@ impl<'a> FindingReport<'a> {
 
     /// Reports waivers that matched no finding. Waivers for findings about agents are reported only if agents were
     /// checked. If the manifests have errors, nothing is reported, because some checks did not run.
-    pub fn report_unused_waivers(&mut self, agents_checked: bool) {
+    pub fn report_unused_waivers(&mut self, were_agents_checked: bool) {
         if self.has_errors {
             return;
         }
         for (file, span, code) in self.waivers.unused() {
             // Do not report waivers in an overlay's base directory, because another cluster that shares this directory
             // may need them.
-            if (agents_checked || !code.is_about_agents()) && !self.is_overlay_base_file(file) {
+            if (were_agents_checked || !code.is_about_agents()) && !self.is_overlay_base_file(file) {
                 let message = format!("nothing here has the finding {code}");
                 self.add(Code::UnusedWaiver, file, span, message, Some("remove the waiver".to_owned()));
             }

@@ -54,9 +54,9 @@ impl Waivers {
             .get_mut(&file)?
             .iter_mut()
             .filter(|waiver| waiver.code == code && waiver.lines.contains(&line) && code.can_be_waived());
-        let first = matching_waivers.next()?;
-        first.is_used = true;
-        Some(first.reason.clone())
+        let waiver = matching_waivers.next()?;
+        waiver.is_used = true;
+        Some(waiver.reason.clone())
     }
 
     /// The source spans and codes of waivers that matched no finding.
@@ -107,9 +107,9 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
         if roots.iter().any(|root| is_within_scalar(root, line_number, column)) {
             continue;
         }
-        let rest = line[comment_offset + 1..].trim_start();
-        let text_column = column + (line[comment_offset..].chars().count() - rest.chars().count()) as u32;
-        let comment = WaiverComment { file, text: rest, line: line_number, column: text_column };
+        let comment_text = line[comment_offset + 1..].trim_start();
+        let text_column = column + (line[comment_offset..].chars().count() - comment_text.chars().count()) as u32;
+        let comment = WaiverComment { file, text: comment_text, line: line_number, column: text_column };
         let waived_lines = if text_before_comment.trim().is_empty() {
             lines_covered_by_waiver(&lines, line_number, roots)
         } else {
@@ -140,6 +140,7 @@ fn waiver_comment_offset(line: &str) -> Option<usize> {
 
 /// A comment whose text begins with [`WAIVER_COMMENT_PREFIX`].
 struct WaiverComment<'a> {
+    /// The index of the file in the list of source files.
     file: usize,
     text: &'a str,
     line: u32,
@@ -150,8 +151,8 @@ struct WaiverComment<'a> {
 impl WaiverComment<'_> {
     /// Converts a byte range of the comment's text to a span in the file.
     fn span(&self, bytes: Range<usize>) -> SourceSpan {
-        let start = self.column as usize + self.text[..bytes.start].chars().count();
-        SourceSpan::in_line(self.line as usize, start..start + self.text[bytes].chars().count())
+        let start_column = self.column as usize + self.text[..bytes.start].chars().count();
+        SourceSpan::in_line(self.line as usize, start_column..start_column + self.text[bytes].chars().count())
     }
 
     /// Reads `hafen: ignore[CODE, CODE] reason` as waivers for these lines, and reports what is wrong with it.

@@ -154,7 +154,7 @@ impl GuestChecker<'_, '_> {
             let message = "no node has all volumes of this guest";
             self.add(Code::BadDiskStorage, doc.key_span(&["disks"]), message, "give them the same `nodes`");
         }
-        let fencing_enabled = guest.cluster.and_then(|raw| raw.fencing.as_ref()?.enabled).unwrap_or(true);
+        let is_fencing_enabled = guest.cluster.and_then(|raw| raw.fencing.as_ref()?.enabled).unwrap_or(true);
         for (name, id, disk) in disks {
             let span = doc.key_span(&["disks", name]);
             match &disk.location {
@@ -165,7 +165,7 @@ impl GuestChecker<'_, '_> {
                     self.check_identifier_unique(UniqueGuestIdentifier::Disk(id), span)
                 }
             }
-            if disk.location.is_drbd_pair() && !fencing_enabled {
+            if disk.location.is_drbd_pair() && !is_fencing_enabled {
                 let message = "a disk on two nodes needs fencing";
                 self.add(Code::DrbdWithoutFencing, span, message, "remove `fencing.enabled: false` from the Cluster");
             }

@@ -10,10 +10,10 @@ pub(super) const MAX_DISKS: usize = 20;
 
 pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
     let raw = guest.raw;
-    let driver = if raw.driver == Some(Driver::Emulated) { "qemu" } else { "kvm" };
+    let domain_type = if raw.driver == Some(Driver::Emulated) { "qemu" } else { "kvm" };
     let is_uefi = raw.firmware == Some(Firmware::Uefi);
     let mut lines = vec![
-        format!("<domain type='{driver}'>"),
+        format!("<domain type='{domain_type}'>"),
         format!("  <name>{}</name>", escape(guest.name)),
         format!("  <uuid>{}</uuid>", escape(guest.uuid())),
         format!("  <memory unit='MiB'>{}</memory>", raw.memory.0.0),
@@ -24,11 +24,11 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
     if is_uefi && let Some(dir) = guest.first_disk_folder() {
         lines.push(format!("    <nvram>{}</nvram>", escape(format!("{dir}/{}.nvram", guest.name))));
     }
-    let cpu = raw.cpu.as_ref().map_or("Westmere", |cpu| &cpu.0);
+    let cpu_model = raw.cpu.as_ref().map_or("Westmere", |cpu_model| &cpu_model.0);
     lines.extend([
         "  </os>".into(),
         "  <features><acpi/><apic/></features>".into(),
-        format!("  <cpu mode='custom' match='exact'><model fallback='forbid'>{}</model></cpu>", escape(cpu)),
+        format!("  <cpu mode='custom' match='exact'><model fallback='forbid'>{}</model></cpu>", escape(cpu_model)),
         "  <on_poweroff>destroy</on_poweroff><on_reboot>restart</on_reboot><on_crash>destroy</on_crash>".into(),
         "  <pm><suspend-to-mem enabled='no'/><suspend-to-disk enabled='no'/></pm>".into(),
         "  <devices>".into(),
@@ -78,16 +78,16 @@ fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
 }
 
 fn non_drive_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
-    let model = if guest.raw.hardware == Some(Hardware::Standard) { "e1000e" } else { "virtio" };
+    let card_model = if guest.raw.hardware == Some(Hardware::Standard) { "e1000e" } else { "virtio" };
     let interface_elements = guest.networks().map(|(card, mac)| {
-        let vlan = card.vlan.map(|id| format!("<vlan><tag id='{id}'/></vlan>")).unwrap_or_default();
+        let vlan_element = card.vlan.map(|id| format!("<vlan><tag id='{id}'/></vlan>")).unwrap_or_default();
         format!(
-            "<interface type='bridge'><source bridge='{}'/><mac address='{}'/>{vlan}<model type='{model}'/></interface>",
+            "<interface type='bridge'><source bridge='{}'/><mac address='{}'/>{vlan_element}<model type='{card_model}'/></interface>",
             escape(&card.bridge.0),
             escape(mac),
         )
     });
-    let tpm = "<tpm model='tpm-crb'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
+    let tpm_element = "<tpm model='tpm-crb'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
     let standard_devices = [
         "<serial type='pty'/>",
         // Listen on a socket, because a TCP port would be open without a password.
@@ -102,7 +102,7 @@ fn non_drive_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let mut devices: Vec<String> = interface_elements.collect();
     devices.extend(standard_devices.map(str::to_owned));
     if guest.raw.tpm == Some(true) {
-        devices.push(tpm.to_owned());
+        devices.push(tpm_element.to_owned());
     }
     devices
 }

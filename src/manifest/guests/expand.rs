@@ -78,7 +78,7 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
     let context = GuestExpansionContext::new(documents, cluster.as_ref());
     let existing_documents: BTreeSet<_> =
         documents.iter().map(|(_, document)| document_dedup_key(&document.root)).collect();
-    let mut generated = Vec::new();
+    let mut generated_documents = Vec::new();
     let mut seen_names = BTreeSet::new();
     for (file, root) in guests {
         let Some(name) = root.name() else { continue };
@@ -97,11 +97,11 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
         }
         for document in new_documents {
             if !existing_documents.contains(&document_dedup_key(&document.root)) {
-                generated.push((file, document));
+                generated_documents.push((file, document));
             }
         }
     }
-    generated
+    generated_documents
 }
 
 /// The key that decides whether a generated document already exists: kind, name, agent and resource. A document with
@@ -117,13 +117,13 @@ fn parse_spec<T: serde::de::DeserializeOwned>(root: &YamlNode) -> Option<T> {
 /// Generates the Resource that runs a guest. `root` is the root node of the guest's VirtualMachine document.
 fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &GuestExpansionContext) -> YamlDocument {
     let raw = guest.raw;
-    let domain = domain_path(guest.name);
-    let user_data = user_data_path(guest.name);
+    let domain_file = domain_path(guest.name);
+    let user_data_file = user_data_path(guest.name);
     let is_migratable = raw.tpm != Some(true) && guest.eligible_nodes().is_none_or(|nodes| nodes.len() > 1);
     let mut spec = json!({
         "agent": GUEST_AGENT,
         "params": { "uuid": guest.uuid() },
-        "check": ["virt-xml-validate", domain, "domain"],
+        "check": ["virt-xml-validate", domain_file, "domain"],
         "onChange": "Ignore",
         "migratable": is_migratable,
         "multipleActive": "StopUnexpected",
@@ -134,12 +134,12 @@ fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &Guest
             "migrateFrom": { "timeout": "2m" },
         },
     });
-    spec["files"][&domain] = match &raw.domain {
+    spec["files"][&domain_file] = match &raw.domain {
         Some(template) => json!({ "template": template, "mode": "0600" }),
         None => json!({ "text": domain::domain_xml(guest), "delimiters": "None", "mode": "0600" }),
     };
     if let Some(template) = &raw.cloud_init {
-        spec["files"][&user_data] = json!({ "template": template, "mode": "0600" });
+        spec["files"][&user_data_file] = json!({ "template": template, "mode": "0600" });
     }
     if context.defaults_to_quorum_loss_freeze && raw.inherited().quorum_loss.is_none() {
         spec["quorumLoss"] = "Freeze".into();
@@ -148,21 +148,21 @@ fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &Guest
         spec["utilization"]["memory"] = (raw.memory.0.0 + QEMU_OVERHEAD_MIB).into();
     }
     let mut resource = new_document(Kind::Resource, guest.name, &spec, root.name_span());
-    for (field, path) in [("domain", &domain), ("cloudInit", &user_data)] {
-        if let Some(original) = root.get_path(&["spec", field])
-            && let Some(generated) = resource.root.get_path_mut(&["spec", "files", path, "template"])
+    for (field, path) in [("domain", &domain_file), ("cloudInit", &user_data_file)] {
+        if let Some(written_node) = root.get_path(&["spec", field])
+            && let Some(generated_node) = resource.root.get_path_mut(&["spec", "files", path, "template"])
         {
-            generated.span = original.span;
+            generated_node.span = written_node.span;
         }
     }
-    if let Some(original) = root.get("spec")
-        && let Some(generated) = resource.root.get_path_mut(&["spec"])
+    if let Some(written_node) = root.get("spec")
+        && let Some(generated_node) = resource.root.get_path_mut(&["spec"])
     {
         let copied_fields =
-            original.entries().iter().filter(|entry| FIELDS_COPIED_TO_RESOURCE.contains(&entry.key.text.as_str()));
+            written_node.entries().iter().filter(|entry| FIELDS_COPIED_TO_RESOURCE.contains(&entry.key.text.as_str()));
         merge_explicit_fields(
-            generated,
-            &YamlNode { span: original.span, value: YamlValue::Map(copied_fields.cloned().collect()) },
+            generated_node,
+            &YamlNode { span: written_node.span, value: YamlValue::Map(copied_fields.cloned().collect()) },
         );
     }
     resource
@@ -185,14 +185,14 @@ fn location_document(
 
 /// Merges the fields that are written in the VirtualMachine document into the generated Resource. A written value
 /// replaces a generated one.
-fn merge_explicit_fields(generated: &mut YamlNode, overrides: &YamlNode) {
-    let (YamlValue::Map(fields), YamlValue::Map(override_fields)) = (&mut generated.value, &overrides.value) else {
-        return generated.clone_from(overrides);
+fn merge_explicit_fields(generated: &mut YamlNode, written: &YamlNode) {
+    let (YamlValue::Map(fields), YamlValue::Map(written_fields)) = (&mut generated.value, &written.value) else {
+        return generated.clone_from(written);
     };
-    for override_field in override_fields {
-        match fields.iter_mut().find(|field| field.key.text == override_field.key.text) {
-            Some(field) => merge_explicit_fields(&mut field.value, &override_field.value),
-            None => fields.push(override_field.clone()),
+    for written_field in written_fields {
+        match fields.iter_mut().find(|field| field.key.text == written_field.key.text) {
+            Some(field) => merge_explicit_fields(&mut field.value, &written_field.value),
+            None => fields.push(written_field.clone()),
         }
     }
 }

@@ -141,10 +141,10 @@ fn disk_storage(raw: &RawDisk) -> Option<DiskLocation> {
     let mut nodes: Vec<NodeId> = raw.nodes.iter().flatten().map(|node| node.0.as_str().into()).collect();
     nodes.sort();
     let volume = raw.volume.as_ref().map(|group| DiskLocation::Volume { group: group.0.clone(), nodes });
-    let dir = raw.folder.as_ref().map(|dir| DiskLocation::Folder(dir.trim_end_matches('/').to_owned()));
+    let folder = raw.folder.as_ref().map(|folder| DiskLocation::Folder(folder.trim_end_matches('/').to_owned()));
     let rbd = raw.rbd.clone().map(|pool| DiskLocation::Rbd(pool.0));
     let device = raw.device.clone().map(DiskLocation::Device);
-    let mut locations: Vec<DiskLocation> = [dir, volume, rbd, device].into_iter().flatten().collect();
+    let mut locations: Vec<DiskLocation> = [folder, volume, rbd, device].into_iter().flatten().collect();
     if locations.len() == 1 { locations.pop() } else { None }
 }
 

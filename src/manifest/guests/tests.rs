@@ -32,8 +32,8 @@ fn one_document_is_a_resource_with_its_memory_and_its_nodes() {
     let shop_spec = format!(
         "{DRBD_GUEST_SPEC}, shutdownTimeout: 5m, operations: {{ stop: {{ onFail: Block }} }}, utilization: {{ gpu: 0 }}"
     );
-    let local = "memory: 1GiB, quorumLoss: Stop, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1] } }";
-    let spec = load_spec(&manifest_files(&[("shop", &shop_spec), ("build", local)]));
+    let local_disk_spec = "memory: 1GiB, quorumLoss: Stop, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1] } }";
+    let spec = load_spec(&manifest_files(&[("shop", &shop_spec), ("build", local_disk_spec)]));
     let (shop, build) = (&spec.resources["shop"], &spec.resources["build"]);
     assert_eq!((shop.utilization["memory"], shop.utilization["gpu"]), (2048 + 128, 0));
     assert_eq!(shop.operations[&OpName::Stop].timeout, Duration::from_secs(330));
@@ -61,14 +61,17 @@ fn uuid_and_mac_follow_from_the_names() {
 
 #[test]
 fn no_change_of_a_field_restarts_the_guest() {
-    let before = load_spec(&manifest_files(&[("shop", DRBD_GUEST_SPEC)]));
-    for change in
+    let spec_before = load_spec(&manifest_files(&[("shop", DRBD_GUEST_SPEC)]));
+    for changed_field in
         ["cpus: 2", "networks: [{ bridge: br0 }]", "cloudInit: init.j2", "secrets: { key: { file: /etc/key } }"]
     {
-        let after = load_spec(&manifest_files(&[("shop", &format!("{DRBD_GUEST_SPEC}, {change}"))]));
-        assert!(after.resources["shop"].has_same_agent_and_params(&before.resources["shop"]), "{change}");
-        let pending_change = after.guests.all["shop"].pending_changes(&before.guests.all["shop"]);
-        assert_eq!(pending_change.is_some(), !change.starts_with("secrets"), "{change}");
+        let spec_after = load_spec(&manifest_files(&[("shop", &format!("{DRBD_GUEST_SPEC}, {changed_field}"))]));
+        assert!(
+            spec_after.resources["shop"].has_same_agent_and_params(&spec_before.resources["shop"]),
+            "{changed_field}"
+        );
+        let pending_change = spec_after.guests.all["shop"].pending_changes(&spec_before.guests.all["shop"]);
+        assert_eq!(pending_change.is_some(), !changed_field.starts_with("secrets"), "{changed_field}");
     }
 }
 

@@ -26,6 +26,7 @@ const MAX_OVERLAY_BASES: usize = 32;
 /// One directory of manifests (a base, or the cluster's own directory), with its Overlay document if it has one.
 #[derive(Default)]
 pub(super) struct OverlayLayer {
+    /// The index of this directory's Overlay in the list of all Overlay documents.
     pub overlay: Option<usize>,
     pub documents: Vec<(usize, YamlDocument)>,
     /// The indexes of the layers that this layer uses as bases. They come earlier in the list of layers.
@@ -40,10 +41,10 @@ pub fn add_overlay_base_files<E>(
     mut read_dir: impl FnMut(&str) -> Result<Vec<SourceFile>, E>,
 ) -> Result<Vec<SourceFile>, E> {
     let mut requested_dirs = BTreeSet::new();
-    let mut scanned_count = 0;
-    while scanned_count < files.len() {
-        let base_dirs: Vec<String> = files[scanned_count..].iter().flat_map(overlay_base_dirs_in).collect();
-        scanned_count = files.len();
+    let mut scanned_file_count = 0;
+    while scanned_file_count < files.len() {
+        let base_dirs: Vec<String> = files[scanned_file_count..].iter().flat_map(overlay_base_dirs_in).collect();
+        scanned_file_count = files.len();
         let mut known_paths: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
         for dir in base_dirs {
             if requested_dirs.len() < MAX_OVERLAY_BASES && requested_dirs.insert(dir.clone()) {
@@ -59,13 +60,13 @@ pub fn add_overlay_base_files<E>(
 /// nested, or if some file belongs to no cluster.
 pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
     let bases: BTreeSet<String> = files.iter().flat_map(overlay_base_dirs_in).collect();
-    let mut own_files = Vec::new();
+    let mut files_outside_bases = Vec::new();
     let mut cluster_directories = BTreeSet::new();
     for file in files {
         if bases.iter().any(|base| dir_contains(base, &file.path)) {
             continue;
         }
-        own_files.push(file);
+        files_outside_bases.push(file);
         if !overlays_in(file).is_empty() {
             cluster_directories.insert(parent_dir(&file.path));
         }
@@ -73,8 +74,9 @@ pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
     let are_dirs_nested = cluster_directories
         .iter()
         .any(|a| cluster_directories.iter().any(|b| a != b && is_root_or_contains(a, &format!("{b}/"))));
-    let are_all_files_used =
-        own_files.iter().all(|file| cluster_directories.iter().any(|dir| is_root_or_contains(dir, &file.path)));
+    let are_all_files_used = files_outside_bases
+        .iter()
+        .all(|file| cluster_directories.iter().any(|dir| is_root_or_contains(dir, &file.path)));
     if cluster_directories.len() <= 1 || are_dirs_nested || !are_all_files_used {
         return Vec::new();
     }
@@ -176,8 +178,9 @@ pub(super) fn build_layers(
     let base_dirs: BTreeSet<String> = overlay_bases.iter().flatten().filter_map(|base| base.dir.clone()).collect();
     let mut overlay_by_dir: BTreeMap<Option<&String>, usize> = BTreeMap::new();
     for (index, overlay) in overlays.iter().enumerate() {
-        if let Some(first) = overlay_by_dir.insert(innermost_base_dir(&base_dirs, files[overlay.file]), index) {
-            let location = report.format_location(overlays[first].file, overlays[first].root.name_span());
+        if let Some(first_overlay) = overlay_by_dir.insert(innermost_base_dir(&base_dirs, files[overlay.file]), index) {
+            let location =
+                report.format_location(overlays[first_overlay].file, overlays[first_overlay].root.name_span());
             let message = format!("this folder already has an Overlay at {location}");
             let help = "a folder has one Overlay; if these are two clusters, give each a folder of its own and name one: \
                         `hafen plan FOLDER`, for a push `path` in the Cluster's `source`, for the first one also \
@@ -198,8 +201,13 @@ pub(super) fn build_layers(
     let Some(top_overlay) = overlay_by_dir.get(&None) else {
         // Every overlay is the base of another one, so there is a cycle. Follow the bases from any overlay to report
         // it.
-        let first = *overlay_by_dir.values().next()?;
-        walker.visit_overlay(Some(first), innermost_base_dir(&base_dirs, files[overlays[first].file]), None, report);
+        let first_overlay = *overlay_by_dir.values().next()?;
+        walker.visit_overlay(
+            Some(first_overlay),
+            innermost_base_dir(&base_dirs, files[overlays[first_overlay].file]),
+            None,
+            report,
+        );
         return None;
     };
     walker.visit_overlay(Some(*top_overlay), None, None, report)?;
@@ -278,8 +286,8 @@ impl<'a> LayerWalker<'a> {
 
     /// If this overlay is already being visited, the bases form a cycle. Returns the directories of that cycle.
     fn base_cycle_through(&self, overlay: usize) -> Option<Vec<&'a str>> {
-        let start = self.overlay_chain.iter().position(|other| *other == overlay)?;
-        let cycle = self.overlay_chain[start..].iter().chain([&overlay]);
+        let cycle_start = self.overlay_chain.iter().position(|other| *other == overlay)?;
+        let cycle = self.overlay_chain[cycle_start..].iter().chain([&overlay]);
         Some(cycle.map(|index| display_dir(parent_dir(&self.files[self.overlays[*index].file].path))).collect())
     }
 
@@ -378,14 +386,14 @@ mod tests {
     fn clusters_are_listed_only_if_every_file_belongs_to_one() {
         let file = |path: &str, text: &str| SourceFile { path: path.into(), bytes: text.as_bytes().to_vec() };
         let overlay = |path: &str| file(path, "kind: Overlay\nspec: { bases: [../../base] }\n");
-        let two = [overlay("clusters/prod/o.yaml"), overlay("clusters/test/o.yaml"), file("base/a.yaml", "")];
-        assert_eq!(cluster_dirs(&two), ["clusters/prod", "clusters/test"]);
-        let mut more = two.to_vec();
-        more.push(file("clusters/test/more/b.yaml", "kind: Overlays are no Overlay"));
-        assert_eq!(cluster_dirs(&more).len(), 2);
-        more.push(file("elsewhere/b.yaml", ""));
-        assert!(cluster_dirs(&more).is_empty(), "a file of nobody");
-        assert!(cluster_dirs(&two[1..]).is_empty(), "one alone");
+        let two_clusters = [overlay("clusters/prod/o.yaml"), overlay("clusters/test/o.yaml"), file("base/a.yaml", "")];
+        assert_eq!(cluster_dirs(&two_clusters), ["clusters/prod", "clusters/test"]);
+        let mut more_files = two_clusters.to_vec();
+        more_files.push(file("clusters/test/more/b.yaml", "kind: Overlays are no Overlay"));
+        assert_eq!(cluster_dirs(&more_files).len(), 2);
+        more_files.push(file("elsewhere/b.yaml", ""));
+        assert!(cluster_dirs(&more_files).is_empty(), "a file of nobody");
+        assert!(cluster_dirs(&two_clusters[1..]).is_empty(), "one alone");
         assert!(cluster_dirs(&[overlay("a/b/o.yaml"), overlay("a/b/c/o.yaml")]).is_empty(), "one within the other");
         assert!(cluster_dirs(&[overlay("o.yaml"), overlay("a/b/o.yaml")]).is_empty(), "one within the other");
     }

@@ -75,6 +75,7 @@ impl Provenance {
 
 /// One Overlay document.
 pub(super) struct OverlayDocument {
+    /// The index of the file in the list of source files.
     file: usize,
     root: YamlNode,
     spec: RawOverlay,
@@ -100,7 +101,7 @@ fn merge_layers(
     schemas: &ManifestSchemas,
     report: &mut FindingReport,
 ) -> Option<Vec<(usize, YamlDocument)>> {
-    let all_files_read = !report.has_errors();
+    let were_all_files_read = !report.has_errors();
     let (overlays, documents): (Vec<_>, Vec<_>) =
         documents.into_iter().partition(|(_, document)| layers::is_overlay(&document.root));
     let parsed_overlays: Vec<Option<OverlayDocument>> =
@@ -154,7 +155,7 @@ fn merge_layers(
                 &mut documents,
                 &overlays[overlay],
                 &layer.documents,
-                all_files_read,
+                were_all_files_read,
                 &mut provenances,
                 report,
             );

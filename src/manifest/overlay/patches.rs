@@ -82,6 +82,7 @@ impl PatchedFields {
 }
 
 struct DocumentPatcher<'a, 'r> {
+    /// The index of the file in the list of source files.
     file: usize,
     patched_fields: PatchedFields,
     provenances: &'a mut Vec<Provenance>,
@@ -89,13 +90,13 @@ struct DocumentPatcher<'a, 'r> {
 }
 
 /// Applies an overlay's `patches` and `remove` to the documents of its bases. `own_documents` are the documents in the
-/// overlay's own directory, which it cannot patch. If `all_files_read` is false, unknown patch targets are not
+/// overlay's own directory, which it cannot patch. If `were_all_files_read` is false, unknown patch targets are not
 /// reported, because they may be in the unreadable file.
 pub(super) fn apply(
     documents: &mut Vec<(usize, YamlDocument)>,
     overlay: &OverlayDocument,
     own_documents: &DocumentsWithFileIndex,
-    all_files_read: bool,
+    were_all_files_read: bool,
     provenances: &mut Vec<Provenance>,
     report: &mut FindingReport,
 ) {
@@ -108,7 +109,7 @@ pub(super) fn apply(
             Some(document_index) => {
                 patcher.apply_patch(*document_index, &mut documents[*document_index], target, patch)
             }
-            None if all_files_read => {
+            None if were_all_files_read => {
                 report_unknown_patch_target(target, (overlay.file, span), documents, own_documents, patcher.report)
             }
             None => {}
@@ -118,7 +119,7 @@ pub(super) fn apply(
     for item in overlay.root.items_at(&["spec", "remove"]) {
         let Some((target, span)) = patch_target(item) else { continue };
         let Some(document_index) = index_by_name.get(&target.key()) else {
-            if all_files_read {
+            if were_all_files_read {
                 report_unknown_patch_target(target, (overlay.file, span), documents, own_documents, patcher.report);
             }
             continue;
@@ -333,19 +334,19 @@ impl DocumentPatcher<'_, '_> {
 
 /// Removes the field at this path. If there is no such field, the error holds an optional help text for the user.
 fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), Option<String>> {
-    let Some((first, rest)) = path.split_first() else {
+    let Some((key, nested_path)) = path.split_first() else {
         return Err(Some("labels and what is below `spec` can be taken away, nothing else".to_owned()));
     };
     let YamlValue::Map(fields) = &mut node.value else {
         return Err(Some("lists are replaced as a whole, by a patch of the list".to_owned()));
     };
-    match fields.iter().position(|field| field.key.text == *first) {
-        None => Err(did_you_mean(first, fields.iter().map(|field| field.key.text.as_str()))),
-        Some(field_index) if rest.is_empty() => {
+    match fields.iter().position(|field| field.key.text == *key) {
+        None => Err(did_you_mean(key, fields.iter().map(|field| field.key.text.as_str()))),
+        Some(field_index) if nested_path.is_empty() => {
             fields.remove(field_index);
             Ok(())
         }
-        Some(field_index) => remove_path(&mut fields[field_index].value, rest),
+        Some(field_index) => remove_path(&mut fields[field_index].value, nested_path),
     }
 }
 
@@ -369,22 +370,22 @@ fn is_at_or_below(path: &str, ancestor: &str) -> bool {
 /// [`join_field_path`].
 fn split_field_path(path: &str) -> Option<Vec<String>> {
     let mut segments = Vec::new();
-    let mut rest = path;
-    while !rest.is_empty() {
-        if let Some(quoted) = rest.strip_prefix('[') {
-            let mut parts = serde_json::Deserializer::from_str(quoted).into_iter::<String>();
-            segments.push(parts.next()?.ok()?);
-            rest = quoted[parts.byte_offset()..].strip_prefix(']')?;
+    let mut unparsed_path = path;
+    while !unparsed_path.is_empty() {
+        if let Some(quoted_key) = unparsed_path.strip_prefix('[') {
+            let mut json_strings = serde_json::Deserializer::from_str(quoted_key).into_iter::<String>();
+            segments.push(json_strings.next()?.ok()?);
+            unparsed_path = quoted_key[json_strings.byte_offset()..].strip_prefix(']')?;
         } else {
-            let end = rest.find(['.', '[']).unwrap_or(rest.len());
-            segments.push(rest[..end].to_owned());
-            rest = &rest[end..];
+            let key_len = unparsed_path.find(['.', '[']).unwrap_or(unparsed_path.len());
+            segments.push(unparsed_path[..key_len].to_owned());
+            unparsed_path = &unparsed_path[key_len..];
         }
-        if let Some(after) = rest.strip_prefix('.') {
-            if after.is_empty() {
+        if let Some(after_dot) = unparsed_path.strip_prefix('.') {
+            if after_dot.is_empty() {
                 return None;
             }
-            rest = after;
+            unparsed_path = after_dot;
         }
     }
     let is_valid = !segments.is_empty() && segments.iter().all(|segment| !segment.is_empty());
@@ -397,13 +398,13 @@ mod tests {
 
     #[test]
     fn field_paths_are_parsed_as_diff_prints_them() {
-        let written = ["operations", "monitor", "a.b/c", "x y", "d"]
+        let joined_path = ["operations", "monitor", "a.b/c", "x y", "d"]
             .iter()
             .fold(String::new(), |path, key| join_field_path(&path, key));
-        assert_eq!(written, "operations.monitor[\"a.b/c\"][\"x y\"].d");
-        assert_eq!(split_field_path(&written).unwrap(), ["operations", "monitor", "a.b/c", "x y", "d"]);
-        for wrong in ["", ".", "a.", "a..b", "a[b]", "a[\"b\"", ".a"] {
-            assert_eq!(split_field_path(wrong), None, "{wrong}");
+        assert_eq!(joined_path, "operations.monitor[\"a.b/c\"][\"x y\"].d");
+        assert_eq!(split_field_path(&joined_path).unwrap(), ["operations", "monitor", "a.b/c", "x y", "d"]);
+        for invalid_path in ["", ".", "a.", "a..b", "a[b]", "a[\"b\"", ".a"] {
+            assert_eq!(split_field_path(invalid_path), None, "{invalid_path}");
         }
     }
 }

@@ -40,8 +40,9 @@ fn one_base_makes_two_clusters_without_findings() {
     let load = |cluster: &str| {
         let files = example_files(cluster);
         let loaded = load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &referenced_agents(&files)));
-        let unwanted: Vec<_> = loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
-        assert!(unwanted.is_empty(), "{unwanted:#?}");
+        let unexpected_findings: Vec<_> =
+            loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
+        assert!(unexpected_findings.is_empty(), "{unexpected_findings:#?}");
         loaded.spec.unwrap()
     };
     let (prod, test) = (load("prod"), load("test"));
@@ -67,11 +68,11 @@ fn rendered_output_loads_as_the_same_cluster_and_every_field_has_an_origin() {
             .iter()
             .map(|document| document.lines.iter().map(|line| format!("{}\n", line.text)).collect())
             .collect();
-        let from_rendered = load(&[file("all.yaml", text.join("---\n"))], &AgentCatalogue::default());
-        let from_source = load(&files, &AgentCatalogue::default());
+        let loaded_from_rendered = load(&[file("all.yaml", text.join("---\n"))], &AgentCatalogue::default());
+        let loaded_from_source = load(&files, &AgentCatalogue::default());
         assert_eq!(
-            from_rendered.spec.map(without_origins),
-            from_source.spec.map(without_origins),
+            loaded_from_rendered.spec.map(without_origins),
+            loaded_from_source.spec.map(without_origins),
             "{}",
             text.join("---\n")
         );
@@ -111,12 +112,12 @@ fn rendered_output_loads_as_the_same_cluster_and_every_field_has_an_origin() {
 #[test]
 fn a_rendered_document_names_its_template_from_the_root() {
     let mut files = example_files("prod");
-    let motd = "apiVersion: hafen/v1alpha1\nkind: Files\nmetadata: { name: motd }\n\
+    let motd_manifest = "apiVersion: hafen/v1alpha1\nkind: Files\nmetadata: { name: motd }\n\
                 spec: { files: { /etc/motd: { template: motd.j2 } } }";
-    files.extend([file("base/motd.yaml", motd), file("base/motd.j2", "hello")]);
+    files.extend([file("base/motd.yaml", motd_manifest), file("base/motd.j2", "hello")]);
     let documents = render_manifests(&files).documents;
-    let motd = documents.iter().find(|document| document.value["kind"] == "Files").unwrap();
-    assert_eq!(motd.value["spec"]["files"]["/etc/motd"]["template"], "base/motd.j2");
+    let motd_document = documents.iter().find(|document| document.value["kind"] == "Files").unwrap();
+    assert_eq!(motd_document.value["spec"]["files"]["/etc/motd"]["template"], "base/motd.j2");
 }
 
 #[test]
@@ -188,13 +189,17 @@ fn a_waiver_applies_where_a_value_is_set_or_used_and_may_be_unused_in_a_base() {
         let loaded = load(&[file("base/a.yaml", base), file("c/o.yaml", overlay)], &AgentCatalogue::default());
         loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect()
     };
-    let none: [&str; 0] = [];
-    assert_eq!(codes(base, ""), none, "waived where it is used");
+    let no_codes: [&str; 0] = [];
+    assert_eq!(codes(base, ""), no_codes, "waived where it is used");
     let without_waiver = base.replace(" # hafen: ignore[HA0510] nobody votes yet", "");
     assert_eq!(codes(&without_waiver, ""), ["HA0510"]);
     let value = "  values:\n    name: b";
     assert_eq!(codes(&without_waiver, &format!("{value}\n")), ["HA0510"]);
-    assert_eq!(codes(&without_waiver, &format!("{value} # hafen: ignore[HA0510] a test\n")), none, "where it stands");
+    assert_eq!(
+        codes(&without_waiver, &format!("{value} # hafen: ignore[HA0510] a test\n")),
+        no_codes,
+        "where it stands"
+    );
     assert_eq!(codes(&without_waiver, &format!("{value} # hafen: ignore[HA0506] a test\n")), ["HA0510", "HA0903"]);
 }
 
@@ -221,16 +226,16 @@ proptest! {
     /// The example with one edit is loaded or refused, without a panic. The order of the files does not change the
     /// result.
     #[test]
-    fn every_edit_of_an_overlay_is_loaded_or_refused(place in any::<proptest::sample::Index>(), with in "[ -~\\n]{0,3}|\\$\\{[a-z]{0,3}\\}?", cut in 0..6_usize, which in 0..5_usize) {
+    fn every_edit_of_an_overlay_is_loaded_or_refused(edit_position in any::<proptest::sample::Index>(), inserted_text in "[ -~\\n]{0,3}|\\$\\{[a-z]{0,3}\\}?", removed_len in 0..6_usize, file_index in 0..5_usize) {
         let mut files = example_files("prod");
-        let file = &mut files[which];
-        let start = place.index(file.bytes.len());
-        file.bytes.splice(start..(start + cut).min(file.bytes.len()), with.bytes());
-        let forwards = load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
-        let errors = forwards.diagnostics.iter().any(|diagnostic| diagnostic.severity == hafen_model::Severity::Error);
-        prop_assert_eq!(forwards.spec.is_none(), errors);
+        let file = &mut files[file_index];
+        let start = edit_position.index(file.bytes.len());
+        file.bytes.splice(start..(start + removed_len).min(file.bytes.len()), inserted_text.bytes());
+        let loaded_in_order = load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
+        let has_errors = loaded_in_order.diagnostics.iter().any(|diagnostic| diagnostic.severity == hafen_model::Severity::Error);
+        prop_assert_eq!(loaded_in_order.spec.is_none(), has_errors);
         files.reverse();
-        prop_assert_eq!(load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default()), forwards);
+        prop_assert_eq!(load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default()), loaded_in_order);
         let _ = (render_manifests(&files), listing(&files));
     }
 }

@@ -45,6 +45,7 @@ struct OverlayVariable {
 
 #[derive(Clone)]
 struct VariableValue {
+    /// The index of the file in the list of source files.
     file: usize,
     node: YamlNode,
     is_default: bool,
@@ -110,8 +111,8 @@ fn declare_variables(
             report.add(Code::BadName, file, entry.key_span, message, Some(help.to_owned()));
             continue;
         }
-        if let Some(first) = declarations.get(name) {
-            let location = report.format_location(first.declared_at.0, first.declared_at.1);
+        if let Some(first_declaration) = declarations.get(name) {
+            let location = report.format_location(first_declaration.declared_at.0, first_declaration.declared_at.1);
             let message = format!("the variable `{name}` is declared already at {location}");
             let help = "to give it another value write it below `values`".to_owned();
             report.add(Code::DuplicateName, file, entry.key_span, message, Some(help));
@@ -304,24 +305,24 @@ impl OverlayVariables {
             YamlValue::Scalar(scalar) if !scalar.text.contains("${") => true,
             YamlValue::Scalar(_) => self.substitute_scalar(file, node, report),
             YamlValue::List(items) => {
-                let mut all_replaced = true;
+                let mut is_fully_replaced = true;
                 for item in items {
-                    all_replaced &= self.substitute(file, item, report);
+                    is_fully_replaced &= self.substitute(file, item, report);
                 }
-                all_replaced
+                is_fully_replaced
             }
             YamlValue::Map(entries) => {
-                let mut all_replaced = true;
+                let mut is_fully_replaced = true;
                 for entry in entries {
                     if entry.key.text.contains("${") {
                         let help = "keys have no variables; write one out, or leave it to a patch of each overlay";
                         let message = format!("a variable in the key `{}`", entry.key.text);
                         report.add(Code::BadVariableReference, file, entry.key_span, message, Some(help.to_owned()));
-                        all_replaced = false;
+                        is_fully_replaced = false;
                     }
-                    all_replaced &= self.substitute(file, &mut entry.value, report);
+                    is_fully_replaced &= self.substitute(file, &mut entry.value, report);
                 }
-                all_replaced
+                is_fully_replaced
             }
         }
     }
@@ -374,7 +375,7 @@ impl OverlayVariables {
         report: &mut FindingReport,
     ) -> Option<Vec<ResolvedVariableReference<'a>>> {
         let mut references = Vec::new();
-        let mut all_resolved = true;
+        let mut are_all_resolved = true;
         for piece in pieces {
             let TextPiece::Variable(name) = *piece else { continue };
             self.used_names.insert(name.to_owned());
@@ -383,14 +384,14 @@ impl OverlayVariables {
                     references.push(ResolvedVariableReference { name, value_type: *value_type, value: value.clone() });
                 }
                 // The variable is declared but has no value. `collect_variables` has already reported that.
-                Some(_) => all_resolved = false,
+                Some(_) => are_all_resolved = false,
                 None => {
-                    all_resolved = false;
+                    are_all_resolved = false;
                     self.report_undeclared(name, file, span, report);
                 }
             }
         }
-        all_resolved.then_some(references)
+        are_all_resolved.then_some(references)
     }
 
     fn report_undeclared(&self, name: &str, file: usize, span: SourceSpan, report: &mut FindingReport) {
@@ -499,18 +500,18 @@ fn set_span_provenance(span: &mut SourceSpan, provenance_id: u32) {
 /// [`TextPiece::Variable`], in order.
 fn interpolate(pieces: &[TextPiece], references: &[ResolvedVariableReference]) -> String {
     let mut values = references.iter().map(|reference| &reference.value.node.value);
-    let mut result = String::new();
+    let mut interpolated_text = String::new();
     for piece in pieces {
         match piece {
-            TextPiece::Text(text) => result += text,
+            TextPiece::Text(text) => interpolated_text += text,
             TextPiece::Variable(_) => {
                 if let Some(YamlValue::Scalar(scalar)) = values.next() {
-                    result += &scalar.text;
+                    interpolated_text += &scalar.text;
                 }
             }
         }
     }
-    result
+    interpolated_text
 }
 
 /// A `${` that does not begin a valid reference to a variable.
@@ -525,25 +526,25 @@ enum VariableReferenceError<'a> {
 /// Splits a string into plain text and variables.
 fn split_text_and_variables(text: &str) -> Result<Vec<TextPiece<'_>>, VariableReferenceError<'_>> {
     let mut pieces = Vec::new();
-    let mut rest = text;
-    while let Some(start) = rest.find("${") {
-        if let Some(before) = rest[..start].strip_suffix('$') {
-            pieces.extend([TextPiece::Text(before), TextPiece::Text("${")]);
-            rest = &rest[start + 2..];
+    let mut unparsed_text = text;
+    while let Some(reference_start) = unparsed_text.find("${") {
+        if let Some(text_before_escape) = unparsed_text[..reference_start].strip_suffix('$') {
+            pieces.extend([TextPiece::Text(text_before_escape), TextPiece::Text("${")]);
+            unparsed_text = &unparsed_text[reference_start + 2..];
             continue;
         }
-        pieces.push(TextPiece::Text(&rest[..start]));
-        let Some(end) = rest[start..].find('}') else {
-            return Err(VariableReferenceError::Unclosed(&rest[start..]));
+        pieces.push(TextPiece::Text(&unparsed_text[..reference_start]));
+        let Some(closing_brace_offset) = unparsed_text[reference_start..].find('}') else {
+            return Err(VariableReferenceError::Unclosed(&unparsed_text[reference_start..]));
         };
-        let name = &rest[start + 2..start + end];
+        let name = &unparsed_text[reference_start + 2..reference_start + closing_brace_offset];
         if !is_variable_name(name) {
             return Err(VariableReferenceError::InvalidName(name));
         }
         pieces.push(TextPiece::Variable(name));
-        rest = &rest[start + end + 1..];
+        unparsed_text = &unparsed_text[reference_start + closing_brace_offset + 1..];
     }
-    pieces.push(TextPiece::Text(rest));
+    pieces.push(TextPiece::Text(unparsed_text));
     pieces.retain(|piece| *piece != TextPiece::Text(""));
     Ok(pieces)
 }

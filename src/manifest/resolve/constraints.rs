@@ -22,14 +22,16 @@ use hafen_model::{
 pub fn check_constraint_set_sizes(tree: &DocumentTree, report: &mut FindingReport) -> bool {
     let orders = tree.orders().filter_map(|(doc, raw)| Some((doc, order_sets(raw)?.max_pair_count())));
     let colocations = tree.colocations().filter_map(|(doc, raw)| Some((doc, colocation_sets(raw)?.max_pair_count())));
-    let mut total_pairs: usize = 0;
+    let mut total_pair_count: usize = 0;
     let mut is_within_limits = true;
     for (doc, pair_count) in orders.chain(colocations) {
-        total_pairs = total_pairs.saturating_add(pair_count);
+        total_pair_count = total_pair_count.saturating_add(pair_count);
         let message = if pair_count > MAX_PAIRS_PER_CONSTRAINT {
             format!("these sets stand for {pair_count} pairs; the limit is {MAX_PAIRS_PER_CONSTRAINT}")
-        } else if total_pairs > MAX_TOTAL_CONSTRAINT_PAIRS {
-            format!("with these, all sets stand for {total_pairs} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}")
+        } else if total_pair_count > MAX_TOTAL_CONSTRAINT_PAIRS {
+            format!(
+                "with these, all sets stand for {total_pair_count} pairs; the limit is {MAX_TOTAL_CONSTRAINT_PAIRS}"
+            )
         } else {
             continue;
         };
@@ -47,14 +49,14 @@ pub fn expand_order_to_pairs(raw: &RawOrder) -> Vec<Order> {
     let (strength, symmetric) = order_strength_and_symmetry(raw);
     let (Some(first), Some(then)) = (&raw.first, &raw.then) else { return Vec::new() };
     let names = first.resource.iter().chain(first.any_of.iter().flatten());
-    let mut first_ends = names.map(|name| ordered_resource_action(name, first.action));
-    let Some(first_end) = first_ends.next() else { return Vec::new() };
+    let mut first_sides = names.map(|name| ordered_resource_action(name, first.action));
+    let Some(first_side) = first_sides.next() else { return Vec::new() };
     vec![Order {
-        first: first_end,
+        first: first_side,
         then: ordered_resource_action(&then.resource, then.action),
         strength,
         symmetric,
-        alternatives: first_ends.collect(),
+        alternatives: first_sides.collect(),
         any_copy: first.any_copy.unwrap_or(false),
     }]
 }
@@ -94,11 +96,11 @@ pub fn expand_colocation_to_pairs(
     }
     let (strength, weight) = strength_and_weight(raw.strength, raw.weight);
     let node_label = raw.node_label.clone();
-    let (Some(resource), Some(with)) = (&raw.resource, &raw.with) else { return Vec::new() };
+    let (Some(resource), Some(with_side)) = (&raw.resource, &raw.with) else { return Vec::new() };
     let resource = ColocationEnd { resource: resource_id(resource), role: raw.role };
-    let with = ColocationEnd { resource: resource_id(&with.resource), role: with.role };
+    let with_side = ColocationEnd { resource: resource_id(&with_side.resource), role: with_side.role };
     let influence = raw.influence.unwrap_or_else(|| influence_of(&resource.resource));
-    vec![Colocation { resource, with, strength, weight, node_label, influence }]
+    vec![Colocation { resource, with: with_side, strength, weight, node_label, influence }]
 }
 
 fn colocation_sets(raw: &RawColocation) -> Option<ColocationSets> {

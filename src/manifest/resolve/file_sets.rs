@@ -44,7 +44,7 @@ pub fn collect_file_sets<'a>(
     let addresses = tree.resources().filter_map(|(doc, raw)| {
         Some((doc.name.as_str().into(), address::parse_cidr(raw.address.as_ref()?)?.0.to_string()))
     });
-    let mut collected = CollectedFileSets {
+    let mut collected_sets = CollectedFileSets {
         file_sets: files::template_nodes_and_services(spec, &addresses.collect()),
         docs: BTreeMap::new(),
     };
@@ -54,7 +54,7 @@ pub fn collect_file_sets<'a>(
             on_change: raw.on_change.as_ref().map(Into::into).unwrap_or_default(),
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
-            ..collected.empty_file_set_for(spec, &name)
+            ..collected_sets.empty_file_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
         let params = resource.params.clone();
@@ -65,8 +65,8 @@ pub fn collect_file_sets<'a>(
         } else if resource.agent.is_guest() {
             resource.secrets.clear();
         }
-        let files = collected.file_sources(sources, doc, raw.files.iter().flatten());
-        collected.add_file_set_part(
+        let files = collected_sets.file_sources(sources, doc, raw.files.iter().flatten());
+        collected_sets.add_file_set_part(
             FileSetId::Resource(name),
             file_set,
             doc,
@@ -82,11 +82,11 @@ pub fn collect_file_sets<'a>(
         });
         let (id, file_set) = match service {
             Some(name) if raw.on_change.is_none() => {
-                (FileSetId::from(&name), collected.empty_file_set_for(spec, &name))
+                (FileSetId::from(&name), collected_sets.empty_file_set_for(spec, &name))
             }
             service => {
                 let eligible_nodes = match &service {
-                    Some(name) => collected.empty_file_set_for(spec, name).eligible_nodes,
+                    Some(name) => collected_sets.empty_file_set_for(spec, name).eligible_nodes,
                     None => selected_nodes.map(|(node, _)| (NodeId::new(node.name.as_str()), Vec::new())).collect(),
                 };
                 (
@@ -97,8 +97,8 @@ pub fn collect_file_sets<'a>(
         };
         let params = string_map(&raw.params);
         let secrets = secrets.remove(&doc.name).unwrap_or_default();
-        let files = collected.file_sources(sources, doc, raw.files.iter());
-        collected.add_file_set_part(
+        let files = collected_sets.file_sources(sources, doc, raw.files.iter());
+        collected_sets.add_file_set_part(
             id,
             file_set,
             doc,
@@ -106,11 +106,12 @@ pub fn collect_file_sets<'a>(
         );
     }
     let templates = sources.iter().filter(|file| templates::is_template(file, sources.len()));
-    collected.file_sets.templates.extend(templates.filter_map(|file| Some((file.path.clone(), file.text()?))));
-    collected
+    collected_sets.file_sets.templates.extend(templates.filter_map(|file| Some((file.path.clone(), file.text()?))));
+    collected_sets
 }
 
 impl<'a> CollectedFileSets<'a> {
+    /// A file set without files, with the eligible nodes, systemd unit and promotability of this resource.
     fn empty_file_set_for(&self, spec: &Spec, name: &ResourceId) -> FileSet {
         let eligible_nodes = self.file_sets.services.get(name).into_iter().flat_map(|service| &service.eligible_nodes);
         FileSet {

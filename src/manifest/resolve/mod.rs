@@ -75,7 +75,7 @@ pub fn resolve(
 fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopology) {
     // The rank is a document's index in declaration order. Every resource, group, clone and bundle has one, so the
     // lookups below cannot fail.
-    let ranks = tree.resource_declaration_order();
+    let position_by_name = tree.resource_declaration_order();
     for (doc, raw) in tree.resources() {
         let id = ResourceId::new(doc.name.as_str());
         let settings = InheritedSettingsChain::for_resource(tree, topology, &doc.name, raw);
@@ -83,21 +83,22 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
         if depths != MonitorDepths::default() {
             spec.depths.insert(id.clone(), depths);
         }
-        if let Some(resource) = resolve_resource(raw, &settings, &spec.cluster, ranks[id.as_str()]) {
+        if let Some(resource) = resolve_resource(raw, &settings, &spec.cluster, position_by_name[id.as_str()]) {
             spec.resources.insert(id, resource);
         }
     }
     for (doc, raw) in tree.groups() {
-        let group = Group { members: raw.members.iter().map(resource_id).collect(), rank: ranks[doc.name.as_str()] };
+        let group =
+            Group { members: raw.members.iter().map(resource_id).collect(), rank: position_by_name[doc.name.as_str()] };
         spec.groups.insert(ResourceId::new(doc.name.as_str()), group);
     }
     for (doc, raw) in tree.clones() {
-        spec.clones.insert(ResourceId::new(doc.name.as_str()), resolve_clone(raw, ranks[doc.name.as_str()]));
+        spec.clones.insert(ResourceId::new(doc.name.as_str()), resolve_clone(raw, position_by_name[doc.name.as_str()]));
     }
     for (doc, raw) in tree.bundles() {
         let id = ResourceId::new(doc.name.as_str());
         let settings = InheritedSettingsChain::for_bundle(tree, raw);
-        let bundle = resolve_bundle(raw, ranks[id.as_str()]);
+        let bundle = resolve_bundle(raw, position_by_name[id.as_str()]);
         let placeholder_agent = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
         let expanded_bundle =
             bundle.expand(&id, &resource_with_inherited_settings(placeholder_agent, &settings, &spec.cluster));
@@ -165,23 +166,23 @@ impl<'a> InheritedSettingsChain<'a> {
 
     fn merge_inherited_operation(
         &self,
-        select: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>,
+        select_operation: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>,
     ) -> Option<RawOperation> {
-        let mut merged: Option<RawOperation> = None;
-        for operation in self.0.iter().filter_map(|inherited| select(inherited.operations?)) {
+        let mut merged_so_far: Option<RawOperation> = None;
+        for operation in self.0.iter().filter_map(|inherited| select_operation(inherited.operations?)) {
             let empty_operation = RawOperation { interval: None, timeout: None, on_fail: None, depth: None };
-            let merged_operation = merged.get_or_insert(empty_operation);
+            let merged_operation = merged_so_far.get_or_insert(empty_operation);
             merged_operation.interval = merged_operation.interval.or(operation.interval);
             merged_operation.timeout = merged_operation.timeout.or(operation.timeout);
             merged_operation.on_fail = merged_operation.on_fail.or(operation.on_fail);
             merged_operation.depth = merged_operation.depth.or(operation.depth);
         }
-        merged
+        merged_so_far
     }
 
     /// The check depth (`OCF_CHECK_LEVEL`) of each monitor operation, and the settings of `monitorDeep`.
     pub fn depths(&self) -> MonitorDepths {
-        let deep =
+        let deep_monitor =
             self.merge_inherited_operation(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
                 interval: duration_or_default(raw.interval, DeepMonitor::DEFAULT_INTERVAL),
                 timeout: duration_or_default(raw.timeout, OperationSettings::DEFAULT_TIMEOUT),
@@ -190,7 +191,7 @@ impl<'a> InheritedSettingsChain<'a> {
         MonitorDepths {
             monitor: self.operation(OpName::Monitor).and_then(|operation| operation.depth),
             monitor_promoted: self.operation(OpName::MonitorPromoted).and_then(|operation| operation.depth),
-            deep: deep.filter(|deep| !deep.interval.is_zero()),
+            deep: deep_monitor.filter(|deep_monitor| !deep_monitor.interval.is_zero()),
         }
     }
 }
@@ -433,11 +434,11 @@ fn resolve_resource(
 /// Builds a [`Resource`] with all inheritable settings resolved. Fields that cannot be inherited, such as `params`,
 /// have their defaults.
 fn resource_with_inherited_settings(agent: AgentRef, settings: &InheritedSettingsChain, cluster: &Cluster) -> Resource {
-    let fencing_enabled = cluster.fencing.enabled;
+    let is_fencing_enabled = cluster.fencing.enabled;
     let defaults = Resource::new(agent);
-    let requires = defaults::requires(fencing_enabled);
+    let default_requires = defaults::requires(is_fencing_enabled);
     Resource {
-        operations: resource_operations(settings, &defaults.agent, fencing_enabled),
+        operations: resource_operations(settings, &defaults.agent, is_fencing_enabled),
         failure: FailurePolicy {
             threshold: settings.failure_threshold().unwrap_or(defaults.failure.threshold),
             timeout: settings.failure_timeout().unwrap_or(defaults.failure.timeout),
@@ -447,7 +448,7 @@ fn resource_with_inherited_settings(agent: AgentRef, settings: &InheritedSetting
         target_role: settings.first_configured_value(|inherited| inherited.target_role).unwrap_or(defaults.target_role),
         managed: settings.first_configured_value(|inherited| inherited.managed).unwrap_or(defaults.managed),
         maintenance: settings.first_configured_value(|inherited| inherited.maintenance).unwrap_or(defaults.maintenance),
-        requires: settings.first_configured_value(|inherited| inherited.requires).unwrap_or(requires),
+        requires: settings.first_configured_value(|inherited| inherited.requires).unwrap_or(default_requires),
         quorum_loss: settings.quorum_loss().unwrap_or(cluster.quorum_loss),
         migratable: settings.first_configured_value(|inherited| inherited.migratable).unwrap_or(defaults.migratable),
         multiple_active: settings
@@ -463,7 +464,7 @@ fn resource_with_inherited_settings(agent: AgentRef, settings: &InheritedSetting
 fn resource_operations(
     settings: &InheritedSettingsChain,
     agent: &AgentRef,
-    fencing_enabled: bool,
+    is_fencing_enabled: bool,
 ) -> BTreeMap<OpName, OperationSettings> {
     const ALL_OPERATIONS: [OpName; 10] = [
         OpName::Start,
@@ -485,7 +486,7 @@ fn resource_operations(
         }
         let defaults = OperationSettings {
             timeout: OperationSettings::default_timeout(agent, name),
-            ..OperationSettings::new(name, fencing_enabled)
+            ..OperationSettings::new(name, is_fencing_enabled)
         };
         let interval = configured_operation.as_ref().and_then(|operation| operation.interval);
         let operation = OperationSettings {

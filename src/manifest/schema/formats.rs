@@ -93,8 +93,8 @@ fn check_quantity(text: &str) -> Result<(), FormatError> {
 
 fn check_fence_agent(text: &str) -> Result<(), FormatError> {
     let is_program = text.strip_prefix("fence_").is_some_and(|name| !name.is_empty() && name.chars().all(is_name_char));
-    let is_foreign = text.starts_with(FencingDevice::STONITH_PREFIX) && text.parse::<AgentRef>().is_ok();
-    if is_program || is_foreign || BUILT_IN_FENCE_AGENTS.contains(&text) {
+    let is_stonith_agent = text.starts_with(FencingDevice::STONITH_PREFIX) && text.parse::<AgentRef>().is_ok();
+    if is_program || is_stonith_agent || BUILT_IN_FENCE_AGENTS.contains(&text) {
         return Ok(());
     }
     let help = did_you_mean(text, BUILT_IN_FENCE_AGENTS)

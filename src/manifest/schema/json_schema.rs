@@ -110,14 +110,14 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
         VARIABLE_REFERENCE_SCHEMA_NAME.into(),
         json!({ "description": "A variable of an Overlay.", "type": "string", "pattern": "\\$\\{" }),
     );
-    let dialect = "https://json-schema.org/draft/2020-12/schema";
+    let dialect_uri = "https://json-schema.org/draft/2020-12/schema";
     let mut files = BTreeMap::new();
     let mut all_definitions = schemas.definitions.clone();
     let mut choices = Vec::new();
     for (kind, document) in &schemas.kinds {
         let mut file = document.clone();
         if let Value::Object(fields) = &mut file {
-            fields.insert("$schema".into(), dialect.into());
+            fields.insert("$schema".into(), dialect_uri.into());
             fields.insert("title".into(), format!("hafen {kind}").into());
             fields.insert("$defs".into(), Value::Object(reachable_definitions(document, &schemas.definitions)));
         }
@@ -125,7 +125,8 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
         all_definitions.insert(kind.as_str().into(), document.clone());
         choices.push(json!({ "$ref": format!("#/$defs/{kind}") }));
     }
-    let manifest = json!({ "$schema": dialect, "title": "hafen manifest", "oneOf": choices, "$defs": all_definitions });
+    let manifest =
+        json!({ "$schema": dialect_uri, "title": "hafen manifest", "oneOf": choices, "$defs": all_definitions });
     files.insert("manifest.json".into(), manifest);
     files
 }
@@ -133,19 +134,19 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
 /// The definitions that a schema refers to, directly or through other definitions.
 fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Map<String, Value> {
     let mut reached_definitions = Map::new();
-    let mut queue = vec![schema];
-    while let Some(value) = queue.pop() {
+    let mut unvisited_values = vec![schema];
+    while let Some(value) = unvisited_values.pop() {
         match value {
             Value::Object(fields) => {
                 if let Some((name, definition)) =
                     referenced_definition_name(value).and_then(|name| definitions.get_key_value(name))
                     && reached_definitions.insert(name.clone(), definition.clone()).is_none()
                 {
-                    queue.push(definition);
+                    unvisited_values.push(definition);
                 }
-                queue.extend(fields.values());
+                unvisited_values.extend(fields.values());
             }
-            Value::Array(items) => queue.extend(items),
+            Value::Array(items) => unvisited_values.extend(items),
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
     }
@@ -234,10 +235,10 @@ mod tests {
     fn the_field_tables_of_the_manual_are_current() {
         const GENERATED_MARKER: &str = "<!-- The rest of this page is generated from the types: make fix -->\n";
         let path = hafen_model::testing::repository_path("docs/manifests.md");
-        let stored = std::fs::read_to_string(&path).unwrap();
-        let (guide, _) = stored.split_once(GENERATED_MARKER).unwrap();
-        let current = super::super::reference::field_reference_markdown();
-        assert!(current.len() > 10_000, "the tables are nearly empty");
-        expect_file![path].assert_eq(&format!("{guide}{GENERATED_MARKER}{current}"));
+        let stored_page = std::fs::read_to_string(&path).unwrap();
+        let (written_part, _) = stored_page.split_once(GENERATED_MARKER).unwrap();
+        let generated_tables = super::super::reference::field_reference_markdown();
+        assert!(generated_tables.len() > 10_000, "the tables are nearly empty");
+        expect_file![path].assert_eq(&format!("{written_part}{GENERATED_MARKER}{generated_tables}"));
     }
 }

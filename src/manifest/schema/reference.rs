@@ -101,31 +101,31 @@ impl<'a> FieldTable<'a> {
                 self.add_object(&format!("{path}.{name_segment}"), element);
             }
         }
-        if let Some(common) = common_schema {
+        if let Some(shared_schema) = common_schema {
             let names: Vec<String> = fields.keys().map(|name| format!("`{name}`")).collect();
             self.add_row(&format!("`{prefix}NAME`"), &format!("One of {}.", names.join(", ")));
-            self.add_object(&format!("{prefix}NAME."), common);
+            self.add_object(&format!("{prefix}NAME."), shared_schema);
         }
         self.ancestors.pop();
     }
 
     /// Adds a row for each value that has a description, and one row for all other values.
     fn add_enum_values(&mut self, path: &str, element: &Value) {
-        let mut lead_in = "One of";
+        let mut row_prefix = "One of";
         let mut undescribed_values = Vec::new();
         for choice in element["oneOf"].as_array().into_iter().flatten().chain([element]) {
             if let Some(value) = choice["const"].as_str()
                 && choice["description"].is_string()
             {
                 self.add_row(&format!("`{path}: {value}`"), &description(choice));
-                lead_in = "Also";
+                row_prefix = "Also";
                 continue;
             }
             let values = choice["enum"].as_array().into_iter().flatten().chain(choice.get("const"));
             undescribed_values.extend(values.filter_map(Value::as_str).map(|value| format!("`{value}`")));
         }
         if !undescribed_values.is_empty() {
-            self.add_row(&format!("`{path}: …`"), &format!("{lead_in} {}.", undescribed_values.join(", ")));
+            self.add_row(&format!("`{path}: …`"), &format!("{row_prefix} {}.", undescribed_values.join(", ")));
         }
     }
 
@@ -150,11 +150,12 @@ impl<'a> FieldTable<'a> {
     /// The object schema that all these fields have in common, if any. For example, all fields of `operations` have the
     /// same schema.
     fn schema_shared_by_all_fields(&self, fields: &'a Map<String, Value>) -> Option<&'a Value> {
-        let mut elements = fields.values().map(|field| self.element_schema(field).0);
-        let first = elements.next()?;
-        let is_common =
-            fields.len() > 1 && first["properties"].is_object() && elements.all(|other| std::ptr::eq(other, first));
-        is_common.then_some(first)
+        let mut element_schemas = fields.values().map(|field| self.element_schema(field).0);
+        let first_schema = element_schemas.next()?;
+        let is_common = fields.len() > 1
+            && first_schema["properties"].is_object()
+            && element_schemas.all(|other| std::ptr::eq(other, first_schema));
+        is_common.then_some(first_schema)
     }
 }
 

@@ -52,6 +52,7 @@ pub fn to_json(node: &YamlNode) -> Json {
 
 struct SchemaChecker<'a, 'r> {
     schemas: &'a ManifestSchemas,
+    /// The index of the file in the list of source files.
     file: usize,
     report: &'a mut FindingReport<'r>,
     is_valid: bool,
@@ -242,8 +243,8 @@ impl SchemaChecker<'_, '_> {
                 );
             }
         }
-        let required = schema.get("required").and_then(Json::as_array).map_or(&[][..], Vec::as_slice);
-        for key in required.iter().filter_map(Json::as_str).filter(|key| node.get(key).is_none()) {
+        let required_keys = schema.get("required").and_then(Json::as_array).map_or(&[][..], Vec::as_slice);
+        for key in required_keys.iter().filter_map(Json::as_str).filter(|key| node.get(key).is_none()) {
             let context = if field.is_empty() { "this document".to_owned() } else { format!("`{field}`") };
             self.add_finding(Code::MissingField, node.short_span(), format!("`{key}` is missing in {context}"), None);
         }
@@ -293,10 +294,10 @@ impl SchemaChecker<'_, '_> {
         if let Some(meaning) = scalar.yaml11_meaning() {
             return self.report_yaml11_ambiguity(scalar, span, meaning);
         }
-        let resolved = scalar.resolve();
-        if resolved != ResolvedScalar::Str {
+        let resolved_scalar = scalar.resolve();
+        if resolved_scalar != ResolvedScalar::Str {
             let text = &scalar.text;
-            let kind = describe_scalar(resolved);
+            let kind = describe_scalar(resolved_scalar);
             return match format {
                 "hafen-duration" => {
                     let help = format!("write the unit: `{text}s` or `{text}ms`");
@@ -331,25 +332,25 @@ impl SchemaChecker<'_, '_> {
                 let message = format!("`{field}` must be between {min} and {max}, not {number}");
                 self.add_finding(Code::OutOfRange, span, message, None);
             }
-            resolved => {
+            resolved_scalar => {
                 let is_quoted_number = scalar.text.parse::<i64>().is_ok();
                 let help =
                     if is_quoted_number { Some(format!("write `{}` without quotes", scalar.text)) } else { None };
-                let actual = match resolved {
+                let actual_description = match resolved_scalar {
                     ResolvedScalar::Float(_) => format!("`{}`", scalar.text),
                     ResolvedScalar::Null | ResolvedScalar::Bool(_) | ResolvedScalar::Int(_) | ResolvedScalar::Str => {
-                        describe_scalar(resolved).to_owned()
+                        describe_scalar(resolved_scalar).to_owned()
                     }
                 };
-                let message = format!("`{field}` must be a whole number, not {actual}");
+                let message = format!("`{field}` must be a whole number, not {actual_description}");
                 self.add_finding(Code::WrongType, span, message, help);
             }
         }
     }
 
     fn check_boolean(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
-        let resolved = scalar.resolve();
-        if matches!(resolved, ResolvedScalar::Bool(_)) {
+        let resolved_scalar = scalar.resolve();
+        if matches!(resolved_scalar, ResolvedScalar::Bool(_)) {
             return;
         }
         let help = match scalar.text.to_lowercase().as_str() {
@@ -361,7 +362,7 @@ impl SchemaChecker<'_, '_> {
             let message = format!("`{field}` must be `true` or `false`; `{}` means that only in YAML 1.1", scalar.text);
             self.add_finding(Code::Yaml11Ambiguity, span, message, Some(help.into()));
         } else {
-            let message = format!("`{field}` must be `true` or `false`, not {}", describe_scalar(resolved));
+            let message = format!("`{field}` must be `true` or `false`, not {}", describe_scalar(resolved_scalar));
             self.add_finding(Code::WrongType, span, message, Some(help.into()));
         }
     }
@@ -411,8 +412,8 @@ fn describe_type(node: &YamlNode) -> &'static str {
     }
 }
 
-fn describe_scalar(resolved: ResolvedScalar) -> &'static str {
-    match resolved {
+fn describe_scalar(resolved_scalar: ResolvedScalar) -> &'static str {
+    match resolved_scalar {
         ResolvedScalar::Null => "nothing",
         ResolvedScalar::Bool(_) => "a boolean",
         ResolvedScalar::Int(_) | ResolvedScalar::Float(_) => "a number",

@@ -60,10 +60,10 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
     }
     let mut documents = Vec::new();
     let masked_text = surrogates::mask_surrogates(&text);
-    let mut rest = masked_text.as_deref().unwrap_or(&text);
+    let mut unparsed_text = masked_text.as_deref().unwrap_or(&text);
     let mut builder = YamlTreeBuilder::new(file, &text, masked_text.is_some());
     for error_count in 1.. {
-        let Err(error) = builder.parse_documents(rest, report, &mut documents) else {
+        let Err(error) = builder.parse_documents(unparsed_text, report, &mut documents) else {
             break;
         };
         builder.report_syntax_error(&error, report);
@@ -72,10 +72,10 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
             report.add(Code::LimitExceeded, file, builder.last_event_span, message, None);
             break;
         }
-        let Some((offset, line_offset)) = builder.next_document_after_error(&error, rest) else {
+        let Some((offset, line_offset)) = builder.next_document_after_error(&error, unparsed_text) else {
             break;
         };
-        rest = &rest[offset..];
+        unparsed_text = &unparsed_text[offset..];
         builder = builder.restart_after_lines(line_offset);
     }
     documents
@@ -125,9 +125,9 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
 }
 
 /// The source span of the character that follows this text.
-fn span_of_next_char(before: &str) -> SourceSpan {
-    let line = before.matches('\n').count() + 1;
-    let column = before.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) + 1;
+fn span_of_next_char(preceding_text: &str) -> SourceSpan {
+    let line = preceding_text.matches('\n').count() + 1;
+    let column = preceding_text.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) + 1;
     SourceSpan::in_line(line, column..column + 1)
 }
 
@@ -152,6 +152,7 @@ enum PendingKey {
 }
 
 struct YamlTreeBuilder<'a> {
+    /// The index of the file in the list of source files.
     file: usize,
     /// The text of the whole file, even if the parser has restarted in the middle of it.
     text: &'a str,
@@ -271,11 +272,11 @@ impl<'a> YamlTreeBuilder<'a> {
         self.alias_expansion_bytes > MAX_ALIAS_EXPANSION_BYTES
     }
 
-    /// Counts `size` bytes towards the memory limit for anchors and aliases. Returns false, and reports it once, if the
+    /// Counts `size_bytes` towards the memory limit for anchors and aliases. Returns false, and reports it once, if the
     /// limit is exceeded.
-    fn reserve_alias_bytes(&mut self, size: usize, report: &mut FindingReport) -> bool {
+    fn reserve_alias_bytes(&mut self, size_bytes: usize, report: &mut FindingReport) -> bool {
         let was_over_limit = self.is_over_alias_limit();
-        self.alias_expansion_bytes = self.alias_expansion_bytes.saturating_add(size);
+        self.alias_expansion_bytes = self.alias_expansion_bytes.saturating_add(size_bytes);
         if self.is_over_alias_limit() && !was_over_limit {
             let message =
                 format!("anchors and aliases copy more than {} MiB in this file", MAX_ALIAS_EXPANSION_BYTES >> 20);
@@ -422,7 +423,7 @@ impl<'a> YamlTreeBuilder<'a> {
                 }
             }
         }
-        let size = estimated_bytes(anchored_node);
+        let size_bytes = estimated_bytes(anchored_node);
         let depth = nesting_depth(anchored_node);
         // The expanded alias must also stay within the nesting limit.
         let mut node = null_node(self.last_event_span);
@@ -435,7 +436,7 @@ impl<'a> YamlTreeBuilder<'a> {
                 "an alias makes this document too deep",
                 None,
             );
-        } else if self.reserve_alias_bytes(size, report)
+        } else if self.reserve_alias_bytes(size_bytes, report)
             && let Some(anchored_node) = self.anchors.get(&anchor_id)
         {
             node.value = anchored_node.value.clone();

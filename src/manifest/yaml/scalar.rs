@@ -124,9 +124,9 @@ pub fn yaml11_meaning(text: &str) -> Option<Yaml11Meaning> {
         return Some(Yaml11Meaning::NumberWithUnderscores);
     }
     let mut parts = digits.split(':');
-    let first = parts.next().unwrap_or_default();
+    let first_part = parts.next().unwrap_or_default();
 
-    if is_digits(first) && digits.contains(':') && parts.all(is_base60_digit) {
+    if is_digits(first_part) && digits.contains(':') && parts.all(is_base60_digit) {
         return Some(Yaml11Meaning::Base60);
     }
     None
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn scalars_resolve_by_the_core_schema() {
         use ResolvedScalar::{Bool, Float, Int, Null, Str};
-        let table = [
+        let expected_by_text = [
             ("", Null),
             ("~", Null),
             ("null", Null),
@@ -194,7 +194,7 @@ mod tests {
             ("10.0.0.1", Str),
             ("99999999999999999999999999999999999999999999", Float(f64::INFINITY)),
         ];
-        for (text, expected) in table {
+        for (text, expected) in expected_by_text {
             assert_eq!(resolve(text), expected, "`{text}`");
         }
         assert!(matches!(resolve(".NaN"), Float(number) if number.is_nan()));

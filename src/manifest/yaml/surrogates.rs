@@ -17,8 +17,8 @@ pub fn mask_surrogates(text: &str) -> Option<String> {
     }
     let mut masked_bytes = text.as_bytes().to_vec();
     let mut offset = 0;
-    while let Some(distance) = text[offset..].find('\\') {
-        offset += distance;
+    while let Some(backslash_distance) = text[offset..].find('\\') {
+        offset += backslash_distance;
         match (surrogate_escape_value_at(text, offset, 0xD8), surrogate_escape_value_at(text, offset + 6, 0xD8)) {
             (Some(..0x400), Some(0x400..)) => {
                 // Turn `\udXXX` into `\ueXXX` by incrementing the first hex digit, in either case.
@@ -36,24 +36,24 @@ pub fn mask_surrogates(text: &str) -> Option<String> {
 /// Reverses [`mask_surrogates`] in one parsed scalar. In double quotes a masked pair becomes the real character.
 /// Elsewhere escapes are literal text, so the original escape is restored.
 pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
-    let mut unmasked = String::with_capacity(text.len());
+    let mut unmasked_text = String::with_capacity(text.len());
     let mut offset = 0;
     while let Some(c) = text[offset..].chars().next() {
-        let next = text[offset + c.len_utf8()..].chars().next();
+        let next_char = text[offset + c.len_utf8()..].chars().next();
         if is_double_quoted && SURROGATE_PLACEHOLDER_RANGE.contains(&c) {
-            let code_units = [c, next.unwrap_or(c)].map(|placeholder| (placeholder as u32 - 0x1000) as u16);
-            unmasked.extend(char::decode_utf16(code_units).filter_map(Result::ok));
-            offset += c.len_utf8() + next.map_or(0, char::len_utf8);
+            let code_units = [c, next_char.unwrap_or(c)].map(|placeholder| (placeholder as u32 - 0x1000) as u16);
+            unmasked_text.extend(char::decode_utf16(code_units).filter_map(Result::ok));
+            offset += c.len_utf8() + next_char.map_or(0, char::len_utf8);
         } else if !is_double_quoted && surrogate_escape_value_at(text, offset, 0xE8).is_some() {
-            unmasked.push_str("\\u");
-            unmasked.push(if text.as_bytes()[offset + 2] == b'e' { 'd' } else { 'D' });
+            unmasked_text.push_str("\\u");
+            unmasked_text.push(if text.as_bytes()[offset + 2] == b'e' { 'd' } else { 'D' });
             offset += 3;
         } else {
-            unmasked.push(c);
+            unmasked_text.push(c);
             offset += c.len_utf8();
         }
     }
-    unmasked
+    unmasked_text
 }
 
 /// Parses a `\uXXXX` escape at this byte offset, and returns its distance from the code point `first_high_byte << 8`.

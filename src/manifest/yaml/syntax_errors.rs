@@ -121,8 +121,8 @@ impl<'a> SourceLines<'a> {
 
     /// The rest of a line from `column` on, without a trailing comment or trailing whitespace.
     fn content_from_column(&self, line_index: usize, column: usize) -> &'a str {
-        let rest = line_from_column(self.line(line_index), column);
-        rest.find(" #").map_or(rest, |end| &rest[..end]).trim_end()
+        let rest_of_line = line_from_column(self.line(line_index), column);
+        rest_of_line.find(" #").map_or(rest_of_line, |end| &rest_of_line[..end]).trim_end()
     }
 
     fn mistake_at(
@@ -186,7 +186,7 @@ impl<'a> SourceLines<'a> {
 
     fn diagnose_tab_after_indicator(&self, line_index: usize) -> Option<SyntaxMistake> {
         let line = self.line(line_index);
-        let indicator_offset = [":\t", "-\t"].iter().find_map(|pair| line.find(pair))?;
+        let indicator_offset = [":\t", "-\t"].iter().find_map(|pattern| line.find(pattern))?;
         let column = char_count(&line[..=indicator_offset]);
         let message = format!("a tab behind `{}`", &line[indicator_offset..=indicator_offset]);
         Some(SyntaxMistake {
@@ -271,23 +271,23 @@ impl<'a> SourceLines<'a> {
     /// Diagnoses an invalid escape sequence in the double-quoted string that begins at this position.
     fn diagnose_invalid_escape(&self, first_line: usize, column: usize) -> Option<SyntaxMistake> {
         for line_index in first_line..self.lines.len() {
-            let start = if line_index == first_line { column + 1 } else { 0 };
+            let start_column = if line_index == first_line { column + 1 } else { 0 };
             let line: Vec<char> = self.line(line_index).chars().collect();
-            let mut position = start;
+            let mut position = start_column;
             while let Some(c) = line.get(position) {
                 match (c, line.get(position + 1)) {
                     ('"', _) => return None,
-                    ('\\', Some(next)) => match escape_length(&line[position..]) {
+                    ('\\', Some(escaped_char)) => match escape_length(&line[position..]) {
                         Ok(length) => position += length,
                         Err(length) => {
-                            let sequence: String = line[position..].iter().take(length).collect();
-                            let (message, help) = match next {
+                            let escape_sequence: String = line[position..].iter().take(length).collect();
+                            let (message, help) = match escaped_char {
                                 'u' | 'U' if length > 2 => (
-                                    format!("`{sequence}` is half of a character"),
+                                    format!("`{escape_sequence}` is half of a character"),
                                     "write both halves, such as `\\ud83d\\ude00`, or the character itself",
                                 ),
                                 _ => (
-                                    format!("there is no escape `{sequence}`"),
+                                    format!("there is no escape `{escape_sequence}`"),
                                     "in double quotes write `\\\\` for a backslash, or use single quotes",
                                 ),
                             };
@@ -313,13 +313,13 @@ impl<'a> SourceLines<'a> {
             return self
                 .diagnose_unclosed_quote(opening_line, char_count(self.line(opening_line).split(quote).next()?));
         }
-        let rest_width = char_count(self.content_from_column(line_index, column));
+        let extra_text_width = char_count(self.content_from_column(line_index, column));
         let message = format!("the text ends at the `{quote}` before this");
         let help = match quote {
             '\'' => "in single quotes write `''` for an apostrophe, or use double quotes",
             _ => "put the whole value in single quotes",
         };
-        Some(self.mistake_at(line_index, column, rest_width, message, help.to_owned()))
+        Some(self.mistake_at(line_index, column, extra_text_width, message, help.to_owned()))
     }
 
     fn diagnose_unclosed_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
@@ -338,17 +338,17 @@ impl<'a> SourceLines<'a> {
         let document_start = (0..line_index).rev().find(|line| self.is_document_separator(*line)).unwrap_or(0);
         let mut open_brackets = Vec::new();
         for line in document_start..=line_index {
-            let mut quote = None;
+            let mut current_quote = None;
             let mut previous_char = ':';
-            let end = if line == line_index { column } else { usize::MAX };
+            let end_column = if line == line_index { column } else { usize::MAX };
             let mut follows_space = true;
-            for (position, c) in self.line(line).chars().enumerate().take(end) {
+            for (position, c) in self.line(line).chars().enumerate().take(end_column) {
                 let can_begin_value =
                     matches!(previous_char, ',' | '[' | '{') || (follows_space && matches!(previous_char, ':' | '-'));
-                match (quote, c) {
-                    (Some(open_quote), _) if open_quote == c => quote = None,
+                match (current_quote, c) {
+                    (Some(open_quote), _) if open_quote == c => current_quote = None,
                     (Some(_), _) => {}
-                    (None, '"' | '\'') if can_begin_value => quote = Some(c),
+                    (None, '"' | '\'') if can_begin_value => current_quote = Some(c),
                     (None, '#') if follows_space => break,
                     (None, '[' | '{') if can_begin_value => open_brackets.push((line, position, c)),
                     (None, ']' | '}') => drop(open_brackets.pop()),
@@ -495,9 +495,9 @@ impl<'a> SourceLines<'a> {
         if is_item {
             return None;
         }
-        let pair =
+        let key_and_value =
             content.split_once('=').or_else(|| content.split_once(' ')).map(|(key, value)| (key.trim(), value.trim()));
-        let help = match pair.filter(|(key, value)| looks_like_key(key) && !value.is_empty()) {
+        let help = match key_and_value.filter(|(key, value)| looks_like_key(key) && !value.is_empty()) {
             Some((key, value)) => format!("write `{key}: {value}`"),
             None => "write `KEY: VALUE`, or indent a text that goes on deeper than its key".to_owned(),
         };

@@ -10,7 +10,7 @@
 //! container counts as running on the container's host.
 
 use super::rules::is_true;
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::xml::XmlElement;
 use hafen_model::{Bundle, BundleMount, BundleNetwork, BundlePart, MAX_BUNDLE_REPLICAS, ResourceId, Runtime, ScoresOf};
 use std::collections::BTreeMap;
@@ -59,13 +59,13 @@ fn bundle_elements(configuration: XmlElement<'_>) -> impl Iterator<Item = XmlEle
 }
 
 /// Reports bundles that request more than [`MAX_BUNDLE_REPLICAS`] replicas.
-pub(crate) fn report_replicas_over_limit(configuration: XmlElement<'_>, losses: &mut OmissionCollector) {
+pub(crate) fn report_replicas_over_limit(configuration: XmlElement<'_>, omissions: &mut OmissionCollector) {
     for element in bundle_elements(configuration) {
         let containers = CONTAINER_RUNTIMES.iter().filter_map(|(tag, _)| element.child(tag));
         let requested_counts =
             containers.flat_map(|container| REPLICA_COUNT_ATTRS.map(|name| parse_u32_attr(container, name))).flatten();
         if requested_counts.max() > Some(MAX_BUNDLE_REPLICAS) {
-            losses.add_plan_changing_omission(
+            omissions.add_plan_changing_omission(
                 element,
                 format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"),
             );
@@ -78,18 +78,20 @@ fn read_bundle_layout(element: XmlElement<'_>) -> Option<BundleLayout> {
         CONTAINER_RUNTIMES.iter().find_map(|(tag, runtime)| Some((*runtime, element.child(tag)?)))?;
     // A bundle is promotable if its container element sets `promoted-max`, or if it has the meta-attribute
     // `promotable`.
-    let mut meta = element.children_named("meta_attributes").flat_map(|meta| meta.children_named("nvpair"));
-    let promotable = meta.any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
-    let promoted =
+    let mut meta_pairs =
+        element.children_named("meta_attributes").flat_map(|meta_pairs| meta_pairs.children_named("nvpair"));
+    let has_promotable_meta =
+        meta_pairs.any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
+    let promoted_max =
         parse_u32_attr(container, "promoted-max").or(parse_u32_attr(container, "masters")).filter(|max| *max > 0);
-    let replicas = parse_u32_attr(container, "replicas").or(promoted).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
+    let replicas = parse_u32_attr(container, "replicas").or(promoted_max).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
     let id = ResourceId::new(element.id());
     let bundle = Bundle {
         runtime,
         image: string_attr(container, "image").unwrap_or_default(),
         replicas,
         per_host: parse_u32_attr(container, "replicas-per-host").unwrap_or(1).max(1),
-        promoted: promoted.or(promotable.then_some(1)),
+        promoted: promoted_max.or(has_promotable_meta.then_some(1)),
         run_options: string_attr(container, "options").unwrap_or_default(),
         command: string_attr(container, "run-command"),
         network: BundleNetwork {

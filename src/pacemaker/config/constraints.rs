@@ -7,7 +7,7 @@
 //! ignored, as in Pacemaker. `location` and `tickets` read the other constraints.
 
 use super::resources::CibResources;
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::{parse_bool, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::spec::constraint_sets;
@@ -19,10 +19,10 @@ use hafen_model::{
 use std::collections::BTreeMap;
 
 pub(crate) struct ConstraintReader<'c, 'a> {
-    pub services: &'c CibResources<'a>,
+    pub cib_resources: &'c CibResources<'a>,
     /// For each CIB tag or resource template, the ids of the objects that it stands for.
     pub tags: &'c BTreeMap<&'a str, Vec<&'a str>>,
-    pub losses: &'c mut OmissionCollector,
+    pub omissions: &'c mut OmissionCollector,
     pub orders: BTreeMap<String, Order>,
     pub colocations: BTreeMap<String, Colocation>,
     /// The constraints that use resource sets, in their original form. `orders` and `colocations` hold the pairs that
@@ -62,7 +62,7 @@ pub(crate) fn score_to_strength(score: Score) -> Option<(Strength, u32)> {
 }
 
 /// Inserts a constraint under `name`. If that name is taken, a numeric suffix is appended.
-pub(crate) fn insert_with_numbered_names<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
+pub(crate) fn insert_under_free_name<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
     constraint_sets::insert_with_numbered_names(map, name, [value]);
 }
 
@@ -103,11 +103,11 @@ impl<'a> ConstraintReader<'_, 'a> {
 
     /// The resources that a name stands for: one resource, or all that carry a tag. Empty if the name is unknown.
     pub fn resolve_resource_or_tag(&self, name: &'a str) -> Vec<&'a str> {
-        if self.services.contains(name) {
+        if self.cib_resources.contains(name) {
             return vec![name];
         }
         let tagged_names = self.tags.get(name).into_iter().flatten().copied();
-        tagged_names.filter(|name| self.services.contains(name)).collect()
+        tagged_names.filter(|name| self.cib_resources.contains(name)).collect()
     }
 
     /// Like [`Self::resolve_resource_or_tag`], for an attribute that may be missing.
@@ -118,11 +118,11 @@ impl<'a> ConstraintReader<'_, 'a> {
     /// Reports that a constraint is ignored, because one of `names` does not resolve to a resource.
     pub fn report_unknown_resources(&mut self, element: XmlElement<'a>, names: &[Option<&str>]) {
         let refers_to_dropped_resource =
-            names.iter().flatten().any(|name| self.services.unimported_resource_ids.contains(name));
+            names.iter().flatten().any(|name| self.cib_resources.unimported_resource_ids.contains(name));
         if refers_to_dropped_resource {
-            self.losses.add_plan_changing_omission(element, "it names something that was left out");
+            self.omissions.add_plan_changing_omission(element, "it names something that was left out");
         } else {
-            self.losses.add_harmless_omission(element, "it names nothing that is configured");
+            self.omissions.add_harmless_omission(element, "it names nothing that is configured");
         }
     }
 
@@ -142,30 +142,36 @@ impl<'a> ConstraintReader<'_, 'a> {
         if element.child("resource_set").is_some() {
             return self.read_order_sets(element, strength, symmetric);
         }
-        let first = element.attr("first");
-        let then = element.attr("then");
+        let first_name = element.attr("first");
+        let then_name = element.attr("then");
         let first_action = parse_order_action(element.attr("first-action"));
         let then_action = parse_order_action(element.attr("then-action").or(element.attr("first-action")));
         let (Some(first_action), Some(then_action)) = (first_action, then_action) else {
-            return self.losses.add_plan_changing_omission(element, "it orders an unknown action");
+            return self.omissions.add_plan_changing_omission(element, "it orders an unknown action");
         };
-        let first_resources = self.resolve_optional_resource_or_tag(first);
-        let then_resources = self.resolve_optional_resource_or_tag(then);
+        let first_resources = self.resolve_optional_resource_or_tag(first_name);
+        let then_resources = self.resolve_optional_resource_or_tag(then_name);
         if first_resources.is_empty() || then_resources.is_empty() {
-            return self.report_unknown_resources(element, &[first, then]);
+            return self.report_unknown_resources(element, &[first_name, then_name]);
         }
-        let any_instance = element.attr("require-all").and_then(parse_bool) == Some(false);
-        for first in &first_resources {
-            for then in &then_resources {
-                let first = order_end(first, first_action);
-                let then = order_end(then, then_action);
-                if self.has_order(&first, &then) {
-                    self.losses.add_harmless_omission(element, "an earlier constraint orders the same");
+        let is_any_replica_enough = element.attr("require-all").and_then(parse_bool) == Some(false);
+        for first_resource in &first_resources {
+            for then_resource in &then_resources {
+                let first_side = order_end(first_resource, first_action);
+                let then_side = order_end(then_resource, then_action);
+                if self.has_order(&first_side, &then_side) {
+                    self.omissions.add_harmless_omission(element, "an earlier constraint orders the same");
                     continue;
                 }
-                let order =
-                    Order { first, then, strength, symmetric, alternatives: Vec::new(), any_copy: any_instance };
-                insert_with_numbered_names(&mut self.orders, element.id(), order);
+                let order = Order {
+                    first: first_side,
+                    then: then_side,
+                    strength,
+                    symmetric,
+                    alternatives: Vec::new(),
+                    any_copy: is_any_replica_enough,
+                };
+                insert_under_free_name(&mut self.orders, element.id(), order);
             }
         }
     }
@@ -178,7 +184,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         let sets: Option<Vec<OrderSet>> =
             element.children_named("resource_set").map(|set| self.read_order_set(set)).collect();
         let Some(sets) = sets else {
-            return self.losses.add_plan_changing_omission(element, "it orders an unknown action");
+            return self.omissions.add_plan_changing_omission(element, "it orders an unknown action");
         };
         let sets = OrderSets { sets, strength, symmetric };
         if !self.count_pairs_within_limit(element, sets.max_pair_count()) {
@@ -186,7 +192,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         let pairs = sets.pairs();
         if pairs.is_empty() {
-            return self.losses.add_harmless_omission(element, "its sets have no two members that are configured");
+            return self.omissions.add_harmless_omission(element, "its sets have no two members that are configured");
         }
         constraint_sets::insert_with_numbered_names(&mut self.orders, element.id(), pairs);
         self.sets.orders.insert(element.id().to_owned(), sets);
@@ -195,21 +201,22 @@ impl<'a> ConstraintReader<'_, 'a> {
     pub fn read_colocation(&mut self, element: XmlElement<'a>) {
         let constraint_score = element.attr("score").map_or(Some(Score::INFINITY), parse_score);
         let Some(constraint_score) = constraint_score else {
-            return self.losses.add_plan_changing_omission(element, "its score is not a number");
+            return self.omissions.add_plan_changing_omission(element, "its score is not a number");
         };
         if element.child("resource_set").is_some() {
             return self.read_colocation_sets(element, constraint_score);
         }
-        let rsc = element.attr("rsc");
-        let with_rsc = element.attr("with-rsc");
-        let dependents = self.resolve_optional_resource_or_tag(rsc);
-        let with_resources = self.resolve_optional_resource_or_tag(with_rsc);
+        let dependent_name = element.attr("rsc");
+        let with_name = element.attr("with-rsc");
+        let dependents = self.resolve_optional_resource_or_tag(dependent_name);
+        let with_resources = self.resolve_optional_resource_or_tag(with_name);
         if dependents.is_empty() || with_resources.is_empty() {
-            return self.report_unknown_resources(element, &[rsc, with_rsc]);
+            return self.report_unknown_resources(element, &[dependent_name, with_name]);
         }
-        let are_both_tags = [rsc, with_rsc].into_iter().flatten().all(|name| !self.services.contains(name));
+        let are_both_tags =
+            [dependent_name, with_name].into_iter().flatten().all(|name| !self.cib_resources.contains(name));
         if are_both_tags {
-            return self.losses.add_harmless_omission(element, "one of its ends at most may mean several resources");
+            return self.omissions.add_harmless_omission(element, "one of its ends at most may mean several resources");
         }
         let dependent_role = parse_role(element.attr("rsc-role"));
         let with_resource_role = parse_role(element.attr("with-rsc-role"));
@@ -239,7 +246,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         let pairs = sets.pairs(|dependent| self.default_influence(dependent.as_str()));
         if pairs.is_empty() {
             return self
-                .losses
+                .omissions
                 .add_harmless_omission(element, "its sets have no score, or no two members that are configured");
         }
         constraint_sets::insert_with_numbered_names(&mut self.colocations, element.id(), pairs);
@@ -260,15 +267,15 @@ impl<'a> ConstraintReader<'_, 'a> {
         } else {
             return true;
         };
-        self.losses.add_plan_changing_omission(element, message);
+        self.omissions.add_plan_changing_omission(element, message);
         false
     }
 
     /// The default for Pacemaker's `influence` attribute of a colocation. It is `Always` if all primitives of the
     /// dependent resource have `critical=true`.
     fn default_influence(&self, name: &str) -> Influence {
-        let members = self.services.primitives_of(name);
-        let mut resources = members.iter().filter_map(|member| self.services.resources.get(*member));
+        let members = self.cib_resources.primitives_of(name);
+        let mut resources = members.iter().filter_map(|member| self.cib_resources.resources.get(*member));
         influence_from_bool(resources.all(|resource| resource.influence == Influence::Always))
     }
 
@@ -290,7 +297,7 @@ impl<'a> ConstraintReader<'_, 'a> {
             node_label: node_label(element),
             influence,
         };
-        insert_with_numbered_names(&mut self.colocations, element.id(), colocation);
+        insert_under_free_name(&mut self.colocations, element.id(), colocation);
     }
 }
 
@@ -311,8 +318,8 @@ fn read_influence(element: XmlElement<'_>) -> Option<Influence> {
     element.attr("influence").and_then(parse_bool).map(influence_from_bool)
 }
 
-fn influence_from_bool(always: bool) -> Influence {
-    if always { Influence::Always } else { Influence::WhileStopped }
+fn influence_from_bool(has_influence: bool) -> Influence {
+    if has_influence { Influence::Always } else { Influence::WhileStopped }
 }
 
 fn node_label(element: XmlElement<'_>) -> Option<String> {

@@ -7,28 +7,30 @@
 //! The planner, not this module, makes a Pacemaker guest node start and stop with its container
 //! (`plan::pacemaker::remote`).
 
-use super::constraints::insert_with_numbered_names;
+use super::constraints::insert_under_free_name;
 use super::resources::CibResources;
 use hafen_model::{Location, NodeId, NodeSelector, ResourceId, Spec};
 
-pub(crate) fn apply_container_meta_attributes(spec: &mut Spec, services: &CibResources<'_>) {
-    for (name, primitive) in &services.primitives {
+pub(crate) fn apply_container_meta_attributes(spec: &mut Spec, cib_resources: &CibResources<'_>) {
+    for (name, primitive) in &cib_resources.primitives {
         let Some(container) = primitive.meta.get("container").copied().filter(|container| container != name) else {
             continue;
         };
         let resource = ResourceId::new(*name);
-        let node =
-            services.remote_connections.iter().find(|node| node.name == container || node.container == Some(container));
+        let node = cib_resources
+            .remote_connections
+            .iter()
+            .find(|node| node.name == container || node.container == Some(container));
         match node {
             Some(node) => {
                 let nodes = NodeSelector::Names(vec![NodeId::new(node.name)]);
-                insert_with_numbered_names(
+                insert_under_free_name(
                     &mut spec.locations,
                     &format!("{name}-in-{container}"),
                     Location::new(resource, nodes),
                 );
             }
-            None if services.primitives.contains_key(container) => {
+            None if cib_resources.primitives.contains_key(container) => {
                 if let Some(resource) = spec.resources.get_mut(&resource) {
                     resource.inside = Some(container.into());
                 }

@@ -7,7 +7,7 @@ use super::options::CibOptions;
 use super::pattern;
 use super::resources::CibResources;
 use super::rules::CibNodeProperties;
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::status::sections::{lrm_resources, node_states};
 use crate::xml::XmlElement;
 use hafen_model::{DeviceId, FencingDevice};
@@ -16,17 +16,17 @@ use std::collections::BTreeMap;
 /// Reads every fence device that is configured or appears in an operation history. If there is no device and watchdog
 /// fencing is enabled, returns one device for the watchdog.
 pub(crate) fn read_fence_devices<'a>(
-    services: &CibResources<'a>,
+    cib_resources: &CibResources<'a>,
     options: &CibOptions<'a>,
     status: Option<XmlElement<'a>>,
     nodes: &[&str],
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) -> BTreeMap<DeviceId, ImportedFenceDevice> {
     let mut devices = BTreeMap::new();
-    for (name, primitive) in services.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
+    for (name, primitive) in cib_resources.primitives.iter().filter(|(_, primitive)| primitive.is_fence_device()) {
         devices.insert(
             DeviceId::new(*name),
-            read_fence_device(primitive, fence_device_with_defaults(primitive.agent_type), nodes, losses),
+            read_fence_device(primitive, fence_device_with_defaults(primitive.agent_type), nodes, omissions),
         );
     }
     for element in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
@@ -68,27 +68,27 @@ fn fence_device_with_defaults(agent: &str) -> FencingDevice {
 /// machine.
 pub(crate) fn fencing_levels(
     configuration: XmlElement<'_>,
-    facts: &CibNodeProperties<'_>,
+    node_properties: &CibNodeProperties<'_>,
     devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
 ) -> Vec<Vec<DeviceId>> {
-    let mut levels = fencing_levels_from_topology(configuration, facts, devices);
+    let mut levels = fencing_levels_from_topology(configuration, node_properties, devices);
     if levels.is_empty() {
         levels = devices.keys().map(|device| vec![device.clone()]).collect();
     }
-    levels.retain(|level| level.iter().all(|device| devices[device].can_fence(facts.name)));
+    levels.retain(|level| level.iter().all(|device| devices[device].can_fence(node_properties.name)));
     levels
 }
 
 /// The fencing levels that the topology defines for a node, with only the devices that exist.
 fn fencing_levels_from_topology(
     configuration: XmlElement<'_>,
-    facts: &CibNodeProperties<'_>,
+    node_properties: &CibNodeProperties<'_>,
     devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
 ) -> Vec<Vec<DeviceId>> {
     let Some(topology) = configuration.child("fencing-topology") else { return Vec::new() };
     let mut levels: Vec<(u32, Vec<DeviceId>)> = Vec::new();
     for level in topology.children_named("fencing-level") {
-        if !fencing_level_selects_node(level, facts) {
+        if !fencing_level_selects_node(level, node_properties) {
             continue;
         }
         let index = level.attr("index").and_then(|index| index.parse().ok()).unwrap_or(1);
@@ -103,16 +103,16 @@ fn fencing_levels_from_topology(
 }
 
 /// Whether a `fencing-level` selects a node by its name, by a pattern or by an attribute.
-fn fencing_level_selects_node(level: XmlElement<'_>, facts: &CibNodeProperties<'_>) -> bool {
-    if level.attr("target") == Some(facts.name) {
+fn fencing_level_selects_node(level: XmlElement<'_>, node_properties: &CibNodeProperties<'_>) -> bool {
+    if level.attr("target") == Some(node_properties.name) {
         return true;
     }
     if let Some(pattern) = level.attr("target-pattern")
-        && let Some(matches) = pattern::matching_names(pattern, std::iter::once(facts.name))
-        && !matches.is_empty()
+        && let Some(matching_names) = pattern::matching_names(pattern, std::iter::once(node_properties.name))
+        && !matching_names.is_empty()
     {
         return true;
     }
-    let value = level.attr("target-attribute").and_then(|name| facts.attribute(name));
+    let value = level.attr("target-attribute").and_then(|name| node_properties.attribute(name));
     value.is_some() && value == level.attr("target-value")
 }

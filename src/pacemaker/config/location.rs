@@ -7,12 +7,12 @@
 //! Opt-in clusters (`symmetric-cluster=false`) need no special handling here. A location with score 0 is imported with
 //! weight 0, and the planner interprets it.
 
-use super::constraints::{ConstraintReader, insert_with_numbered_names, parse_role};
+use super::constraints::{ConstraintReader, insert_under_free_name, parse_role};
 use super::options::{IdRefResolver, score_attr_or_zero};
 use super::resources::inherit_settings;
 use super::rules::{CibNodeProperties, CibRuleInput, rule_holds, to_hafen_rule};
 use super::transient::{self, TemporaryConstraint};
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::parse_score;
 use crate::xml::XmlElement;
 use hafen_model::spec::defaults;
@@ -62,7 +62,7 @@ pub(crate) struct LocationReader<'l, 'a> {
     pub nodes: &'l [CibNodeProperties<'a>],
     /// The names of Pacemaker's bundle nodes, which represent the inside of the containers.
     pub bundle_node_names: Vec<&'a str>,
-    pub now: Option<i64>,
+    pub now_secs: Option<i64>,
     pub locations: BTreeMap<String, Location>,
     /// Pairs of a resource and a node on which it must not be probed (`resource-discovery`).
     pub skipped_probes: Vec<(&'a str, &'a str)>,
@@ -75,18 +75,21 @@ type ScoreByNodeName<'a> = BTreeMap<&'a str, Score>;
 
 impl<'a> LocationReader<'_, 'a> {
     pub fn read_location(&mut self, element: XmlElement<'a>, constraints: &mut ConstraintReader<'_, 'a>) {
-        let Some(lifetime) = self.read_lifetime(element, constraints.losses) else { return };
+        let Some(lifetime) = self.read_lifetime(element, constraints.omissions) else { return };
         let mut resources: Vec<(&'a str, Option<Role>)> = Vec::new();
         let constraint_role = parse_promoted_role(element.attr("role"));
         if let Some(rsc) = element.attr("rsc") {
             resources.extend(constraints.resolve_resource_or_tag(rsc).into_iter().map(|name| (name, constraint_role)));
         }
         if let Some(pattern) = element.attr("rsc-pattern") {
-            match super::pattern::matching_names(pattern, constraints.services.top_level_resource_ids.iter().copied()) {
+            match super::pattern::matching_names(
+                pattern,
+                constraints.cib_resources.top_level_resource_ids.iter().copied(),
+            ) {
                 Some(matching_resources) => {
                     resources.extend(matching_resources.into_iter().map(|name| (name, constraint_role)))
                 }
-                None => constraints.losses.add_plan_changing_omission(element, "its pattern cannot be read"),
+                None => constraints.omissions.add_plan_changing_omission(element, "its pattern cannot be read"),
             }
         }
         for set in element.children_named("resource_set") {
@@ -103,20 +106,21 @@ impl<'a> LocationReader<'_, 'a> {
             element,
             &resources,
             self.nodes,
-            constraints.losses,
+            constraints.omissions,
         ));
     }
 
     /// Reads the `lifetime` of a constraint. Returns `None` if the constraint must be dropped: it is not in force now,
     /// and hafen's planner cannot evaluate its lifetime rule later.
-    fn read_lifetime(&self, element: XmlElement<'a>, losses: &mut OmissionCollector) -> Option<ConstraintLifetime> {
+    fn read_lifetime(&self, element: XmlElement<'a>, omissions: &mut OmissionCollector) -> Option<ConstraintLifetime> {
         let Some(rule_element) = element.child("lifetime").and_then(|lifetime| lifetime.child("rule")) else {
             return Some(ConstraintLifetime { rule: None, is_in_force_now: true });
         };
-        let is_in_force_now = rule_holds(rule_element, &CibRuleInput { now: self.now, ..CibRuleInput::default() });
+        let is_in_force_now =
+            rule_holds(rule_element, &CibRuleInput { now_secs: self.now_secs, ..CibRuleInput::default() });
         let rule = to_hafen_rule(rule_element, self.nodes);
         if rule.is_none() {
-            losses.add_plan_changing_omission(rule_element, RULE_EVALUATED_ONCE_MESSAGE);
+            omissions.add_plan_changing_omission(rule_element, RULE_EVALUATED_ONCE_MESSAGE);
             if !is_in_force_now {
                 return None;
             }
@@ -136,7 +140,7 @@ impl<'a> LocationReader<'_, 'a> {
         let is_first_location = !self.locations.contains_key(element.id());
         let previous_location_count = self.locations.len();
         let mut matched_node_scores = ScoreByNodeName::new();
-        if let Some((node, score)) = self.read_node_score(element, constraints.losses) {
+        if let Some((node, score)) = self.read_node_score(element, constraints.omissions) {
             matched_node_scores.insert(node, score);
             if lifetime.rule.is_some() {
                 self.add_rule_location(
@@ -154,12 +158,12 @@ impl<'a> LocationReader<'_, 'a> {
             let role = parse_promoted_role(rule.attr("role")).or(role);
             let scores = self.node_scores_for_rule(rule, resource_name, constraints);
             match to_hafen_rule(rule, self.nodes) {
-                Some(model_rule) if lifetime.rule.is_some() || !only_matches_node_names(&model_rule) => {
+                Some(hafen_rule) if lifetime.rule.is_some() || !only_matches_node_names(&hafen_rule) => {
                     self.add_rule_location(
                         element.id(),
                         resource_name,
                         role,
-                        lifetime.limit_rule_to_lifetime(model_rule),
+                        lifetime.limit_rule_to_lifetime(hafen_rule),
                         RuleScore::of(rule),
                     );
                 }
@@ -168,7 +172,7 @@ impl<'a> LocationReader<'_, 'a> {
                     self.add_locations_by_score(element.id(), resource_name, role, &scores)
                 }
                 Some(_) | None => {
-                    constraints.losses.add_plan_changing_omission(rule, RULE_EVALUATED_ONCE_MESSAGE);
+                    constraints.omissions.add_plan_changing_omission(rule, RULE_EVALUATED_ONCE_MESSAGE);
                     self.add_locations_by_score(element.id(), resource_name, role, &scores);
                 }
             }
@@ -182,13 +186,13 @@ impl<'a> LocationReader<'_, 'a> {
     }
 
     /// Reads the attributes `node` and `score` of a constraint. Reports a node that does not exist.
-    fn read_node_score(&self, element: XmlElement<'a>, losses: &mut OmissionCollector) -> Option<(&'a str, Score)> {
+    fn read_node_score(&self, element: XmlElement<'a>, omissions: &mut OmissionCollector) -> Option<(&'a str, Score)> {
         let name = element.attr("node")?;
-        let node = match self.nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(name)) {
-            Some(facts) => facts.name,
+        let node = match self.nodes.iter().find(|node_properties| node_properties.name.eq_ignore_ascii_case(name)) {
+            Some(node_properties) => node_properties.name,
             None if self.bundle_node_names.contains(&name) => name,
             None => {
-                losses.add_harmless_omission(element, format!("there is no node `{name}`"));
+                omissions.add_harmless_omission(element, format!("there is no node `{name}`"));
                 return None;
             }
         };
@@ -214,8 +218,9 @@ impl<'a> LocationReader<'_, 'a> {
         };
         let is_exclusive = discovery == Discovery::Exclusive;
         if is_exclusive {
-            let other_nodes = self.nodes.iter().filter(|facts| !matched_node_scores.contains_key(facts.name));
-            self.skipped_probes.extend(other_nodes.map(|facts| (resource_name, facts.name)));
+            let other_nodes =
+                self.nodes.iter().filter(|node_properties| !matched_node_scores.contains_key(node_properties.name));
+            self.skipped_probes.extend(other_nodes.map(|node_properties| (resource_name, node_properties.name)));
         } else {
             self.skipped_probes.extend(matched_node_scores.keys().map(|node| (resource_name, *node)));
         }
@@ -243,11 +248,12 @@ impl<'a> LocationReader<'_, 'a> {
         let nodes = NodeSelector::Names(matched_node_scores.keys().map(|node| NodeId::new(*node)).collect());
         let (strength, weight) = score_to_location_strength(Score::ZERO);
         let location = Location { strength, weight, discovery, ..Location::new(resource_name, nodes) };
-        insert_with_numbered_names(&mut self.locations, element.id(), location);
+        insert_under_free_name(&mut self.locations, element.id(), location);
     }
 
     fn forbid_on_all_nodes(&mut self, constraint_id: &str, resource_name: &str) {
-        let scores: ScoreByNodeName<'a> = self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
+        let scores: ScoreByNodeName<'a> =
+            self.nodes.iter().map(|node_properties| (node_properties.name, Score::NEVER)).collect();
         self.add_locations_by_score(constraint_id, resource_name, None, &scores);
     }
 
@@ -271,7 +277,7 @@ impl<'a> LocationReader<'_, 'a> {
                 location.weight_from = Some(attribute.to_owned());
             }
         }
-        insert_with_numbered_names(&mut self.locations, constraint_id, location);
+        insert_under_free_name(&mut self.locations, constraint_id, location);
     }
 
     /// The score of each node on which a rule holds now.
@@ -282,14 +288,18 @@ impl<'a> LocationReader<'_, 'a> {
         constraints: &ConstraintReader<'_, 'a>,
     ) -> ScoreByNodeName<'a> {
         let mut scores = ScoreByNodeName::new();
-        let services = constraints.services;
+        let cib_resources = constraints.cib_resources;
         let primitive = if uses_value_source(rule) {
-            services.primitives_of(name).first().and_then(|constraint_id| services.primitives.get(constraint_id))
+            cib_resources
+                .primitives_of(name)
+                .first()
+                .and_then(|primitive_id| cib_resources.primitives.get(primitive_id))
         } else {
             None
         };
-        for facts in self.nodes {
-            let rule_input = CibRuleInput { node: Some(facts), now: self.now, ..CibRuleInput::default() };
+        for node_properties in self.nodes {
+            let rule_input =
+                CibRuleInput { node: Some(node_properties), now_secs: self.now_secs, ..CibRuleInput::default() };
             // Evaluate the resource's parameters for each node, because rules can give them different values on
             // different nodes.
             let params = primitive.map(|primitive| {
@@ -309,9 +319,11 @@ impl<'a> LocationReader<'_, 'a> {
             let score = match RuleScore::of(rule) {
                 RuleScore::Fixed(score) => score,
                 // A node without this attribute may not run the resource.
-                RuleScore::FromAttribute(name) => facts.attribute(name).and_then(parse_score).unwrap_or(Score::NEVER),
+                RuleScore::FromAttribute(name) => {
+                    node_properties.attribute(name).and_then(parse_score).unwrap_or(Score::NEVER)
+                }
             };
-            scores.insert(facts.name, score);
+            scores.insert(node_properties.name, score);
         }
         scores
     }
@@ -332,7 +344,7 @@ impl<'a> LocationReader<'_, 'a> {
             let (strength, weight) = score_to_location_strength(score);
             let location =
                 Location { strength, weight, role, ..Location::new(resource_name, NodeSelector::Names(nodes)) };
-            insert_with_numbered_names(&mut self.locations, constraint_id, location);
+            insert_under_free_name(&mut self.locations, constraint_id, location);
         }
     }
 }

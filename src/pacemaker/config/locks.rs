@@ -19,11 +19,11 @@ use hafen_state::{ClaimKey, Probe, ProbeKey, State};
 pub(crate) fn record_skipped_probes(
     state: &mut State,
     spec: &Spec,
-    services: &CibResources<'_>,
+    cib_resources: &CibResources<'_>,
     skipped_probes: &[(&str, &str)],
 ) {
     for (name, node) in skipped_probes {
-        for member in services.primitives_of(name) {
+        for member in cib_resources.primitives_of(name) {
             let Some(resource) = spec.resources.get(member) else { continue };
             let identity = resource.identity_digest();
             let key = ProbeKey { resource: ResourceId::new(member), node: NodeId::new(*node) };
@@ -44,12 +44,12 @@ pub(crate) fn record_skipped_probes(
 /// other nodes. Returns the `lrm_resource` elements of the locked resources.
 pub(crate) fn apply_shutdown_locks<'a>(
     spec: &mut Spec,
-    services: &CibResources<'_>,
-    facts: &[CibNodeProperties<'_>],
+    cib_resources: &CibResources<'_>,
+    node_properties: &[CibNodeProperties<'_>],
     nodes: &[ImportedNode<'a>],
     options: &CibOptions<'_>,
     state: &State,
-    now: Option<i64>,
+    now_secs: Option<i64>,
 ) -> Vec<XmlElement<'a>> {
     let mut locked_histories = Vec::new();
     if !options.bool_or(&["shutdown-lock"], false) {
@@ -57,24 +57,24 @@ pub(crate) fn apply_shutdown_locks<'a>(
     }
     let lock_limit_secs = options.duration_ms(&["shutdown-lock-limit"]).unwrap_or(0) / 1000;
     for node in nodes {
-        let name = facts[node.node_properties_index].name;
-        let is_down_or_stopping = node.condition != CibNodeStatus::Online || node.is_shutting_down;
+        let name = node_properties[node.node_properties_index].name;
+        let is_down_or_stopping = node.cib_status != CibNodeStatus::Online || node.is_shutting_down;
         for element in lrm_resources(node.state_element) {
-            let Some(primitive) = services.primitives.get(element.id()) else { continue };
+            let Some(primitive) = cib_resources.primitives.get(element.id()) else { continue };
             if primitive.clone_id.is_some() || primitive.is_fence_device() {
                 continue;
             }
-            let locked_since = element
+            let locked_since_secs = element
                 .attr("shutdown-lock")
-                .and_then(|locked_since| locked_since.parse::<i64>().ok())
-                .filter(|locked_since| *locked_since > 0);
+                .and_then(|locked_since_secs| locked_since_secs.parse::<i64>().ok())
+                .filter(|locked_since_secs| *locked_since_secs > 0);
             let has_expired = lock_limit_secs > 0
-                && locked_since
-                    .zip(now)
-                    .is_some_and(|(locked_since, now)| now >= locked_since.saturating_add_unsigned(lock_limit_secs));
+                && locked_since_secs.zip(now_secs).is_some_and(|(locked_since_secs, now_secs)| {
+                    now_secs >= locked_since_secs.saturating_add_unsigned(lock_limit_secs)
+                });
             let key = ClaimKey { instance: InstanceId::plain(primitive.element.id()), node: NodeId::new(name) };
             let is_stopping = state.claims.contains_key(&key) && node.is_shutting_down;
-            if !is_down_or_stopping || has_expired || (locked_since.is_none() && !is_stopping) {
+            if !is_down_or_stopping || has_expired || (locked_since_secs.is_none() && !is_stopping) {
                 continue;
             }
             let other_nodes: Vec<NodeId> = spec.nodes.keys().filter(|other| other.as_str() != name).cloned().collect();

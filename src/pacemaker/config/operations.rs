@@ -10,7 +10,7 @@ use super::constraints::parse_role;
 use super::options::{IdRefResolver, NvPairs, to_owned_map};
 use super::resources::inherit_settings;
 use super::rules::{CibRuleInput, OperationRuleInput};
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::{parse_bool, parse_duration_ms};
 use crate::xml::XmlElement;
 use hafen_model::{
@@ -34,7 +34,7 @@ pub(crate) struct CibOperation {
     pub is_for_stopped_role: bool,
     /// The consequence of a failure (`on-fail`). `None` if the CIB does not set it.
     pub on_fail: Option<OnFail>,
-    pub enabled: bool,
+    pub is_enabled: bool,
     /// How thoroughly a monitor checks (`OCF_CHECK_LEVEL`). The value comes from the operation's parameters, or else
     /// from the resource's.
     pub depth: Option<u32>,
@@ -47,9 +47,9 @@ pub(crate) fn read_operations<'a>(
     id_ref_resolver: &IdRefResolver<'a>,
     element: XmlElement<'a>,
     template: Option<XmlElement<'a>>,
-    defaults: Option<XmlElement<'a>>,
+    op_defaults_element: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
-    fencing_enabled: bool,
+    is_fencing_enabled: bool,
     params: &NvPairs<'_>,
 ) -> Vec<CibOperation> {
     let mut operations: Vec<CibOperation> = Vec::new();
@@ -61,7 +61,7 @@ pub(crate) fn read_operations<'a>(
         for op in
             operation_blocks.flat_map(|block| block.children_named("op")).filter_map(|op| id_ref_resolver.resolve(op))
         {
-            let mut op = read_operation(id_ref_resolver, op, defaults, rule_input, fencing_enabled);
+            let mut op = read_operation(id_ref_resolver, op, op_defaults_element, rule_input, is_fencing_enabled);
             op.depth = if op.name == "monitor" { op.depth.or(depth) } else { None };
             let is_overridden = is_inherited
                 && operations.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms);
@@ -93,9 +93,9 @@ impl<'a> OpSettings<'a> {
 fn read_operation<'a>(
     id_ref_resolver: &IdRefResolver<'a>,
     element: XmlElement<'a>,
-    defaults: Option<XmlElement<'a>>,
+    op_defaults_element: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
-    fencing_enabled: bool,
+    is_fencing_enabled: bool,
 ) -> CibOperation {
     let name = element.attr("name").unwrap_or("");
     let instance_attrs = id_ref_resolver.merge_nvpair_blocks(element, "instance_attributes", rule_input);
@@ -104,7 +104,10 @@ fn read_operation<'a>(
     inherit_settings(&mut settings.values, &instance_attrs);
     // Read the interval before applying `op_defaults`, because the rules in `op_defaults` may depend on the interval.
     let interval_ms = settings.get("interval").and_then(parse_duration_ms).unwrap_or(0);
-    inherit_settings(&mut settings.values, &op_defaults(id_ref_resolver, defaults, rule_input, name, interval_ms));
+    inherit_settings(
+        &mut settings.values,
+        &op_defaults(id_ref_resolver, op_defaults_element, rule_input, name, interval_ms),
+    );
     let role = settings.get("role");
     let is_for_promoted_role = parse_role(role) == Some(Role::Promoted);
     CibOperation {
@@ -115,8 +118,8 @@ fn read_operation<'a>(
         is_for_stopped_role: role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
         on_fail: settings
             .get("on-fail")
-            .and_then(|text| parse_on_fail(text, name, interval_ms, is_for_promoted_role, fencing_enabled)),
-        enabled: settings.get("enabled").and_then(parse_bool).unwrap_or(true),
+            .and_then(|text| parse_on_fail(text, name, interval_ms, is_for_promoted_role, is_fencing_enabled)),
+        is_enabled: settings.get("enabled").and_then(parse_bool).unwrap_or(true),
         depth: parse_check_level(&instance_attrs),
         params: to_owned_map(&instance_attrs),
     }
@@ -125,13 +128,13 @@ fn read_operation<'a>(
 /// The settings that `op_defaults` contains for an operation.
 pub(crate) fn op_defaults<'a>(
     id_ref_resolver: &IdRefResolver<'a>,
-    defaults: Option<XmlElement<'a>>,
+    op_defaults_element: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
     name: &str,
     interval_ms: u64,
 ) -> NvPairs<'a> {
     let rule_input = CibRuleInput { op: Some(OperationRuleInput { name, interval_ms }), ..*rule_input };
-    defaults
+    op_defaults_element
         .map(|element| id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &rule_input))
         .unwrap_or_default()
 }
@@ -142,7 +145,7 @@ pub(crate) fn parse_on_fail(
     name: &str,
     interval_ms: u64,
     is_for_promoted_role: bool,
-    fencing_enabled: bool,
+    is_fencing_enabled: bool,
 ) -> Option<OnFail> {
     Some(match text {
         "ignore" | "nothing" => OnFail::Ignore,
@@ -150,7 +153,7 @@ pub(crate) fn parse_on_fail(
         "stop" => OnFail::Stop,
         "restart" | "restart-container" => OnFail::Restart,
         "standby" if name != "stop" => OnFail::Standby,
-        "fence" if fencing_enabled => OnFail::Fence,
+        "fence" if is_fencing_enabled => OnFail::Fence,
         "fence" if name == "stop" => OnFail::Block,
         "fence" => OnFail::Stop,
         "migrate" => OnFail::Move,
@@ -162,9 +165,9 @@ pub(crate) fn parse_on_fail(
 }
 
 /// The `on-fail` value that Pacemaker uses for an operation that sets none.
-pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
+pub(crate) fn default_on_fail(name: &str, is_fencing_enabled: bool) -> OnFail {
     match name {
-        "stop" if fencing_enabled => OnFail::Fence,
+        "stop" if is_fencing_enabled => OnFail::Fence,
         "stop" => OnFail::Block,
         _ => OnFail::Restart,
     }
@@ -173,20 +176,24 @@ pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
 /// Converts CIB operations to hafen's operation settings. Start, stop and monitor are always included.
 pub(crate) fn to_hafen_operations(
     operations: &[CibOperation],
-    fencing_enabled: bool,
+    is_fencing_enabled: bool,
 ) -> BTreeMap<OpName, OperationSettings> {
     let mut spec_operations = BTreeMap::new();
     for (name, op_name) in [(OpName::Start, "start"), (OpName::Stop, "stop"), (OpName::Monitor, "monitor")] {
         let timeout = Duration::from_millis(DEFAULT_TIMEOUT_MS);
         spec_operations.insert(
             name,
-            OperationSettings { interval: Duration::ZERO, timeout, on_fail: default_on_fail(op_name, fencing_enabled) },
+            OperationSettings {
+                interval: Duration::ZERO,
+                timeout,
+                on_fail: default_on_fail(op_name, is_fencing_enabled),
+            },
         );
     }
     for (name, op) in select_operations_to_import(operations).by_name {
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         let interval = Duration::from_millis(if is_recurring { op.interval_ms } else { 0 });
-        let on_fail = op.on_fail.unwrap_or_else(|| default_on_fail(&op.name, fencing_enabled));
+        let on_fail = op.on_fail.unwrap_or_else(|| default_on_fail(&op.name, is_fencing_enabled));
         spec_operations
             .insert(name, OperationSettings { interval, timeout: Duration::from_millis(op.timeout_ms), on_fail });
     }
@@ -195,11 +202,11 @@ pub(crate) fn to_hafen_operations(
 
 /// The `OCF_CHECK_LEVEL` of each monitor of a resource.
 pub(crate) fn monitor_check_levels(operations: &[CibOperation]) -> MonitorDepths {
-    let selected = select_operations_to_import(operations);
+    let imported_ops = select_operations_to_import(operations);
     MonitorDepths {
-        monitor: selected.by_name.get(&OpName::Monitor).and_then(|op| op.depth),
-        monitor_promoted: selected.by_name.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
-        deep: selected.deep.map(|op| DeepMonitor {
+        monitor: imported_ops.by_name.get(&OpName::Monitor).and_then(|op| op.depth),
+        monitor_promoted: imported_ops.by_name.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
+        deep: imported_ops.deep_monitor.map(|op| DeepMonitor {
             interval: Duration::from_millis(op.interval_ms),
             timeout: Duration::from_millis(op.timeout_ms),
             depth: op.check_level_or_zero(),
@@ -211,14 +218,14 @@ pub(crate) fn monitor_check_levels(operations: &[CibOperation]) -> MonitorDepths
 /// monitor.
 struct OperationsToImport<'o> {
     by_name: BTreeMap<OpName, &'o CibOperation>,
-    deep: Option<&'o CibOperation>,
+    deep_monitor: Option<&'o CibOperation>,
 }
 
 /// Selects the operations to import: the first enabled one of each name. Among monitors, the one with the lowest
 /// `OCF_CHECK_LEVEL` is selected. The first recurring monitor with a higher check level becomes the manifest's
 /// `monitorDeep`.
 fn select_operations_to_import(operations: &[CibOperation]) -> OperationsToImport<'_> {
-    let enabled_ops = operations.iter().filter(|op| op.enabled);
+    let enabled_ops = operations.iter().filter(|op| op.is_enabled);
     let mut by_name: BTreeMap<OpName, &CibOperation> = BTreeMap::new();
     for op in enabled_ops.clone() {
         let Some(name) = op.op_name() else { continue };
@@ -226,10 +233,12 @@ fn select_operations_to_import(operations: &[CibOperation]) -> OperationsToImpor
             by_name.insert(name, op);
         }
     }
-    let Some(monitor) = by_name.get(&OpName::Monitor) else { return OperationsToImport { by_name, deep: None } };
+    let Some(monitor) = by_name.get(&OpName::Monitor) else {
+        return OperationsToImport { by_name, deep_monitor: None };
+    };
     let mut recurring_monitors = enabled_ops.filter(|op| op.interval_ms > 0 && op.op_name() == Some(OpName::Monitor));
-    let deep = recurring_monitors.find(|op| op.check_level_or_zero() > monitor.check_level_or_zero());
-    OperationsToImport { by_name, deep }
+    let deep_monitor = recurring_monitors.find(|op| op.check_level_or_zero() > monitor.check_level_or_zero());
+    OperationsToImport { by_name, deep_monitor }
 }
 
 impl CibOperation {
@@ -267,46 +276,46 @@ impl CibOperation {
 pub(crate) fn report_dropped_operations(
     element: XmlElement<'_>,
     operations: &[CibOperation],
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
-    let OperationsToImport { by_name, deep } = select_operations_to_import(operations);
-    for op in operations.iter().filter(|op| op.enabled) {
+    let OperationsToImport { by_name, deep_monitor } = select_operations_to_import(operations);
+    for op in operations.iter().filter(|op| op.is_enabled) {
         let interval = duration::format(Duration::from_millis(op.interval_ms));
         if op.name != "monitor" && op.params.contains_key(CHECK_LEVEL_VARIABLE) {
-            losses.add_harmless_omission(
+            omissions.add_harmless_omission(
                 element,
                 format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name),
             );
         }
-        let Some(selected) = op.op_name().and_then(|name| by_name.get(&name)) else {
+        let Some(imported_op) = op.op_name().and_then(|name| by_name.get(&name)) else {
             if op.is_for_stopped_role {
                 let message = format!("copies that are to be stopped are not watched: no monitor every {interval}");
-                losses.add_harmless_omission(element, message);
+                omissions.add_harmless_omission(element, message);
             }
             continue;
         };
-        if std::ptr::eq(*selected, op) {
+        if std::ptr::eq(*imported_op, op) {
             continue;
         }
         // The manifest cannot keep this operation's `on-fail`. That can change a plan if the imported operation of the
         // same name has a different `on-fail`.
-        let changes_plan = selected.on_fail != op.on_fail;
-        if deep.is_some_and(|deep| std::ptr::eq(deep, op)) {
+        let changes_plan = imported_op.on_fail != op.on_fail;
+        if deep_monitor.is_some_and(|deep_monitor| std::ptr::eq(deep_monitor, op)) {
             if changes_plan {
                 let message = format!("the deep monitor of every {interval} has the `on-fail` of the other monitor");
-                losses.add_plan_changing_omission(element, message);
+                omissions.add_plan_changing_omission(element, message);
             }
             continue;
         }
-        let message = if deep.is_some() && op.check_level_or_zero() > selected.check_level_or_zero() {
+        let message = if deep_monitor.is_some() && op.check_level_or_zero() > imported_op.check_level_or_zero() {
             format!("one deep monitor is kept, the first: not that of every {interval}")
         } else {
             format!("one {} of each role is kept, the first: not that of every {interval}", op.name)
         };
         if changes_plan {
-            losses.add_plan_changing_omission(element, message);
+            omissions.add_plan_changing_omission(element, message);
         } else {
-            losses.add_harmless_omission(element, message);
+            omissions.add_harmless_omission(element, message);
         }
     }
 }

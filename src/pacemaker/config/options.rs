@@ -52,13 +52,13 @@ impl<'a> IdRefResolver<'a> {
     ) -> NvPairs<'a> {
         let mut values = NvPairs::new();
         let mut blocks = parent.children_named(block_tag).filter_map(|block| self.resolve(block)).peekable();
-        let Some(first) = blocks.next() else { return values };
+        let Some(first_block) = blocks.next() else { return values };
         if blocks.peek().is_none() {
             // Nearly always there is only one block, so avoid sorting.
-            self.add_nvpairs_of_block(first, rule_input, &mut values);
+            self.add_nvpairs_of_block(first_block, rule_input, &mut values);
             return values;
         }
-        let mut blocks: Vec<XmlElement<'a>> = std::iter::once(first).chain(blocks).collect();
+        let mut blocks: Vec<XmlElement<'a>> = std::iter::once(first_block).chain(blocks).collect();
         blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_OPTIONS_ID, std::cmp::Reverse(score_attr_or_zero(*block))));
         for block in blocks {
             self.add_nvpairs_of_block(block, rule_input, &mut values);
@@ -86,12 +86,12 @@ impl<'a> IdRefResolver<'a> {
 /// All elements below `root` that have an id.
 fn index_by_id(root: XmlElement<'_>) -> BTreeMap<&str, XmlElement<'_>> {
     let mut by_id = BTreeMap::new();
-    let mut stack = vec![root];
-    while let Some(element) = stack.pop() {
+    let mut unvisited_elements = vec![root];
+    while let Some(element) = unvisited_elements.pop() {
         if let Some(id) = element.attr("id") {
             by_id.entry(id).or_insert(element);
         }
-        stack.extend(element.children());
+        unvisited_elements.extend(element.children());
     }
     by_id
 }
@@ -152,10 +152,10 @@ mod tests {
         let text = r#"<c><a><meta_attributes id="m"><nvpair name="x" value="1"/></meta_attributes></a>
             <b><meta_attributes id-ref="m"/></b></c>"#;
         let tree = XmlTree::parse(text).unwrap();
-        let b = tree.root().child("b").unwrap();
+        let referring_element = tree.root().child("b").unwrap();
         assert_eq!(
             IdRefResolver::new(tree.root())
-                .merge_nvpair_blocks(b, "meta_attributes", &CibRuleInput::default())
+                .merge_nvpair_blocks(referring_element, "meta_attributes", &CibRuleInput::default())
                 .get("x"),
             Some(&"1")
         );

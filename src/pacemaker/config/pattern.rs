@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn a_pathological_pattern_terminates() {
-        let long = "a".repeat(60_000);
-        assert_eq!(matching_names("^(a*)*(a*)*(a*)*b$", [long.as_str()].into_iter()), Some(Vec::new()));
+        let long_name = "a".repeat(60_000);
+        assert_eq!(matching_names("^(a*)*(a*)*(a*)*b$", [long_name.as_str()].into_iter()), Some(Vec::new()));
     }
 }

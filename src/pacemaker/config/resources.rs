@@ -16,7 +16,7 @@ use super::operations::{
 };
 use super::options::{CibOptions, IdRefResolver, NvPairs, to_owned_map};
 use super::rules::{CibRuleInput, ResourceAgentRuleInput, is_true};
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::parse_bool;
 use crate::xml::XmlElement;
 use hafen_model::{
@@ -37,7 +37,7 @@ const CONTAINER_ATTRIBUTE_TARGET_KEY: &str = "container-attribute-target";
 /// The cluster-wide options that affect how resources are imported.
 #[derive(Clone, Copy)]
 pub(crate) struct CibClusterSettings {
-    pub fencing_enabled: bool,
+    pub is_fencing_enabled: bool,
     pub quorum_loss: QuorumLoss,
     /// Whether resources keep running without quorum (`no-quorum-policy=ignore`).
     pub ignores_quorum: bool,
@@ -45,7 +45,7 @@ pub(crate) struct CibClusterSettings {
     pub uses_utilization: bool,
     /// Whether some fence device has `provides=unfencing`.
     pub has_unfencing_provider: bool,
-    pub now: Option<i64>,
+    pub now_secs: Option<i64>,
 }
 
 pub(crate) struct CibPrimitive<'a> {
@@ -153,8 +153,8 @@ pub(crate) struct ResourceReader<'r, 'a> {
     pub templates: BTreeMap<&'a str, XmlElement<'a>>,
     pub rsc_defaults: Option<XmlElement<'a>>,
     pub op_defaults: Option<XmlElement<'a>>,
-    pub losses: &'r mut OmissionCollector,
-    pub services: CibResources<'a>,
+    pub omissions: &'r mut OmissionCollector,
+    pub cib_resources: CibResources<'a>,
     pub last_definition_position: u32,
 }
 
@@ -169,24 +169,24 @@ impl<'a> ResourceReader<'_, 'a> {
                 "bundle" => self.read_bundle(element),
                 "template" => continue,
                 tag => {
-                    self.losses.add_plan_changing_omission(element, format!("a {tag} has no counterpart yet"));
-                    self.services.unimported_resource_ids.push(element.id());
+                    self.omissions.add_plan_changing_omission(element, format!("a {tag} has no counterpart yet"));
+                    self.cib_resources.unimported_resource_ids.push(element.id());
                     false
                 }
             };
             if is_imported {
-                self.services.top_level_resource_ids.push(element.id());
+                self.cib_resources.top_level_resource_ids.push(element.id());
             }
         }
         self.collect_remote_connections();
         self.renumber_definition_positions();
-        self.services
+        self.cib_resources
     }
 
     /// Renumbers the ranks (the positions of the services in the configuration) from 0 without gaps, as loading the
     /// generated manifests would. The resources generated for a bundle get the rank of the bundle.
     fn renumber_definition_positions(&mut self) {
-        let CibResources { resources, groups, clones, bundles, .. } = &mut self.services;
+        let CibResources { resources, groups, clones, bundles, .. } = &mut self.cib_resources;
         let bundle_parts: BTreeSet<ResourceId> =
             bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
         let resource_ranks = resources.iter_mut().map(|(name, resource)| (name, &mut resource.rank));
@@ -222,17 +222,17 @@ impl<'a> ResourceReader<'_, 'a> {
     /// this function generates the connection resource, which starts and stops with the guest node's container.
     fn collect_remote_connections(&mut self) {
         let mut guest_nodes = Vec::new();
-        for (id, primitive) in &self.services.primitives {
+        for (id, primitive) in &self.cib_resources.primitives {
             if is_remote_connection(primitive) && !primitive.is_bundle_part() {
-                self.services.remote_connections.push(RemoteConnection { name: id, container: None });
+                self.cib_resources.remote_connections.push(RemoteConnection { name: id, container: None });
             }
             if let Some(name) = primitive.meta.get("remote-node") {
                 guest_nodes.push((*name, *id));
             }
         }
         for (name, container) in guest_nodes {
-            let Some(primitive) = self.services.primitives.get(container) else { continue };
-            let Some(container_resource) = self.services.resources.get(container) else { continue };
+            let Some(primitive) = self.cib_resources.primitives.get(container) else { continue };
+            let Some(container_resource) = self.cib_resources.resources.get(container) else { continue };
             let connection = CibPrimitive {
                 element: primitive.element,
                 class: "ocf",
@@ -246,7 +246,7 @@ impl<'a> ResourceReader<'_, 'a> {
             let resource = Resource {
                 agent: remote_connection_agent(),
                 params: BTreeMap::new(),
-                operations: to_hafen_operations(&[], self.settings.fencing_enabled),
+                operations: to_hafen_operations(&[], self.settings.is_fencing_enabled),
                 secrets: BTreeMap::new(),
                 utilization: BTreeMap::new(),
                 stickiness: 0,
@@ -254,14 +254,14 @@ impl<'a> ResourceReader<'_, 'a> {
                 inside: Some(container.into()),
                 ..container_resource.clone()
             };
-            self.services.primitives.insert(name, connection);
-            self.services.resources.insert(name.into(), resource);
-            self.services.remote_connections.push(RemoteConnection { name, container: Some(container) });
+            self.cib_resources.primitives.insert(name, connection);
+            self.cib_resources.resources.insert(name.into(), resource);
+            self.cib_resources.remote_connections.push(RemoteConnection { name, container: Some(container) });
         }
     }
 
     fn rule_input<'x>(&self, rsc: Option<ResourceAgentRuleInput<'x>>) -> CibRuleInput<'x> {
-        CibRuleInput { now: self.settings.now, rsc, ..CibRuleInput::default() }
+        CibRuleInput { now_secs: self.settings.now_secs, rsc, ..CibRuleInput::default() }
     }
 
     fn next_definition_position(&mut self) -> u32 {
@@ -297,18 +297,18 @@ impl<'a> ResourceReader<'_, 'a> {
             per_node: meta.count(&["promoted-node-max", "master-node-max"]).unwrap_or(1),
         };
         let is_unique = meta.bool_or(&["globally-unique"], per_node > 1);
-        let max = meta.count(&["clone-max"]);
+        let clone_max = meta.count(&["clone-max"]);
         // Only a globally unique clone can exceed the limit. An anonymous clone has at most one replica per node, even
         // with `clone-max=INFINITY`.
-        if is_unique && max > Some(MAX_CLONE_INSTANCES) {
-            self.losses.add_plan_changing_omission(
+        if is_unique && clone_max > Some(MAX_CLONE_INSTANCES) {
+            self.omissions.add_plan_changing_omission(
                 element,
                 format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"),
             );
         }
         let clone = CloneSpec {
             resource: ResourceId::default(),
-            max: max.map(|max| max.min(MAX_CLONE_INSTANCES)),
+            max: clone_max.map(|max| max.min(MAX_CLONE_INSTANCES)),
             per_node: per_node.min(MAX_CLONE_INSTANCES),
             promotable: is_promotable.then_some(promotable),
             notify: meta.bool_or(&["notify"], false),
@@ -320,7 +320,7 @@ impl<'a> ResourceReader<'_, 'a> {
         };
         let child = element.children().find(|child| matches!(child.tag(), "primitive" | "group"));
         let Some(child) = child else {
-            self.losses.add_harmless_omission(element, "nothing is in it");
+            self.omissions.add_harmless_omission(element, "nothing is in it");
             return false;
         };
         let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &params };
@@ -330,7 +330,7 @@ impl<'a> ResourceReader<'_, 'a> {
         };
         if is_imported {
             let members: Vec<&CibPrimitive<'a>> = self
-                .services
+                .cib_resources
                 .primitives
                 .values()
                 .filter(|primitive| primitive.clone_id == Some(element.id()))
@@ -340,7 +340,7 @@ impl<'a> ResourceReader<'_, 'a> {
             let is_unique =
                 clone.globally_unique && members.iter().all(|primitive| matches!(primitive.class, "ocf" | "stonith"));
             let clone = CloneSpec { resource: child.id().into(), globally_unique: is_unique, ..clone };
-            self.services.clones.insert(element.id().into(), clone);
+            self.cib_resources.clones.insert(element.id().into(), clone);
         }
         is_imported
     }
@@ -348,8 +348,8 @@ impl<'a> ResourceReader<'_, 'a> {
     /// Reads a bundle, and adds the resources that it consists of. Returns whether it was imported.
     fn read_bundle(&mut self, element: XmlElement<'a>) -> bool {
         let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == element.id()) else {
-            self.losses.add_plan_changing_omission(element, "it has no container that is known");
-            self.services.unimported_resource_ids.push(element.id());
+            self.omissions.add_plan_changing_omission(element, "it has no container that is known");
+            self.cib_resources.unimported_resource_ids.push(element.id());
             return false;
         };
         let rank = self.next_definition_position();
@@ -365,13 +365,13 @@ impl<'a> ResourceReader<'_, 'a> {
         if let Some(child) = element.child("primitive") {
             let parent = ParentSettings { meta: &explicit_meta, grandparent_meta: None, params: &NvPairs::new() };
             if !layout.bundle.is_reachable() {
-                self.losses.add_plan_changing_omission(
+                self.omissions.add_plan_changing_omission(
                     child,
                     "nothing reaches the inside of its container: no address, no control port",
                 );
             } else if self.read_primitive(child, Some(layout.id.as_str()), Some(parent)) {
                 attribute_target = self
-                    .services
+                    .cib_resources
                     .primitives
                     .get(child.id())
                     .and_then(|primitive| primitive.meta.get(CONTAINER_ATTRIBUTE_TARGET_KEY).copied())
@@ -385,14 +385,16 @@ impl<'a> ResourceReader<'_, 'a> {
             ..layout.bundle.clone()
         };
         let expanded_bundle = bundle.expand(&layout.id, &container_resource);
-        self.services.bundle_node_names.extend(layout.replicas.iter().map(|replica| replica.bundle_node_name.as_str()));
+        self.cib_resources
+            .bundle_node_names
+            .extend(layout.replicas.iter().map(|replica| replica.bundle_node_name.as_str()));
         for (part, id) in layout.parts.iter().filter(|(part, _)| *part != BundlePart::Inner) {
-            self.services.primitives.insert(id.as_str(), bundle_part_primitive(element, layout, *part, &meta));
+            self.cib_resources.primitives.insert(id.as_str(), bundle_part_primitive(element, layout, *part, &meta));
         }
-        self.services.resources.extend(expanded_bundle.parts);
-        self.services.groups.extend([expanded_bundle.group]);
-        self.services.clones.insert(layout.id.clone(), expanded_bundle.clone);
-        self.services.bundles.insert(layout.id.clone(), bundle);
+        self.cib_resources.resources.extend(expanded_bundle.parts);
+        self.cib_resources.groups.extend([expanded_bundle.group]);
+        self.cib_resources.clones.insert(layout.id.clone(), expanded_bundle.clone);
+        self.cib_resources.bundles.insert(layout.id.clone(), bundle);
         true
     }
 
@@ -408,7 +410,7 @@ impl<'a> ResourceReader<'_, 'a> {
             self.id_ref_resolver.merge_nvpair_blocks(element, "meta_attributes", &self.rule_input(None));
         for name in ["ordered", "collocated"] {
             if explicit_meta.get(name).and_then(|value| parse_bool(value)) == Some(false) {
-                self.losses
+                self.omissions
                     .add_plan_changing_omission(element, format!("`{name}=false` of a group has no counterpart"));
             }
         }
@@ -426,10 +428,10 @@ impl<'a> ResourceReader<'_, 'a> {
             }
         }
         if members.is_empty() {
-            self.losses.add_harmless_omission(element, "nothing is in it");
+            self.omissions.add_harmless_omission(element, "nothing is in it");
             return false;
         }
-        self.services.groups.insert(element.id().into(), Group { members, rank });
+        self.cib_resources.groups.insert(element.id().into(), Group { members, rank });
         true
     }
 
@@ -461,22 +463,22 @@ impl<'a> ResourceReader<'_, 'a> {
         let class = attr_with_template_fallback(element, template, "class");
         let agent_type = attr_with_template_fallback(element, template, "type");
         let (Some(class), Some(agent_type)) = (class, agent_type) else {
-            self.losses.add_plan_changing_omission(element, "it has no class and type");
+            self.omissions.add_plan_changing_omission(element, "it has no class and type");
             return false;
         };
         let provider =
             attr_with_template_fallback(element, template, "provider").or((class == "ocf").then_some("heartbeat"));
-        let facts = ResourceAgentRuleInput { class, provider, agent_type };
-        let rule_input = self.rule_input(Some(facts));
+        let agent = ResourceAgentRuleInput { class, provider, agent_type };
+        let rule_input = self.rule_input(Some(agent));
         let mut params = self.nvpairs_with_template_fallback(element, template, "instance_attributes", &rule_input);
         let mut meta = self.nvpairs_with_template_fallback(element, template, "meta_attributes", &rule_input);
         let utilization = self.nvpairs_with_template_fallback(element, template, "utilization", &rule_input);
-        let defaults = self.meta_from_rsc_defaults(Some(facts));
+        let default_meta = self.meta_from_rsc_defaults(Some(agent));
         if let Some(parent) = parent {
             inherit_settings(&mut params, parent.params);
-            parent.inherit_meta_attributes(&mut meta, &defaults);
+            parent.inherit_meta_attributes(&mut meta, &default_meta);
         } else {
-            inherit_settings(&mut meta, &defaults);
+            inherit_settings(&mut meta, &default_meta);
         }
         let role = target_role(&meta);
         let operations = read_operations(
@@ -485,20 +487,20 @@ impl<'a> ResourceReader<'_, 'a> {
             template,
             self.op_defaults,
             &rule_input,
-            self.settings.fencing_enabled,
+            self.settings.is_fencing_enabled,
             &params,
         );
-        report_dropped_operations(element, &operations, self.losses);
+        report_dropped_operations(element, &operations, self.omissions);
         let depths = monitor_check_levels(&operations);
         if depths != MonitorDepths::default() {
-            self.services.depths.insert(element.id().into(), depths);
+            self.cib_resources.depths.insert(element.id().into(), depths);
         }
         let primitive = CibPrimitive { element, class, provider, agent_type, operations, params, meta, clone_id };
         let utilization =
             if self.settings.uses_utilization { parse_utilization(&utilization) } else { BTreeMap::new() };
         let resource = self.build_resource(&primitive, role, utilization, rank);
-        self.services.resources.insert(element.id().into(), resource);
-        self.services.primitives.insert(element.id(), primitive);
+        self.cib_resources.resources.insert(element.id().into(), resource);
+        self.cib_resources.primitives.insert(element.id(), primitive);
         true
     }
 
@@ -520,7 +522,7 @@ impl<'a> ResourceReader<'_, 'a> {
             agent: agent_ref(primitive.class, primitive.provider, primitive.agent_type),
             params,
             secrets: BTreeMap::new(),
-            operations: to_hafen_operations(&primitive.operations, self.settings.fencing_enabled),
+            operations: to_hafen_operations(&primitive.operations, self.settings.is_fencing_enabled),
             failure: FailurePolicy {
                 threshold: options.count(&["migration-threshold"]).unwrap_or(INFINITE_FAIL_COUNT),
                 timeout: options.duration_ms(&["failure-timeout"]).map_or(Duration::ZERO, Duration::from_millis),
@@ -530,7 +532,7 @@ impl<'a> ResourceReader<'_, 'a> {
             target_role,
             managed: options.bool_or(&["is-managed"], true),
             maintenance: options.bool_or(&["maintenance"], false),
-            requires: self.requires(primitive, options.get(&["requires"])),
+            requires: self.start_requirement(primitive, options.get(&["requires"])),
             quorum_loss: self.settings.quorum_loss,
             migratable: options.bool_or(&["allow-migrate"], is_remote_connection(primitive)),
             multiple_active: match options.get(&["multiple-active"]) {
@@ -547,16 +549,16 @@ impl<'a> ResourceReader<'_, 'a> {
         }
     }
 
-    fn requires(&self, primitive: &CibPrimitive<'_>, explicit: Option<&str>) -> Requires {
+    fn start_requirement(&self, primitive: &CibPrimitive<'_>, configured_value: Option<&str>) -> Requires {
         let settings = &self.settings;
-        match explicit {
+        match configured_value {
             Some("nothing") => Requires::Nothing,
             Some("quorum") => Requires::Quorum,
-            Some("fencing") if settings.fencing_enabled => Requires::Fencing,
-            Some("unfencing") if settings.fencing_enabled && !primitive.is_fence_device() => Requires::Unfencing,
+            Some("fencing") if settings.is_fencing_enabled => Requires::Fencing,
+            Some("unfencing") if settings.is_fencing_enabled && !primitive.is_fence_device() => Requires::Unfencing,
             Some(_) | None if primitive.is_fence_device() => Requires::Quorum,
-            Some(_) | None if settings.fencing_enabled && settings.has_unfencing_provider => Requires::Unfencing,
-            Some(_) | None if settings.fencing_enabled => Requires::Fencing,
+            Some(_) | None if settings.is_fencing_enabled && settings.has_unfencing_provider => Requires::Unfencing,
+            Some(_) | None if settings.is_fencing_enabled => Requires::Fencing,
             Some(_) | None if settings.ignores_quorum => Requires::Nothing,
             Some(_) | None => Requires::Quorum,
         }
@@ -629,8 +631,8 @@ fn sanitize_agent_name(text: &str) -> String {
 }
 
 /// Copies each setting from `outer` into `values`, unless `values` already has it.
-pub(crate) fn inherit_settings<'a>(values: &mut NvPairs<'a>, outer: &NvPairs<'a>) {
-    for (name, value) in outer {
+pub(crate) fn inherit_settings<'a>(values: &mut NvPairs<'a>, inherited_values: &NvPairs<'a>) {
+    for (name, value) in inherited_values {
         values.entry(name).or_insert(value);
     }
 }

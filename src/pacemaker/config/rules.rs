@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 pub(crate) struct CibRuleInput<'a> {
     pub node: Option<&'a CibNodeProperties<'a>>,
     /// The current time, in seconds since 1970.
-    pub now: Option<i64>,
+    pub now_secs: Option<i64>,
     pub rsc: Option<ResourceAgentRuleInput<'a>>,
     pub op: Option<OperationRuleInput<'a>>,
     /// Parameters and meta-attributes of the resource, for `value-source`.
@@ -83,7 +83,7 @@ fn evaluate_condition(element: XmlElement<'_>, input: &CibRuleInput<'_>) -> Opti
     Some(match element.tag() {
         "rule" => rule_holds(element, input),
         "expression" => expression_holds(element, input),
-        "date_expression" => date_expression_holds(element, input.now),
+        "date_expression" => date_expression_holds(element, input.now_secs),
         "rsc_expression" => input.rsc.is_some_and(|rsc| rsc_expression_holds(element, rsc)),
         "op_expression" => input.op.is_some_and(|op| op_expression_holds(element, op)),
         _ => return None,
@@ -142,27 +142,29 @@ fn read_comparison(element: XmlElement<'_>, key: &str, value: Option<&str>) -> O
     Some(LabelComparison { key: key.to_owned(), operator, value: value.map(str::to_owned), compare_as })
 }
 
-fn date_expression_holds(element: XmlElement<'_>, now: Option<i64>) -> bool {
-    now.is_some_and(|now| read_date_rule(element).is_some_and(|rule| rule.is_satisfied(&|_| None, now)))
+fn date_expression_holds(element: XmlElement<'_>, now_secs: Option<i64>) -> bool {
+    now_secs.is_some_and(|now_secs| read_date_rule(element).is_some_and(|rule| rule.is_satisfied(&|_| None, now_secs)))
 }
 
 /// Converts a `date_expression` to a rule. Returns `None` if it is never true or cannot be read.
 fn read_date_rule(element: XmlElement<'_>) -> Option<Rule> {
     // Return `None` for an invalid date. Treating it as missing would make the range open-ended.
-    let start = match element.attr("start") {
+    let start_secs = match element.attr("start") {
         Some(text) => Some(parse_timestamp(text)?),
         None => None,
     };
-    let end = match element.attr("end") {
+    let end_secs = match element.attr("end") {
         Some(text) => Some(parse_timestamp(text)?),
-        None => start.zip(element.child("duration")).and_then(|(start, duration)| add_duration(start, duration)),
+        None => start_secs
+            .zip(element.child("duration"))
+            .and_then(|(start_secs, duration)| add_duration(start_secs, duration)),
     };
     Some(match element.attr("operation").unwrap_or("in_range") {
-        "gt" => Rule::After(UnixTime(start?)),
-        "lt" => Rule::Before(UnixTime(end?)),
+        "gt" => Rule::After(UnixTime(start_secs?)),
+        "lt" => Rule::Before(UnixTime(end_secs?)),
         "date_spec" => Rule::Calendar(read_date_spec(element.child("date_spec")?)?),
-        "in_range" if start.is_none() && end.is_none() => Rule::All(Vec::new()),
-        "in_range" => Rule::Between(start.map(UnixTime), end.map(UnixTime)),
+        "in_range" if start_secs.is_none() && end_secs.is_none() => Rule::All(Vec::new()),
+        "in_range" => Rule::Between(start_secs.map(UnixTime), end_secs.map(UnixTime)),
         _ => return None,
     })
 }
@@ -179,10 +181,10 @@ fn read_date_spec(element: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRan
 
 /// Adds a `duration` element to a Unix time, with calendar arithmetic for months and years. Returns `None` if the
 /// result is out of range.
-fn add_duration(start: i64, element: XmlElement<'_>) -> Option<i64> {
+fn add_duration(start_secs: i64, element: XmlElement<'_>) -> Option<i64> {
     let span = read_duration(element).ok()?;
-    let start = jiff::Timestamp::from_second(start).ok()?.to_zoned(jiff::tz::TimeZone::UTC);
-    Some(start.checked_add(span).ok()?.timestamp().as_second())
+    let start_time = jiff::Timestamp::from_second(start_secs).ok()?.to_zoned(jiff::tz::TimeZone::UTC);
+    Some(start_time.checked_add(span).ok()?.timestamp().as_second())
 }
 
 fn read_duration(element: XmlElement<'_>) -> Result<jiff::Span, jiff::Error> {
@@ -268,11 +270,16 @@ mod tests {
     fn conditions_are_joined_by_and_or_by_or() {
         let node = example_node();
         let input = CibRuleInput { node: Some(&node), ..CibRuleInput::default() };
-        let name = r##"<expression attribute="#uname" operation="eq" value="n1"/>"##;
-        let other = r#"<expression attribute="cpus" operation="gt" value="16"/>"#;
-        assert!(!evaluate(&format!("<rule>{name}{other}</rule>"), &input));
-        assert!(evaluate(&format!("<rule boolean-op=\"or\">{name}{other}</rule>"), &input));
-        assert!(evaluate(&format!("<rule>{name}<rule boolean-op=\"or\">{name}{other}</rule></rule>"), &input));
+        let true_expression = r##"<expression attribute="#uname" operation="eq" value="n1"/>"##;
+        let false_expression = r#"<expression attribute="cpus" operation="gt" value="16"/>"#;
+        assert!(!evaluate(&format!("<rule>{true_expression}{false_expression}</rule>"), &input));
+        assert!(evaluate(&format!("<rule boolean-op=\"or\">{true_expression}{false_expression}</rule>"), &input));
+        assert!(evaluate(
+            &format!(
+                "<rule>{true_expression}<rule boolean-op=\"or\">{true_expression}{false_expression}</rule></rule>"
+            ),
+            &input
+        ));
     }
 
     #[test]
@@ -287,7 +294,7 @@ mod tests {
 
     #[test]
     fn an_invalid_date_never_holds() {
-        let input = CibRuleInput { now: parse_timestamp("2020-01-15"), ..CibRuleInput::default() };
+        let input = CibRuleInput { now_secs: parse_timestamp("2020-01-15"), ..CibRuleInput::default() };
         for bounds in [r#"start="soon" end="late""#, r#"start="2019-99-01""#, r#"start="2019-01-01" end="?""#] {
             assert!(
                 !evaluate(&format!(r#"<rule><date_expression operation="in_range" {bounds}/></rule>"#), &input),
@@ -298,26 +305,26 @@ mod tests {
 
     #[test]
     fn a_duration_follows_the_calendar_and_may_overflow() {
-        let input_at = |text: &str| CibRuleInput { now: parse_timestamp(text), ..CibRuleInput::default() };
+        let input_at = |text: &str| CibRuleInput { now_secs: parse_timestamp(text), ..CibRuleInput::default() };
         let range = |duration: &str| {
             let bounds = format!(r#"<date_expression operation="in_range" start="2020-02-01"><duration {duration}/>"#);
             format!("<rule>{bounds}</date_expression></rule>")
         };
         assert!(evaluate(&range(r#"months="1""#), &input_at("2020-03-01")));
         assert!(!evaluate(&range(r#"months="1""#), &input_at("2020-03-02")));
-        let endless = format!(r#"years="{0}" hours="{0}""#, i64::MAX);
-        assert!(evaluate(&range(&endless), &input_at("2999-01-01")));
+        let overflowing_duration = format!(r#"years="{0}" hours="{0}""#, i64::MAX);
+        assert!(evaluate(&range(&overflowing_duration), &input_at("2999-01-01")));
     }
 
     #[test]
     fn dates_hold_within_their_range() {
-        let input_at = |text: &str| CibRuleInput { now: parse_timestamp(text), ..CibRuleInput::default() };
+        let input_at = |text: &str| CibRuleInput { now_secs: parse_timestamp(text), ..CibRuleInput::default() };
         let range = r#"<rule><date_expression operation="in_range" start="2020-01-01" end="2020-02-01"/></rule>"#;
         assert!(evaluate(range, &input_at("2020-01-15")));
         assert!(!evaluate(range, &input_at("2020-03-01")));
-        let hours = r#"<rule><date_expression operation="date_spec"><date_spec id="s" hours="9-16" weekdays="1-5"/></date_expression></rule>"#;
-        assert!(evaluate(hours, &input_at("2020-01-15 12:00:00")));
-        assert!(!evaluate(hours, &input_at("2020-01-15 17:00:00")));
-        assert!(!evaluate(hours, &input_at("2020-01-18 12:00:00")));
+        let office_hours_rule = r#"<rule><date_expression operation="date_spec"><date_spec id="s" hours="9-16" weekdays="1-5"/></date_expression></rule>"#;
+        assert!(evaluate(office_hours_rule, &input_at("2020-01-15 12:00:00")));
+        assert!(!evaluate(office_hours_rule, &input_at("2020-01-15 17:00:00")));
+        assert!(!evaluate(office_hours_rule, &input_at("2020-01-18 12:00:00")));
     }
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 impl<'a> ConstraintReader<'_, 'a> {
     pub fn read_ticket(&mut self, element: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
         let Some(name) = element.attr("ticket") else {
-            return self.losses.add_harmless_omission(element, "it names no ticket");
+            return self.omissions.add_harmless_omission(element, "it names no ticket");
         };
         let mut roles_and_resources = Vec::new();
         if let Some(resource) = element.attr("rsc") {
@@ -36,7 +36,7 @@ impl<'a> ConstraintReader<'_, 'a> {
         }
         resources_by_role.retain(|(_, resources)| !resources.is_empty());
         if resources_by_role.is_empty() {
-            return self.losses.add_harmless_omission(element, "it names nothing that is configured");
+            return self.omissions.add_harmless_omission(element, "it names nothing that is configured");
         }
         let documents = resources_by_role.into_iter().map(|(role, resources)| {
             let on_loss = match element.attr("loss-policy") {

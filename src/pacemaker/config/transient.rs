@@ -4,7 +4,7 @@
 //! and which overrides have the same effect.
 
 use super::rules::{CibNodeProperties, to_hafen_rule};
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::{parse_score, seconds_to_ms};
 use crate::xml::XmlElement;
 use hafen_model::{NodeId, Operator, ResourceId, Role, Rule, Score};
@@ -38,11 +38,11 @@ pub(crate) fn read_temporary_constraint(
     element: XmlElement<'_>,
     resources: &[(&str, Option<Role>)],
     nodes: &[CibNodeProperties<'_>],
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) -> Option<TemporaryConstraint> {
     let mut constraint = TemporaryConstraint { name: element.id().to_owned(), overrides: Vec::new(), expires_ms: None };
     if element.id().starts_with(DRBD_FENCE_ID_PREFIX) {
-        losses.add_plan_changing_omission(
+        omissions.add_plan_changing_omission(
             element,
             "DRBD set this while a copy was outdated, so the manifests leave it out",
         );
@@ -54,11 +54,12 @@ pub(crate) fn read_temporary_constraint(
     let is_for_any_role = resources.iter().all(|(_, role)| role.is_none());
     let manual_move = if is_for_any_role { read_manual_move(element, nodes) } else { None };
     let Some(ManualMove { kind, cli_option, expires_ms }) = manual_move else {
-        losses.add_plan_changing_omission(element, "set by hand, so the manifests leave it out");
+        omissions.add_plan_changing_omission(element, "set by hand, so the manifests leave it out");
         return Some(constraint);
     };
     for (name, _) in resources {
-        losses.add_harmless_omission(element, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
+        omissions
+            .add_harmless_omission(element, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
         constraint.overrides.push((ResourceId::new(*name), kind.clone()));
     }
     constraint.expires_ms = expires_ms;
@@ -90,7 +91,7 @@ fn read_manual_move(element: XmlElement<'_>, nodes: &[CibNodeProperties<'_>]) ->
         }
         None => (element.attr("node")?.to_owned(), None),
     };
-    let node = NodeId::new(nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(&node))?.name);
+    let node = NodeId::new(nodes.iter().find(|node_properties| node_properties.name.eq_ignore_ascii_case(&node))?.name);
     match rule.unwrap_or(element).attr("score").and_then(parse_score)? {
         Score::INFINITY => {
             Some(ManualMove { cli_option: format!("--to {node}"), kind: OverrideKind::Move { to: node }, expires_ms })

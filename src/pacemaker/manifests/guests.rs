@@ -168,6 +168,6 @@ fn parse_memory(node: Node<'_, '_>) -> Option<SizeMib> {
     let unit = node.attribute("unit").unwrap_or("k").to_ascii_lowercase();
     let exponent = "bkmgt".find(unit.chars().next()?)? as u32;
     // `KB` is decimal; `K` and `KiB` are binary.
-    let base: u64 = if unit.len() == 2 { 1_000 } else { 1_024 };
-    node.text()?.trim().parse::<u64>().ok()?.checked_mul(base.pow(exponent)).map(SizeMib::from_bytes_ceil)
+    let unit_base: u64 = if unit.len() == 2 { 1_000 } else { 1_024 };
+    node.text()?.trim().parse::<u64>().ok()?.checked_mul(unit_base.pow(exponent)).map(SizeMib::from_bytes_ceil)
 }

@@ -30,12 +30,12 @@ use yaml::to_yaml;
 
 /// Writes a spec as manifests. Returns the name and the content of each file. Files without documents are left out.
 pub fn to_manifests(spec: &Spec, sets: &ResourceSetConstraints) -> Vec<(&'static str, String)> {
-    let common_defaults = ClusterResourceDefaults::from_spec(spec);
+    let cluster_defaults = ClusterResourceDefaults::from_spec(spec);
     assemble_manifest_files(
         spec,
         sets,
-        cluster_to_json(&spec.cluster, &common_defaults),
-        service_documents(spec, &common_defaults),
+        cluster_to_json(&spec.cluster, &cluster_defaults),
+        service_documents(spec, &cluster_defaults),
     )
 }
 
@@ -45,24 +45,24 @@ pub fn to_manifests_with_guests(
     sets: &ResourceSetConstraints,
     read_domain: DomainXmlReader<'_>,
 ) -> (Vec<(&'static str, String)>, GuestConversion) {
-    let common_defaults = ClusterResourceDefaults::from_spec(spec);
-    let mut cluster = cluster_to_json(&spec.cluster, &common_defaults);
-    let mut services = service_documents(spec, &common_defaults);
+    let cluster_defaults = ClusterResourceDefaults::from_spec(spec);
+    let mut cluster = cluster_to_json(&spec.cluster, &cluster_defaults);
+    let mut service_docs = service_documents(spec, &cluster_defaults);
     let mut conversion = GuestConversion::default();
-    for document in &mut services {
+    for document in &mut service_docs {
         conversion.convert_document(spec, document, read_domain);
     }
     if let Some(transport) = conversion.migration_transport {
         cluster["hosts"] = json!({ "connect": transport });
     }
-    (assemble_manifest_files(spec, sets, cluster, services), conversion)
+    (assemble_manifest_files(spec, sets, cluster, service_docs), conversion)
 }
 
 fn assemble_manifest_files(
     spec: &Spec,
     sets: &ResourceSetConstraints,
     cluster: Value,
-    services: Vec<Value>,
+    service_docs: Vec<Value>,
 ) -> Vec<(&'static str, String)> {
     let devices = spec
         .devices
@@ -73,7 +73,7 @@ fn assemble_manifest_files(
         ("cluster.yaml", vec![document("Cluster", &spec.cluster.name, cluster)]),
         ("fencing.yaml", devices.collect()),
         ("nodes.yaml", nodes.collect()),
-        ("resources.yaml", services),
+        ("resources.yaml", service_docs),
         ("constraints.yaml", constraint_documents(spec, sets)),
     ];
     let mut texts = Vec::new();
@@ -118,7 +118,7 @@ struct ClusterResourceDefaults {
     failure_timeout: Duration,
     stickiness: i32,
     monitor_interval: Duration,
-    fencing_enabled: bool,
+    is_fencing_enabled: bool,
     quorum_loss: QuorumLoss,
 }
 
@@ -136,7 +136,7 @@ impl ClusterResourceDefaults {
             failure_timeout: most_frequent(timeouts).unwrap_or(FailurePolicy::DEFAULT.timeout),
             stickiness: most_frequent(stickiness).unwrap_or_else(default_stickiness),
             monitor_interval: most_frequent(intervals).unwrap_or(OperationSettings::DEFAULT_INTERVAL),
-            fencing_enabled: spec.cluster.fencing.enabled,
+            is_fencing_enabled: spec.cluster.fencing.enabled,
             quorum_loss: spec.cluster.quorum_loss,
         }
     }
@@ -195,7 +195,7 @@ fn duration_or_null_if_default(value: Duration, default: Duration) -> Value {
     if value == default { Value::Null } else { json!(duration::format(value)) }
 }
 
-fn cluster_to_json(cluster: &Cluster, common_defaults: &ClusterResourceDefaults) -> Value {
+fn cluster_to_json(cluster: &Cluster, cluster_defaults: &ClusterResourceDefaults) -> Value {
     let default = Cluster::new(cluster.name.as_str());
     let detection = match cluster.detection {
         FailureDetection::DEFAULT => Value::Null,
@@ -215,16 +215,16 @@ fn cluster_to_json(cluster: &Cluster, common_defaults: &ClusterResourceDefaults)
         ("placement", null_if_default(cluster.placement, default.placement)),
         ("scoring", null_if_default(cluster.scoring, default.scoring)),
         ("source", json!(source)),
-        ("defaults", cluster_defaults_json(common_defaults)),
+        ("defaults", cluster_defaults_to_json(cluster_defaults)),
     ])
 }
 
 /// The field `defaults` of the Cluster document.
-fn cluster_defaults_json(common_defaults: &ClusterResourceDefaults) -> Value {
-    let interval = duration_or_null_if_default(common_defaults.monitor_interval, OperationSettings::DEFAULT_INTERVAL);
+fn cluster_defaults_to_json(cluster_defaults: &ClusterResourceDefaults) -> Value {
+    let interval = duration_or_null_if_default(cluster_defaults.monitor_interval, OperationSettings::DEFAULT_INTERVAL);
     let failure = object_without_empty_fields([
-        ("threshold", null_if_default(common_defaults.failure_threshold, FailurePolicy::DEFAULT.threshold)),
-        ("timeout", duration_or_null_if_default(common_defaults.failure_timeout, FailurePolicy::DEFAULT.timeout)),
+        ("threshold", null_if_default(cluster_defaults.failure_threshold, FailurePolicy::DEFAULT.threshold)),
+        ("timeout", duration_or_null_if_default(cluster_defaults.failure_timeout, FailurePolicy::DEFAULT.timeout)),
     ]);
     object_without_empty_fields([
         (
@@ -232,7 +232,7 @@ fn cluster_defaults_json(common_defaults: &ClusterResourceDefaults) -> Value {
             object_without_empty_fields([("monitor", object_without_empty_fields([("interval", interval)]))]),
         ),
         ("failure", failure),
-        ("stickiness", null_if_default(common_defaults.stickiness, default_stickiness())),
+        ("stickiness", null_if_default(cluster_defaults.stickiness, default_stickiness())),
     ])
 }
 
@@ -313,14 +313,14 @@ fn node_document(name: &str, node: &NodeDefinition) -> Value {
 }
 
 /// The documents of all resources, groups, clones and bundles, in the order in which the CIB defined them.
-fn service_documents(spec: &Spec, common_defaults: &ClusterResourceDefaults) -> Vec<Value> {
+fn service_documents(spec: &Spec, cluster_defaults: &ClusterResourceDefaults) -> Vec<Value> {
     let mut ranked_documents: Vec<(u32, Value)> = Vec::new();
     let bundle_parts: BTreeSet<ResourceId> =
         spec.bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
     for (name, resource) in spec.resources.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
         ranked_documents.push((
             resource.rank,
-            document("Resource", name.as_str(), resource_to_json(resource, spec.depths.get(name), common_defaults)),
+            document("Resource", name.as_str(), resource_to_json(resource, spec.depths.get(name), cluster_defaults)),
         ));
     }
     for (name, group) in spec.groups.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
@@ -338,7 +338,7 @@ fn service_documents(spec: &Spec, common_defaults: &ClusterResourceDefaults) -> 
         let container_resource = container_id.and_then(|id| spec.resources.get(id));
         ranked_documents.push((
             bundle.rank,
-            document("Bundle", name.as_str(), bundle_to_json(bundle, container_resource, common_defaults)),
+            document("Bundle", name.as_str(), bundle_to_json(bundle, container_resource, cluster_defaults)),
         ));
     }
     ranked_documents.sort_by_key(|(rank, _)| *rank);
@@ -377,7 +377,11 @@ fn bundle_mount_to_json(mount: &BundleMount) -> Value {
     ])
 }
 
-fn bundle_to_json(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &ClusterResourceDefaults) -> Value {
+fn bundle_to_json(
+    bundle: &Bundle,
+    container_resource: Option<&Resource>,
+    cluster_defaults: &ClusterResourceDefaults,
+) -> Value {
     let network = &bundle.network;
     let container = object_without_empty_fields([
         ("runtime", json!(bundle.runtime)),
@@ -405,8 +409,8 @@ fn bundle_to_json(bundle: &Bundle, settings: Option<&Resource>, common_defaults:
         ("interleave", null_if_default(bundle.interleave, false)),
         ("scoresOf", null_if_default(bundle.scores, ScoresOf::default())),
     ]);
-    if let Some(settings) = settings {
-        append_fields(&mut fields, resource_settings_to_json(settings, None, common_defaults));
+    if let Some(container_resource) = container_resource {
+        append_fields(&mut fields, resource_settings_to_json(container_resource, None, cluster_defaults));
     }
     fields
 }
@@ -414,13 +418,13 @@ fn bundle_to_json(bundle: &Bundle, settings: Option<&Resource>, common_defaults:
 fn resource_to_json(
     resource: &Resource,
     depths: Option<&MonitorDepths>,
-    common_defaults: &ClusterResourceDefaults,
+    cluster_defaults: &ClusterResourceDefaults,
 ) -> Value {
     let mut fields =
         object_without_empty_fields([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
     let extra_fields =
         object_without_empty_fields([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
-    append_fields(&mut fields, resource_settings_to_json(resource, depths, common_defaults));
+    append_fields(&mut fields, resource_settings_to_json(resource, depths, cluster_defaults));
     append_fields(&mut fields, extra_fields);
     fields
 }
@@ -429,38 +433,42 @@ fn resource_to_json(
 fn resource_settings_to_json(
     resource: &Resource,
     depths: Option<&MonitorDepths>,
-    common_defaults: &ClusterResourceDefaults,
+    cluster_defaults: &ClusterResourceDefaults,
 ) -> Value {
     let default = Resource::new(resource.agent.clone());
     let failure = object_without_empty_fields([
-        ("threshold", null_if_default(resource.failure.threshold, common_defaults.failure_threshold)),
-        ("timeout", duration_or_null_if_default(resource.failure.timeout, common_defaults.failure_timeout)),
+        ("threshold", null_if_default(resource.failure.threshold, cluster_defaults.failure_threshold)),
+        ("timeout", duration_or_null_if_default(resource.failure.timeout, cluster_defaults.failure_timeout)),
     ]);
     object_without_empty_fields([
-        ("operations", operations_to_json(resource, &depths.copied().unwrap_or_default(), common_defaults)),
+        ("operations", operations_to_json(resource, &depths.copied().unwrap_or_default(), cluster_defaults)),
         ("failure", failure),
-        ("stickiness", null_if_default(resource.stickiness, common_defaults.stickiness)),
+        ("stickiness", null_if_default(resource.stickiness, cluster_defaults.stickiness)),
         ("priority", null_if_default(resource.priority, default.priority)),
         ("targetRole", null_if_default(resource.target_role, default.target_role)),
         ("managed", null_if_default(resource.managed, default.managed)),
         ("maintenance", null_if_default(resource.maintenance, default.maintenance)),
-        ("requires", null_if_default(resource.requires, defaults::requires(common_defaults.fencing_enabled))),
-        ("quorumLoss", null_if_default(resource.quorum_loss, common_defaults.quorum_loss)),
+        ("requires", null_if_default(resource.requires, defaults::requires(cluster_defaults.is_fencing_enabled))),
+        ("quorumLoss", null_if_default(resource.quorum_loss, cluster_defaults.quorum_loss)),
         ("migratable", null_if_default(resource.migratable, default.migratable)),
         ("multipleActive", null_if_default(resource.multiple_active, default.multiple_active)),
         ("influence", null_if_default(resource.influence, default.influence)),
     ])
 }
 
-fn operations_to_json(resource: &Resource, depths: &MonitorDepths, common_defaults: &ClusterResourceDefaults) -> Value {
+fn operations_to_json(
+    resource: &Resource,
+    depths: &MonitorDepths,
+    cluster_defaults: &ClusterResourceDefaults,
+) -> Value {
     let mut operations = Map::new();
     for (name, operation) in &resource.operations {
-        let default = OperationSettings::new(*name, common_defaults.fencing_enabled);
+        let default = OperationSettings::new(*name, cluster_defaults.is_fencing_enabled);
         let default_timeout = OperationSettings::default_timeout(&resource.agent, *name);
         // Only monitors have an interval and a depth (`OCF_CHECK_LEVEL`).
         let (interval, depth) = match name {
             OpName::Monitor => {
-                (duration_or_null_if_default(operation.interval, common_defaults.monitor_interval), depths.monitor)
+                (duration_or_null_if_default(operation.interval, cluster_defaults.monitor_interval), depths.monitor)
             }
             OpName::MonitorPromoted => {
                 (duration_or_null_if_default(operation.interval, default.interval), depths.monitor_promoted)
@@ -498,14 +506,14 @@ fn operations_to_json(resource: &Resource, depths: &MonitorDepths, common_defaul
 
 fn constraint_documents(spec: &Spec, sets: &ResourceSetConstraints) -> Vec<Value> {
     let mut documents = Vec::new();
-    let expanded_pairs = ExpandedConstraintNames::new(spec, sets);
-    for (name, order) in spec.orders.iter().filter(|(name, _)| !expanded_pairs.orders.contains(*name)) {
+    let expanded_names = ExpandedConstraintNames::new(spec, sets);
+    for (name, order) in spec.orders.iter().filter(|(name, _)| !expanded_names.orders.contains(*name)) {
         documents.push(document("Order", name, order_to_json(order)));
     }
     for (name, sets) in &sets.orders {
         documents.push(document("Order", name, order_with_sets_to_json(sets)));
     }
-    for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !expanded_pairs.colocations.contains(*name)) {
+    for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !expanded_names.colocations.contains(*name)) {
         documents.push(document("Colocation", name, colocation_to_json(colocation, spec)));
     }
     for (name, sets) in &sets.colocations {
@@ -535,15 +543,15 @@ struct ExpandedConstraintNames {
 
 impl ExpandedConstraintNames {
     fn new(spec: &Spec, sets: &ResourceSetConstraints) -> Self {
-        let mut expanded_pairs = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
+        let mut expanded_names = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
         for (name, sets) in &sets.orders {
-            expanded_pairs.orders.extend(names_of_expanded_constraints(&spec.orders, name, &sets.pairs()));
+            expanded_names.orders.extend(names_of_expanded_constraints(&spec.orders, name, &sets.pairs()));
         }
         for (name, sets) in &sets.colocations {
             let pairs = sets.pairs(|dependent| spec.influence_of(dependent));
-            expanded_pairs.colocations.extend(names_of_expanded_constraints(&spec.colocations, name, &pairs));
+            expanded_names.colocations.extend(names_of_expanded_constraints(&spec.colocations, name, &pairs));
         }
-        expanded_pairs
+        expanded_names
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! Invariant: two objects never get the same name. A valid name stays as it is.
 
-use super::loss::OmissionCollector;
+use super::omissions::OmissionCollector;
 use super::xml::{XmlElement, XmlTree};
 use crate::config::pattern;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,9 @@ const NVPAIRS_WITH_OBJECT_NAMES: [&str; 5] =
 
 /// Makes a valid name from a string. Characters that a name may not contain become `_`.
 pub(super) fn sanitize_name(text: &str) -> String {
-    let length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_NAME_LENGTH } else { MAX_NAME_LENGTH };
+    let kept_length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_NAME_LENGTH } else { MAX_NAME_LENGTH };
     let mut name = String::new();
-    for c in text.chars().take(length) {
+    for c in text.chars().take(kept_length) {
         let is_allowed = c.is_ascii_alphanumeric() || (matches!(c, '.' | '-') && !name.is_empty());
         name.push(if is_allowed { c } else { '_' });
     }
@@ -39,8 +39,8 @@ fn is_valid_name(text: &str) -> bool {
 }
 
 /// Gives every object of a CIB a valid name.
-pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut OmissionCollector) {
-    let new_names = choose_new_names(tree, losses);
+pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, omissions: &mut OmissionCollector) {
+    let new_names = choose_new_names(tree, omissions);
     if new_names.is_empty() {
         return;
     }
@@ -48,10 +48,10 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut Omission
         for pattern in ["rsc-pattern", "target-pattern"].iter().filter_map(|name| element.attr(name)) {
             let old_matches =
                 pattern::matching_names(pattern, new_names.keys().map(String::as_str)).unwrap_or_default();
-            if let Some(old) = old_matches.first() {
-                losses.add_plan_changing_omission(
+            if let Some(old_name) = old_matches.first() {
+                omissions.add_plan_changing_omission(
                     element,
-                    format!("its pattern is for the name `{old}`, which is `{}` here", new_names[*old]),
+                    format!("its pattern is for the name `{old_name}`, which is `{}` here", new_names[*old_name]),
                 );
             }
         }
@@ -62,31 +62,31 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut Omission
         if !is_reference {
             return None;
         }
-        Some(replace_names(&new_names, value)).filter(|new| new != value)
+        Some(replace_names(&new_names, value)).filter(|new_name| new_name != value)
     });
 }
 
 /// The new name for each old one that is not valid.
-fn choose_new_names(tree: &XmlTree<'_>, losses: &mut OmissionCollector) -> BTreeMap<String, String> {
+fn choose_new_names(tree: &XmlTree<'_>, omissions: &mut OmissionCollector) -> BTreeMap<String, String> {
     let invalid_names: Vec<(XmlElement<'_>, &str)> =
         all_defined_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
     let mut new_names: BTreeMap<String, String> = BTreeMap::new();
     if invalid_names.is_empty() {
         return new_names;
     }
-    let mut taken: BTreeSet<String> =
+    let mut taken_names: BTreeSet<String> =
         all_defined_names(tree).map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
     for (element, old_name) in invalid_names {
         let is_first_occurrence = !new_names.contains_key(old_name);
         let new_name = new_names
             .entry(old_name.to_owned())
-            .or_insert_with(|| reserve_free_name(&sanitize_name(old_name), &mut taken));
+            .or_insert_with(|| reserve_free_name(&sanitize_name(old_name), &mut taken_names));
         if element.tag() == "node" {
             let message =
                 format!("its name `{old_name}` is `{new_name}` here, but a machine keeps its name: rename the machine");
-            losses.add_plan_changing_omission(element, message);
+            omissions.add_plan_changing_omission(element, message);
         } else if is_first_occurrence {
-            losses.add_harmless_omission(element, format!("the name `{old_name}`, which is `{new_name}` here"));
+            omissions.add_harmless_omission(element, format!("the name `{old_name}`, which is `{new_name}` here"));
         }
     }
     new_names
@@ -97,13 +97,13 @@ fn all_defined_names<'a>(tree: &'a XmlTree<'a>) -> impl Iterator<Item = (XmlElem
     tree.elements().flat_map(|element| defined_names(element).into_iter().flatten().map(move |name| (element, name)))
 }
 
-/// Returns `name`, or `name-N` if `name` is in `taken`. Adds the result to `taken`.
-fn reserve_free_name(name: &str, taken: &mut BTreeSet<String>) -> String {
+/// Returns `name`, or `name-N` if `name` is in `taken_names`. Adds the result to `taken_names`.
+fn reserve_free_name(name: &str, taken_names: &mut BTreeSet<String>) -> String {
     let stem: String = name.chars().take(TRUNCATED_NAME_LENGTH).collect();
     let numbered_names = (2_u32..).map(|number| format!("{stem}-{number}"));
-    let free_name = std::iter::once(name.to_owned()).chain(numbered_names).find(|name| !taken.contains(name));
+    let free_name = std::iter::once(name.to_owned()).chain(numbered_names).find(|name| !taken_names.contains(name));
     let free_name = free_name.unwrap_or_default();
-    taken.insert(free_name.clone());
+    taken_names.insert(free_name.clone());
     free_name
 }
 
@@ -133,16 +133,17 @@ fn value_contains_object_names(element: XmlElement<'_>) -> bool {
 
 /// Replaces the renamed objects in an attribute value. The value is one name, or a list such as `n1,n2` or `n1:7;n2:8`.
 fn replace_names(new_names: &BTreeMap<String, String>, value: &str) -> String {
-    if let Some(new) = new_names.get(value) {
-        return new.clone();
+    if let Some(new_name) = new_names.get(value) {
+        return new_name.clone();
     }
-    let mut replaced = String::new();
+    let mut replaced_value = String::new();
     for entry in value.split_inclusive([',', ';', ' ', '\t', '\n']) {
-        let (name, rest) = entry.split_at(entry.find([':', '=', ',', ';', ' ', '\t', '\n']).unwrap_or(entry.len()));
-        replaced += new_names.get(name).map_or(name, String::as_str);
-        replaced += rest;
+        let (name, separator_and_value) =
+            entry.split_at(entry.find([':', '=', ',', ';', ' ', '\t', '\n']).unwrap_or(entry.len()));
+        replaced_value += new_names.get(name).map_or(name, String::as_str);
+        replaced_value += separator_and_value;
     }
-    replaced
+    replaced_value
 }
 
 #[cfg(test)]

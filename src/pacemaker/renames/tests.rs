@@ -51,10 +51,15 @@ fn references_and_the_state_have_the_new_names() {
     let state = format!("{:?}", imported.state);
     assert!(state.contains("b_ro-2") && !state.contains('ö') && !state.contains('ü'), "{state}");
 
-    let losses: Vec<String> = imported.losses.iter().map(ToString::to_string).collect();
-    assert!(losses.iter().any(|loss| loss.ends_with("primitive büro: the name `büro`, which is `b_ro-2` here")));
-    let node = imported.losses.iter().find(|loss| loss.element.starts_with("node ") && loss.message.contains("`n_rd`"));
-    assert!(node.is_some_and(|loss| loss.changes_plan), "{losses:?}");
+    let omissions: Vec<String> = imported.omissions.iter().map(ToString::to_string).collect();
+    assert!(
+        omissions.iter().any(|omission| omission.ends_with("primitive büro: the name `büro`, which is `b_ro-2` here"))
+    );
+    let node = imported
+        .omissions
+        .iter()
+        .find(|omission| omission.element.starts_with("node ") && omission.message.contains("`n_rd`"));
+    assert!(node.is_some_and(|omission| omission.changes_plan), "{omissions:?}");
 }
 
 #[test]
@@ -71,6 +76,9 @@ fn a_pattern_for_an_old_name_is_a_loss() {
     let imported =
         import_cib(&dummy_primitive("büro"), r#"<rsc_location id="l" rsc-pattern="^bü" node="a" score="5"/>"#, "");
     assert!(
-        imported.losses.iter().any(|loss| loss.changes_plan && loss.message.contains("pattern is for the name `büro`"))
+        imported
+            .omissions
+            .iter()
+            .any(|omission| omission.changes_plan && omission.message.contains("pattern is for the name `büro`"))
     );
 }

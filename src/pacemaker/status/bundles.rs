@@ -45,12 +45,12 @@ impl<'a> StatusReader<'_, 'a> {
     /// Adds the operation histories of resources inside containers, and assigns each to the container's host. The CIB
     /// stores them under the bundle nodes.
     pub(crate) fn add_container_histories(&self, histories: &mut Vec<ResourceOperationHistory<'a>>) {
-        let states: BTreeMap<&str, XmlElement<'a>> =
+        let node_state_by_id: BTreeMap<&str, XmlElement<'a>> =
             node_states(self.context.status).map(|element| (element.id(), element)).collect();
         for layout in self.context.bundles {
             for (replica_number, replica) in (0_u32..).zip(&layout.replicas) {
                 let Some(host) = self.container_host_index(histories, layout, replica_number) else { continue };
-                for element in lrm_resources(states.get(replica.bundle_node_name.as_str()).copied()) {
+                for element in lrm_resources(node_state_by_id.get(replica.bundle_node_name.as_str()).copied()) {
                     if layout.is_primitive_inside_container(self.resolve_lrm_resource_id(element.id()).primitive_id) {
                         histories.push(self.read_resource_history(element, host, Some(replica_number)));
                     }
@@ -71,7 +71,7 @@ impl<'a> StatusReader<'_, 'a> {
         }
         let primitive_id = self.resolve_lrm_resource_id(element.id()).primitive_id;
         let layout = self.context.bundles.iter().find(|layout| layout.is_primitive_inside_container(primitive_id))?;
-        let name = self.context.facts[node.node_properties_index].name;
+        let name = self.context.node_properties[node.node_properties_index].name;
         name.strip_prefix(layout.id.as_str())?.strip_prefix('-')?.parse().ok()
     }
 
@@ -86,7 +86,7 @@ impl<'a> StatusReader<'_, 'a> {
         histories: &[ResourceOperationHistory<'a>],
         node: &ImportedNode<'a>,
     ) -> bool {
-        let name = self.context.facts[node.node_properties_index].name;
+        let name = self.context.node_properties[node.node_properties_index].name;
         let container = self.spec.resources.get(name).and_then(|connection| connection.inside.as_ref());
         is_running(histories, name) && container.is_none_or(|container| is_running(histories, container.as_str()))
     }

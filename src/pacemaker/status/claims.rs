@@ -17,7 +17,7 @@ use std::time::Duration;
 impl<'a> StatusReader<'_, 'a> {
     /// Adds a claim for each instance that runs, and a probe for each that is known to be stopped.
     pub(super) fn add_claims(&mut self, histories: &[ResourceOperationHistory<'a>]) {
-        let mut instance_numbers = ReplicaNumberAllocator::default();
+        let mut replica_numbers = ReplicaNumberAllocator::default();
         let mut migrations = Vec::new();
         let mut probes = Vec::new();
         for (index, history) in histories.iter().enumerate() {
@@ -32,8 +32,8 @@ impl<'a> StatusReader<'_, 'a> {
                 }
                 continue;
             };
-            let number = self.instance_number(history, &mut instance_numbers);
-            let key = self.claim_key(history.primitive_id, number, history.node_index);
+            let replica_number = self.instance_number(history, &mut replica_numbers);
+            let key = self.claim_key(history.primitive_id, replica_number, history.node_index);
             let claim = self.build_claim(history, role);
             self.state.claims.insert(key, claim);
         }
@@ -57,8 +57,8 @@ impl<'a> StatusReader<'_, 'a> {
     /// For each node, its position among all nodes sorted by name.
     fn node_positions_by_name(&self) -> Vec<usize> {
         let mut node_positions = Vec::new();
-        for (node, _) in &self.node_ids_and_boots {
-            node_positions.push(self.node_ids_and_boots.iter().filter(|(other, _)| other < node).count());
+        for (node, _) in &self.node_ids_and_incarnations {
+            node_positions.push(self.node_ids_and_incarnations.iter().filter(|(other, _)| other < node).count());
         }
         node_positions
     }
@@ -69,19 +69,23 @@ impl<'a> StatusReader<'_, 'a> {
     fn assign_claim_epochs(&mut self, histories: &[ResourceOperationHistory<'a>]) {
         let mut epochs: BTreeMap<ClaimKey, Epoch> = BTreeMap::new();
         for history in histories.iter().filter(|history| history.summary.role.is_some()) {
-            let own_key = self.claim_key(history.primitive_id, None, history.node_index);
-            let peer_key =
-                history.summary.migration.map(|migration| ClaimKey { node: migration.peer.into(), ..own_key.clone() });
-            for key in peer_key.into_iter().chain([own_key]).filter(|key| self.state.claims.contains_key(key)) {
+            let own_claim_key = self.claim_key(history.primitive_id, None, history.node_index);
+            let peer_claim_key = history
+                .summary
+                .migration
+                .map(|migration| ClaimKey { node: migration.peer.into(), ..own_claim_key.clone() });
+            for key in
+                peer_claim_key.into_iter().chain([own_claim_key]).filter(|key| self.state.claims.contains_key(key))
+            {
                 let next_epoch = Epoch(epochs.len() as u64 + 1);
                 epochs.entry(key).or_insert(next_epoch);
             }
         }
-        let numbered_count = epochs.len() as u64;
+        let assigned_epoch_count = epochs.len() as u64;
         for (key, claim) in &mut self.state.claims {
-            claim.epoch = epochs.get(key).copied().unwrap_or(Epoch(numbered_count + claim.epoch.0));
+            claim.epoch = epochs.get(key).copied().unwrap_or(Epoch(assigned_epoch_count + claim.epoch.0));
         }
-        self.state.last_epoch = Epoch(numbered_count + self.state.last_epoch.0);
+        self.state.last_epoch = Epoch(assigned_epoch_count + self.state.last_epoch.0);
     }
 
     /// If a failure blocks an instance on one node, copies that failure to the instance's claims on all other nodes.
@@ -107,13 +111,13 @@ impl<'a> StatusReader<'_, 'a> {
     fn instance_number(
         &self,
         history: &ResourceOperationHistory<'a>,
-        instance_numbers: &mut ReplicaNumberAllocator<'a>,
+        replica_numbers: &mut ReplicaNumberAllocator<'a>,
     ) -> Option<u32> {
-        let clone = self.context.services.primitives.get(history.primitive_id)?.clone_id?;
+        let clone = self.context.cib_resources.primitives.get(history.primitive_id)?.clone_id?;
         if self.is_unique(history.primitive_id) {
             return Some(history.instance_number.unwrap_or(0));
         }
-        Some(instance_numbers.assign_replica_number(
+        Some(replica_numbers.assign_replica_number(
             clone,
             history.primitive_id,
             history.node_index,
@@ -127,13 +131,14 @@ impl<'a> StatusReader<'_, 'a> {
         primitive_index: usize,
         history: &ResourceOperationHistory<'a>,
     ) -> (ProbeKey, Probe) {
-        let configured = &self.primitives[primitive_index];
-        let (node, incarnation) = &self.node_ids_and_boots[history.node_index];
-        let probe_key = ProbeKey { resource: configured.id.clone(), node: node.clone() };
-        let reading = if history.summary.not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
+        let configured_primitive = &self.primitives[primitive_index];
+        let (node, incarnation) = &self.node_ids_and_incarnations[history.node_index];
+        let probe_key = ProbeKey { resource: configured_primitive.id.clone(), node: node.clone() };
+        let reading =
+            if history.summary.is_not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
         let probe = Probe {
             incarnation: incarnation.clone(),
-            identity: configured.identity,
+            identity: configured_primitive.identity,
             reading,
             at: PLACEHOLDER_LOG_INDEX,
             text: String::new(),
@@ -144,18 +149,19 @@ impl<'a> StatusReader<'_, 'a> {
     /// The claim for an instance that runs in this role.
     pub(super) fn build_claim(&mut self, history: &ResourceOperationHistory<'a>, role: Role) -> Claim {
         let summary = &history.summary;
-        let configured = self.configured_primitive(history);
-        let role = if !configured.is_some_and(ConfiguredPrimitive::is_promotable) {
+        let configured_primitive = self.configured_primitive(history);
+        let role = if !configured_primitive.is_some_and(ConfiguredPrimitive::is_promotable) {
             Role::Started
         } else if role == Role::Started {
             Role::Unpromoted
         } else {
             role
         };
-        let is_unmanaged = history.primitive_index.is_some() && self.is_unmanaged(configured, history.node_index);
+        let is_unmanaged =
+            history.primitive_index.is_some() && self.is_unmanaged(configured_primitive, history.node_index);
         let is_outdated = summary.action_for_changed_params == Some(ActionForChangedParams::Restart)
             || self.has_resource_agent_changed(history);
-        let definition = match configured.map(|configured| configured.digest) {
+        let definition = match configured_primitive.map(|configured_primitive| configured_primitive.digest) {
             Some(digest) if is_outdated => self.store_outdated_definition(digest),
             Some(digest) => digest,
             None => self.store_orphan_definition(history),
@@ -182,14 +188,14 @@ impl<'a> StatusReader<'_, 'a> {
             failure => failure.map(to_claim_failure),
         };
         Claim {
-            incarnation: self.node_ids_and_boots[history.node_index].1.clone(),
+            incarnation: self.node_ids_and_incarnations[history.node_index].1.clone(),
             epoch,
             definition,
             phase,
             role,
             granted_at: PLACEHOLDER_LOG_INDEX,
             changed_at: PLACEHOLDER_LOG_INDEX,
-            since_ms: seconds_to_ms(summary.changed_at),
+            since_ms: seconds_to_ms(summary.changed_at_secs),
             after: Vec::new(),
             found_by_probe: false,
             failure: self.orphan_blocking_failure(history).or(failure),
@@ -219,7 +225,7 @@ impl<'a> StatusReader<'_, 'a> {
 
     /// Whether the operation history records a different resource agent than the configured one.
     fn has_resource_agent_changed(&self, history: &ResourceOperationHistory<'_>) -> bool {
-        let Some(primitive) = self.context.services.primitives.get(history.primitive_id) else { return false };
+        let Some(primitive) = self.context.cib_resources.primitives.get(history.primitive_id) else { return false };
         if primitive.is_bundle_part() {
             return false;
         }
@@ -247,7 +253,7 @@ impl<'a> StatusReader<'_, 'a> {
         let class = history.element.attr("class").unwrap_or("ocf");
         let agent = agent_ref(class, history.element.attr("provider"), history.element.attr("type").unwrap_or(""));
         let resource = Resource {
-            operations: crate::config::operations::to_hafen_operations(&[], self.context.fencing_enabled),
+            operations: crate::config::operations::to_hafen_operations(&[], self.context.is_fencing_enabled),
             failure: FailurePolicy { threshold: INFINITE_FAIL_COUNT, timeout: Duration::ZERO },
             stickiness: 0,
             target_role: TargetRole::Stopped,
@@ -265,7 +271,7 @@ fn to_claim_failure(failure: FailedHistoryOperation) -> ClaimFailure {
     ClaimFailure {
         action: failure.action,
         kind: failure.kind,
-        at_ms: seconds_to_ms(failure.timestamp),
+        at_ms: seconds_to_ms(failure.timestamp_secs),
         text: format!("{} failed with {}", failure.action, failure.rc),
         blocked: failure.on_fail == OnFail::Block,
         fence: failure.on_fail == OnFail::Fence,
@@ -293,9 +299,9 @@ impl<'a> ReplicaNumberAllocator<'a> {
         recorded_number: Option<u32>,
     ) -> u32 {
         let position_on_node = self.replica_counts.entry((member, node)).or_default();
-        let slot = (clone, node, *position_on_node);
+        let replica_key = (clone, node, *position_on_node);
         *position_on_node += 1;
-        if let Some(number) = self.assigned_numbers.get(&slot) {
+        if let Some(number) = self.assigned_numbers.get(&replica_key) {
             return *number;
         }
         let used_numbers = self.used_numbers.entry(clone).or_default();
@@ -304,7 +310,7 @@ impl<'a> ReplicaNumberAllocator<'a> {
             None => (0..).find(|number| !used_numbers.contains(number)).unwrap_or(0),
         };
         used_numbers.insert(number);
-        self.assigned_numbers.insert(slot, number);
+        self.assigned_numbers.insert(replica_key, number);
         number
     }
 }

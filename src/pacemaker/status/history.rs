@@ -31,7 +31,7 @@ pub(crate) struct OperationHistorySummary<'a> {
     /// Whether a fatal failure bans the resource from all nodes.
     pub is_banned_everywhere: bool,
     /// Whether a probe found that the agent, or software that it needs, is not installed on the node.
-    pub not_installed: bool,
+    pub is_not_installed: bool,
     /// Whether the history has a failure of an operation with `on-fail=ignore`.
     pub has_ignored_failure: bool,
     /// The latest live migration from or to this node. `None` if there is none, or if a later entry, such as a start,
@@ -39,7 +39,7 @@ pub(crate) struct OperationHistorySummary<'a> {
     pub migration: Option<MigrationRecord<'a>>,
     pub last_result: (ActionKind, ExecStatus),
     /// When the resource started or last changed its state, in seconds since 1970.
-    pub changed_at: i64,
+    pub changed_at_secs: i64,
     /// Whether the history contains an operation other than a probe.
     pub has_non_probe_operation: bool,
     /// Whether the running resource needs a restart or a reload to get the configured parameters. `None` if its
@@ -60,7 +60,7 @@ pub(crate) struct FailedHistoryOperation {
     pub kind: FailureKind,
     pub on_fail: OnFail,
     pub rc: i32,
-    pub timestamp: i64,
+    pub timestamp_secs: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub(crate) struct MigrationRecord<'a> {
     pub peer: &'a str,
     pub is_outgoing: bool,
     pub status: MigrationStatus,
-    pub timestamp: i64,
+    pub timestamp_secs: i64,
 }
 
 /// The result of one node's part of a live migration: its `migrate_to` or its `migrate_from`.
@@ -83,7 +83,7 @@ pub(crate) enum MigrationStatus {
 #[derive(Clone, Copy)]
 pub(crate) struct OperationHistoryContext<'c> {
     pub operations: &'c [CibOperation],
-    pub fencing_enabled: bool,
+    pub is_fencing_enabled: bool,
     pub is_promotable: bool,
     pub is_fence_device: bool,
     /// Whether the resource runs in a container or is a remote connection. Its failure is then recovered by restarting
@@ -94,7 +94,7 @@ pub(crate) struct OperationHistoryContext<'c> {
     /// The configured parameters of the resource, to detect changes since its start. `None` skips that check.
     pub params: Option<&'c BTreeMap<&'c str, &'c str>>,
     /// The cutoff of `failure-timeout`, in seconds since 1970. Failures at or before this time have expired.
-    pub failure_expiry_cutoff: Option<i64>,
+    pub failure_expiry_cutoff_secs: Option<i64>,
 }
 
 /// One `lrm_rsc_op` entry of a history.
@@ -106,7 +106,7 @@ struct LrmOperation<'a> {
     op_status: OpStatus,
     rc: i32,
     expected_rc: Option<i32>,
-    timestamp: i64,
+    timestamp_secs: i64,
 }
 
 impl LrmOperation<'_> {
@@ -156,8 +156,8 @@ fn parse_or_default<T: std::str::FromStr + Default>(text: Option<&str>) -> T {
 
 /// Extracts the expected exit code from a `transition-key`, which has the form `ACTION:GRAPH:EXPECTED_RC:UUID`.
 fn parse_expected_rc(key: &str) -> Option<i32> {
-    let mut colons = key.bytes().enumerate().filter(|(_, byte)| *byte == b':').map(|(index, _)| index);
-    key[colons.nth(1)? + 1..colons.next()?].parse().ok()
+    let mut colon_offsets = key.bytes().enumerate().filter(|(_, byte)| *byte == b':').map(|(index, _)| index);
+    key[colon_offsets.nth(1)? + 1..colon_offsets.next()?].parse().ok()
 }
 
 /// Reads an `lrm_rsc_op` entry. Returns `None` if its operation does not affect the state of the resource.
@@ -175,11 +175,11 @@ fn read_lrm_operation(element: XmlElement<'_>) -> Option<LrmOperation<'_>> {
         _ => return None,
     };
     let call_id = parse_or_default(element.attr("call-id"));
-    let timestamp = parse_or_default(element.attr("last-rc-change"));
+    let timestamp_secs = parse_or_default(element.attr("last-rc-change"));
     let op_status = OpStatus::from_code(parse_or_default(element.attr("op-status")));
     let rc = parse_or_default(element.attr("rc-code"));
     let expected_rc = element.attr("transition-key").and_then(parse_expected_rc);
-    Some(LrmOperation { element, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
+    Some(LrmOperation { element, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp_secs })
 }
 
 /// The entries of a history, oldest first.
@@ -188,7 +188,7 @@ fn read_lrm_operations<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
         resource.children_named("lrm_rsc_op").filter_map(read_lrm_operation).collect();
     // Sort by call id. A pending operation has a negative call id, and is the newest. A recurring operation and the
     // entry of its last failure share one call id, so the timestamp breaks ties.
-    entries.sort_by_key(|entry| (if entry.call_id < 0 { i64::MAX } else { entry.call_id }, entry.timestamp));
+    entries.sort_by_key(|entry| (if entry.call_id < 0 { i64::MAX } else { entry.call_id }, entry.timestamp_secs));
     entries
 }
 
@@ -204,10 +204,10 @@ pub(crate) fn read_history<'a>(
         is_banned: false,
         is_banned_everywhere: false,
         has_ignored_failure: false,
-        not_installed: false,
+        is_not_installed: false,
         migration: None,
         last_result: (ActionKind::Probe, ExecStatus::Exited(ocf::SUCCESS)),
-        changed_at: 0,
+        changed_at_secs: 0,
         has_non_probe_operation: false,
         action_for_changed_params: None,
     };
@@ -230,7 +230,7 @@ fn detect_param_change(
     let params = context.params?;
     let last_start_index =
         entries.iter().rposition(|entry| entry.is_start() && entry.op_status != OpStatus::Cancelled).unwrap_or(0);
-    let mut change = None;
+    let mut needed_action = None;
     for entry in &entries[last_start_index..] {
         let has_digest = entry.is_start() || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
         if !has_digest {
@@ -238,11 +238,11 @@ fn detect_param_change(
         }
         match compare_entry_param_digests(entry, params, context) {
             Some(ActionForChangedParams::Restart) => return Some(ActionForChangedParams::Restart),
-            Some(ActionForChangedParams::Reload) => change = Some(ActionForChangedParams::Reload),
+            Some(ActionForChangedParams::Reload) => needed_action = Some(ActionForChangedParams::Reload),
             None => {}
         }
     }
-    change
+    needed_action
 }
 
 /// Compares the digests of one entry with the configured parameters.
@@ -283,11 +283,16 @@ fn compare_entry_param_digests(
     Some(if can_reload { ActionForChangedParams::Reload } else { ActionForChangedParams::Restart })
 }
 
-/// Whether `recorded` equals the digest of `params`. Only the parameters whose name passes `is_included` are hashed.
-fn digest_matches(recorded: Option<&str>, params: &BTreeMap<&str, &str>, is_included: impl Fn(&str) -> bool) -> bool {
-    let Some(recorded) = recorded else { return false };
+/// Whether `recorded_digest` equals the digest of `params`. Only the parameters whose name passes `is_included` are
+/// hashed.
+fn digest_matches(
+    recorded_digest: Option<&str>,
+    params: &BTreeMap<&str, &str>,
+    is_included: impl Fn(&str) -> bool,
+) -> bool {
+    let Some(recorded_digest) = recorded_digest else { return false };
     let included_params = params.iter().filter(|(name, _)| is_included(name));
-    recorded == params_digest(included_params.map(|(name, value)| (*name, *value)))
+    recorded_digest == params_digest(included_params.map(|(name, value)| (*name, *value)))
 }
 
 /// Whether the CIB shows asterisks instead of the value.
@@ -345,14 +350,14 @@ impl<'a> OperationHistorySummary<'a> {
         if !is_error && (rc == expected_rc || is_unmanaged_and_stopped || is_probe) {
             return self.apply_successful_operation(entry, rc);
         }
-        if context.failure_expiry_cutoff.is_some_and(|until| entry.timestamp <= until) {
+        if context.failure_expiry_cutoff_secs.is_some_and(|cutoff_secs| entry.timestamp_secs <= cutoff_secs) {
             self.is_resource_state_known = true;
             return;
         }
         if is_probe && (matches!(rc, ocf::ERR_ARGS | ocf::ERR_INSTALLED) || entry.op_status == OpStatus::NotInstalled) {
             // The node lacks what the resource needs, so the resource does not run there.
             self.is_resource_state_known = true;
-            self.not_installed = true;
+            self.is_not_installed = true;
             return;
         }
         let on_fail = on_fail_policy_for(entry, context);
@@ -384,7 +389,8 @@ impl<'a> OperationHistorySummary<'a> {
     fn record_migration(&mut self, entry: &LrmOperation<'a>, status: MigrationStatus) {
         let is_outgoing = entry.action == ActionKind::MigrateTo;
         let peer = entry.element.attr(if is_outgoing { "migrate_target" } else { "migrate_source" });
-        self.migration = peer.map(|peer| MigrationRecord { peer, is_outgoing, status, timestamp: entry.timestamp });
+        self.migration =
+            peer.map(|peer| MigrationRecord { peer, is_outgoing, status, timestamp_secs: entry.timestamp_secs });
     }
 
     fn apply_successful_operation(&mut self, entry: &LrmOperation<'a>, rc: i32) {
@@ -407,7 +413,7 @@ impl<'a> OperationHistorySummary<'a> {
             ActionKind::Start => {
                 self.role = Some(Role::Started);
                 self.migration = None;
-                self.not_installed = false;
+                self.is_not_installed = false;
                 clears_failure = true;
             }
             ActionKind::Stop => {
@@ -434,7 +440,7 @@ impl<'a> OperationHistorySummary<'a> {
             self.has_non_probe_operation = true;
         }
         if !matches!(entry.action, ActionKind::Monitor) {
-            self.changed_at = entry.timestamp;
+            self.changed_at_secs = entry.timestamp_secs;
         }
         let failure_outlasts_success = self.failure.is_some_and(|failure| match failure.on_fail {
             OnFail::Stop | OnFail::Standby | OnFail::Fence | OnFail::Move => true,
@@ -483,11 +489,12 @@ impl<'a> OperationHistorySummary<'a> {
         } else if entry.is_hard_error() {
             self.is_banned = true;
         }
-        let failure = FailedHistoryOperation { action: entry.action, kind, on_fail, rc, timestamp: entry.timestamp };
+        let failure =
+            FailedHistoryOperation { action: entry.action, kind, on_fail, rc, timestamp_secs: entry.timestamp_secs };
         if self.failure.is_none_or(|previous| on_fail_severity(previous.on_fail) <= on_fail_severity(on_fail)) {
             self.failure = Some(failure);
         }
-        self.changed_at = entry.timestamp;
+        self.changed_at_secs = entry.timestamp_secs;
     }
 }
 
@@ -513,6 +520,6 @@ fn on_fail_policy_for(entry: &LrmOperation<'_>, context: &OperationHistoryContex
     if context.recovers_via_container {
         OnFail::Restart
     } else {
-        default_on_fail(entry.name(), context.fencing_enabled)
+        default_on_fail(entry.name(), context.is_fencing_enabled)
     }
 }

@@ -31,8 +31,8 @@ impl<'a> StatusReader<'_, 'a> {
         let is_destination_online =
             self.state.nodes.get(&destination_key.node).is_some_and(|node| node.membership == Membership::Online);
         let has_destination_newer_entry = peer_history.is_some_and(|peer| {
-            if migration.timestamp > 0 && peer.summary.changed_at > 0 {
-                peer.summary.changed_at > migration.timestamp
+            if migration.timestamp_secs > 0 && peer.summary.changed_at_secs > 0 {
+                peer.summary.changed_at_secs > migration.timestamp_secs
             } else {
                 peer.summary.has_non_probe_operation
             }

@@ -52,7 +52,7 @@ pub(super) struct StatusReader<'s, 'a> {
     pub state: State,
     primitives: PrimitiveIndex<'s, 'a>,
     /// The id and the made-up incarnation (boot id and daemon run) of each entry of `nodes`, in the same order.
-    node_ids_and_boots: Vec<(NodeId, Incarnation)>,
+    node_ids_and_incarnations: Vec<(NodeId, Incarnation)>,
     /// Whether the cluster option `maintenance-mode` is set.
     in_maintenance: bool,
 }
@@ -82,13 +82,13 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         let mut state = State {
             feature_level: FEATURE_LEVEL,
             index: PLACEHOLDER_LOG_INDEX,
-            now_ms: seconds_to_ms(context.now.unwrap_or(0)),
+            now_ms: seconds_to_ms(context.now_secs.unwrap_or(0)),
             ..State::default()
         };
         state.store_spec_definitions(spec);
-        let primitives = PrimitiveIndex::new(&spec.resources, context.services, &state);
-        let names = nodes.iter().map(|node| context.facts[node.node_properties_index].name);
-        let node_ids_and_boots = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
+        let primitives = PrimitiveIndex::new(&spec.resources, context.cib_resources, &state);
+        let names = nodes.iter().map(|node| context.node_properties[node.node_properties_index].name);
+        let node_ids_and_incarnations = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
         let in_maintenance = context.options.bool_or(&["maintenance-mode"], false);
         Self {
             spec,
@@ -97,7 +97,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             bundle_part_aliases: bundle_part_aliases(context.bundles),
             state,
             primitives,
-            node_ids_and_boots,
+            node_ids_and_incarnations,
             in_maintenance,
         }
     }
@@ -107,7 +107,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         self.mark_unclean_nodes(&histories);
         // An unclean node will be fenced, so its failed resources only need a restart, whatever `on-fail` says.
         for history in &mut histories {
-            if self.nodes[history.node_index].condition == CibNodeStatus::Unclean
+            if self.nodes[history.node_index].cib_status == CibNodeStatus::Unclean
                 && let Some(failure) = &mut history.summary.failure
             {
                 failure.on_fail = OnFail::Restart;
@@ -128,7 +128,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     /// The name of the node at this index of `nodes`.
     fn node_name(&self, node_index: usize) -> &'a str {
-        self.context.facts[self.nodes[node_index].node_properties_index].name
+        self.context.node_properties[self.nodes[node_index].node_properties_index].name
     }
 
     /// Resolves the id of a primitive, of a bundle's replica, or of a clone's instance (`id:N`).
@@ -157,7 +157,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             let node = &self.nodes[node_index];
             // Without fencing nobody can find out what still runs on a lost node, so its resources are assumed to be
             // stopped.
-            if !self.context.fencing_enabled && self.is_node_lost(&histories, node) {
+            if !self.context.is_fencing_enabled && self.is_node_lost(&histories, node) {
                 continue;
             }
             for element in lrm_resources(node.state_element) {
@@ -170,10 +170,10 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
         self.add_container_histories(&mut histories);
         // If several nodes run a resource, the node that comes first in the status section counts as its current node.
-        let status_position: BTreeMap<&str, usize> =
+        let position_by_node_id: BTreeMap<&str, usize> =
             node_states(self.context.status).enumerate().map(|(position, state)| (state.id(), position)).collect();
         let node_status_positions: Vec<Option<&usize>> =
-            self.nodes.iter().map(|node| status_position.get(node.state_element?.id())).collect();
+            self.nodes.iter().map(|node| position_by_node_id.get(node.state_element?.id())).collect();
         histories.sort_by_key(|history| node_status_positions[history.node_index]);
         histories
     }
@@ -182,7 +182,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         if node.is_remote {
             return !self.is_remote_node_connected(histories, node);
         }
-        matches!(node.condition, CibNodeStatus::Offline | CibNodeStatus::Unclean)
+        matches!(node.cib_status, CibNodeStatus::Offline | CibNodeStatus::Unclean)
     }
 
     pub(super) fn read_resource_history(
@@ -194,73 +194,76 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         let ResolvedLrmResourceId { primitive_id, instance_number, primitive_index } =
             self.resolve_lrm_resource_id(element.id());
         let instance_number = replica_number.or(instance_number);
-        let configured = primitive_index.map(|index| &self.primitives[index]);
-        let primitive = configured.map(|configured| configured.primitive);
+        let configured_primitive = primitive_index.map(|index| &self.primitives[index]);
+        let primitive = configured_primitive.map(|configured_primitive| configured_primitive.primitive);
         let history_context = OperationHistoryContext {
             operations: primitive.map_or(&[], |primitive| primitive.operations.as_slice()),
-            fencing_enabled: self.context.fencing_enabled,
-            is_promotable: configured.is_some_and(ConfiguredPrimitive::is_promotable),
-            is_unmanaged: self.is_unmanaged(configured, node_index),
-            recovers_via_container: configured.is_some_and(|configured| configured.recovers_via_container),
+            is_fencing_enabled: self.context.is_fencing_enabled,
+            is_promotable: configured_primitive.is_some_and(ConfiguredPrimitive::is_promotable),
+            is_unmanaged: self.is_unmanaged(configured_primitive, node_index),
+            recovers_via_container: configured_primitive
+                .is_some_and(|configured_primitive| configured_primitive.recovers_via_container),
             is_fence_device: primitive.is_some_and(CibPrimitive::is_fence_device),
             params: primitive.filter(|primitive| !primitive.is_bundle_part()).map(|primitive| &primitive.params),
-            failure_expiry_cutoff: configured.and_then(|configured| self.failure_expiry_cutoff(configured.resource)),
+            failure_expiry_cutoff_secs: configured_primitive
+                .and_then(|configured_primitive| self.failure_expiry_cutoff_secs(configured_primitive.resource)),
         };
         let summary = history::read_history(element, &history_context);
         ResourceOperationHistory { node_index, primitive_id, instance_number, primitive_index, element, summary }
     }
 
-    fn is_unmanaged(&self, configured: Option<&ConfiguredPrimitive<'_, '_>>, node: usize) -> bool {
-        let is_resource_unmanaged =
-            configured.is_some_and(|configured| !configured.resource.managed || configured.resource.maintenance);
+    fn is_unmanaged(&self, configured_primitive: Option<&ConfiguredPrimitive<'_, '_>>, node: usize) -> bool {
+        let is_resource_unmanaged = configured_primitive.is_some_and(|configured_primitive| {
+            !configured_primitive.resource.managed || configured_primitive.resource.maintenance
+        });
         is_resource_unmanaged || self.nodes[node].in_maintenance || self.in_maintenance
     }
 
     /// The cutoff of the resource's `failure-timeout`, in seconds since 1970. Failures up to this time have expired.
     /// `None` if failures never expire or the current time is unknown.
-    fn failure_expiry_cutoff(&self, resource: &Resource) -> Option<i64> {
-        let timeout = resource.failure.timeout.as_secs() as i64;
-        (timeout > 0).then_some(self.context.now?.saturating_sub(timeout))
+    fn failure_expiry_cutoff_secs(&self, resource: &Resource) -> Option<i64> {
+        let timeout_secs = resource.failure.timeout.as_secs() as i64;
+        (timeout_secs > 0).then_some(self.context.now_secs?.saturating_sub(timeout_secs))
     }
 
     /// Marks an offline node as unclean if a managed resource last ran there: nobody knows whether it still does.
     fn mark_unclean_nodes(&mut self, histories: &[ResourceOperationHistory<'a>]) {
-        if !self.context.fencing_enabled {
+        if !self.context.is_fencing_enabled {
             return;
         }
         for history in histories.iter().filter(|history| history.summary.role.is_some()) {
-            let is_managed = self
-                .configured_primitive(history)
-                .is_none_or(|configured| configured.resource.managed && !configured.resource.maintenance);
+            let is_managed = self.configured_primitive(history).is_none_or(|configured_primitive| {
+                configured_primitive.resource.managed && !configured_primitive.resource.maintenance
+            });
             let node = &mut self.nodes[history.node_index];
-            if node.condition == CibNodeStatus::Offline && is_managed && !node.in_maintenance {
-                node.condition = CibNodeStatus::Unclean;
+            if node.cib_status == CibNodeStatus::Offline && is_managed && !node.in_maintenance {
+                node.cib_status = CibNodeStatus::Unclean;
             }
         }
     }
 
     fn add_node_states(&mut self) {
         for (node_index, node) in self.nodes.iter().enumerate() {
-            let facts = &self.context.facts[node.node_properties_index];
-            if node.state_element.is_none() && node.condition == CibNodeStatus::Offline {
+            let node_properties = &self.context.node_properties[node.node_properties_index];
+            if node.state_element.is_none() && node.cib_status == CibNodeStatus::Offline {
                 continue;
             }
-            let (id, incarnation) = self.node_ids_and_boots[node_index].clone();
+            let (id, incarnation) = self.node_ids_and_incarnations[node_index].clone();
             let mut document = StoredNodeManifest::from_spec(self.spec, &id);
             if document.is_none() && !node.is_configured {
-                document = Some(Arc::new(document_for_removed_remote_node(facts.name)));
+                document = Some(Arc::new(document_for_removed_remote_node(node_properties.name)));
             }
             let fenced_boots = node.is_fenced.then_some(incarnation.boot.clone()).into_iter().collect();
-            let membership = match node.condition {
+            let membership = match node.cib_status {
                 CibNodeStatus::Online => Membership::Online,
                 CibNodeStatus::Pending => Membership::Joining,
                 // Without fencing nobody can prove that an unclean node is off, so Pacemaker just assumes it.
-                CibNodeStatus::Unclean if !self.context.fencing_enabled => Membership::Left,
+                CibNodeStatus::Unclean if !self.context.is_fencing_enabled => Membership::Left,
                 CibNodeStatus::Unclean => Membership::Suspect,
                 CibNodeStatus::Offline => Membership::Left,
             };
             let mut suspicion = None;
-            if node.condition == CibNodeStatus::Unclean {
+            if node.cib_status == CibNodeStatus::Unclean {
                 let boot = incarnation.boot.clone();
                 suspicion =
                     Some(Suspicion { number: 1, boot, since_ms: self.state.now_ms, reason: "not heard".into() });
@@ -271,8 +274,8 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 joined_at: PLACEHOLDER_LOG_INDEX,
                 feature_level: FEATURE_LEVEL,
                 recipient: None,
-                attributes: self.with_unnumbered_promotion_scores(&facts.transient_attrs),
-                permanent_attributes: self.with_unnumbered_promotion_scores(&facts.permanent_attrs),
+                attributes: self.with_unnumbered_promotion_scores(&node_properties.transient_attrs),
+                permanent_attributes: self.with_unnumbered_promotion_scores(&node_properties.permanent_attrs),
                 fenced_boots,
                 suspicion,
                 last_suspicion: 1,
@@ -287,27 +290,27 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     /// Copies node attributes, and also stores each promotion score `master-ID:N` as `master-ID`. Old agents appended
     /// the replica number N even for anonymous clones.
     fn with_unnumbered_promotion_scores(&self, attributes: &NvPairs<'_>) -> BTreeMap<String, String> {
-        let mut result = to_owned_map(attributes);
+        let mut all_attributes = to_owned_map(attributes);
         for (name, value) in attributes {
             if let Some(unnumbered_name) = self.unnumbered_promotion_score_name(name) {
-                result.entry(unnumbered_name).or_insert_with(|| (*value).to_owned());
+                all_attributes.entry(unnumbered_name).or_insert_with(|| (*value).to_owned());
             }
         }
-        result
+        all_attributes
     }
 
     /// `master-ID` for the attribute `master-ID:N` of an anonymous clone, and `None` for any other attribute.
     fn unnumbered_promotion_score_name(&self, attribute: &str) -> Option<String> {
         let (primitive_id, _) = split_instance_id(attribute.strip_prefix("master-")?)?;
-        let services = self.context.services;
-        let clone = services.clones.get(services.primitives.get(primitive_id)?.clone_id?)?;
+        let cib_resources = self.context.cib_resources;
+        let clone = cib_resources.clones.get(cib_resources.primitives.get(primitive_id)?.clone_id?)?;
         if clone.globally_unique { None } else { Some(format!("master-{primitive_id}")) }
     }
 
     fn add_overrides(&mut self) {
         let mut overrides = Vec::new();
         for node in self.nodes.iter() {
-            let scope = OverrideScope::Node(NodeId::new(self.context.facts[node.node_properties_index].name));
+            let scope = OverrideScope::Node(NodeId::new(self.context.node_properties[node.node_properties_index].name));
             if node.is_shutting_down {
                 overrides.push((scope.clone(), OverrideKind::Shutdown, "shutdown"));
             }
@@ -320,14 +323,14 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
         // If fencing is enabled but there is no device, Pacemaker does nothing at all.
         let has_watchdog = self.context.options.bool_or(&["have-watchdog"], false);
-        if self.context.fencing_enabled && self.spec.devices.is_empty() && !has_watchdog {
+        if self.context.is_fencing_enabled && self.spec.devices.is_empty() && !has_watchdog {
             overrides.push((OverrideScope::Cluster, OverrideKind::Maintenance, "there is no fence device"));
         }
         if self.in_maintenance {
             overrides.push((OverrideScope::Cluster, OverrideKind::Maintenance, "maintenance-mode"));
         }
         if self.context.options.bool_or(&["stop-all-resources"], false) {
-            for resource_name in &self.context.services.top_level_resource_ids {
+            for resource_name in &self.context.cib_resources.top_level_resource_ids {
                 overrides.push((
                     OverrideScope::Resource(ResourceId::new(*resource_name)),
                     OverrideKind::Stop,
@@ -341,13 +344,13 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     pub(super) fn claim_key(&self, resource: &str, number: Option<u32>, node: usize) -> ClaimKey {
-        let configured_id = self.primitives.get(resource).map(|configured| configured.id.clone());
+        let configured_id = self.primitives.get(resource).map(|configured_primitive| configured_primitive.id.clone());
         let resource = configured_id.unwrap_or_else(|| ResourceId::new(resource));
-        ClaimKey { instance: InstanceId { resource, number }, node: self.node_ids_and_boots[node].0.clone() }
+        ClaimKey { instance: InstanceId { resource, number }, node: self.node_ids_and_incarnations[node].0.clone() }
     }
 
     pub(super) fn is_cloned(&self, primitive_id: &str) -> bool {
-        self.primitives.get(primitive_id).is_some_and(|configured| configured.clone.is_some())
+        self.primitives.get(primitive_id).is_some_and(|configured_primitive| configured_primitive.clone.is_some())
     }
 
     fn is_unique(&self, primitive_id: &str) -> bool {
@@ -381,8 +384,10 @@ pub(super) fn add_override(
 ) {
     let id = OverrideId(state.last_override.0 + 1);
     state.last_override = id;
-    let by = IMPORTED_OVERRIDE_AUTHOR.into();
-    state.overrides.insert(id, Override { scope, kind, by, reason: reason.into(), since_ms: state.now_ms, expires_ms });
+    let author = IMPORTED_OVERRIDE_AUTHOR.into();
+    state
+        .overrides
+        .insert(id, Override { scope, kind, by: author, reason: reason.into(), since_ms: state.now_ms, expires_ms });
 }
 
 /// A placeholder for a node's incarnation (its boot id and daemon run), because a CIB records neither.

@@ -35,7 +35,7 @@ pub(crate) struct ImportedNode<'a> {
     pub element: XmlElement<'a>,
     /// The `node_state` element of the node. `None` if the status section has none.
     pub state_element: Option<XmlElement<'a>>,
-    pub condition: CibNodeStatus,
+    pub cib_status: CibNodeStatus,
     /// Whether this is a Pacemaker remote node or guest node, rather than a full member of the cluster.
     pub is_remote: bool,
     /// Whether the node is defined in the `configuration` section. Otherwise it appears only in the status section.
@@ -56,20 +56,21 @@ pub(crate) fn read_nodes<'a>(
     status: Option<XmlElement<'a>>,
     options: &CibOptions<'a>,
     dc_uuid: Option<&str>,
-    services: &CibResources<'a>,
-    now: Option<i64>,
+    cib_resources: &CibResources<'a>,
+    now_secs: Option<i64>,
 ) -> (Vec<CibNodeProperties<'a>>, Vec<ImportedNode<'a>>) {
-    let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
-    let states: BTreeMap<&str, XmlElement<'a>> = node_states(status).map(|state| (state.id(), state)).collect();
-    let states_by_name: BTreeMap<&str, XmlElement<'a>> =
-        states.values().filter_map(|state| Some((state.attr("uname")?, *state))).collect();
-    let mut all_facts = Vec::new();
+    let rule_input = CibRuleInput { now_secs, ..CibRuleInput::default() };
+    let node_state_by_id: BTreeMap<&str, XmlElement<'a>> =
+        node_states(status).map(|state| (state.id(), state)).collect();
+    let node_state_by_name: BTreeMap<&str, XmlElement<'a>> =
+        node_state_by_id.values().filter_map(|state| Some((state.attr("uname")?, *state))).collect();
+    let mut all_node_properties = Vec::new();
     let mut imported_nodes = Vec::new();
-    for ConfiguredNode { name, element, kind, has_node_element } in configured_nodes(configuration, services) {
+    for ConfiguredNode { name, element, kind, has_node_element } in configured_nodes(configuration, cib_resources) {
         let is_remote = kind != CibNodeKind::Cluster;
-        let state = states.get(element.id()).or_else(|| states_by_name.get(name)).copied();
+        let state = node_state_by_id.get(element.id()).or_else(|| node_state_by_name.get(name)).copied();
         let transient_attributes = state.and_then(|state| state.child("transient_attributes"));
-        let facts = CibNodeProperties {
+        let node_properties = CibNodeProperties {
             name,
             id: element.id(),
             kind: kind.as_str(),
@@ -85,7 +86,7 @@ pub(crate) fn read_nodes<'a>(
                 .map(|attrs| id_ref_resolver.merge_nvpair_blocks(attrs, "instance_attributes", &rule_input))
                 .unwrap_or_default(),
         };
-        let is_shutting_down = facts.attribute("shutdown").is_some_and(|value| value != "0");
+        let is_shutting_down = node_properties.attribute("shutdown").is_some_and(|value| value != "0");
         let mut capacity = BTreeMap::new();
         if uses_utilization(options) {
             let blocks = [transient_attributes, Some(element)].into_iter().flatten();
@@ -98,39 +99,41 @@ pub(crate) fn read_nodes<'a>(
             }
         }
         // Mark a remote node as online here. The planner later derives its real status from its connection resource.
-        let condition = if is_remote || status.is_none() {
+        let cib_status = if is_remote || status.is_none() {
             CibNodeStatus::Online
         } else {
-            determine_node_status(state, &facts, is_shutting_down, options, now)
+            determine_node_status(state, &node_properties, is_shutting_down, options, now_secs)
         };
         imported_nodes.push(ImportedNode {
-            node_properties_index: all_facts.len(),
+            node_properties_index: all_node_properties.len(),
             element,
             state_element: state,
-            condition,
+            cib_status,
             is_remote,
             is_configured: true,
             is_fenced: is_remote && state.is_some_and(|state| is_node_state_flag_set(state, "node_fenced")),
             is_shutting_down,
-            in_standby: is_true(facts.attribute("standby")),
-            in_maintenance: is_true(facts.attribute("maintenance")),
+            in_standby: is_true(node_properties.attribute("standby")),
+            in_maintenance: is_true(node_properties.attribute("maintenance")),
             capacity,
         });
-        all_facts.push(facts);
+        all_node_properties.push(node_properties);
     }
-    let connections = remote_connection_names(&states);
-    for state in states.values() {
+    let connections = remote_connection_names(&node_state_by_id);
+    for state in node_state_by_id.values() {
         let name = node_name(*state);
         let is_remote = is_true(state.attr("remote_node")) || connections.contains(name);
-        if !is_remote || all_facts.iter().any(|facts| facts.name == name) || services.bundle_node_names.contains(&name)
+        if !is_remote
+            || all_node_properties.iter().any(|node_properties| node_properties.name == name)
+            || cib_resources.bundle_node_names.contains(&name)
         {
             continue;
         }
         imported_nodes.push(ImportedNode {
-            node_properties_index: all_facts.len(),
+            node_properties_index: all_node_properties.len(),
             element: *state,
             state_element: Some(*state),
-            condition: CibNodeStatus::Online,
+            cib_status: CibNodeStatus::Online,
             is_remote: true,
             is_configured: false,
             is_fenced: is_node_state_flag_set(*state, "node_fenced"),
@@ -139,14 +142,14 @@ pub(crate) fn read_nodes<'a>(
             in_maintenance: false,
             capacity: BTreeMap::new(),
         });
-        all_facts.push(CibNodeProperties {
+        all_node_properties.push(CibNodeProperties {
             name,
             id: state.id(),
             kind: CibNodeKind::Remote.as_str(),
             ..CibNodeProperties::default()
         });
     }
-    (all_facts, imported_nodes)
+    (all_node_properties, imported_nodes)
 }
 
 /// How a node belongs to a Pacemaker cluster: as a full member, a remote node or a guest node.
@@ -180,9 +183,9 @@ struct ConfiguredNode<'a> {
 }
 
 /// The members of the cluster, then the nodes that are reached through a connection.
-fn configured_nodes<'a>(configuration: XmlElement<'a>, services: &CibResources<'a>) -> Vec<ConfiguredNode<'a>> {
+fn configured_nodes<'a>(configuration: XmlElement<'a>, cib_resources: &CibResources<'a>) -> Vec<ConfiguredNode<'a>> {
     let mut nodes = Vec::new();
-    let mut non_members = Vec::new();
+    let mut non_member_elements = Vec::new();
     for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
         if matches!(element.attr("type"), None | Some("member" | "normal")) {
             nodes.push(ConfiguredNode {
@@ -192,13 +195,13 @@ fn configured_nodes<'a>(configuration: XmlElement<'a>, services: &CibResources<'
                 has_node_element: true,
             });
         } else {
-            non_members.push(element);
+            non_member_elements.push(element);
         }
     }
-    for connection in &services.remote_connections {
+    for connection in &cib_resources.remote_connections {
         let name = connection.name;
-        let node_element = non_members.iter().copied().find(|element| node_name(*element) == name);
-        let connection_element = services.primitives.get(name).map(|primitive| primitive.element);
+        let node_element = non_member_elements.iter().copied().find(|element| node_name(*element) == name);
+        let connection_element = cib_resources.primitives.get(name).map(|primitive| primitive.element);
         let Some(element) = node_element.or(connection_element) else { continue };
         let kind = if connection.container.is_some() { CibNodeKind::Guest } else { CibNodeKind::Remote };
         nodes.push(ConfiguredNode { name, element, kind, has_node_element: node_element.is_some() });
@@ -212,9 +215,9 @@ fn node_name(element: XmlElement<'_>) -> &str {
 }
 
 /// The names of all connections that appear in the history of any node.
-fn remote_connection_names<'a>(states: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
+fn remote_connection_names<'a>(node_state_by_id: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
-    for state in states.values() {
+    for state in node_state_by_id.values() {
         for element in lrm_resources(Some(*state)) {
             if element.attr("type") == Some("remote") && element.attr("provider") == Some("pacemaker") {
                 names.insert(element.id());
@@ -229,7 +232,7 @@ pub(crate) fn uses_utilization(options: &CibOptions<'_>) -> bool {
     options.get(&["placement-strategy"]).is_some_and(|strategy| strategy != "default")
 }
 
-pub(crate) fn fencing_enabled(options: &CibOptions<'_>) -> bool {
+pub(crate) fn is_fencing_enabled(options: &CibOptions<'_>) -> bool {
     options.bool_or(&["fencing-enabled", "stonith-enabled"], true)
 }
 
@@ -243,12 +246,12 @@ fn is_node_state_flag_set(state: XmlElement<'_>, name: &str) -> bool {
 
 fn determine_node_status(
     state: Option<XmlElement<'_>>,
-    facts: &CibNodeProperties<'_>,
+    node_properties: &CibNodeProperties<'_>,
     is_shutting_down: bool,
     options: &CibOptions<'_>,
-    now: Option<i64>,
+    now_secs: Option<i64>,
 ) -> CibNodeStatus {
-    let is_fencing_enabled = fencing_enabled(options);
+    let is_fencing_enabled = is_fencing_enabled(options);
     let Some(state) = state else {
         let fences_at_startup = is_fencing_enabled && options.bool_or(&["startup-fencing"], true);
         return if fences_at_startup { CibNodeStatus::Unclean } else { CibNodeStatus::Offline };
@@ -271,53 +274,54 @@ fn determine_node_status(
         return CibNodeStatus::Unclean;
     }
     let is_present = is_corosync_member || is_controller_up;
-    if is_fencing_requested(facts) {
+    if is_fencing_requested(node_properties) {
         return if join_state == Some("down") && !is_present { CibNodeStatus::Offline } else { CibNodeStatus::Unclean };
     }
     if matches!(expected_state, None | Some("down")) {
-        return if is_present { status_of_pending_node(state, options, now) } else { CibNodeStatus::Offline };
+        return if is_present { status_of_pending_node(state, options, now_secs) } else { CibNodeStatus::Offline };
     }
     if !is_corosync_member || !is_controller_up {
         return CibNodeStatus::Unclean;
     }
     match join_state {
         Some("member") => CibNodeStatus::Online,
-        Some("pending" | "down") => status_of_pending_node(state, options, now),
+        Some("pending" | "down") => status_of_pending_node(state, options, now_secs),
         Some(_) | None => CibNodeStatus::Unclean,
     }
 }
 
 /// Whether the node attribute `terminate` asks for the node to be fenced.
-fn is_fencing_requested(facts: &CibNodeProperties<'_>) -> bool {
-    let terminate = facts.attribute("terminate");
-    is_true(terminate) || terminate.and_then(parse_score).is_some_and(|score| score > Score::ZERO)
+fn is_fencing_requested(node_properties: &CibNodeProperties<'_>) -> bool {
+    let terminate_attribute = node_properties.attribute("terminate");
+    is_true(terminate_attribute) || terminate_attribute.and_then(parse_score).is_some_and(|score| score > Score::ZERO)
 }
 
 /// The condition of a pending node. It becomes unclean after `node-pending-timeout`.
-fn status_of_pending_node(state: XmlElement<'_>, options: &CibOptions<'_>, now: Option<i64>) -> CibNodeStatus {
+fn status_of_pending_node(state: XmlElement<'_>, options: &CibOptions<'_>, now_secs: Option<i64>) -> CibNodeStatus {
     let timeout_ms = options.duration_ms(&["node-pending-timeout"]).unwrap_or(0);
-    let member_since = state
+    let member_since_secs = state
         .attr("in_ccm")
-        .and_then(|member_since| member_since.parse::<i64>().ok())
-        .filter(|member_since| *member_since > 1);
-    let has_timed_out = member_since
-        .zip(now)
-        .is_some_and(|(member_since, now)| now >= member_since.saturating_add_unsigned(timeout_ms / 1000));
+        .and_then(|member_since_secs| member_since_secs.parse::<i64>().ok())
+        .filter(|member_since_secs| *member_since_secs > 1);
+    let has_timed_out = member_since_secs.zip(now_secs).is_some_and(|(member_since_secs, now_secs)| {
+        now_secs >= member_since_secs.saturating_add_unsigned(timeout_ms / 1000)
+    });
     if timeout_ms > 0 && has_timed_out { CibNodeStatus::Unclean } else { CibNodeStatus::Pending }
 }
 
 /// The score that a node's `#health…` attributes add for every resource on that node (Pacemaker Explained, "Tracking
 /// Node Health").
-pub(crate) fn node_health_score(facts: &CibNodeProperties<'_>, options: &CibOptions<'_>) -> Score {
+pub(crate) fn node_health_score(node_properties: &CibNodeProperties<'_>, options: &CibOptions<'_>) -> Score {
     let Some(scores) = NodeHealthScores::from_options(options) else { return Score::ZERO };
-    let transient_only_names = facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name));
-    let mut sum = scores.base;
-    for name in facts.permanent_attrs.keys().chain(transient_only_names) {
+    let transient_only_names =
+        node_properties.transient_attrs.keys().filter(|name| !node_properties.permanent_attrs.contains_key(*name));
+    let mut total_score = scores.base;
+    for name in node_properties.permanent_attrs.keys().chain(transient_only_names) {
         if name.starts_with("#health") {
-            sum += scores.score_of_health_value(facts.attribute(name).unwrap_or(""));
+            total_score += scores.score_of_health_value(node_properties.attribute(name).unwrap_or(""));
         }
     }
-    sum
+    total_score
 }
 
 /// The scores that `node-health-strategy` gives to the colours of health attributes.

@@ -47,11 +47,15 @@ pub(crate) struct PrimitiveIndex<'s, 'a> {
 
 impl<'s, 'a> PrimitiveIndex<'s, 'a> {
     /// Builds the index. `state` must contain the definitions of `resources`.
-    pub fn new(resources: &'s BTreeMap<ResourceId, Resource>, services: &'s CibResources<'a>, state: &State) -> Self {
+    pub fn new(
+        resources: &'s BTreeMap<ResourceId, Resource>,
+        cib_resources: &'s CibResources<'a>,
+        state: &State,
+    ) -> Self {
         let mut names = Vec::new();
         let mut entries = Vec::new();
-        let connection = crate::config::resources::remote_connection_agent();
-        for (name, primitive) in &services.primitives {
+        let connection_agent = crate::config::resources::remote_connection_agent();
+        for (name, primitive) in &cib_resources.primitives {
             let Some((id, resource)) = resources.get_key_value(*name) else { continue };
             let Some(digest) = state.current_definitions.get(*name) else { continue };
             let Some(definition) = state.definitions.get(digest) else { continue };
@@ -60,10 +64,10 @@ impl<'s, 'a> PrimitiveIndex<'s, 'a> {
                 id: id.clone(),
                 primitive,
                 resource,
-                clone: primitive.clone_id.and_then(|clone| services.clones.get(clone)),
+                clone: primitive.clone_id.and_then(|clone| cib_resources.clones.get(clone)),
                 digest: *digest,
                 identity: definition.resource.identity_digest(),
-                recovers_via_container: resource.inside.is_some() || resource.agent == connection,
+                recovers_via_container: resource.inside.is_some() || resource.agent == connection_agent,
             });
         }
         let predicted_next_lookups = (0..names.len()).map(|index| Cell::new(index + 1)).collect();
@@ -76,12 +80,12 @@ impl<'s, 'a> PrimitiveIndex<'s, 'a> {
 
     /// The position of a primitive in the sorted list of names. `None` if it is not configured.
     pub fn index_of(&self, name: &str) -> Option<usize> {
-        let hint = self.predicted_next_lookups.get(self.last_lookup_index.get())?;
-        if self.names.get(hint.get()) != Some(&name) {
-            hint.set(self.names.binary_search(&name).ok()?);
+        let predicted_index = self.predicted_next_lookups.get(self.last_lookup_index.get())?;
+        if self.names.get(predicted_index.get()) != Some(&name) {
+            predicted_index.set(self.names.binary_search(&name).ok()?);
         }
-        self.last_lookup_index.set(hint.get());
-        Some(hint.get())
+        self.last_lookup_index.set(predicted_index.get());
+        Some(predicted_index.get())
     }
 }
 

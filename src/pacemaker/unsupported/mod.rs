@@ -14,19 +14,19 @@ use crate::known_names::{
     COMMON_ATTRS, CibValueType, ImportSupport, cluster_option_support, element_schema, meta_attribute_support,
     op_setting_support,
 };
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::{parse_bool, parse_duration_ms, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::CHECK_LEVEL_VARIABLE;
 
 /// Reports everything below an element that the import does not use.
-pub(super) fn report_unimported_content(root: XmlElement<'_>, losses: &mut OmissionCollector) {
-    report_unsupported_in_element(root, "", losses);
+pub(super) fn report_unimported_content(root: XmlElement<'_>, omissions: &mut OmissionCollector) {
+    report_unsupported_in_element(root, "", omissions);
 }
 
 /// Checks an element and its descendants. `owner_tag` is the tag of the nearest ancestor that is not a block of
 /// settings, such as `op` for the `meta_attributes` of an operation.
-fn report_unsupported_in_element(element: XmlElement<'_>, owner_tag: &str, losses: &mut OmissionCollector) {
+fn report_unsupported_in_element(element: XmlElement<'_>, owner_tag: &str, omissions: &mut OmissionCollector) {
     let tag = element.tag();
     let Some(schema) = element_schema(tag) else { return };
     for name in element.attr_names() {
@@ -40,13 +40,13 @@ fn report_unsupported_in_element(element: XmlElement<'_>, owner_tag: &str, losse
         if support.is_none() && schema.unsupported_attrs.contains(&name) {
             support = Some(ImportSupport::Unsupported);
         }
-        report_unsupported_name(element, name, support, losses);
+        report_unsupported_name(element, name, support, omissions);
     }
-    report_unparsable_attr_values(element, losses);
+    report_unparsable_attr_values(element, omissions);
     let is_settings_block =
         matches!(tag, "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization");
     if is_settings_block && let Some(rule) = element.child("rule").filter(|rule| depends_on_node_or_time(*rule)) {
-        losses.add_plan_changing_omission(rule, "the settings under this rule are imported as they apply now");
+        omissions.add_plan_changing_omission(rule, "the settings under this rule are imported as they apply now");
     }
     for child in element.children() {
         match child.tag() {
@@ -54,16 +54,18 @@ fn report_unsupported_in_element(element: XmlElement<'_>, owner_tag: &str, losse
             _ if matches!(tag, "resources" | "constraints") && !schema.children.contains(&child.tag()) => {}
             "acls" | "alerts" => {
                 for entry in child.children() {
-                    losses.add_harmless_omission(entry, "it has no counterpart; no plan asks for it");
+                    omissions.add_harmless_omission(entry, "it has no counterpart; no plan asks for it");
                 }
             }
             "lrm_rsc_op" | "lrm_agents" => {}
             "lrm_resource" if tag == "lrm_resources" && lrm_resource_is_fully_supported(child) => {}
-            "nvpair" => report_unsupported_nvpair(child, tag, owner_tag, losses),
+            "nvpair" => report_unsupported_nvpair(child, tag, owner_tag, omissions),
             child_tag if schema.children.contains(&child_tag) => {
-                report_unsupported_in_element(child, if is_settings_block { owner_tag } else { tag }, losses)
+                report_unsupported_in_element(child, if is_settings_block { owner_tag } else { tag }, omissions)
             }
-            child_tag => losses.add_plan_changing_omission(child, format!("a `{child_tag}` here has no counterpart")),
+            child_tag => {
+                omissions.add_plan_changing_omission(child, format!("a `{child_tag}` here has no counterpart"))
+            }
         }
     }
 }
@@ -80,17 +82,17 @@ fn report_unsupported_nvpair(
     element: XmlElement<'_>,
     block_tag: &str,
     owner_tag: &str,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     let (Some(name), Some(value)) = (element.attr("name"), element.attr("value")) else {
         if element.attr("id-ref").is_none() {
-            losses.add_harmless_omission(element, "it has no name and value");
+            omissions.add_harmless_omission(element, "it has no name and value");
         }
         return;
     };
     for attribute in element.attr_names().filter(|attribute| !COMMON_ATTRS.contains(attribute) && *attribute != "value")
     {
-        losses.add_harmless_omission(element, format!("nobody reads `{attribute}`"));
+        omissions.add_harmless_omission(element, format!("nobody reads `{attribute}`"));
     }
     let support = match (block_tag, owner_tag) {
         ("cluster_property_set", _) => cluster_option_support(name),
@@ -98,7 +100,7 @@ fn report_unsupported_nvpair(
         ("meta_attributes", _) => meta_attribute_support(name),
         ("instance_attributes", "op") if name == CHECK_LEVEL_VARIABLE => {
             if value.trim().parse::<u32>().is_err() {
-                losses.add_harmless_omission(
+                omissions.add_harmless_omission(
                     element,
                     format!("`{value}` is no depth, so the agent decides how deeply it looks"),
                 );
@@ -108,19 +110,21 @@ fn report_unsupported_nvpair(
         ("instance_attributes", "op") => match op_setting_support(name) {
             Some(support) => Some(support),
             None => {
-                return losses
+                return omissions
                     .add_harmless_omission(element, format!("the parameter `{name}` of this operation alone"));
             }
         },
         ("utilization", _) if value.trim().parse::<i64>().is_err() => {
-            return losses.add_plan_changing_omission(element, format!("`{value}` is no number"));
+            return omissions.add_plan_changing_omission(element, format!("`{value}` is no number"));
         }
         // Parameters and node attributes may have any name.
         (_, _) => return,
     };
     match support {
-        Some(ImportSupport::Imported(value_type)) => report_unparsable_value(element, name, value, value_type, losses),
-        support => report_unsupported_name(element, name, support, losses),
+        Some(ImportSupport::Imported(value_type)) => {
+            report_unparsable_value(element, name, value, value_type, omissions)
+        }
+        support => report_unsupported_name(element, name, support, omissions),
     }
 }
 
@@ -130,10 +134,10 @@ fn report_unparsable_value(
     name: &str,
     value: &str,
     value_type: CibValueType,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     if !is_parsable(value_type, value) {
-        losses.add_plan_changing_omission(
+        omissions.add_plan_changing_omission(
             element,
             format!("`{value}` cannot be read, so what is usual for `{name}` counts"),
         );
@@ -145,14 +149,14 @@ fn report_unsupported_name(
     element: XmlElement<'_>,
     name: &str,
     support: Option<ImportSupport>,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     match support {
         Some(ImportSupport::Imported(_) | ImportSupport::Harmless) => {}
         Some(ImportSupport::Unsupported) => {
-            losses.add_plan_changing_omission(element, format!("`{name}` has no counterpart"))
+            omissions.add_plan_changing_omission(element, format!("`{name}` has no counterpart"))
         }
-        None => losses.add_harmless_omission(element, format!("`{name}` is unknown and has no effect")),
+        None => omissions.add_harmless_omission(element, format!("`{name}` is unknown and has no effect")),
     }
 }
 
@@ -166,7 +170,7 @@ fn is_parsable(value_type: CibValueType, value: &str) -> bool {
 }
 
 /// Checks the attributes whose values have a fixed format.
-fn report_unparsable_attr_values(element: XmlElement<'_>, losses: &mut OmissionCollector) {
+fn report_unparsable_attr_values(element: XmlElement<'_>, omissions: &mut OmissionCollector) {
     let typed_attrs: &[(&str, CibValueType)] = match element.tag() {
         "op" => &[
             ("interval", CibValueType::Duration),
@@ -186,7 +190,7 @@ fn report_unparsable_attr_values(element: XmlElement<'_>, losses: &mut OmissionC
     };
     for (name, value_type) in typed_attrs {
         if let Some(value) = element.attr(name) {
-            report_unparsable_value(element, name, value, *value_type, losses);
+            report_unparsable_value(element, name, value, *value_type, omissions);
         }
     }
 }

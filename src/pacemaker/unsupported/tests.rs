@@ -10,39 +10,41 @@ const CIB: &str = include_str!("../../cli/author/import/tests.xml");
 
 /// The part of the CIB that is removed.
 #[derive(Clone, Copy, PartialEq)]
-enum Omission<'w> {
+enum RemovedPart<'w> {
     Nothing,
     Element(u32),
     Attribute(u32, &'w str),
 }
 
-fn write_xml(el: XmlElement<'_>, omission: Omission<'_>, text: &mut String) {
-    if omission == Omission::Element(el.index()) {
+fn write_xml(element: XmlElement<'_>, removed_part: RemovedPart<'_>, text: &mut String) {
+    if removed_part == RemovedPart::Element(element.index()) {
         return;
     }
-    text.push_str(&format!("<{}", el.tag()));
-    for (name, value) in el.attrs().filter(|(name, _)| omission != Omission::Attribute(el.index(), name)) {
+    text.push_str(&format!("<{}", element.tag()));
+    for (name, value) in
+        element.attrs().filter(|(name, _)| removed_part != RemovedPart::Attribute(element.index(), name))
+    {
         text.push_str(&format!(" {name}=\"{value}\""));
     }
     text.push('>');
-    el.children().for_each(|child| write_xml(child, omission, text));
-    text.push_str(&format!("</{}>", el.tag()));
+    element.children().for_each(|child| write_xml(child, removed_part, text));
+    text.push_str(&format!("</{}>", element.tag()));
 }
 
-fn import_without(root: XmlElement<'_>, omission: Omission<'_>) -> Option<CibImport> {
+fn import_without(root: XmlElement<'_>, removed_part: RemovedPart<'_>) -> Option<CibImport> {
     let mut text = String::new();
-    write_xml(root, omission, &mut text);
+    write_xml(root, removed_part, &mut text);
     import(&text, Some(1_700_000_000)).ok()
 }
 
-fn collect_elements<'a>(el: XmlElement<'a>, list: &mut Vec<XmlElement<'a>>) {
-    list.push(el);
-    el.children().for_each(|child| collect_elements(child, list));
+fn collect_elements<'a>(element: XmlElement<'a>, list: &mut Vec<XmlElement<'a>>) {
+    list.push(element);
+    element.children().for_each(|child| collect_elements(child, list));
 }
 
-fn is_harmless_setting(el: XmlElement<'_>) -> bool {
-    let name = el.attr("name").unwrap_or("");
-    el.tag() == "nvpair"
+fn is_harmless_setting(element: XmlElement<'_>) -> bool {
+    let name = element.attr("name").unwrap_or("");
+    element.tag() == "nvpair"
         && [cluster_option_support(name), meta_attribute_support(name), op_setting_support(name)]
             .contains(&Some(ImportSupport::Harmless))
 }
@@ -50,36 +52,44 @@ fn is_harmless_setting(el: XmlElement<'_>) -> bool {
 #[test]
 fn everything_not_reported_as_a_loss_has_an_effect() {
     let tree = XmlTree::parse(CIB).unwrap();
-    let full_import = import_without(tree.root(), Omission::Nothing).unwrap();
-    let is_reported = |el: XmlElement<'_>| {
-        let element = format!("{} {}", el.tag(), el.id());
-        full_import.losses.iter().any(|loss| loss.element == element || loss.element == el.tag())
+    let full_import = import_without(tree.root(), RemovedPart::Nothing).unwrap();
+    let is_reported = |element: XmlElement<'_>| {
+        let element_label = format!("{} {}", element.tag(), element.id());
+        full_import
+            .omissions
+            .iter()
+            .any(|omission| omission.element == element_label || omission.element == element.tag())
     };
-    let has_no_effect = |omission: Omission<'_>| {
-        import_without(tree.root(), omission).is_some_and(|other| {
-            (&other.spec, &other.state, &other.losses) == (&full_import.spec, &full_import.state, &full_import.losses)
+    let has_no_effect = |removed_part: RemovedPart<'_>| {
+        import_without(tree.root(), removed_part).is_some_and(|reduced_import| {
+            (&reduced_import.spec, &reduced_import.state, &reduced_import.omissions)
+                == (&full_import.spec, &full_import.state, &full_import.omissions)
         })
     };
-    let mut unread = Vec::new();
+    let mut parts_without_effect = Vec::new();
     let mut elements = Vec::new();
     collect_elements(tree.root(), &mut elements);
-    for el in elements.into_iter().filter(|el| !is_reported(*el) && !is_harmless_setting(*el)) {
-        if has_no_effect(Omission::Element(el.index())) {
-            unread.push(format!("{} {}", el.tag(), el.id()));
+    for element in elements.into_iter().filter(|element| !is_reported(*element) && !is_harmless_setting(*element)) {
+        if has_no_effect(RemovedPart::Element(element.index())) {
+            parts_without_effect.push(format!("{} {}", element.tag(), element.id()));
         }
-        for (name, _) in el.attrs().filter(|(name, _)| !COMMON_ATTRS.contains(name)) {
-            let harmless = element_schema(el.tag()).is_some_and(|shape| shape.safely_ignored_attrs.contains(&name));
-            if !harmless && el.tag() != "lrm_rsc_op" && has_no_effect(Omission::Attribute(el.index(), name)) {
-                unread.push(format!("{} {}: {name}", el.tag(), el.id()));
+        for (name, _) in element.attrs().filter(|(name, _)| !COMMON_ATTRS.contains(name)) {
+            let is_harmless =
+                element_schema(element.tag()).is_some_and(|schema| schema.safely_ignored_attrs.contains(&name));
+            if !is_harmless
+                && element.tag() != "lrm_rsc_op"
+                && has_no_effect(RemovedPart::Attribute(element.index(), name))
+            {
+                parts_without_effect.push(format!("{} {}: {name}", element.tag(), element.id()));
             }
         }
     }
     // Two expected exceptions. A node is found by its id before its name. For a configured resource, the configuration
     // names the agent, not the history.
-    unread.retain(|entry| !(entry.starts_with("node_state") && entry.ends_with(": uname")));
-    unread.retain(|entry| !entry.starts_with("lrm_resource") || entry.contains("gone"));
+    parts_without_effect.retain(|entry| !(entry.starts_with("node_state") && entry.ends_with(": uname")));
+    parts_without_effect.retain(|entry| !entry.starts_with("lrm_resource") || entry.contains("gone"));
     // The first level remains the first without its number.
-    assert_eq!(unread, ["fencing-level f2: index"]);
+    assert_eq!(parts_without_effect, ["fencing-level f2: index"]);
 }
 
 #[test]
@@ -91,8 +101,11 @@ fn unread_settings_are_reported_and_significant_ones_make_the_import_lossy() {
         .replace(r#"<op id="dm""#, r#"<op id="dm" requires="nothing" colour="red""#)
         .replace(r#"id="near" score="200""#, r#"id="near" score-attribute="ping""#);
     let imported = import(&text, None).unwrap();
-    let reported: Vec<(String, bool)> =
-        imported.losses.iter().map(|loss| (format!("{}: {}", loss.element, loss.message), loss.changes_plan)).collect();
+    let reported: Vec<(String, bool)> = imported
+        .omissions
+        .iter()
+        .map(|omission| (format!("{}: {}", omission.element, omission.message), omission.changes_plan))
+        .collect();
     let expected = [
         ("acl_role reader: it has no counterpart; no plan asks for it", false),
         ("alert mail-me: it has no counterpart; no plan asks for it", false),

@@ -34,7 +34,7 @@ pub struct XmlError {
 }
 
 impl XmlError {
-    fn at(text: &str, offset: usize, kind: XmlErrorKind) -> Self {
+    fn at_offset(text: &str, offset: usize, kind: XmlErrorKind) -> Self {
         Self { line: line_number_at(text, offset), kind }
     }
 }
@@ -145,13 +145,13 @@ impl<'a> XmlTree<'a> {
         let mut reader = Reader::from_str(text);
         let mut open_elements = UnclosedElementStack::new();
         loop {
-            let event = reader
-                .read_event()
-                .map_err(|error| XmlError::at(text, reader.error_position() as usize, XmlErrorKind::syntax(error)))?;
-            let end = reader.buffer_position() as usize;
+            let event = reader.read_event().map_err(|error| {
+                XmlError::at_offset(text, reader.error_position() as usize, XmlErrorKind::syntax(error))
+            })?;
+            let event_end_offset = reader.buffer_position() as usize;
             let result = match event {
-                Event::Start(start) => tree.add_start_tag(&mut open_elements, &start, end, true),
-                Event::Empty(start) => tree.add_start_tag(&mut open_elements, &start, end, false),
+                Event::Start(start) => tree.add_start_tag(&mut open_elements, &start, event_end_offset, true),
+                Event::Empty(start) => tree.add_start_tag(&mut open_elements, &start, event_end_offset, false),
                 Event::End(_) => {
                     open_elements.pop();
                     continue;
@@ -165,13 +165,13 @@ impl<'a> XmlTree<'a> {
                 | Event::PI(_)
                 | Event::GeneralRef(_) => continue,
             };
-            result.map_err(|kind| XmlError::at(text, end, kind))?;
+            result.map_err(|kind| XmlError::at_offset(text, event_end_offset, kind))?;
         }
         if tree.elements.is_empty() {
-            return Err(XmlError::at(text, text.len(), XmlErrorKind::NoElement));
+            return Err(XmlError::at_offset(text, text.len(), XmlErrorKind::NoElement));
         }
         if !open_elements.is_empty() {
-            return Err(XmlError::at(text, text.len(), XmlErrorKind::UnclosedElement));
+            return Err(XmlError::at_offset(text, text.len(), XmlErrorKind::UnclosedElement));
         }
         Ok(tree)
     }
@@ -180,16 +180,17 @@ impl<'a> XmlTree<'a> {
     fn add_start_tag(
         &mut self,
         open_elements: &mut UnclosedElementStack,
-        start: &BytesStart<'_>,
+        start_tag: &BytesStart<'_>,
         start_tag_end_offset: usize,
         is_open: bool,
     ) -> Result<(), XmlErrorKind> {
         // The parser's event does not live as long as the tree. So borrow the start tag from the document text instead
         // of from the event.
         let closing_len = if is_open { ">".len() } else { "/>".len() };
-        let content_start = start_tag_end_offset.checked_sub(start.len() + closing_len).ok_or(XmlErrorKind::NotXml)?;
+        let content_start =
+            start_tag_end_offset.checked_sub(start_tag.len() + closing_len).ok_or(XmlErrorKind::NotXml)?;
         let content = self.text.get(content_start..start_tag_end_offset - closing_len).ok_or(XmlErrorKind::NotXml)?;
-        let name_len = start.name().0.len();
+        let name_len = start_tag.name().0.len();
         let first_attr = self.attrs.len();
         self.add_attributes(content, name_len)?;
         self.check_duplicate_attrs(first_attr)?;
@@ -424,8 +425,8 @@ mod tests {
         assert!(XmlTree::parse("<!DOCTYPE a [<!ENTITY b \"c\">]><a/>").is_err());
         assert!(XmlTree::parse(&"<a>".repeat(100)).is_err());
         assert_eq!(line("<a>\n<b x='1' y='2' x='3'/></a>"), Some(2), "an attribute that occurs twice");
-        let many: String = (0..50).map(|number| format!(" a{number}=''")).collect();
-        assert!(XmlTree::parse(&format!("<a{many}/>")).is_ok());
-        assert!(XmlTree::parse(&format!("<a{many} a7=''/>")).is_err());
+        let many_attrs: String = (0..50).map(|number| format!(" a{number}=''")).collect();
+        assert!(XmlTree::parse(&format!("<a{many_attrs}/>")).is_ok());
+        assert!(XmlTree::parse(&format!("<a{many_attrs} a7=''/>")).is_err());
     }
 }

@@ -97,9 +97,9 @@ fn device_controls_one_machine(device: &FencingDevice, catalogue: &AgentCatalogu
         return device.controls_one_machine();
     };
     let takes_plug = ["plug", "port", "nodename"].into_iter().any(|name| metadata.parameters.contains_key(name));
-    let plug_is_address =
+    let is_plug_an_address =
         metadata.parameters.contains_key("port_as_ip") && !MULTI_MACHINE_FENCE_AGENTS.contains(&device.agent.as_str());
-    !takes_plug || plug_is_address
+    !takes_plug || is_plug_an_address
 }
 
 /// Converts a FencingDevice document to the model, to compare it with other devices. Secrets are not resolved: each
@@ -130,11 +130,11 @@ mod tests {
         for agent in catalogue.metadata.keys() {
             let raw = serde_json::from_value(serde_json::json!({ "agent": agent })).unwrap();
             let device = device_for_comparison(&raw);
-            let by_metadata = device_controls_one_machine(&device, &catalogue);
+            let is_single_machine_by_metadata = device_controls_one_machine(&device, &catalogue);
             if non_power_fencing_method(agent, [].iter()).is_none()
                 && ![DUMMY_FENCE_AGENT, "fence_rcd_serial"].contains(&&**agent)
             {
-                assert_eq!(device.controls_one_machine(), by_metadata, "{agent}");
+                assert_eq!(device.controls_one_machine(), is_single_machine_by_metadata, "{agent}");
             }
         }
         assert!(catalogue.metadata.len() > 60);

@@ -129,16 +129,16 @@ fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool
     let Some((doc, cluster)) = tree.clusters().next() else { return false };
     let Some(fencing) = &cluster.fencing else { return true };
     let is_fencing_enabled = fencing.enabled.unwrap_or(true);
-    if let Some(silent_time) = fencing.assume_off {
+    if let Some(assume_off_after) = fencing.assume_off {
         let span = doc.key_span(&["fencing", "assumeOff"]);
         if is_fencing_enabled {
             let help = "remove `assumeOff`; with fencing nothing needs to be assumed".to_owned();
             let message = "`assumeOff` has a meaning only with `enabled: false`";
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         } else {
-            let silent_time = hafen_model::duration::format(silent_time.0);
+            let assume_off_after = hafen_model::duration::format(assume_off_after.0);
             let message =
-                format!("UNSAFE: a node that is silent for {silent_time} is taken to be off, even if it runs");
+                format!("UNSAFE: a node that is silent for {assume_off_after} is taken to be off, even if it runs");
             report.add(Code::AssumeOff, doc.file, span, message, Some("use fencing devices instead".into()));
         }
     } else if !is_fencing_enabled && tree.nodes().count() > 1 {

@@ -90,9 +90,9 @@ fn check_address(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut Finding
 }
 
 fn check_tls_settings(doc: &ManifestDoc, raw: &RawFencingDevice, report: &mut FindingReport) {
-    let Some(insecure) = param(raw, "insecure") else { return };
+    let Some(insecure_value) = param(raw, "insecure") else { return };
     let span = doc.span(&["params", "insecure"]);
-    match insecure {
+    match insecure_value {
         "false" => {}
         "true" if has_param_or_secret(raw, "ca") => {
             let help = "keep `ca`".to_owned();

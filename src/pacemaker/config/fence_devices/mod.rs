@@ -8,7 +8,7 @@
 
 use super::options::to_owned_map;
 use super::resources::CibPrimitive;
-use crate::loss::OmissionCollector;
+use crate::omissions::OmissionCollector;
 use crate::values::parse_duration_ms;
 use hafen_model::{FencingDevice, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,8 +55,8 @@ impl<'a> FencerParams<'_, 'a> {
         self.0.params.get(&*format!("{FENCER_PARAM_PREFIX}{name}")).map(|value| value.trim())
     }
 
-    fn report_unimported_param(&self, name: &str, reason: &str, losses: &mut OmissionCollector) {
-        losses.add_harmless_omission(self.0.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
+    fn report_unimported_param(&self, name: &str, reason: &str, omissions: &mut OmissionCollector) {
+        omissions.add_harmless_omission(self.0.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn read_fence_device(
     primitive: &CibPrimitive<'_>,
     fence_device_with_defaults: FencingDevice,
     nodes: &[&str],
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) -> ImportedFenceDevice {
     let params = FencerParams(primitive);
     let mut device = fence_device_with_defaults;
@@ -75,10 +75,10 @@ pub(crate) fn read_fence_device(
     let plug_by_node = parse_per_node_values(params.get("host_map").unwrap_or_default(), nodes);
     let fixed_node = PLUG_SELECTION_PARAMS.iter().find_map(|name| find_node(primitive.params.get(name)?, nodes));
     let fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
-    let only_node = fenceable_nodes.as_ref().filter(|served| served.len() == 1).and_then(BTreeSet::first);
+    let only_node = fenceable_nodes.as_ref().filter(|nodes| nodes.len() == 1).and_then(BTreeSet::first);
 
-    set_plug_for_each_node(&mut device, &params, plug_by_node, only_node, losses);
-    apply_fencing_delay(&mut device, &params, only_node, nodes, losses);
+    set_plug_for_each_node(&mut device, &params, plug_by_node, only_node, omissions);
+    apply_fencing_delay(&mut device, &params, only_node, nodes, omissions);
     let timeout_ms = params.get("off_timeout").or(params.get("reboot_timeout")).and_then(parse_duration_ms);
     if let Some(ms) = timeout_ms
         && ms > 0
@@ -90,14 +90,14 @@ pub(crate) fn read_fence_device(
         device.retries = retries;
     }
 
-    report_unsupported_params(&params, losses);
+    report_unsupported_params(&params, omissions);
     if fenceable_nodes.is_none() && matches!(params.get("host_check"), Some("dynamic-list" | "status")) {
         let reason = "no device is asked whom it serves: take it out of `fencing` of the others";
-        params.report_unimported_param("host_check", reason, losses);
+        params.report_unimported_param("host_check", reason, omissions);
     }
     if fenceable_nodes.is_none() && device.controls_one_machine() && nodes.len() > 1 {
         let message = "it switches one machine, and nothing says which: leave it in `fencing` of that node";
-        losses.add_plan_changing_omission(primitive.element, message);
+        omissions.add_plan_changing_omission(primitive.element, message);
     }
     ImportedFenceDevice { device, fenceable_nodes }
 }
@@ -108,7 +108,7 @@ fn set_plug_for_each_node(
     params: &FencerParams<'_, '_>,
     plug_by_node: BTreeMap<NodeId, String>,
     only_node: Option<&NodeId>,
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     let host_argument = params.get("host_argument").unwrap_or("plug");
     if host_argument == "none" {
@@ -124,7 +124,7 @@ fn set_plug_for_each_node(
     } else {
         device.targets = plug_by_node;
         let reason = format!("each node is named in `plug`, not in `{host_argument}`: make a device for each");
-        params.report_unimported_param("host_argument", &reason, losses);
+        params.report_unimported_param("host_argument", &reason, omissions);
     }
 }
 
@@ -134,7 +134,7 @@ fn apply_fencing_delay(
     params: &FencerParams<'_, '_>,
     only_node: Option<&NodeId>,
     nodes: &[&str],
-    losses: &mut OmissionCollector,
+    omissions: &mut OmissionCollector,
 ) {
     let Some(text) = params.get("delay_base") else { return };
     let delay_by_node = parse_per_node_values(text, nodes);
@@ -147,18 +147,18 @@ fn apply_fencing_delay(
         Some(ms) => device.delay = Duration::from_millis(ms),
         None => {
             let reason = "a device has one `delay`, for all its nodes: make a device for each";
-            params.report_unimported_param("delay_base", reason, losses);
+            params.report_unimported_param("delay_base", reason, omissions);
         }
     }
 }
 
 /// Reports the `pcmk_…` parameters that have no effect in hafen.
-fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut OmissionCollector) {
+fn report_unsupported_params(params: &FencerParams<'_, '_>, omissions: &mut OmissionCollector) {
     if params.get("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
         params.report_unimported_param(
             "delay_max",
             "delays are not drawn at random; give one of two nodes a `delay`",
-            losses,
+            omissions,
         );
     }
     for (name, value) in &params.0.params {
@@ -167,9 +167,9 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut Omissio
         let is_default_action = name.strip_suffix("_action") == Some(value);
         if name == "reboot_action" && value == "off" {
             let reason = "whether a node is switched on again is said for all: `fencing.action` of the Cluster";
-            params.report_unimported_param(name, reason, losses);
+            params.report_unimported_param(name, reason, omissions);
         } else if !SUPPORTED_FENCER_PARAMS.contains(&name) && !is_default_action {
-            params.report_unimported_param(name, "it has no counterpart", losses);
+            params.report_unimported_param(name, "it has no counterpart", omissions);
         }
     }
 }

@@ -35,7 +35,7 @@ fn a_device_serves_the_nodes_that_it_lists() {
     let imported = import_cib(&devices, "");
     assert_eq!(["n1", "n2", "n3"].map(|node| format_levels(&imported.spec, node)), ["a any", "any b", "any b"]);
     assert_eq!(imported.spec.devices["a"].params.keys().collect::<Vec<_>>(), ["ip"]);
-    assert!(imported.losses.is_empty(), "{:?}", imported.losses);
+    assert!(imported.omissions.is_empty(), "{:?}", imported.omissions);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_single_machine_device_without_a_target_is_a_loss() {
     let imported = import_bmc(&[("ip", "192.0.2.1")]);
     assert!(
         imported.has_plan_changing_omission()
-            && imported.losses[0].to_string().contains("bmc: it switches one machine"),
+            && imported.omissions[0].to_string().contains("bmc: it switches one machine"),
         "{imported:?}"
     );
     assert!(!import_bmc(&[("ip", "192.0.2.1"), ("pcmk_host_list", "n1")]).has_plan_changing_omission());
@@ -70,11 +70,11 @@ fn a_single_machine_device_without_a_target_is_a_loss() {
 
 #[test]
 fn a_node_that_is_only_in_the_status_is_no_target() {
-    let pdu = device_xml("pdu", &[("pcmk_host_map", "n1:7;old:8")]);
-    let old = r#"<node_state id="old" uname="old" remote_node="true" in_ccm="false"/>"#;
+    let pdu_xml = device_xml("pdu", &[("pcmk_host_map", "n1:7;old:8")]);
+    let removed_node_state = r#"<node_state id="old" uname="old" remote_node="true" in_ccm="false"/>"#;
     let text = format!(
         r#"<cib><configuration><crm_config/><nodes><node id="1" uname="n1"/></nodes>
-        <resources>{pdu}</resources><constraints/></configuration><status>{old}</status></cib>"#
+        <resources>{pdu_xml}</resources><constraints/></configuration><status>{removed_node_state}</status></cib>"#
     );
     let spec = import(&text, None).unwrap().spec;
     assert_eq!(spec.devices["pdu"].targets.keys().map(|node| node.as_str()).collect::<Vec<_>>(), ["n1"]);
@@ -100,10 +100,10 @@ fn timings_are_imported_and_other_params_are_reported() {
         ("pcmk_off_action", "off"),
     ];
     let imported = import_cib(&device_xml("a", &params), "");
-    let a = &imported.spec.devices["a"];
-    assert_eq!((a.delay.as_secs(), a.timeout.as_secs(), a.retries), (5, 90, 4));
-    assert_eq!(a.params["uuid"], "n1");
-    assert!(imported.losses.is_empty(), "{:?}", imported.losses);
+    let device = &imported.spec.devices["a"];
+    assert_eq!((device.delay.as_secs(), device.timeout.as_secs(), device.retries), (5, 90, 4));
+    assert_eq!(device.params["uuid"], "n1");
+    assert!(imported.omissions.is_empty(), "{:?}", imported.omissions);
     let params = [
         ("pcmk_host_argument", "uuid"),
         ("pcmk_delay_base", "n1:5s;n2:0s"),
@@ -113,6 +113,6 @@ fn timings_are_imported_and_other_params_are_reported() {
         ("pcmk_host_check", "status"),
     ];
     let imported = import_cib(&device_xml("a", &params), "");
-    assert_eq!(imported.losses.len(), params.len(), "{:?}", imported.losses);
+    assert_eq!(imported.omissions.len(), params.len(), "{:?}", imported.omissions);
     assert!(imported.spec.devices["a"].params.is_empty(), "no agent knows them");
 }

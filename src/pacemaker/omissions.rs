@@ -32,7 +32,7 @@ impl fmt::Display for ImportOmission {
 pub(super) struct OmissionCollector {
     /// The omissions reported so far. Their `line` field holds a byte offset in the XML, until `finish` converts it to
     /// a line number.
-    losses: Vec<ImportOmission>,
+    omissions: Vec<ImportOmission>,
 }
 
 impl OmissionCollector {
@@ -49,7 +49,7 @@ impl OmissionCollector {
     /// Adds a note about the CIB as a whole, such as a missing section. The note is listed first, and does not count as
     /// an omission that can change a plan.
     pub fn add_note_about_whole_cib(&mut self, root: XmlElement<'_>, message: &str) {
-        self.losses.push(ImportOmission {
+        self.omissions.push(ImportOmission {
             element: root.tag().to_owned(),
             line: 0,
             message: message.to_owned(),
@@ -62,21 +62,21 @@ impl OmissionCollector {
             "" => element.tag().to_owned(),
             id => format!("{} {id}", element.tag()),
         };
-        self.losses.push(ImportOmission { element: element_label, line: element.offset(), message, changes_plan });
+        self.omissions.push(ImportOmission { element: element_label, line: element.offset(), message, changes_plan });
     }
 
     /// Sorts the omissions, and replaces their byte offsets by line numbers in one pass over the text.
     pub fn finish(mut self, text: &str) -> Vec<ImportOmission> {
-        self.losses.sort_by(|a, b| a.line.cmp(&b.line).then_with(|| a.cmp(b)));
-        self.losses.dedup();
+        self.omissions.sort_by(|a, b| a.line.cmp(&b.line).then_with(|| a.cmp(b)));
+        self.omissions.dedup();
         let mut line = 1;
         let mut scanned_offset = 0;
-        for loss in &mut self.losses {
-            let offset = loss.line.min(text.len()).max(scanned_offset);
+        for omission in &mut self.omissions {
+            let offset = omission.line.min(text.len()).max(scanned_offset);
             line += text.as_bytes()[scanned_offset..offset].iter().filter(|byte| **byte == b'\n').count();
-            loss.line = line;
+            omission.line = line;
             scanned_offset = offset;
         }
-        self.losses
+        self.omissions
     }
 }
