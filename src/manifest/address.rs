@@ -46,8 +46,8 @@ pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDoc
     generated_documents
 }
 
-/// The key that decides whether a generated document already exists: kind, name and IP address. A resource with the
-/// same name but another IP address does not match, and is later reported as a duplicate name.
+/// Two documents with the same kind, name and IP address count as the same, so an existing one is not generated again.
+/// A resource with the same name but another IP address does not match, and is later reported as a duplicate name.
 fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 3] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "params", "ip"])]
 }

@@ -199,8 +199,8 @@ pub(super) fn read_documents(documents: Vec<(usize, YamlDocument)>, report: &mut
 fn register_document(tree: &mut DocumentTree, doc: ManifestDoc, report: &mut FindingReport) {
     let names = tree.doc_index_by_name.entry(name_space_of_kind(doc.kind)).or_default();
     let index = tree.docs.len();
-    // Do not report a duplicate name for Cluster documents. A second Cluster gets its own finding, whatever its name
-    // is.
+    // Do not report a duplicate name for Cluster documents, because a second Cluster gets its own finding, whatever its
+    // name is.
     match names.get(&doc.name) {
         Some(_) if doc.kind == Kind::Cluster => {}
         Some(first_doc) => {
@@ -310,7 +310,7 @@ fn deserialize(doc: &mut ManifestDoc, report: &mut FindingReport) {
         Kind::Location => deserialize_section(doc, "spec", report).map(RawSpec::Location),
         Kind::Ticket => deserialize_section(doc, "spec", report).map(RawSpec::Ticket),
         Kind::Scenario => deserialize_section(doc, "spec", report).map(RawSpec::Scenario),
-        // `overlay` has already applied and removed all Overlay documents.
+        // The module `overlay` has already applied all Overlay documents and removed them from the list.
         Kind::Overlay => None,
     };
 }

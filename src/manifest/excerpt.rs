@@ -78,7 +78,7 @@ impl<'a> DocumentExcerpt<'a> {
         [self.text_before].into_iter().chain(lines).chain([self.text_after]).collect()
     }
 
-    /// The values that can be edited, in the order of the text.
+    /// The values below `spec` that can be edited one by one, in the order in which they are written.
     pub fn fields(&self) -> Vec<EditableField> {
         let file = SourceFile { path: String::new(), bytes: self.text.into() };
         let documents = parser::parse_ignoring_errors(&file);

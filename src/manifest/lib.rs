@@ -134,7 +134,8 @@ pub fn load_source_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> Loaded
     load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
 }
 
-/// One finding for each file that was skipped while a directory was read. For commands that do not validate manifests.
+/// One finding for each file that was skipped while a directory was read. It is meant for commands that do not validate
+/// the manifests.
 pub fn skipped_file_diagnostics(skipped: &[SkippedFile]) -> Vec<Diagnostic> {
     let mut report = FindingReport::new(Purpose::Run, &[]);
     report.add_skipped_files(skipped);

@@ -1,4 +1,4 @@
-//! Which files are templates, and which templates the manifests name.
+//! Tells templates from manifests, and finds the templates that the manifests refer to.
 
 use super::findings::FindingReport;
 use super::yaml::tree::YamlNode;

@@ -23,10 +23,12 @@ fn load_text(text: &str) -> LoadedManifests {
     load(&[file("a.yaml", text)], &AgentCatalogue::default())
 }
 
-/// Three voters with fencing, so that each story contains only the documents for its own rule.
+/// The manifests of a valid cluster of three voters with fencing. Test cases include them, and add only the documents
+/// that they are about.
 const BASE: &str = include_str!("cases/base.yaml");
 
-/// The findings in the form of the cases: each with its line and a mark below the text that it is about.
+/// Formats findings as the files in `cases/` expect them: each with its source line, and carets below the text that it
+/// is about.
 fn format_findings(files: &[SourceFile], diagnostics: &[Diagnostic]) -> String {
     let mut text = String::new();
     for diagnostic in diagnostics {
@@ -90,7 +92,7 @@ fn cases_produce_their_expected_findings() {
     }
 }
 
-/// Two OCF agents and three fence agents, with a little of their real metadata.
+/// A catalogue of a few OCF agents and fence agents, with a small part of their real metadata.
 fn small_catalogue() -> AgentCatalogue {
     let parameter = |required, unique| ParameterMeta { required, unique, ..Default::default() };
     let action = |seconds| ActionMeta { timeout: Some(Duration::from_secs(seconds)), interval: None };
@@ -368,7 +370,8 @@ fn limits_hold_and_findings_stay_bounded() {
         writeln!(billion_laughs, "a{level}: &a{level} [{aliases}]").unwrap();
     }
     assert!(load_text(&billion_laughs).diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0106"));
-    // A long text counts with its length, in all documents of a file together, and nothing is read behind the limit.
+    // Each alias of a long string counts with that string's length. The limit applies to all documents of a file
+    // together, and is reported once, because the parser stops there.
     let document_with_long_aliases = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), ["*a"; 5].join(", "));
     let count_limit_errors = |documents: usize| {
         let diagnostics = load_text(&vec![document_with_long_aliases.as_str(); documents].join("---\n")).diagnostics;
@@ -401,7 +404,7 @@ fn large_tree(resource_count: usize) -> Vec<SourceFile> {
     vec![file("large.yaml", text)]
 }
 
-/// The limit is generous, so that only a quadratic algorithm exceeds it. `time` prints the measured value.
+/// Ten times as many resources may take 60 times as long to load. Only a quadratic algorithm exceeds that limit.
 #[test]
 fn time_grows_with_the_size_and_not_with_its_square() {
     let time = |resources| {
@@ -466,7 +469,8 @@ fn hostile_files_take_time_in_proportion() {
     }
 }
 
-/// The metadata of an agent on this machine, reduced to what these tests need. None: the agent is not installed.
+/// The metadata of an agent on this machine, reduced to what these tests need. Returns `None` if the agent is not
+/// installed.
 fn installed_metadata(agent: &str) -> Option<AgentMetadata> {
     let mut command = match agent.strip_prefix("ocf:").and_then(|agent| agent.split_once(':')) {
         Some((provider, name)) => {
@@ -514,7 +518,7 @@ fn examples_suit_the_agents_of_this_machine() {
             }
         }
         assert!(catalogue.installed.contains("ocf:heartbeat:IPaddr2"), "`make deps` installs the agents");
-        // Other agents that are not installed here are not checked.
+        // Ignore the warning about fence agents that are not installed on this machine.
         let mut diagnostics = load(&files, &catalogue).diagnostics;
         diagnostics.retain(|diagnostic| diagnostic.code != "HA0602");
         assert_eq!(diagnostics, [], "{name}");
@@ -556,7 +560,7 @@ proptest! {
         prop_assert!(loaded.spec.is_none());
     }
 
-    /// Input that is similar to real manifests: parts of them in any order.
+    /// The input consists of fragments of real manifests in random order.
     #[test]
     fn mixed_yaml_fragments_do_not_panic(pieces in proptest::collection::vec(prop_oneof![
         "[ \\n\\t:,\\[\\]{}\"'|>&*!?#%@-]{1,6}",
@@ -581,7 +585,7 @@ proptest! {
         format_findings(&files, &loaded.diagnostics);
     }
 
-    /// A valid tree with one edit is either loaded or refused, never both and never neither.
+    /// After one random edit, valid manifests give either a spec or an error, but never both.
     #[test]
     fn every_edit_is_loaded_or_refused(edit_position in any::<proptest::sample::Index>(), inserted_text in "[ -~\\n]{0,3}", removed_len in 0..4_usize) {
         let text = std::fs::read_to_string(repository_path("manifests/drbd/db.yaml")).unwrap();

@@ -102,7 +102,7 @@ pub(super) fn meta_attribute_support(name: &str) -> Option<ImportSupport> {
         (&["is-managed", "maintenance", "allow-migrate", "allow-unhealthy-nodes", "critical"], Imported(Boolean)),
         (&["notify", "interleave", "ordered", "globally-unique", "promotable", "collocated"], Imported(Boolean)),
         (&["failure-timeout"], Imported(Duration)),
-        // The network settings of the connection to a guest node. They do not change a plan.
+        // These are the network settings of the connection to a Pacemaker guest node, which do not change a plan.
         (&["remote-port", "remote-addr", "remote-connect-timeout"], Harmless),
         (&["remote-allow-migrate"], Imported(Boolean)),
         // A description is only for people.
@@ -121,7 +121,7 @@ pub(super) fn op_setting_support(name: &str) -> Option<ImportSupport> {
         (&["name", "on-fail", "role"], Imported(Text)),
         (&["interval", "timeout"], Imported(Duration)),
         (&["enabled"], Imported(Boolean)),
-        // When the operation runs, and what is recorded about it. This does not change a plan.
+        // These settings say when the operation runs and what is recorded about it, which does not change a plan.
         (&["start-delay", "interval-origin", "record-pending", "prereq"], Harmless),
         (&["requires"], Unsupported),
     ];
@@ -152,7 +152,7 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
     const RULE_CHILD_TAGS: &[&str] = &["rule", "expression", "date_expression", "rsc_expression", "op_expression"];
     Some(match tag {
         "cib" => ElementSchema {
-            // Versions, and who last changed the CIB.
+            // These attributes only record versions, and who last changed the CIB.
             safely_ignored_attrs: &[
                 "crm_feature_set",
                 "validate-with",

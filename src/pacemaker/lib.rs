@@ -122,7 +122,7 @@ pub enum ImportError {
     NoConfiguration,
 }
 
-/// Reads a CIB. `now` is in seconds since 1970. Rules with dates and the expiry of failures depend on it.
+/// Imports a CIB. `now_secs` is the current Unix time, on which rules with dates and the expiry of failures depend.
 pub fn import(text: &str, now_secs: Option<i64>) -> Result<CibImport, ImportError> {
     if !text.trim_start().starts_with('<') {
         return Err(ImportError::Other { what: detect_format::describe_non_cib_format(text) });
@@ -141,7 +141,7 @@ pub fn import(text: &str, now_secs: Option<i64>) -> Result<CibImport, ImportErro
     Ok(convert_cib(text, root, configuration, &bundles, omissions, now_secs))
 }
 
-/// The parts of a CIB that are read first, and that constraints and histories refer to.
+/// The parts of a CIB that are read first, because constraints and operation histories refer to them.
 struct ImportContext<'g, 'a> {
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
@@ -334,7 +334,7 @@ fn report_standby_and_maintenance(
     }
 }
 
-/// The spec without its constraints.
+/// Builds the spec, except for its constraints.
 fn build_spec<'a>(
     context: &ImportContext<'_, 'a>,
     nodes: &[ImportedNode<'a>],

@@ -10,12 +10,12 @@ use std::fmt;
 /// Something in a CIB that the import leaves out.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ImportOmission {
-    /// The element: its tag, and its id if it has one.
+    /// The tag of the XML element that is left out, followed by its id if it has one.
     #[serde(rename = "at")]
     pub element: String,
     /// The number of the line on which the element's start tag ends, counted from 1.
     pub line: usize,
-    /// What is left out, in words.
+    /// The sentence that tells the user what is left out.
     #[serde(rename = "what")]
     pub message: String,
     /// Whether this omission can change a plan.

@@ -1,4 +1,4 @@
-//! Imports small clusters from a CIB.
+//! Tests the import with small CIBs.
 
 use super::*;
 use hafen_manifest::{Purpose, SourceFile, load_for_purpose};
@@ -10,7 +10,8 @@ use hafen_state::{Membership, Phase};
 
 const NODES: &str = r#"<nodes><node id="1" uname="a"/><node id="2" uname="b"/></nodes>"#;
 
-/// A CIB of two nodes with these parts. `history` belongs to node `a`.
+/// Imports a CIB of the two online nodes `a` and `b` with these XML sections. `history` is the operation history of
+/// node `a`.
 fn import_cib(options: &str, resources: &str, constraints: &str, history: &str) -> CibImport {
     let online_attrs = r#"in_ccm="true" crmd="online" join="member" expected="member""#;
     let text = format!(
@@ -34,7 +35,8 @@ fn dummy_primitive(id: &str, children: &str) -> String {
     format!(r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="Dummy">{children}</primitive>"#)
 }
 
-/// The history of a resource. Each entry is `operation/interval/rc/expected`, in order.
+/// The XML of a resource's operation history. Each of `operations` has the form
+/// `OPERATION/INTERVAL_MS/EXIT_CODE/EXPECTED_EXIT_CODE`, and the oldest comes first.
 fn history_xml(resource: &str, operations: &[&str]) -> String {
     let op = |(call, op): (usize, &&str)| {
         let parts: Vec<&str> = op.split('/').collect();
@@ -80,7 +82,7 @@ fn a_member_inherits_settings_and_priority_from_its_group() {
     );
     let imported = import_cib("", &group, "", "");
     let member_resource = &imported.spec.resources["x"];
-    // A group is placed as one: a member has no priority of its own.
+    // A group is placed as a whole, so the group's priority replaces that of its member.
     assert_eq!((member_resource.priority, member_resource.managed, member_resource.stickiness), (5, false, 0));
     assert!(imported.spec.groups["g"].rank < member_resource.rank);
 }
@@ -554,7 +556,7 @@ fn extreme_timestamps_do_not_overflow() {
         let timeout = meta_attributes(&nvpair("failure-timeout", "PT99999999999999999H"));
         let options = nvpair("shutdown-lock", "true") + &nvpair("shutdown-lock-limit", "99999999999999h");
         let imported = import_cib(&options, &dummy_primitive("x", &timeout), "", &lrm);
-        // A failure that long ago has expired.
+        // A failure at the earliest possible time has expired, so it leaves no claim.
         assert_eq!(!imported.state.claims.is_empty(), has_claim);
     }
 }

@@ -155,7 +155,8 @@ fn formatting_keeps_the_findings_of_every_manifest_in_the_repository() {
         match format_file(&file(&text)) {
             Ok(formatted_text) => {
                 formatted_count += 1;
-                // Compare only codes and reasons: places change, and so do messages that contain places.
+                // Compare only the codes of findings and the reasons of waivers. Formatting moves lines and columns,
+                // and some messages name those.
                 let findings = |text: &str| {
                     let loaded = load(&[file(text)], &AgentCatalogue::default());
                     let mut codes: Vec<String> =
@@ -190,7 +191,7 @@ fn the_examples_are_in_canonical_form() {
     }
 }
 
-/// Writes documents in many styles. The bytes decide what it writes.
+/// Writes YAML documents in many styles. Each choice of style or content consumes one of the random `bytes`.
 struct RandomYamlWriter<'a> {
     bytes: std::slice::Iter<'a, u8>,
     text: String,
@@ -219,7 +220,7 @@ impl RandomYamlWriter<'_> {
         self.text += line_end;
     }
 
-    /// Writes the value after a key or a dash in column `held`, with the end of its line.
+    /// Writes the value that follows a key or a dash at `parent_column`, and ends the line.
     fn write_value(&mut self, parent_column: usize, depth: usize, in_list: bool) {
         let inner_indent = parent_column + 1 + usize::from(self.pick(4));
         let indentation = " ".repeat(inner_indent);
@@ -298,7 +299,8 @@ fn random_yaml(bytes: &[u8]) -> String {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
-    /// `canonical` checks its result in three ways. None of these checks may fail here.
+    /// `format_file` refuses its own result if the documents or lines changed, or if a second run would change it
+    /// again. That must not happen to any generated file.
     #[test]
     fn whatever_style_a_file_has_it_can_be_formatted(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         let text = random_yaml(&bytes);

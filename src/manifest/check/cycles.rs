@@ -207,7 +207,8 @@ fn report_cycles(
             starting_edges.entry(component).or_insert(edge);
         }
     }
-    // Report declared edges before mirrored ones, because users think of the start order rather than the stop order.
+    // Report written edges before the reverse edges of symmetric Orders, because users think of the start order rather
+    // than the stop order.
     let mut starting_edges: Vec<_> = starting_edges.into_values().collect();
     starting_edges.sort_by_key(|edge| matches!(edge.weight(), OrderEdgeOrigin::SymmetricReverse(_)));
     for edge in starting_edges {

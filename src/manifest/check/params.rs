@@ -28,7 +28,7 @@ const DEPRECATED_FENCE_PARAM_NAMES: [(&str, &str); 7] = [
     ("ipport", "udpport"),
 ];
 
-/// The parameters of one resource or device, with the agent's metadata.
+/// Checks the parameters of one resource or fencing device against the metadata of its agent.
 struct AgentParamChecker<'a> {
     doc: &'a ManifestDoc,
     agent: &'a str,

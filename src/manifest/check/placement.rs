@@ -67,7 +67,6 @@ struct PlacementChecker<'a> {
 }
 
 /// Resources that must run on the same node: a single resource, a group, or resources that colocations bind together.
-/// This module calls such a set a unit.
 #[derive(Clone)]
 struct ColocatedResources<'a> {
     /// The nodes that may run all these resources, as indexes into `PlacementChecker::nodes`.
@@ -101,8 +100,8 @@ struct ColocationUnionFind<'a> {
 }
 
 impl<'a> ColocationUnionFind<'a> {
-    /// The name of the [`ColocatedResources`] into which the unit `name` has been merged, or `name` itself if it was
-    /// not merged.
+    /// The name of the [`ColocatedResources`] into which the set `name` has been merged, or `name` itself if it was not
+    /// merged.
     fn find_root(&self, name: &str) -> Option<&'a str> {
         let (mut root, _) = self.sets_by_name.get_key_value(name)?;
         while let Some(next) = self.union_find_parents.get(root) {
@@ -302,8 +301,7 @@ impl<'a> PlacementChecker<'a> {
         }
     }
 
-    /// The name of the initial [`ColocatedResources`] of a resource, group or clone, before colocations merge any
-    /// units.
+    /// The name of the initial [`ColocatedResources`] of a resource, group or clone, before colocations merge any sets.
     fn group_or_resource_name<'n>(&self, id: &'n ResourceId) -> &'n str
     where
         'a: 'n,

@@ -32,9 +32,9 @@ macro_rules! codes {
                 matches!(self as u16, 600..700)
             }
             /// Whether a `# hafen: ignore[CODE]` comment can suppress the finding. Most errors cannot be waived,
-            /// because such manifests are unreadable, meaningless or unsafe. Errors based on agent metadata can,
-            /// because the metadata may be wrong. So can `LossNotSurvived`, because a resource may be meant to wait for
-            /// its node.
+            /// because such manifests are unreadable, meaningless or unsafe. Errors based on agent metadata can be
+            /// waived, because the metadata may be wrong. `LossNotSurvived` can be waived too, because a resource may
+            /// be meant to wait for its node.
             pub fn can_be_waived(self) -> bool {
                 match self.severity() {
                     Severity::Error => self.is_about_agents() || self == Self::LossNotSurvived,

@@ -179,7 +179,8 @@ impl<'a> FindingReport<'a> {
         self.waived.sort_by_cached_key(|waived| sort_key(&waived.diagnostic));
         self.waived.dedup();
         if self.diagnostics.len() > MAX_DIAGNOSTICS {
-            // Errors first. The sort is stable, so findings of the same severity stay ordered by position.
+            // Put errors first, so that they are the last to be cut off. The sort is stable, so findings of the same
+            // severity stay ordered by position.
             self.diagnostics.sort_by_key(|diagnostic| diagnostic.severity);
             self.omitted_count += self.diagnostics.len() - MAX_DIAGNOSTICS;
             self.diagnostics.truncate(MAX_DIAGNOSTICS);

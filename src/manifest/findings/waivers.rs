@@ -9,8 +9,8 @@
 //! document.
 //!
 //! Invariants: a waiver without a reason, with an unknown code or for a code that cannot be waived has no effect and is
-//! itself a finding. So is a waiver that matches no finding. Findings that make the manifests unreadable or unsafe
-//! cannot be waived ([`Code::can_be_waived`]).
+//! itself reported. A waiver that matches no finding is reported too. Findings that make the manifests unreadable or
+//! unsafe cannot be waived ([`Code::can_be_waived`]).
 //!
 //! No waiver applies to all files. Warnings fail a check only if the user passes `--deny-warnings`.
 

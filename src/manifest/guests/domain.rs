@@ -90,7 +90,7 @@ fn non_drive_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let tpm_element = "<tpm model='tpm-crb'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
     let standard_devices = [
         "<serial type='pty'/>",
-        // Listen on a socket, because a TCP port would be open without a password.
+        // Let VNC listen on a Unix socket, because a TCP port would be open to the network without a password.
         "<graphics type='vnc'><listen type='socket'/></graphics>",
         "<video><model type='vga'/></video>",
         "<input type='tablet' bus='usb'/>",

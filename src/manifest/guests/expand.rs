@@ -1,7 +1,7 @@
 //! Expands a VirtualMachine into a Resource with its files, and a Location if its disks are on certain nodes.
 //!
-//! Fields that are copied from the VirtualMachine keep their source spans. Generated fields get the span of its name.
-//! So all findings point into the VirtualMachine document.
+//! Fields that are copied from the VirtualMachine keep their source spans. Generated fields get the span of the
+//! VirtualMachine's name. All findings therefore point into the VirtualMachine document.
 
 use super::{GuestDocument, domain};
 use crate::generated::{document_roots_of_kind, new_document};
@@ -104,8 +104,9 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
     generated_documents
 }
 
-/// The key that decides whether a generated document already exists: kind, name, agent and resource. A document with
-/// the same name but another agent or resource does not match, and is later reported as a duplicate name.
+/// Two documents with the same kind, name, agent and resource count as the same, so an existing one is not generated
+/// again. A document with the same name but another agent or resource does not match, and is later reported as a
+/// duplicate name.
 fn document_dedup_key(root: &YamlNode) -> [Option<&str>; 4] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "agent"]), root.str_at(&["spec", "resource"])]
 }

@@ -1,4 +1,4 @@
-//! What VirtualMachine documents expand to, and that libvirt takes their domains.
+//! Tests the expansion of VirtualMachine documents, and that libvirt's schema accepts the generated domain XML.
 
 use crate::{LoadedManifests, SourceFile, load, render_manifests};
 use hafen_model::spec::guest::domain_path;
@@ -51,7 +51,7 @@ fn one_document_is_a_resource_with_its_memory_and_its_nodes() {
     );
 }
 
-/// Running guests have these, so no release may derive others.
+/// Running guests already use the derived UUID and MAC address, so a later release must derive the same values.
 #[test]
 fn uuid_and_mac_follow_from_the_names() {
     let spec = load_spec(&manifest_files(&[("shop", &format!("{DRBD_GUEST_SPEC}, networks: [{{ bridge: br0 }}]"))]));

@@ -199,8 +199,8 @@ pub(super) fn build_layers(
         overlay_chain: Vec::new(),
     };
     let Some(top_overlay) = overlay_by_dir.get(&None) else {
-        // Every overlay is the base of another one, so there is a cycle. Follow the bases from any overlay to report
-        // it.
+        // No Overlay is in the cluster's own directory. So each one is in the base of another, and the bases form a
+        // cycle. Follow the bases from any overlay to report it.
         let first_overlay = *overlay_by_dir.values().next()?;
         walker.visit_overlay(
             Some(first_overlay),
@@ -214,7 +214,8 @@ pub(super) fn build_layers(
     let mut layers = walker.layers;
     for (file, document) in documents {
         let base_dir = innermost_base_dir(&base_dirs, files[file]);
-        // Skip documents in directories that only the overlays of other clusters use. Those directories have no layer.
+        // Skip documents in directories that only the overlays of other clusters use. This cluster does not use those
+        // directories.
         if let Some(index) = walker.layer_dirs.iter().position(|dir| *dir == base_dir) {
             layers[index].documents.push((file, document));
         }

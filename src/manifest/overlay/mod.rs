@@ -1,4 +1,5 @@
-//! Overlays: several clusters share manifests, with bases, patches by name and typed variables.
+//! Applies Overlay documents, with which several clusters share manifests. An Overlay names shared directories (its
+//! bases), patches their documents, and sets the values of typed variables.
 //!
 //! This module applies the Overlay documents to the other documents. The result is the documents of one cluster, as if
 //! they had been written out in full, and later steps see only this result. If there is no Overlay, the documents stay

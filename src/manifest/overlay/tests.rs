@@ -78,7 +78,8 @@ fn rendered_output_loads_as_the_same_cluster_and_every_field_has_an_origin() {
         );
         for field in output.documents.iter().flat_map(|document| &document.lines).filter_map(|line| line.field.as_ref())
         {
-            // The text at the reported place must contain the field's value, or the variables that it is made of.
+            // The source text at the field's reported origin must contain the field's value, or the variables that it
+            // is made of.
             let source = files.iter().find(|file| file.path == field.origin.file).expect("a file of the tree");
             let source = std::str::from_utf8(&source.bytes).unwrap();
             let line: String = source
@@ -223,8 +224,8 @@ fn values_cannot_make_a_small_tree_large() {
 }
 
 proptest! {
-    /// The example with one edit is loaded or refused, without a panic. The order of the files does not change the
-    /// result.
+    /// After one random edit, the example manifests either load or have an error, and never cause a panic. The order of
+    /// the files does not change the result.
     #[test]
     fn every_edit_of_an_overlay_is_loaded_or_refused(edit_position in any::<proptest::sample::Index>(), inserted_text in "[ -~\\n]{0,3}|\\$\\{[a-z]{0,3}\\}?", removed_len in 0..6_usize, file_index in 0..5_usize) {
         let mut files = example_files("prod");

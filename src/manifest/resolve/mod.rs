@@ -73,8 +73,7 @@ pub fn resolve(
 
 /// Adds the resources, groups, clones and bundles.
 fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopology) {
-    // The rank is a document's index in declaration order. Every resource, group, clone and bundle has one, so the
-    // lookups below cannot fail.
+    // Every resource, group, clone and bundle has a position in declaration order, so the lookups below cannot fail.
     let position_by_name = tree.resource_declaration_order();
     for (doc, raw) in tree.resources() {
         let id = ResourceId::new(doc.name.as_str());
@@ -109,7 +108,8 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
     }
 }
 
-/// The known properties of the agents that resources use.
+/// The properties that the metadata gives for each agent that a resource uses. Agents that have only the default
+/// properties are left out.
 fn agent_traits(tree: &DocumentTree, catalogue: &AgentCatalogue) -> BTreeMap<AgentRef, AgentTraits> {
     let agents = tree.resources().filter_map(|(_, raw)| {
         let agent: AgentRef = raw.agent.parse().ok()?;

@@ -2,7 +2,7 @@
 //!
 //! The relations are read once from the [`DocumentTree`] into maps, so that each lookup by name takes logarithmic time.
 //!
-//! Deliberately absent: checks. Names without a document stay in the maps; `references` reports them.
+//! Deliberately absent: checks. Names without a document stay in the maps, and `check::references` reports them.
 
 use crate::document::DocumentTree;
 use crate::schema::raw::{RawBundle, RawClone};

@@ -7,7 +7,7 @@ use hafen_model::spec::window;
 use hafen_model::{AgentRef, CalendarRange, FencingDevice, ParseError, ParseErrorKind, UnixTime, duration};
 use std::net::IpAddr;
 
-/// The fence agents that are a part of hafen.
+/// The fence agents that are built into hafen, and so need no external program.
 const BUILT_IN_FENCE_AGENTS: [&str; 2] = ["redfish", "watchdog"];
 
 /// The finding for a string that does not have the format of its field.

@@ -84,7 +84,7 @@ impl ManifestSchemas {
 
     /// Follows `$ref`s and single-element `anyOf`s.
     pub fn resolve_ref<'a>(&'a self, mut schema: &'a Value) -> &'a Value {
-        // Eight steps are enough: the types never nest references deeper.
+        // The generated schemas never have a chain of more than eight references.
         for _ in 0..8 {
             if let Some(definition) = referenced_definition_name(schema).and_then(|name| self.definitions.get(name)) {
                 schema = definition;

@@ -1,4 +1,5 @@
-//! The documents as written: every field with a default is optional, and references are not resolved.
+//! The types into which manifest documents are deserialized. Every field with a default is optional, and references are
+//! not resolved.
 //!
 //! serde reads documents into these types, and the JSON Schemas are generated from the same types. The module
 //! `structure` and editors check documents against those schemas, and `schemas/` holds a copy. The doc comments here

@@ -135,7 +135,7 @@ fn span_of_next_char(preceding_text: &str) -> SourceSpan {
 struct OpenCollection {
     start: SourceSpan,
     anchor_id: usize,
-    /// This list or map is used as a key, which is not allowed.
+    /// Whether this list or map is used as the key of a map, which is not allowed.
     is_key: bool,
     content: CollectionContent,
 }
@@ -177,7 +177,7 @@ struct YamlTreeBuilder<'a> {
     last_event_span: SourceSpan,
     /// By how many nesting levels the current node exceeds [`MAX_NESTING_DEPTH`].
     levels_beyond_max_depth: usize,
-    /// A key at the top level of the document was repeated.
+    /// Whether a key at the top level of the current document was repeated.
     has_duplicate_top_level_key: bool,
 }
 
@@ -267,7 +267,8 @@ impl<'a> YamlTreeBuilder<'a> {
         result
     }
 
-    /// Whether anchors and aliases have used up their memory. Then the rest of the file is not read.
+    /// Whether the copies made for anchors and aliases exceed their memory limit. If so, the rest of the file is not
+    /// read.
     fn is_over_alias_limit(&self) -> bool {
         self.alias_expansion_bytes > MAX_ALIAS_EXPANSION_BYTES
     }

@@ -28,7 +28,7 @@ pub fn resolve(text: &str) -> ResolvedScalar {
         ".nan" | ".NaN" | ".NAN" => return ResolvedScalar::Float(f64::NAN),
         _ => {}
     }
-    // A fast path: most strings are not numbers and do not begin like one.
+    // Return early for a string that does not begin like a number, which is the most frequent case.
     if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
         return ResolvedScalar::Str;
     }

@@ -22,7 +22,7 @@ pub struct SyntaxMistake {
 
 /// YAML indicator characters that cannot begin an unquoted scalar.
 const YAML_INDICATORS: &str = "@%`,]}|>?*&!";
-/// `---` in a line of its own ends a document.
+/// The line that separates two YAML documents.
 const DOCUMENT_SEPARATOR: &str = "---";
 
 /// Finds the mistake that made the parser stop with this message at `line` (from 1) and `column` (from 0).

@@ -75,9 +75,9 @@ pub struct YamlEntry {
 #[derive(Debug)]
 pub struct YamlDocument {
     pub root: YamlNode,
-    /// The document has a finding, so its contents may be wrong.
+    /// Whether the parser reported an error in this document, whose contents may then be wrong.
     pub has_errors: bool,
-    /// A syntax error ended the document early. Missing fields may follow the error.
+    /// Whether a syntax error ended the document early. Fields that seem to be missing may be written after the error.
     pub is_truncated: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Order and colocation constraints.
+//! Reads order and colocation constraints.
 //!
 //! This module converts these constraints of a CIB to the [`Order`]s and [`Colocation`]s of the spec. Constraints with
 //! resource sets are split into pairs of resources. See Pacemaker Explained, "Constraints" and "Resource Sets".

@@ -1,4 +1,4 @@
-//! Location constraints.
+//! Reads location constraints.
 //!
 //! Each `rsc_location` becomes one or more [`Location`]s. A Pacemaker rule normally becomes a hafen rule. There are two
 //! exceptions. A rule that only matches node names becomes a list of names. A rule that hafen's planner cannot evaluate
@@ -257,7 +257,7 @@ impl<'a> LocationReader<'_, 'a> {
         self.add_locations_by_score(constraint_id, resource_name, None, &scores);
     }
 
-    /// Adds a location with a rule.
+    /// Adds a Location that selects its nodes by a rule.
     fn add_rule_location(
         &mut self,
         constraint_id: &str,
@@ -349,7 +349,7 @@ impl<'a> LocationReader<'_, 'a> {
     }
 }
 
-/// A score as the strength and the weight of a location.
+/// Converts a Pacemaker score to the strength and the weight of a Location.
 fn score_to_location_strength(score: Score) -> (Strength, u32) {
     match score {
         Score::NEVER => (Strength::Forbidden, 1),

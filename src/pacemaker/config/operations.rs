@@ -30,7 +30,7 @@ pub(crate) struct CibOperation {
     pub timeout_ms: u64,
     /// Whether the operation applies only to the promoted role.
     pub is_for_promoted_role: bool,
-    /// A monitor for nodes where the resource should be stopped (`role="Stopped"`).
+    /// Whether this is a monitor for nodes where the resource should be stopped (`role="Stopped"`).
     pub is_for_stopped_role: bool,
     /// The consequence of a failure (`on-fail`). `None` if the CIB does not set it.
     pub on_fail: Option<OnFail>,

@@ -54,7 +54,7 @@ impl<'a> IdRefResolver<'a> {
         let mut blocks = parent.children_named(block_tag).filter_map(|block| self.resolve(block)).peekable();
         let Some(first_block) = blocks.next() else { return values };
         if blocks.peek().is_none() {
-            // Nearly always there is only one block, so avoid sorting.
+            // There is nearly always only one block, and a single block needs no sorting by score.
             self.add_nvpairs_of_block(first_block, rule_input, &mut values);
             return values;
         }

@@ -1,4 +1,4 @@
-//! Patterns of names (`rsc-pattern`): POSIX extended regular expressions.
+//! Matches names against Pacemaker's patterns, such as `rsc-pattern`, which are POSIX extended regular expressions.
 //!
 //! A leading `!` inverts the pattern.
 

@@ -27,7 +27,7 @@ use hafen_model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Pacemaker's `INFINITY` as a fail count. It is the highest possible count, and the default of `migration-threshold`.
+/// Pacemaker's `INFINITY`, as a fail count. It is the highest possible count, and the default of `migration-threshold`.
 pub(crate) const INFINITE_FAIL_COUNT: u32 = 1_000_000;
 
 /// The meta-attribute that says where a resource in a container stores its promotion score: in the attributes of the
@@ -91,7 +91,7 @@ pub(crate) struct CibResources<'a> {
 
 /// A Pacemaker remote node or guest node. It is online only while its `ocf:pacemaker:remote` connection resource runs.
 pub(crate) struct RemoteConnection<'a> {
-    /// The name of both the node and its connection.
+    /// The name of the node, which is also the name of its connection resource.
     pub name: &'a str,
     /// The resource, such as a virtual machine, that a guest node runs in. `None` for a remote node.
     pub container: Option<&'a str>,
@@ -183,8 +183,9 @@ impl<'a> ResourceReader<'_, 'a> {
         self.cib_resources
     }
 
-    /// Renumbers the ranks (the positions of the services in the configuration) from 0 without gaps, as loading the
-    /// generated manifests would. The resources generated for a bundle get the rank of the bundle.
+    /// Renumbers the `rank` of each resource, group, clone and bundle (its position in the configuration) from 0
+    /// without gaps, as loading the generated manifests would. The resources generated for a bundle get the rank of the
+    /// bundle.
     fn renumber_definition_positions(&mut self) {
         let CibResources { resources, groups, clones, bundles, .. } = &mut self.cib_resources;
         let bundle_parts: BTreeSet<ResourceId> =

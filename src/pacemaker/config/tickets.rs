@@ -52,7 +52,7 @@ impl<'a> ConstraintReader<'_, 'a> {
     }
 }
 
-/// The state of each ticket.
+/// Reads whether each Pacemaker ticket is granted or in standby, by the ticket's name.
 pub(crate) fn read_ticket_states(root: XmlElement<'_>) -> BTreeMap<String, TicketState> {
     let tickets = root.child("status").and_then(|status| status.child("tickets"));
     let mut states = BTreeMap::new();

@@ -153,7 +153,8 @@ fn most_frequent<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
     for value in values {
         *counts.entry(value).or_default() += 1;
     }
-    // Of equal elements `min_by_key` returns the first, which is the lowest value.
+    // If several values are equally frequent, `min_by_key` returns the first, and the map yields the lowest value
+    // first.
     let (value, _) = counts.into_iter().min_by_key(|(_, count)| std::cmp::Reverse(*count))?;
     Some(value)
 }

@@ -1,4 +1,4 @@
-//! New names for objects whose names hafen does not allow, such as `büro`.
+//! Renames the objects of a CIB whose names hafen does not allow, such as `büro`.
 //!
 //! This module replaces each invalid name in all definitions, references and operation histories of a CIB, and reports
 //! each replacement. The rest of the import sees only the new names.
@@ -66,7 +66,7 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, omissions: &mut Omiss
     });
 }
 
-/// The new name for each old one that is not valid.
+/// Maps each invalid name in the CIB to a new, unused name, and reports each such change.
 fn choose_new_names(tree: &XmlTree<'_>, omissions: &mut OmissionCollector) -> BTreeMap<String, String> {
     let invalid_names: Vec<(XmlElement<'_>, &str)> =
         all_defined_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();

@@ -1,4 +1,4 @@
-//! Tests new names with whole CIBs.
+//! Tests that the import replaces invalid names in all parts of a CIB.
 
 use super::{is_valid_name, sanitize_name};
 use crate::{CibImport, import};

@@ -59,8 +59,8 @@ impl<'a> StatusReader<'_, 'a> {
         }
     }
 
-    /// Handles an operation history on a bundle node that is no longer configured. Returns the replica number from that
-    /// node's name (`BUNDLE-N`), or `None` for any other history.
+    /// If an operation history is on a bundle node that is no longer configured, returns the replica number from that
+    /// node's name (`BUNDLE-N`). Returns `None` for any other history.
     pub(crate) fn replica_number_of_removed_bundle_node(
         &self,
         element: XmlElement<'a>,

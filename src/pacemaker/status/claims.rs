@@ -125,7 +125,7 @@ impl<'a> StatusReader<'_, 'a> {
         ))
     }
 
-    /// The probe for a resource that does not run on a node.
+    /// Builds the probe result that says that a resource does not run on a node.
     fn build_stopped_probe_result(
         &self,
         primitive_index: usize,

@@ -37,6 +37,7 @@ pub(crate) struct OperationHistorySummary<'a> {
     /// The latest live migration from or to this node. `None` if there is none, or if a later entry, such as a start,
     /// superseded it.
     pub migration: Option<MigrationRecord<'a>>,
+    /// The action and the result of the latest finished operation.
     pub last_result: (ActionKind, ExecStatus),
     /// When the resource started or last changed its state, in seconds since 1970.
     pub changed_at_secs: i64,
@@ -59,6 +60,7 @@ pub(crate) struct FailedHistoryOperation {
     pub action: ActionKind,
     pub kind: FailureKind,
     pub on_fail: OnFail,
+    /// The exit code of the agent.
     pub rc: i32,
     pub timestamp_secs: i64,
 }

@@ -1,4 +1,4 @@
-//! Live migrations, as both of their nodes report them.
+//! Works out how far each live migration has come.
 //!
 //! This module compares the operation histories of a migration's source and destination nodes, and updates the claims
 //! that were derived from them. The updated claims show a migration in progress, a stop that is still due on the

@@ -1,4 +1,4 @@
-//! Nodes: their attributes and their condition.
+//! Reads the attributes and the status of each node.
 //!
 //! This module reads the `nodes` section and the `node_state` entries. Each node gets a [`CibNodeProperties`], which
 //! rules can test, and an [`ImportedNode`], from which the spec and the state are built.
@@ -31,6 +31,7 @@ pub(crate) enum CibNodeStatus {
 }
 
 pub(crate) struct ImportedNode<'a> {
+    /// The index of this node's [`CibNodeProperties`] in the list that [`read_nodes`] returns.
     pub node_properties_index: usize,
     pub element: XmlElement<'a>,
     /// The `node_state` element of the node. `None` if the status section has none.
@@ -296,7 +297,7 @@ fn is_fencing_requested(node_properties: &CibNodeProperties<'_>) -> bool {
     is_true(terminate_attribute) || terminate_attribute.and_then(parse_score).is_some_and(|score| score > Score::ZERO)
 }
 
-/// The condition of a pending node. It becomes unclean after `node-pending-timeout`.
+/// The status of a node that has not finished joining. Such a node becomes unclean after `node-pending-timeout`.
 fn status_of_pending_node(state: XmlElement<'_>, options: &CibOptions<'_>, now_secs: Option<i64>) -> CibNodeStatus {
     let timeout_ms = options.duration_ms(&["node-pending-timeout"]).unwrap_or(0);
     let member_since_secs = state

@@ -20,6 +20,7 @@ pub(crate) struct ConfiguredPrimitive<'s, 'a> {
     pub clone: Option<&'s CloneSpec>,
     /// The digest of the primitive's stored definition, its key in `State::definitions`.
     pub digest: Digest,
+    /// The result of `Resource::identity_digest`, which a probe result records to say what it has probed.
     pub identity: Digest,
     /// Whether the primitive runs inside a container resource, or is the connection to a remote node.
     pub recovers_via_container: bool,

@@ -1,4 +1,5 @@
-//! Everything that is not reported as left out has an effect: without it, the import gives another cluster.
+//! Tests that the import either uses or reports each part of a CIB. A part counts as used if removing it changes the
+//! result of the import.
 
 use crate::known_names::{
     COMMON_ATTRS, ImportSupport, cluster_option_support, element_schema, meta_attribute_support, op_setting_support,
@@ -8,7 +9,7 @@ use crate::{CibImport, import};
 
 const CIB: &str = include_str!("../../cli/author/import/tests.xml");
 
-/// The part of the CIB that is removed.
+/// The element or attribute that a test removes from the CIB. The number is the index of the element.
 #[derive(Clone, Copy, PartialEq)]
 enum RemovedPart<'w> {
     Nothing,
@@ -84,11 +85,11 @@ fn everything_not_reported_as_a_loss_has_an_effect() {
             }
         }
     }
-    // Two expected exceptions. A node is found by its id before its name. For a configured resource, the configuration
-    // names the agent, not the history.
+    // Two kinds of parts are expected to have no effect. The `uname` of a `node_state` is not needed, because the node
+    // is found by its id. The agent in an `lrm_resource` is not needed if the resource is configured.
     parts_without_effect.retain(|entry| !(entry.starts_with("node_state") && entry.ends_with(": uname")));
     parts_without_effect.retain(|entry| !entry.starts_with("lrm_resource") || entry.contains("gone"));
-    // The first level remains the first without its number.
+    // The `index` of the first fencing level has no effect either, because it defaults to 1.
     assert_eq!(parts_without_effect, ["fencing-level f2: index"]);
 }
 

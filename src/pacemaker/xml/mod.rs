@@ -16,7 +16,7 @@ use quick_xml::events::attributes::Attributes;
 use quick_xml::events::{BytesStart, Event};
 use quick_xml::name::QName;
 
-/// The limit for the size of a document: forty times the CIB of a cluster of 5,000 resources.
+/// The maximum size of an XML document. It is forty times the size of the CIB of a cluster of 5,000 resources.
 pub const MAX_XML_BYTES: usize = 256 * 1024 * 1024;
 /// The maximum nesting depth of XML elements. A CIB has about twelve levels, but nested rules can add more.
 const MAX_DEPTH: usize = 64;
@@ -87,9 +87,10 @@ struct ElementData<'a> {
 struct XmlAttribute {
     key_offset: u32,
     key_len: u16,
-    /// See [`hash_attr_name`].
+    /// A one-byte hash of the attribute's name, from [`hash_attr_name`].
     name_hash: u8,
-    /// The value contains references such as `&lt;`. Then `value_offset` is an index into `XmlTree::unescaped_values`.
+    /// Whether the value contains references such as `&lt;`. If so, `value_offset` is an index into
+    /// `XmlTree::unescaped_values`.
     is_escaped: bool,
     value_offset: u32,
     value_len: u32,
@@ -103,10 +104,11 @@ fn hash_attr_name(name: &[u8]) -> u8 {
     first_and_last.map_or(0, |(first, last)| first.wrapping_mul(7).wrapping_add(*last).wrapping_add(name.len() as u8))
 }
 
-/// The stack of elements whose end tag has not been read: the index of each, and that of its last child so far.
+/// The stack of elements whose end tag has not been read yet. Each entry has the index of the element, and the index of
+/// its last child so far.
 type UnclosedElementStack = Vec<(u32, Option<u32>)>;
 
-/// A document. Element 0 is the root.
+/// A parsed XML document. The element with index 0 is the root.
 pub struct XmlTree<'a> {
     text: &'a str,
     elements: Vec<ElementData<'a>>,

@@ -143,7 +143,8 @@ fn find_quote_or_ampersand(bytes: &[u8]) -> Option<usize> {
         // Each byte of the word that is `"` or `&` becomes zero.
         let masked_word =
             (u64::from_le_bytes(*word) | (ONE_PER_BYTE * u64::from(b'"' ^ b'&'))) ^ (ONE_PER_BYTE * u64::from(b'&'));
-        // The lowest bit that is set here belongs to the first zero byte.
+        // This is the usual bit trick for finding a zero byte: the lowest set bit of the result lies in the first zero
+        // byte.
         let match_bits = masked_word.wrapping_sub(ONE_PER_BYTE) & !masked_word & (ONE_PER_BYTE << 7);
         if match_bits != 0 {
             return Some(8 * index + match_bits.trailing_zeros() as usize / 8);

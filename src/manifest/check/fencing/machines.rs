@@ -119,8 +119,8 @@ mod tests {
     use super::*;
     use crate::agent_snapshot;
 
-    /// Stored manifests are judged by the agent's name, and a push by the agent's metadata. Both must give the same
-    /// answer.
+    /// Whether a device controls a single machine is decided in two ways: from a list of agent names for a stored spec,
+    /// and from the agent's metadata during a push. Both must give the same answer.
     #[test]
     fn the_list_of_single_machine_agents_matches_the_snapshot() {
         let names = include_str!("../../agents.txt");

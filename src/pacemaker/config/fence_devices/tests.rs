@@ -1,4 +1,4 @@
-//! Fence devices of a CIB, converted to devices of the spec.
+//! Tests the conversion of a CIB's fence devices to devices of the spec.
 
 use crate::{CibImport, import};
 use hafen_model::Spec;
