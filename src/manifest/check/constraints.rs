@@ -12,6 +12,7 @@ use crate::resolve::constraints;
 use crate::resolve::rules;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawName, RawOrder, RawSelector, RawWeight};
+use hafen_model::spec::defaults;
 use hafen_model::{
     Colocation, ColocationEnd, Influence, Kind, NodeRole, OnLoss, OrderAction, OrderStrength, ResourceId, Role,
     Strength,
@@ -163,7 +164,7 @@ fn check_weight_has_effect(
     weight: Option<RawWeight>,
     report: &mut FindingReport,
 ) {
-    let strength = strength.unwrap_or(Strength::Required);
+    let strength = strength.unwrap_or(defaults::STRENGTH);
     if weight.is_some() && matches!(strength, Strength::Required | Strength::Forbidden) {
         let message = format!("`weight` has no effect on `{strength:?}`");
         let help = if strength == Strength::Required { "Preferred" } else { "Avoid" };

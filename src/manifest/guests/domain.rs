@@ -17,7 +17,7 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
         format!("  <name>{}</name>", escape(guest.name)),
         format!("  <uuid>{}</uuid>", escape(guest.uuid())),
         format!("  <memory unit='MiB'>{}</memory>", raw.memory.0.0),
-        format!("  <vcpu>{}</vcpu>", raw.cpus.unwrap_or(1)),
+        format!("  <vcpu>{}</vcpu>", guest.cpu_count()),
         format!("  <os{}>", if is_uefi { " firmware='efi'" } else { "" }),
         "    <type arch='x86_64' machine='q35'>hvm</type>".into(),
     ];

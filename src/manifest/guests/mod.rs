@@ -106,6 +106,10 @@ impl<'a> GuestDocument<'a> {
         Some(common_nodes)
     }
 
+    fn cpu_count(&self) -> u32 {
+        self.raw.cpus.unwrap_or(1)
+    }
+
     fn shutdown_timeout(&self) -> Duration {
         self.raw.shutdown_timeout.map_or(DEFAULT_SHUTDOWN_TIMEOUT, |time| time.0)
     }
@@ -115,7 +119,7 @@ impl<'a> GuestDocument<'a> {
         Guest {
             uuid: self.uuid(),
             memory: self.raw.memory.0,
-            cpus: self.raw.cpus.unwrap_or(1),
+            cpus: self.cpu_count(),
             disks: self.disks().into_iter().map(|(_, id, disk)| (id, disk)).collect(),
             bridges: self.networks().map(|(card, _)| card.bridge.0.clone()).collect(),
             cdroms: self.cdroms(),

@@ -120,28 +120,6 @@ fn merge_layers(
         substitute_in_patches(overlay, &mut variables, report);
     }
 
-    /// Replaces the variables in the `labels` and the `spec` of each patch.
-    fn substitute_in_patches(
-        overlay: &mut OverlayDocument,
-        variables: &mut variables::OverlayVariables,
-        report: &mut FindingReport,
-    ) {
-        let Some(YamlNode { value: YamlValue::List(patches), .. }) = overlay.root.get_path_mut(&["spec", "patches"])
-        else {
-            return;
-        };
-        for patch in patches {
-            for section_name in ["labels", "spec"] {
-                if let Some(section) = patch.get_path_mut(&[section_name])
-                    && !variables.substitute(overlay.file, section, report)
-                {
-                    // A variable could not be replaced, which is already reported. Empty this section of the patch, so
-                    // that it changes nothing.
-                    section.value = YamlValue::Map(Vec::new());
-                }
-            }
-        }
-    }
     variables.report_unused(report);
     let mut provenances = variables.into_provenances();
 
@@ -172,6 +150,28 @@ fn merge_layers(
     }
     report.set_overlay_origins(provenances, overlay_base_files);
     Some(documents)
+}
+
+/// Replaces the variables in the `labels` and the `spec` of each patch.
+fn substitute_in_patches(
+    overlay: &mut OverlayDocument,
+    variables: &mut variables::OverlayVariables,
+    report: &mut FindingReport,
+) {
+    let Some(YamlNode { value: YamlValue::List(patches), .. }) = overlay.root.get_path_mut(&["spec", "patches"]) else {
+        return;
+    };
+    for patch in patches {
+        for section_name in ["labels", "spec"] {
+            if let Some(section) = patch.get_path_mut(&[section_name])
+                && !variables.substitute(overlay.file, section, report)
+            {
+                // A variable could not be replaced, which is already reported. Empty this section of the patch, so
+                // that it changes nothing.
+                section.value = YamlValue::Map(Vec::new());
+            }
+        }
+    }
 }
 
 /// Checks and deserializes one Overlay document. Returns `None` if it has errors, which are in the report.

@@ -324,24 +324,48 @@ impl DocumentPatcher<'_, '_> {
             self.report_patched_twice(earlier_span, path.span, text);
             return;
         }
-        if let Err(help) = remove_path(root, if is_removable { &full_path } else { &[] }) {
+        let result = if is_removable { remove_path(root, &full_path) } else { Err(RemoveFieldError::NotRemovable) };
+        if let Err(error) = result {
             let message = format!("{target} has no field `{text}`");
-            return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, help);
+            return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, error.help());
         }
         self.patched_fields.removed_fields.insert((document_index, text.to_owned()), path.span);
     }
 }
 
-/// Removes the field at this path. If there is no such field, the error holds an optional help text for the user.
-fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), Option<String>> {
+/// Why a patch cannot remove a field.
+enum RemoveFieldError {
+    /// The field is neither a label nor below `spec`.
+    NotRemovable,
+    /// The path continues below a list or a scalar.
+    ParentIsNotAMap,
+    /// A map on the path lacks this key.
+    UnknownKey { key: String, known_keys: Vec<String> },
+}
+
+impl RemoveFieldError {
+    fn help(&self) -> Option<String> {
+        match self {
+            Self::NotRemovable => Some("labels and what is below `spec` can be taken away, nothing else".to_owned()),
+            Self::ParentIsNotAMap => Some("lists are replaced as a whole, by a patch of the list".to_owned()),
+            Self::UnknownKey { key, known_keys } => did_you_mean(key, known_keys.iter().map(String::as_str)),
+        }
+    }
+}
+
+/// Removes the field at this path below `node`.
+fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), RemoveFieldError> {
     let Some((key, nested_path)) = path.split_first() else {
-        return Err(Some("labels and what is below `spec` can be taken away, nothing else".to_owned()));
+        return Err(RemoveFieldError::NotRemovable);
     };
     let YamlValue::Map(fields) = &mut node.value else {
-        return Err(Some("lists are replaced as a whole, by a patch of the list".to_owned()));
+        return Err(RemoveFieldError::ParentIsNotAMap);
     };
     match fields.iter().position(|field| field.key.text == *key) {
-        None => Err(did_you_mean(key, fields.iter().map(|field| field.key.text.as_str()))),
+        None => {
+            let known_keys = fields.iter().map(|field| field.key.text.clone()).collect();
+            Err(RemoveFieldError::UnknownKey { key: (*key).to_owned(), known_keys })
+        }
         Some(field_index) if nested_path.is_empty() => {
             fields.remove(field_index);
             Ok(())

@@ -13,7 +13,7 @@ use super::raw::{VariableType, is_variable_name};
 use super::{MAX_OVERLAY_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::yaml::scalar::ResolvedScalar;
-use crate::yaml::tree::{SourceSpan, YamlNode, YamlScalar, YamlValue};
+use crate::yaml::tree::{SourceSpan, YAML_NODE_OVERHEAD_BYTES, YamlNode, YamlScalar, YamlValue};
 use hafen_model::duration;
 use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -432,8 +432,6 @@ impl OverlayVariables {
         references: &[ResolvedVariableReference],
         report: &mut FindingReport,
     ) -> bool {
-        // The memory that a scalar needs in addition to its text.
-        const YAML_NODE_OVERHEAD_BYTES: usize = 64;
         for reference in references {
             self.substituted_bytes += match &reference.value.node.value {
                 YamlValue::Scalar(scalar) => YAML_NODE_OVERHEAD_BYTES + scalar.text.len(),

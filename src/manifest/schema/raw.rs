@@ -666,7 +666,7 @@ impl RawNode {
 
 impl RawLocation {
     pub fn strength(&self) -> Strength {
-        self.strength.unwrap_or(Strength::Required)
+        self.strength.unwrap_or(defaults::STRENGTH)
     }
 }
 

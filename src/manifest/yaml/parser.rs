@@ -14,7 +14,7 @@
 use super::scalar::ResolvedScalar;
 use super::surrogates;
 use super::syntax_errors::{self, SyntaxMistake};
-use super::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
+use super::tree::{SourceSpan, YAML_NODE_OVERHEAD_BYTES, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use crate::findings::{Code, FindingReport};
 use crate::{Purpose, SourceFile};
 use hafen_model::text;
@@ -32,8 +32,7 @@ const CONFLICT_MARKERS: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
 /// The maximum number of bytes of memory that anchors and aliases may take in one file. Without a limit, a few lines
 /// could become gigabytes.
 const MAX_ALIAS_EXPANSION_BYTES: usize = 16 << 20;
-/// The estimated memory of one YAML node, not counting its text.
-const YAML_NODE_OVERHEAD_BYTES: usize = 64;
+
 /// The maximum number of keys in one map, because keys are searched linearly. Agents have at most about a hundred
 /// parameters.
 const MAX_KEYS_PER_MAP: usize = 2_000;

@@ -5,6 +5,9 @@ use crate::SourceFile;
 use hafen_model::{Kind, Origin};
 use std::ops::Range;
 
+/// The estimated memory of one [`YamlNode`], not counting its text.
+pub const YAML_NODE_OVERHEAD_BYTES: usize = 64;
+
 /// A part of a file. Lines and columns count from 1, columns in characters; the end is exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct SourceSpan {

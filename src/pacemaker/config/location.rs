@@ -268,7 +268,11 @@ impl<'a> LocationReader<'_, 'a> {
     ) {
         let mut location = Location { role, ..Location::new(resource_name, NodeSelector::Rule(rule)) };
         match score {
-            RuleScore::Fixed(score) => (location.strength, location.weight) = score_to_location_strength(score),
+            RuleScore::Fixed(score) => {
+                let (strength, weight) = score_to_location_strength(score);
+                location.strength = strength;
+                location.weight = weight;
+            }
             RuleScore::FromAttribute(attribute) => {
                 location.strength = Strength::Preferred;
                 // The weight is unused, because the node attribute supplies the score. Set it to the default, so that

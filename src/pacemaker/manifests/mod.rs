@@ -92,7 +92,7 @@ pub fn find_document_positions(files: &[(&'static str, String)]) -> BTreeMap<Doc
         let mut kind = None;
         for (line, number) in text.lines().zip(1..) {
             if let Some(kind_name) = line.strip_prefix("kind: ") {
-                kind = Kind::ALL.into_iter().find(|kind| kind.as_str() == kind_name);
+                kind = Kind::from_name(kind_name);
             } else if let Some(name) = line.strip_prefix(METADATA_NAME_LINE_PREFIX)
                 && let Some(kind) = kind.take()
             {

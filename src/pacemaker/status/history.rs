@@ -99,6 +99,13 @@ pub(crate) struct OperationHistoryContext<'c> {
     pub failure_expiry_cutoff_secs: Option<i64>,
 }
 
+impl OperationHistoryContext<'_> {
+    /// Whether Pacemaker's fencer reads this parameter of the resource itself, instead of passing it to the agent.
+    fn is_fencer_param(&self, name: &str) -> bool {
+        self.is_fence_device && name.starts_with(FENCER_PARAM_PREFIX)
+    }
+}
+
 /// One `lrm_rsc_op` entry of a history.
 struct LrmOperation<'a> {
     element: XmlElement<'a>,
@@ -267,21 +274,21 @@ fn compare_entry_param_digests(
     let secret_names: Vec<&str> = entry.element.attr("op-secure-params").unwrap_or("").split_whitespace().collect();
     let has_masked_secret =
         secret_names.iter().any(|name| params.get(name).is_some_and(|value| is_masked_with_asterisks(value)));
-    let is_public = |name: &str| {
-        let is_fencer_param = context.is_fence_device && name.starts_with(FENCER_PARAM_PREFIX);
-        !is_fencer_param && !secret_names.contains(&name)
-    };
-    if has_masked_secret && digest_matches(entry.element.attr("op-secure-digest"), &params, is_public) {
+    if has_masked_secret
+        && digest_matches(entry.element.attr("op-secure-digest"), &params, |name| {
+            !context.is_fencer_param(name) && !secret_names.contains(&name)
+        })
+    {
         return None;
     }
 
     // A reload is enough only if no parameter changed that forces a restart. Those are the parameters listed in
     // `op-force-restart`, and the parameters set on this operation itself.
-    let restart_names: Vec<&str> = entry.element.attr("op-force-restart").unwrap_or("").split_whitespace().collect();
-    let forces_restart =
-        |name: &str| op_params.is_some_and(|params| params.contains_key(name)) || restart_names.contains(&name);
+    let mut restart_names: Vec<&str> =
+        entry.element.attr("op-force-restart").unwrap_or("").split_whitespace().collect();
+    restart_names.extend(op_params.into_iter().flat_map(BTreeMap::keys).map(String::as_str));
     let can_reload = entry.op_status != OpStatus::Pending
-        && digest_matches(entry.element.attr("op-restart-digest"), &params, forces_restart);
+        && digest_matches(entry.element.attr("op-restart-digest"), &params, |name| restart_names.contains(&name));
     Some(if can_reload { ActionForChangedParams::Reload } else { ActionForChangedParams::Restart })
 }
 

@@ -374,10 +374,10 @@ impl<'a> XmlElement<'a> {
     }
 
     pub fn children(self) -> impl Iterator<Item = XmlElement<'a>> {
-        let element_at = |index: u32| XmlElement { tree: self.tree, index };
-        std::iter::successors(self.data().first_child.map(element_at), move |child| {
-            child.data().next_sibling.map(element_at)
-        })
+        let tree = self.tree;
+        let child_indexes =
+            std::iter::successors(self.data().first_child, |index| tree.elements[*index as usize].next_sibling);
+        child_indexes.map(move |index| XmlElement { tree, index })
     }
 
     pub fn children_named(self, tag: &'static str) -> impl Iterator<Item = XmlElement<'a>> {

@@ -11,7 +11,8 @@ use super::{MAX_DEPTH, UnclosedElementStack, XmlAttribute, XmlTree, hash_attr_na
 
 /// For each byte value, whether this fast parser accepts it in a tag or attribute name.
 const IS_NAME_BYTE: [bool; 256] = {
-    let (mut table, mut byte) = ([false; 256], 0);
+    let mut table = [false; 256];
+    let mut byte = 0;
     while byte < table.len() {
         table[byte] = (byte as u8).is_ascii_alphanumeric() || matches!(byte as u8, b'_' | b'-');
         byte += 1;
