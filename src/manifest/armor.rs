@@ -166,18 +166,24 @@ mod tests {
         assert_eq!(recipient_kinds(&text.replace('\n', "\r\n")).unwrap().len(), 2);
     }
 
+    fn armor_with_stanzas(stanzas: &str) -> String {
+        armor(&format!("{AGE_VERSION_LINE}\n{stanzas}{MAC_LINE}"), 40)
+    }
+
     #[test]
     fn files_that_no_node_can_decrypt_are_refused_with_a_reason() {
-        let with_stanzas = |stanzas: &str| armor(&format!("{AGE_VERSION_LINE}\n{stanzas}{MAC_LINE}"), 40);
-        let valid_armor = with_stanzas(X25519_STANZA);
+        let valid_armor = armor_with_stanzas(X25519_STANZA);
         for (text, expected) in [
-            (with_stanzas("-> scrypt salt 18\nYm9keQ\n"), ArmorError::PassphraseEncrypted),
+            (armor_with_stanzas("-> scrypt salt 18\nYm9keQ\n"), ArmorError::PassphraseEncrypted),
             (
-                with_stanzas("-> ssh-ed25519 a b\nYm9keQ\n"),
+                armor_with_stanzas("-> ssh-ed25519 a b\nYm9keQ\n"),
                 ArmorError::NoNodeRecipient { kinds: vec!["ssh-ed25519".into()] },
             ),
-            (with_stanzas(&X25519_STANZA.repeat(MAX_RECIPIENTS + 1)), ArmorError::TooManyRecipients { count: 101 }),
-            (with_stanzas(""), ArmorError::InvalidHeader),
+            (
+                armor_with_stanzas(&X25519_STANZA.repeat(MAX_RECIPIENTS + 1)),
+                ArmorError::TooManyRecipients { count: 101 },
+            ),
+            (armor_with_stanzas(""), ArmorError::InvalidHeader),
             (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}{MAC_LINE}"), 31), ArmorError::InvalidHeader),
             (armor(&format!("{AGE_VERSION_LINE}\n{X25519_STANZA}"), 40), ArmorError::InvalidHeader),
             (armor(&format!("age-encryption.org/v9\n{X25519_STANZA}{MAC_LINE}"), 40), ArmorError::InvalidHeader),

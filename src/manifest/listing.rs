@@ -199,45 +199,53 @@ mod tests {
         );
     }
 
+    fn sops_file_text(value: &str) -> String {
+        format!(
+            "db:\n  pw: ENC[AES256_GCM,data:{value}]\n  other: ENC[AES256_GCM,data:z]\nsops:\n  mac: ENC[AES256_GCM,{value}]\n  \
+                 lastmodified: t\n  age: [{{ recipient: age1, enc: x }}]\n"
+        )
+    }
+
+    fn file(path: &str, text: String) -> SourceFile {
+        SourceFile { path: path.into(), bytes: text.into_bytes() }
+    }
+
+    fn listed_secret_fields(age: &str, value: &str) -> Vec<String> {
+        let text = format!(
+            "kind: Resource\nmetadata: {{ name: db }}\nspec:\n  secrets:\n    a: {{ age: {age:?} }}\n    \
+                 b: {{ sops: {{ file: ../s.enc.yaml, key: db.pw }} }}\n    c: {{ file: /etc/c }}\n"
+        );
+        let listing = listing(&[file("db/db.yaml", text), file("s.enc.yaml", sops_file_text(value))]);
+        let db_document = listing.get(Kind::Resource, "db").unwrap().clone();
+        db_document
+            .fields
+            .into_iter()
+            .map(|(path, field)| format!("{path}={} {}", field.value, field.at))
+            .collect::<Vec<_>>()
+    }
+
+    fn placeholder_for(text: &str) -> String {
+        format!("(sealed {})", &Digest::of(text.as_bytes()).to_string()[..12])
+    }
+
     #[test]
     fn encrypted_values_are_listed_by_a_digest_that_changes_with_them() {
-        let sops = |value: &str| {
-            format!(
-                "db:\n  pw: ENC[AES256_GCM,data:{value}]\n  other: ENC[AES256_GCM,data:z]\nsops:\n  mac: ENC[AES256_GCM,{value}]\n  \
-                 lastmodified: t\n  age: [{{ recipient: age1, enc: x }}]\n"
-            )
-        };
-        let listed = |age: &str, value: &str| {
-            let text = format!(
-                "kind: Resource\nmetadata: {{ name: db }}\nspec:\n  secrets:\n    a: {{ age: {age:?} }}\n    \
-                 b: {{ sops: {{ file: ../s.enc.yaml, key: db.pw }} }}\n    c: {{ file: /etc/c }}\n"
-            );
-            let file = |path: &str, text: String| SourceFile { path: path.into(), bytes: text.into_bytes() };
-            let listing = listing(&[file("db/db.yaml", text), file("s.enc.yaml", sops(value))]);
-            let db_document = listing.get(Kind::Resource, "db").unwrap().clone();
-            db_document
-                .fields
-                .into_iter()
-                .map(|(path, field)| format!("{path}={} {}", field.value, field.at))
-                .collect::<Vec<_>>()
-        };
-        let original_fields = listed("begin\nend", "x");
-        let redacted = |text: &str| format!("(sealed {})", &Digest::of(text.as_bytes()).to_string()[..12]);
+        let original_fields = listed_secret_fields("begin\nend", "x");
         assert_eq!(
             original_fields,
             [
-                format!("secrets.a.age={} db/db.yaml:5:15", redacted("begin\nend\n")),
+                format!("secrets.a.age={} db/db.yaml:5:15", placeholder_for("begin\nend\n")),
                 "secrets.b.sops.file=../s.enc.yaml db/db.yaml:6:24".to_owned(),
                 "secrets.b.sops.key=db.pw db/db.yaml:6:44".to_owned(),
-                format!("secrets.b.sops.value={} s.enc.yaml:2:7", redacted("ENC[AES256_GCM,data:x]")),
+                format!("secrets.b.sops.value={} s.enc.yaml:2:7", placeholder_for("ENC[AES256_GCM,data:x]")),
                 "secrets.c.file=/etc/c db/db.yaml:7:16".to_owned(),
             ]
         );
-        assert_eq!(listed("begin \r\nend\n", "x"), original_fields, "how it was pasted is no difference");
+        assert_eq!(listed_secret_fields("begin \r\nend\n", "x"), original_fields, "how it was pasted is no difference");
         let count_differences =
             |other: Vec<String>| original_fields.iter().zip(other).filter(|(a, b)| **a != *b).count();
-        assert_eq!(count_differences(listed("begin\nEnd", "x")), 1);
-        assert_eq!(count_differences(listed("begin\nend", "y")), 1);
+        assert_eq!(count_differences(listed_secret_fields("begin\nEnd", "x")), 1);
+        assert_eq!(count_differences(listed_secret_fields("begin\nend", "y")), 1);
     }
 
     #[test]

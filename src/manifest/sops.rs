@@ -270,13 +270,16 @@ mod tests {
         }
     }
 
+    fn parse_values(path: &str, text: String) -> Vec<SopsValue> {
+        parse_file(&file(path, &text)).unwrap().document.values
+    }
+
     #[test]
     fn an_escaped_surrogate_pair_is_read_as_one_character() {
-        let values = |path: &str, text: String| parse_file(&file(path, &text)).unwrap().document.values;
         let sops_metadata = r#""sops": {"mac": "ENC[AES256_GCM,data:x]", "lastmodified": "t", "age": [{"recipient": "a", "enc": "b"}]}"#;
         let json = format!(r#"{{"a": "x\ud83d\ude00", {sops_metadata}}}"#);
         for path in ["s.enc.json", "s.enc.yaml"] {
-            assert_eq!(values(path, json.clone())[0].text, SopsText::Clear("x😀".to_owned()), "{path}");
+            assert_eq!(parse_values(path, json.clone())[0].text, SopsText::Clear("x😀".to_owned()), "{path}");
         }
     }
 

@@ -128,16 +128,17 @@ mod tests {
         }
     }
 
+    fn load_fully_encrypted(section_key: &str) -> LoadedManifests {
+        load(
+            "db.enc.yaml",
+            &format!("apiVersion: {ENCRYPTED_VALUE}\nkind: {ENCRYPTED_VALUE}\n{section_key}:\n  a: {ENCRYPTED_VALUE}"),
+        )
+    }
+
     #[test]
     fn a_manifest_that_is_encrypted_as_a_whole_does_not_vanish() {
-        let file = |body| {
-            load(
-                "db.enc.yaml",
-                &format!("apiVersion: {ENCRYPTED_VALUE}\nkind: {ENCRYPTED_VALUE}\n{body}:\n  a: {ENCRYPTED_VALUE}"),
-            )
-        };
-        let loaded = file("spec");
+        let loaded = load_fully_encrypted("spec");
         assert!(loaded.spec.is_none() && loaded.diagnostics.iter().any(|diagnostic| diagnostic.code == "HA0192"));
-        assert!(file("stringData").spec.is_some(), "a file of values is no manifest");
+        assert!(load_fully_encrypted("stringData").spec.is_some(), "a file of values is no manifest");
     }
 }

@@ -92,10 +92,16 @@ fn cases_produce_their_expected_findings() {
     }
 }
 
+fn parameter_meta(required: bool, unique: bool) -> ParameterMeta {
+    ParameterMeta { required, unique, ..Default::default() }
+}
+
+fn action_with_timeout_secs(seconds: u64) -> ActionMeta {
+    ActionMeta { timeout: Some(Duration::from_secs(seconds)), interval: None }
+}
+
 /// A catalogue of a few OCF agents and fence agents, with a small part of their real metadata.
 fn small_catalogue() -> AgentCatalogue {
-    let parameter = |required, unique| ParameterMeta { required, unique, ..Default::default() };
-    let action = |seconds| ActionMeta { timeout: Some(Duration::from_secs(seconds)), interval: None };
     let ipaddr2_metadata = AgentMetadata {
         name: "IPaddr2".into(),
         parameters: BTreeMap::from([
@@ -105,25 +111,31 @@ fn small_catalogue() -> AgentCatalogue {
                 ParameterMeta {
                     shortdesc: "IPv4 or IPv6 address".into(),
                     default: Some(String::new()),
-                    ..parameter(true, true)
+                    ..parameter_meta(true, true)
                 },
             ),
-            ("cidr_netmask".into(), parameter(false, false)),
-            ("nic".into(), parameter(false, false)),
+            ("cidr_netmask".into(), parameter_meta(false, false)),
+            ("nic".into(), parameter_meta(false, false)),
         ]),
-        actions: BTreeMap::from([("start".into(), action(20)), ("stop".into(), action(20))]),
+        actions: BTreeMap::from([
+            ("start".into(), action_with_timeout_secs(20)),
+            ("stop".into(), action_with_timeout_secs(20)),
+        ]),
         ..Default::default()
     };
     let nginx_metadata = AgentMetadata {
         name: "nginx".into(),
-        parameters: BTreeMap::from([("configfile".into(), parameter(false, true))]),
-        actions: BTreeMap::from([("start".into(), action(40)), ("stop".into(), action(60))]),
+        parameters: BTreeMap::from([("configfile".into(), parameter_meta(false, true))]),
+        actions: BTreeMap::from([
+            ("start".into(), action_with_timeout_secs(40)),
+            ("stop".into(), action_with_timeout_secs(60)),
+        ]),
         ..Default::default()
     };
     let ipmilan_metadata = AgentMetadata {
         name: "fence_ipmilan".into(),
         parameters: ["action", "ip", "ipaddr", "plug", "username", "login", "password", "passwd"]
-            .map(|name| (name.to_owned(), parameter(matches!(name, "action" | "ip" | "ipaddr"), false)))
+            .map(|name| (name.to_owned(), parameter_meta(matches!(name, "action" | "ip" | "ipaddr"), false)))
             .into(),
         actions: ["off", "on", "status"].map(|name| (name.to_owned(), ActionMeta::default())).into(),
         ..Default::default()
@@ -287,13 +299,13 @@ spec: {{ agent: 'ocf:heartbeat:Dummy', {resource} }}
 #[test]
 fn a_resource_gets_the_documented_defaults() {
     let resource = resolved_resource("", "", "", "");
-    let operation = |name| &resource.operations[&name];
+    let settings_of = |name| &resource.operations[&name];
     assert_eq!(resource.operations.len(), 3);
-    assert_eq!(operation(OpName::Monitor).interval, Duration::from_secs(10));
-    assert_eq!(operation(OpName::Start).interval, Duration::ZERO);
+    assert_eq!(settings_of(OpName::Monitor).interval, Duration::from_secs(10));
+    assert_eq!(settings_of(OpName::Start).interval, Duration::ZERO);
     assert!(resource.operations.values().all(|operation| operation.timeout == Duration::from_secs(20)));
-    assert_eq!(operation(OpName::Monitor).on_fail, OnFail::Restart);
-    assert_eq!(operation(OpName::Stop).on_fail, OnFail::Fence);
+    assert_eq!(settings_of(OpName::Monitor).on_fail, OnFail::Restart);
+    assert_eq!(settings_of(OpName::Stop).on_fail, OnFail::Fence);
     assert_eq!((resource.failure.threshold, resource.failure.timeout), (3, Duration::from_secs(600)));
     assert_eq!((resource.stickiness, resource.priority, resource.managed), (1, 0, true));
     assert_eq!((resource.requires, resource.quorum_loss), (Requires::Fencing, QuorumLoss::Stop));
@@ -308,13 +320,17 @@ fn a_resource_gets_the_documented_defaults() {
 
 #[test]
 fn the_nearest_setting_wins_field_by_field() {
-    let (cluster, group, clone, resource) = ("stickiness: 1", "stickiness: 20", "stickiness: 300", "stickiness: 4000");
-    let defaults = format!("defaults: {{ {cluster}, priority: 7, failure: {{ timeout: 5m }} }}");
-    let stickiness_with =
-        |group: &str, clone: &str, resource: &str| resolved_resource(&defaults, group, clone, resource).stickiness;
-    assert_eq!(stickiness_with(group, clone, resource), 4000);
-    assert_eq!(stickiness_with(group, clone, ""), 20);
-    assert_eq!(stickiness_with("", clone, ""), 300);
+    let cluster_setting = "stickiness: 1";
+    let group_setting = "stickiness: 20";
+    let clone_setting = "stickiness: 300";
+    let resource_setting = "stickiness: 4000";
+    let defaults = format!("defaults: {{ {cluster_setting}, priority: 7, failure: {{ timeout: 5m }} }}");
+    let stickiness_with = |group_setting: &str, clone_setting: &str, resource_setting: &str| {
+        resolved_resource(&defaults, group_setting, clone_setting, resource_setting).stickiness
+    };
+    assert_eq!(stickiness_with(group_setting, clone_setting, resource_setting), 4000);
+    assert_eq!(stickiness_with(group_setting, clone_setting, ""), 20);
+    assert_eq!(stickiness_with("", clone_setting, ""), 300);
     assert_eq!(stickiness_with("", "", ""), 1);
 
     let merged_resource = resolved_resource(
@@ -404,17 +420,19 @@ fn large_tree(resource_count: usize) -> Vec<SourceFile> {
     vec![file("large.yaml", text)]
 }
 
+fn measure_load_time(resource_count: usize) -> Duration {
+    let files = large_tree(resource_count);
+    let started_at = Instant::now();
+    assert!(load(&files, &AgentCatalogue::default()).spec.is_some());
+    started_at.elapsed()
+}
+
 /// Ten times as many resources may take 60 times as long to load. Only a quadratic algorithm exceeds that limit.
 #[test]
 fn time_grows_with_the_size_and_not_with_its_square() {
-    let time = |resources| {
-        let files = large_tree(resources);
-        let started_at = Instant::now();
-        assert!(load(&files, &AgentCatalogue::default()).spec.is_some());
-        started_at.elapsed()
-    };
-    let (small, large) = (time(300).max(Duration::from_millis(20)), time(3_000));
-    assert!(large < small * 60, "{small:?} for 300 and {large:?} for 3,000 resources");
+    let time_for_300 = measure_load_time(300).max(Duration::from_millis(20));
+    let time_for_3000 = measure_load_time(3_000);
+    assert!(time_for_3000 < time_for_300 * 60, "{time_for_300:?} for 300 and {time_for_3000:?} for 3,000 resources");
 }
 
 #[test]
@@ -426,10 +444,13 @@ fn measure_loading_ten_thousand_documents() {
     println!("{:?} for {} documents", started_at.elapsed(), loaded.spec.unwrap().origins.len());
 }
 
+fn numbered_lines(count: usize, make_line: fn(usize) -> String) -> String {
+    (0..count).map(make_line).collect::<String>()
+}
+
 #[test]
 #[ignore = "a measurement"]
 fn hostile_files_take_time_in_proportion() {
-    let numbered = |count: usize, make_line: fn(usize) -> String| (0..count).map(make_line).collect::<String>();
     let texts = [
         "- ".repeat(500_000),
         "? ".repeat(500_000),
@@ -446,15 +467,15 @@ fn hostile_files_take_time_in_proportion() {
         " ".repeat(1_000_000),
         "a".repeat(1_000_000),
         "---\nkind: x\n".repeat(80_000),
-        numbered(100_000, |n| format!("k{n}: v\n")),
-        numbered(60_000, |n| {
+        numbered_lines(100_000, |n| format!("k{n}: v\n")),
+        numbered_lines(60_000, |n| {
             format!(
                 "---\nkind: Group\napiVersion: {API_VERSION}\nmetadata: {{name: g{n}}}\nspec: {{members: [x{n}]}}\n"
             )
         }),
         format!(
             "kind: Group\napiVersion: {API_VERSION}\nmetadata: {{name: g}}\nspec: {{members: [{}]}}\n",
-            numbered(60_000, |n| format!("x{n}, "))
+            numbered_lines(60_000, |n| format!("x{n}, "))
         ),
     ];
     for text in texts {
@@ -489,17 +510,17 @@ fn installed_metadata(agent: &str) -> Option<AgentMetadata> {
     let document = roxmltree::Document::parse_with_options(&text, options).unwrap();
     let mut metadata = AgentMetadata { name: agent.into(), ..Default::default() };
     for node in document.descendants() {
-        let name = || node.attribute("name").unwrap_or_default().to_owned();
+        let name_attribute = || node.attribute("name").unwrap_or_default().to_owned();
         if node.has_tag_name("parameter") {
             let is_set = |key| node.attribute(key) == Some("1");
             let content = node.children().find(|child| child.has_tag_name("content"));
             let default = content.and_then(|content| content.attribute("default")).map(str::to_owned);
             let meta =
                 ParameterMeta { required: is_set("required"), unique: is_set("unique"), default, ..Default::default() };
-            metadata.parameters.insert(name(), meta);
+            metadata.parameters.insert(name_attribute(), meta);
         } else if node.has_tag_name("action") {
             let timeout = node.attribute("timeout").and_then(|text| hafen_model::duration::parse(text).ok());
-            metadata.actions.entry(name()).or_insert(ActionMeta { timeout, interval: None });
+            metadata.actions.entry(name_attribute()).or_insert(ActionMeta { timeout, interval: None });
         }
     }
     Some(metadata)
@@ -525,32 +546,39 @@ fn examples_suit_the_agents_of_this_machine() {
     }
 }
 
+fn resource_name_list(first_number: usize, count: usize) -> String {
+    (first_number..first_number + count).map(|n| format!("r{n}")).collect::<Vec<_>>().join(", ")
+}
+
+fn order_of_two_sets(name: &str, member_count: usize) -> String {
+    format!(
+        "apiVersion: hafen/v1alpha1\nkind: Order\nmetadata: {{ name: {name} }}\nspec: {{ sets: [{{ members: [{}], \
+             sequential: false }}, {{ members: [{}], sequential: false }}] }}\n---\n",
+        resource_name_list(0, member_count),
+        resource_name_list(10_000, member_count)
+    )
+}
+
+fn limit_messages(text: String) -> Vec<String> {
+    let loaded = load(&[file("a.yaml", text)], &AgentCatalogue::default());
+    assert!(loaded.spec.is_none());
+    loaded
+        .diagnostics
+        .into_iter()
+        .filter(|diagnostic| diagnostic.code == "HA0106")
+        .map(|diagnostic| diagnostic.message)
+        .collect()
+}
+
 #[test]
 fn sets_that_expand_to_too_many_pairs_are_refused_at_once() {
-    let names =
-        |from: usize, count: usize| (from..from + count).map(|n| format!("r{n}")).collect::<Vec<_>>().join(", ");
-    let order = |name: &str, members: usize| {
-        format!(
-            "apiVersion: hafen/v1alpha1\nkind: Order\nmetadata: {{ name: {name} }}\nspec: {{ sets: [{{ members: [{}], \
-             sequential: false }}, {{ members: [{}], sequential: false }}] }}\n---\n",
-            names(0, members),
-            names(10_000, members)
-        )
-    };
-    let messages = |text: String| -> Vec<String> {
-        let loaded = load(&[file("a.yaml", text)], &AgentCatalogue::default());
-        assert!(loaded.spec.is_none());
-        loaded
-            .diagnostics
-            .into_iter()
-            .filter(|diagnostic| diagnostic.code == "HA0106")
-            .map(|diagnostic| diagnostic.message)
-            .collect()
-    };
-    assert_eq!(messages(order("wide", 750)), ["these sets stand for 562500 pairs; the limit is 10000"]);
-    assert_eq!(messages(order("fits", 100)), Vec::<String>::new());
-    let many_orders: String = (0..6).map(|n| order(&format!("o{n}"), 100)).collect();
-    assert_eq!(messages(many_orders), ["with these, all sets stand for 60000 pairs; the limit is 50000"]);
+    assert_eq!(
+        limit_messages(order_of_two_sets("wide", 750)),
+        ["these sets stand for 562500 pairs; the limit is 10000"]
+    );
+    assert_eq!(limit_messages(order_of_two_sets("fits", 100)), Vec::<String>::new());
+    let many_orders: String = (0..6).map(|n| order_of_two_sets(&format!("o{n}"), 100)).collect();
+    assert_eq!(limit_messages(many_orders), ["with these, all sets stand for 60000 pairs; the limit is 50000"]);
 }
 
 proptest! {

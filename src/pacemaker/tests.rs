@@ -38,7 +38,7 @@ fn dummy_primitive(id: &str, children: &str) -> String {
 /// The XML of a resource's operation history. Each of `operations` has the form
 /// `OPERATION/INTERVAL_MS/EXIT_CODE/EXPECTED_EXIT_CODE`, and the oldest comes first.
 fn history_xml(resource: &str, operations: &[&str]) -> String {
-    let op = |(call, op): (usize, &&str)| {
+    let operation_xml = |(call, op): (usize, &&str)| {
         let parts: Vec<&str> = op.split('/').collect();
         format!(
             r#"<lrm_rsc_op id="{resource}_{call}" operation="{}" interval="{}" rc-code="{}" op-status="0" call-id="{call}"
@@ -46,7 +46,7 @@ fn history_xml(resource: &str, operations: &[&str]) -> String {
             parts[0], parts[1], parts[2], parts[3]
         )
     };
-    let operations: String = operations.iter().enumerate().map(op).collect();
+    let operations: String = operations.iter().enumerate().map(operation_xml).collect();
     format!(
         r#"<lrm id="1"><lrm_resources><lrm_resource id="{resource}" class="ocf" provider="pacemaker" type="Dummy">{operations}</lrm_resource></lrm_resources></lrm>"#
     )
@@ -87,39 +87,48 @@ fn a_member_inherits_settings_and_priority_from_its_group() {
     assert!(imported.spec.groups["g"].rank < member_resource.rank);
 }
 
+fn instance_attributes(pairs: String) -> String {
+    format!("<instance_attributes id=\"i\">{pairs}</instance_attributes>")
+}
+
 #[test]
 fn members_get_the_parameters_of_their_group_and_clone_and_the_nearest_count() {
-    let block = |pairs: String| format!("<instance_attributes id=\"i\">{pairs}</instance_attributes>");
-    let members = dummy_primitive("x", &block(nvpair("delay", "own"))) + &dummy_primitive("y", "");
-    let group =
-        format!(r#"<group id="g">{}{members}</group>"#, block(nvpair("delay", "group") + &nvpair("fake", "group")));
-    let clone =
-        format!(r#"<clone id="c">{}{group}</clone>"#, block(nvpair("fake", "clone") + &nvpair("state", "clone")));
+    let members = dummy_primitive("x", &instance_attributes(nvpair("delay", "own"))) + &dummy_primitive("y", "");
+    let group = format!(
+        r#"<group id="g">{}{members}</group>"#,
+        instance_attributes(nvpair("delay", "group") + &nvpair("fake", "group"))
+    );
+    let clone = format!(
+        r#"<clone id="c">{}{group}</clone>"#,
+        instance_attributes(nvpair("fake", "clone") + &nvpair("state", "clone"))
+    );
     let imported = import_cib("", &clone, "", "");
-    let params = |name: &str| {
+    let format_params_of = |name: &str| {
         let pairs = imported.spec.resources[name].params.iter().map(|(name, value)| format!("{name}={value}"));
         pairs.collect::<Vec<_>>().join(" ")
     };
-    assert_eq!(params("x"), "delay=own fake=group state=clone");
-    assert_eq!(params("y"), "delay=group fake=group state=clone");
+    assert_eq!(format_params_of("x"), "delay=own fake=group state=clone");
+    assert_eq!(format_params_of("y"), "delay=group fake=group state=clone");
     assert!(imported.omissions.is_empty(), "{:?}", imported.omissions);
+}
+
+fn target_role_in_clone(primitive_meta: &str, clone_meta: &str) -> TargetRole {
+    let clone = format!(
+        r#"<clone id="c">{}{}</clone>"#,
+        meta_attributes(clone_meta),
+        dummy_primitive("x", &meta_attributes(primitive_meta))
+    );
+    import_cib("", &clone, "", "").spec.resources["x"].target_role
 }
 
 #[test]
 fn the_nearest_target_role_counts_and_default_means_unset() {
-    let role = |own_meta: &str, clones: &str| {
-        let clone = format!(
-            r#"<clone id="c">{}{}</clone>"#,
-            meta_attributes(clones),
-            dummy_primitive("x", &meta_attributes(own_meta))
-        );
-        import_cib("", &clone, "", "").spec.resources["x"].target_role
-    };
-    let (started, stopped) = (nvpair("target-role", "Started"), nvpair("target-role", "Stopped"));
-    assert_eq!(role(&started, &stopped), TargetRole::Started);
-    assert_eq!(role("", &stopped), TargetRole::Stopped);
-    assert_eq!(role(&stopped, &started), TargetRole::Stopped);
-    assert_eq!(role(&nvpair("target-role", "#default"), &stopped), TargetRole::Stopped);
+    let started_pair = nvpair("target-role", "Started");
+    let stopped_pair = nvpair("target-role", "Stopped");
+    assert_eq!(target_role_in_clone(&started_pair, &stopped_pair), TargetRole::Started);
+    assert_eq!(target_role_in_clone("", &stopped_pair), TargetRole::Stopped);
+    assert_eq!(target_role_in_clone(&stopped_pair, &started_pair), TargetRole::Stopped);
+    assert_eq!(target_role_in_clone(&nvpair("target-role", "#default"), &stopped_pair), TargetRole::Stopped);
 }
 
 #[test]
@@ -132,32 +141,37 @@ fn a_rule_names_its_nodes_and_infinity_leaves_others_to_fall_back_on() {
     assert_eq!(location.nodes, hafen_model::NodeSelector::Names(vec!["a".into()]));
 }
 
+fn node_name_rule_xml(id: &str, node: &str, score: &str) -> String {
+    let name = format!(r##"<expression id="e{id}" attribute="#uname" operation="eq" value="{node}"/>"##);
+    format!(r#"<rule id="{id}" score="{score}">{name}</rule>"#)
+}
+
 #[test]
 fn several_rules_with_exclusive_discovery_forbid_no_node_of_another_constraint() {
-    let rule = |id: &str, node: &str, score: &str| {
-        let name = format!(r##"<expression id="e{id}" attribute="#uname" operation="eq" value="{node}"/>"##);
-        format!(r#"<rule id="{id}" score="{score}">{name}</rule>"#)
-    };
-    let rules = rule("r1", "a", "10") + &rule("r2", "b", "20");
+    let rules = node_name_rule_xml("r1", "a", "10") + &node_name_rule_xml("r2", "b", "20");
     let location = format!(r#"<rsc_location id="l" rsc="x" resource-discovery="exclusive">{rules}</rsc_location>"#);
     let imported = import_cib("", &dummy_primitive("x", ""), &location, "");
     assert!(imported.spec.locations.values().all(|location| location.strength == Strength::Preferred));
-    let exclusive = |location: &&Location| location.discovery == Discovery::Exclusive;
-    let exclusive: Vec<&Location> = imported.spec.locations.values().filter(exclusive).collect();
+    let is_exclusive = |location: &&Location| location.discovery == Discovery::Exclusive;
+    let exclusive_locations: Vec<&Location> = imported.spec.locations.values().filter(is_exclusive).collect();
     let both_nodes = NodeSelector::Names(vec!["a".into(), "b".into()]);
-    assert!(matches!(exclusive.as_slice(), [only] if only.nodes == both_nodes && only.weight == 0), "{exclusive:?}");
+    assert!(
+        matches!(exclusive_locations.as_slice(), [only] if only.nodes == both_nodes && only.weight == 0),
+        "{exclusive_locations:?}"
+    );
+}
+
+fn resource_set_xml(id: &str, members: [&str; 2], extra_attrs: &str) -> String {
+    let [first, second] = members;
+    format!(
+        r#"<resource_set id="{id}" {extra_attrs}><resource_ref id="{first}"/><resource_ref id="{second}"/></resource_set>"#
+    )
 }
 
 #[test]
 fn sets_are_taken_apart_into_pairs() {
-    let set = |id: &str, members: [&str; 2], extra_attrs: &str| {
-        let [first, second] = members;
-        format!(
-            r#"<resource_set id="{id}" {extra_attrs}><resource_ref id="{first}"/><resource_ref id="{second}"/></resource_set>"#
-        )
-    };
     let resources: String = ["w", "x", "y", "z"].iter().map(|id| dummy_primitive(id, "")).collect();
-    let sets = set("s", ["w", "x"], "") + &set("t", ["y", "z"], r#"sequential="false""#);
+    let sets = resource_set_xml("s", ["w", "x"], "") + &resource_set_xml("t", ["y", "z"], r#"sequential="false""#);
     let order = format!(r#"<rsc_order id="o" kind="Optional">{sets}</rsc_order>"#);
     let imported = import_cib("", &resources, &order, "");
     let pairs: Vec<(&str, &str)> =
@@ -183,28 +197,29 @@ fn a_running_resource_becomes_a_claim_and_a_stopped_one_a_probe() {
     assert_eq!(imported.state.probes.len(), 1);
 }
 
+fn claim_has_failure(operations: &[&str]) -> Option<bool> {
+    let imported = import_cib("", &dummy_primitive("x", ""), "", &history_xml("x", operations));
+    imported.state.claims.values().next().map(|claim| claim.failure.is_some())
+}
+
 #[test]
 fn an_unexpected_result_is_a_failure_and_a_stop_clears_it() {
-    let failed = |operations: &[&str]| {
-        let imported = import_cib("", &dummy_primitive("x", ""), "", &history_xml("x", operations));
-        imported.state.claims.values().next().map(|claim| claim.failure.is_some())
-    };
-    assert_eq!(failed(&["start/0/0/0", "monitor/10000/7/0"]), Some(true));
-    assert_eq!(failed(&["monitor/0/0/7"]), Some(false));
-    assert_eq!(failed(&["start/0/1/0"]), Some(true));
-    assert_eq!(failed(&["start/0/1/0", "stop/0/0/0"]), None);
+    assert_eq!(claim_has_failure(&["start/0/0/0", "monitor/10000/7/0"]), Some(true));
+    assert_eq!(claim_has_failure(&["monitor/0/0/7"]), Some(false));
+    assert_eq!(claim_has_failure(&["start/0/1/0"]), Some(true));
+    assert_eq!(claim_has_failure(&["start/0/1/0", "stop/0/0/0"]), None);
 }
 
 #[test]
 fn a_failed_stop_fences_where_it_can_and_blocks_where_it_cannot() {
     let operations = history_xml("x", &["start/0/0/0", "stop/0/1/0"]);
-    let failure = |fencing: &str| {
+    let fence_and_block_flags_with = |fencing: &str| {
         let imported = import_cib(&nvpair("stonith-enabled", fencing), &dummy_primitive("x", ""), "", &operations);
         let failure = imported.state.claims.values().next().and_then(|claim| claim.failure.clone()).unwrap();
         (failure.fence, failure.blocked)
     };
-    assert_eq!(failure("true"), (true, false));
-    assert_eq!(failure("false"), (false, true));
+    assert_eq!(fence_and_block_flags_with("true"), (true, false));
+    assert_eq!(fence_and_block_flags_with("false"), (false, true));
 }
 
 #[test]
@@ -225,47 +240,53 @@ fn a_clone_instance_keeps_its_recorded_number() {
     assert_eq!(imported.state.claims.keys().next().unwrap().to_string(), "x:1@a");
 }
 
+fn imported_membership(state: &str, options: &str) -> Option<Membership> {
+    let text = format!(
+        r#"<cib><configuration><crm_config><cluster_property_set id="o">{options}</cluster_property_set></crm_config>
+            <nodes><node id="1" uname="a"/></nodes></configuration><status>{state}</status></cib>"#
+    );
+    let imported = import(&text, None).unwrap();
+    imported.state.nodes.get(&NodeId::new("a")).map(|node| node.membership)
+}
+
+fn node_state_xml(attributes: &str) -> String {
+    format!(r#"<node_state id="1" {attributes}/>"#)
+}
+
 #[test]
 fn nodes_are_online_unclean_or_gone() {
-    let membership = |state: &str, options: &str| {
-        let text = format!(
-            r#"<cib><configuration><crm_config><cluster_property_set id="o">{options}</cluster_property_set></crm_config>
-            <nodes><node id="1" uname="a"/></nodes></configuration><status>{state}</status></cib>"#
-        );
-        let imported = import(&text, None).unwrap();
-        imported.state.nodes.get(&NodeId::new("a")).map(|node| node.membership)
-    };
-    let state = |attributes: &str| format!(r#"<node_state id="1" {attributes}/>"#);
     let member_attrs = r#"join="member" expected="member""#;
-    let membership_with = |attributes: &str| membership(&state(&format!("{attributes} {member_attrs}")), "");
+    let membership_with =
+        |attributes: &str| imported_membership(&node_state_xml(&format!("{attributes} {member_attrs}")), "");
     assert_eq!(membership_with(r#"in_ccm="1700000000" crmd="1700000000""#), Some(Membership::Online));
     assert_eq!(membership_with(r#"in_ccm="false" crmd="offline""#), Some(Membership::Suspect));
     assert_eq!(membership_with(r#"in_ccm="true" crmd="offline""#), Some(Membership::Suspect));
     assert_eq!(
-        membership(&state(r#"in_ccm="false" crmd="offline" join="down" expected="down""#), ""),
+        imported_membership(&node_state_xml(r#"in_ccm="false" crmd="offline" join="down" expected="down""#), ""),
         Some(Membership::Left)
     );
     assert_eq!(
-        membership(&state(r#"in_ccm="true" crmd="online" join="pending" expected="down""#), ""),
+        imported_membership(&node_state_xml(r#"in_ccm="true" crmd="online" join="pending" expected="down""#), ""),
         Some(Membership::Joining)
     );
-    assert_eq!(membership("", ""), Some(Membership::Suspect));
-    assert_eq!(membership("", &nvpair("startup-fencing", "false")), None);
+    assert_eq!(imported_membership("", ""), Some(Membership::Suspect));
+    assert_eq!(imported_membership("", &nvpair("startup-fencing", "false")), None);
+}
+
+fn cib_with_colocation(fencing: &str, status: &str) -> String {
+    let resources = dummy_primitive("x", "") + &dummy_primitive("y", "");
+    let constraint = r#"<rsc_colocation id="k" score="INFINITY" rsc="y" with-rsc="x"/>"#;
+    format!(
+        r#"<cib have-quorum="0" colour="red"><configuration><crm_config><cluster_property_set id="o">{}
+            </cluster_property_set></crm_config>{NODES}<resources>{resources}</resources>
+            <constraints>{constraint}</constraints></configuration>{status}</cib>"#,
+        nvpair("stonith-enabled", fencing)
+    )
 }
 
 #[test]
 fn without_a_status_all_nodes_are_up_and_nothing_runs() {
-    let text = |fencing: &str, status: &str| {
-        let resources = dummy_primitive("x", "") + &dummy_primitive("y", "");
-        let constraint = r#"<rsc_colocation id="k" score="INFINITY" rsc="y" with-rsc="x"/>"#;
-        format!(
-            r#"<cib have-quorum="0" colour="red"><configuration><crm_config><cluster_property_set id="o">{}
-            </cluster_property_set></crm_config>{NODES}<resources>{resources}</resources>
-            <constraints>{constraint}</constraints></configuration>{status}</cib>"#,
-            nvpair("stonith-enabled", fencing)
-        )
-    };
-    let imported = import(&text("false", ""), None).unwrap();
+    let imported = import(&cib_with_colocation("false", ""), None).unwrap();
     assert!(
         imported.state.nodes.values().all(|node| node.membership == Membership::Online),
         "{:?}",
@@ -277,7 +298,7 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
     let starts: Vec<&str> = transition.actions.iter().map(|action| action.resource.as_str()).collect();
     assert_eq!(starts, ["x", "y"], "{transition:?}");
 
-    let imported = import(&text("true", "<status/>"), None).unwrap();
+    let imported = import(&cib_with_colocation("true", "<status/>"), None).unwrap();
     assert!(
         imported.state.nodes.values().all(|node| node.membership == Membership::Suspect),
         "{:?}",
@@ -290,14 +311,17 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
     );
 }
 
+fn ticket_xml(policy: &str) -> String {
+    format!(r#"<rsc_ticket id="t" rsc="x" ticket="T" loss-policy="{policy}"/>"#)
+}
+
 #[test]
 fn a_ticket_has_its_resources_and_its_loss_policy() {
-    let ticket = |policy: &str| format!(r#"<rsc_ticket id="t" rsc="x" ticket="T" loss-policy="{policy}"/>"#);
     let start_history = history_xml("x", &["start/0/0/0"]);
-    let import_with = |policy: &str| import_cib("", &dummy_primitive("x", ""), &ticket(policy), &start_history);
-    let policy = |name: &str| import_with(name).spec.tickets["t"].on_loss;
+    let import_with = |policy: &str| import_cib("", &dummy_primitive("x", ""), &ticket_xml(policy), &start_history);
+    let on_loss_for = |name: &str| import_with(name).spec.tickets["t"].on_loss;
     assert_eq!(
-        ["stop", "freeze", "fence", "what"].map(policy),
+        ["stop", "freeze", "fence", "what"].map(on_loss_for),
         [OnLoss::Stop, OnLoss::Freeze, OnLoss::Fence, OnLoss::Stop]
     );
     assert_eq!(import_with("stop").spec.tickets["t"].resources, ["x".into()]);
@@ -324,7 +348,7 @@ fn a_bundle_is_a_clone_whose_parts_keep_pacemakers_names() {
 }
 
 #[test]
-fn unsupported_elements_are_reported_as_losses() {
+fn unsupported_elements_are_reported() {
     let imported = import_cib("", "<mystery id=\"m\"/>", r#"<rsc_order id="o" first="m" then="m"/>"#, "");
     let reported_omissions: Vec<(&str, bool)> =
         imported.omissions.iter().map(|omission| (omission.element.as_str(), omission.changes_plan)).collect();
@@ -359,16 +383,23 @@ fn where_x_runs(transition: &hafen_plan::TransitionOutcome) -> Vec<&str> {
     transition.placement.get("x").into_iter().flat_map(|nodes| nodes.keys().map(|node| node.as_str())).collect()
 }
 
+fn planned_nodes_after(operations: &[&str]) -> String {
+    where_x_runs(&plan_for_history("", operations)).join(" ")
+}
+
 #[test]
 fn some_exit_statuses_ban_a_node_and_one_bans_all() {
-    let runs = |operations: &[&str]| where_x_runs(&plan_for_history("", operations)).join(" ");
-    assert_eq!(runs(&["start/0/1/0"]), "a", "an error is tried again");
+    assert_eq!(planned_nodes_after(&["start/0/1/0"]), "a", "an error is tried again");
     for rc in [2, 3, 4, 5] {
-        assert_eq!(runs(&[&format!("start/0/{rc}/0")]), "b", "start with {rc}");
+        assert_eq!(planned_nodes_after(&[&format!("start/0/{rc}/0")]), "b", "start with {rc}");
     }
-    assert_eq!(runs(&["start/0/0/0", "monitor/10000/3/0"]), "a", "a repeated monitor may not be implemented");
-    assert_eq!(runs(&["monitor/0/3/7"]), "b");
-    assert_eq!(runs(&["start/0/6/0"]), "", "not configured anywhere");
+    assert_eq!(
+        planned_nodes_after(&["start/0/0/0", "monitor/10000/3/0"]),
+        "a",
+        "a repeated monitor may not be implemented"
+    );
+    assert_eq!(planned_nodes_after(&["monitor/0/3/7"]), "b");
+    assert_eq!(planned_nodes_after(&["start/0/6/0"]), "", "not configured anywhere");
 }
 
 #[test]
@@ -385,43 +416,41 @@ fn an_unmanaged_resource_ignores_errors_but_can_be_seen_stopped() {
     assert!(where_x_runs(&plan_for_history(&unmanaged_meta, &["start/0/0/0", "monitor/10000/7/0"])).is_empty());
 }
 
+fn monitor_entry_xml(id: &str, rc: u32, timestamp_secs: u32) -> String {
+    format!(
+        r#"<lrm_rsc_op id="{id}" operation="monitor" interval="10000" rc-code="{rc}" op-status="0" call-id="5"
+            transition-key="1:1:0:x" last-rc-change="{timestamp_secs}"/>"#
+    )
+}
+
+fn is_failed_after_entries(first_entry: String, last_entry: String) -> bool {
+    let start_entry = r#"<lrm_rsc_op id="s" operation="start" interval="0" rc-code="0" op-status="0" call-id="2"
+            transition-key="1:1:0:x" op-digest="f2317cad3d54cec5d7d7aa7d0bf35cf8"/>"#;
+    let history = format!(
+        r#"<lrm id="1"><lrm_resources><lrm_resource id="x" class="ocf" provider="pacemaker" type="Dummy">{first_entry}{start_entry}{last_entry}</lrm_resource></lrm_resources></lrm>"#
+    );
+    import_cib("", &dummy_primitive("x", ""), "", &history).state.claims.values().all(|claim| claim.failure.is_some())
+}
+
 #[test]
 fn entries_of_a_recurring_operation_are_ordered_by_time() {
-    let op = |id: &str, rc: u32, timestamp_secs: u32| {
-        format!(
-            r#"<lrm_rsc_op id="{id}" operation="monitor" interval="10000" rc-code="{rc}" op-status="0" call-id="5"
-            transition-key="1:1:0:x" last-rc-change="{timestamp_secs}"/>"#
-        )
-    };
-    let failed = |first: String, second: String| {
-        let start = r#"<lrm_rsc_op id="s" operation="start" interval="0" rc-code="0" op-status="0" call-id="2"
-            transition-key="1:1:0:x" op-digest="f2317cad3d54cec5d7d7aa7d0bf35cf8"/>"#;
-        let history = format!(
-            r#"<lrm id="1"><lrm_resources><lrm_resource id="x" class="ocf" provider="pacemaker" type="Dummy">{first}{start}{second}</lrm_resource></lrm_resources></lrm>"#
-        );
-        import_cib("", &dummy_primitive("x", ""), "", &history)
-            .state
-            .claims
-            .values()
-            .all(|claim| claim.failure.is_some())
-    };
-    assert!(!failed(op("now", 0, 20), op("last_failure", 1, 10)));
-    assert!(failed(op("now", 0, 10), op("last_failure", 1, 20)));
+    assert!(!is_failed_after_entries(monitor_entry_xml("now", 0, 20), monitor_entry_xml("last_failure", 1, 10)));
+    assert!(is_failed_after_entries(monitor_entry_xml("now", 0, 10), monitor_entry_xml("last_failure", 1, 20)));
 }
 
 #[test]
 fn without_a_fence_device_nothing_is_done_if_fencing_is_enabled() {
     let stopped_meta = meta_attributes(&nvpair("target-role", "Stopped"));
     let start_history = history_xml("x", &["start/0/0/0"]);
-    let action_count = |options: &str| {
+    let count_actions_with = |options: &str| {
         let imported = import_cib(options, &dummy_primitive("x", &stopped_meta), "", &start_history);
         hafen_plan::transition(&imported.spec, &imported.state).actions.len()
     };
     assert_eq!(
         (
-            action_count(""),
-            action_count(&nvpair("stonith-enabled", "false")),
-            action_count(&nvpair("have-watchdog", "true"))
+            count_actions_with(""),
+            count_actions_with(&nvpair("stonith-enabled", "false")),
+            count_actions_with(&nvpair("have-watchdog", "true"))
         ),
         (0, 1, 1)
     );
@@ -439,9 +468,12 @@ fn a_changed_agent_causes_a_restart() {
     assert_eq!(actions.iter().map(|action| action.op).collect::<Vec<_>>(), [hafen_plan::TransitionOp::Restart]);
 }
 
+fn remote_connection_xml(id: &str) -> String {
+    format!(r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="remote"/>"#)
+}
+
 #[test]
 fn remote_nodes_guests_and_bundles_survive_a_round_trip() {
-    let connection = |id: &str| format!(r#"<primitive id="{id}" class="ocf" provider="pacemaker" type="remote"/>"#);
     let bundle = format!(
         r#"<bundle id="web">{}<podman image="i" replicas="2" options="-e A=1" promoted-max="1"/>
         <network ip-range-start="10.0.0.9" host-netmask="24" control-port="3121"><port-mapping id="p" port="80"/></network>
@@ -450,7 +482,7 @@ fn remote_nodes_guests_and_bundles_survive_a_round_trip() {
         dummy_primitive("httpd", &meta_attributes(&nvpair("priority", "4")))
     );
     let resources = [
-        connection("far"),
+        remote_connection_xml("far"),
         dummy_primitive("vm", &meta_attributes(&nvpair("remote-node", "guest"))),
         dummy_primitive("app", &meta_attributes(&nvpair("container", "vm2"))),
         dummy_primitive("vm2", ""),
@@ -473,24 +505,28 @@ fn round_trip_spec(imported: &CibImport) -> Spec {
     Spec { origins: BTreeMap::new(), ..spec }
 }
 
+fn started_resource_xml(id: &str, kind: &str) -> String {
+    format!(
+        r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="{kind}"><lrm_rsc_op id="{id}_0"
+            operation="start" interval="0" rc-code="0" op-status="0" call-id="1" transition-key="1:1:0:x"/></lrm_resource>"#
+    )
+}
+
+fn lrm_xml(children: String) -> String {
+    format!("<lrm><lrm_resources>{children}</lrm_resources></lrm>")
+}
+
 #[test]
 fn a_removed_guest_node_is_emptied_before_its_connection_stops() {
     let online_attrs = r#"in_ccm="true" crmd="online" join="member" expected="member""#;
-    let started_history = |id: &str, kind: &str| {
-        format!(
-            r#"<lrm_resource id="{id}" class="ocf" provider="pacemaker" type="{kind}"><lrm_rsc_op id="{id}_0"
-            operation="start" interval="0" rc-code="0" op-status="0" call-id="1" transition-key="1:1:0:x"/></lrm_resource>"#
-        )
-    };
-    let lrm = |children: String| format!("<lrm><lrm_resources>{children}</lrm_resources></lrm>");
     let text = format!(
         r#"<cib have-quorum="1"><configuration><crm_config><cluster_property_set id="o">{}</cluster_property_set></crm_config>
         {NODES}<resources/><constraints/></configuration><status>
         <node_state id="1" uname="a" {online_attrs}>{}</node_state><node_state id="2" uname="b" {online_attrs}/>
         <node_state id="guest" uname="guest" remote_node="true">{}</node_state></status></cib>"#,
         nvpair("stonith-enabled", "false"),
-        lrm(started_history("vm", "Dummy") + &started_history("guest", "remote")),
-        lrm(started_history("app", "Dummy")),
+        lrm_xml(started_resource_xml("vm", "Dummy") + &started_resource_xml("guest", "remote")),
+        lrm_xml(started_resource_xml("app", "Dummy")),
     );
     let imported = import(&text, None).unwrap();
     assert!(!imported.spec.nodes.contains_key("guest"));
@@ -500,11 +536,14 @@ fn a_removed_guest_node_is_emptied_before_its_connection_stops() {
     assert_eq!(stops, [("app", "guest"), ("guest", "a"), ("vm", "a")]);
 }
 
+fn monitor_xml(id: &str, extra_attrs: &str) -> String {
+    format!(r#"<op id="{id}" name="monitor" {extra_attrs}/>"#)
+}
+
 #[test]
-fn a_second_monitor_and_a_stopped_role_monitor_are_losses() {
-    let op = |id: &str, extra_attrs: &str| format!(r#"<op id="{id}" name="monitor" {extra_attrs}/>"#);
-    let stopped_monitor = op("s", r#"interval="30s" role="Stopped""#);
-    let operations = stopped_monitor + &op("a", r#"interval="10s""#) + &op("b", r#"interval="20s""#);
+fn a_second_monitor_and_a_stopped_role_monitor_are_reported() {
+    let stopped_monitor = monitor_xml("s", r#"interval="30s" role="Stopped""#);
+    let operations = stopped_monitor + &monitor_xml("a", r#"interval="10s""#) + &monitor_xml("b", r#"interval="20s""#);
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
     let messages: Vec<&str> = imported.omissions.iter().map(|omission| omission.message.as_str()).collect();
     assert!(messages.contains(&"one monitor of each role is kept, the first: not that of every 20s"), "{messages:?}");
@@ -514,16 +553,18 @@ fn a_second_monitor_and_a_stopped_role_monitor_are_losses() {
     assert!(!imported.has_plan_changing_omission());
 }
 
+fn monitor_with_depth_xml(id: &str, extra_attrs: &str, depth: &str) -> String {
+    let depth = format!(r#"<nvpair id="{id}-l" name="OCF_CHECK_LEVEL" value="{depth}"/>"#);
+    let depth = format!(r#"<instance_attributes id="{id}-p">{depth}</instance_attributes>"#);
+    format!(r#"<op id="{id}" name="monitor" {extra_attrs}>{depth}</op>"#)
+}
+
 #[test]
 fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
-    let op = |id: &str, extra_attrs: &str, depth: &str| {
-        let depth = format!(r#"<nvpair id="{id}-l" name="OCF_CHECK_LEVEL" value="{depth}"/>"#);
-        let depth = format!(r#"<instance_attributes id="{id}-p">{depth}</instance_attributes>"#);
-        format!(r#"<op id="{id}" name="monitor" {extra_attrs}>{depth}</op>"#)
-    };
     let plain_monitor = r#"<op id="u" name="monitor" interval="10s"/>"#;
-    let operations =
-        op("a", r#"interval="5m" timeout="60s""#, "20") + plain_monitor + &op("b", r#"interval="10m""#, "10");
+    let operations = monitor_with_depth_xml("a", r#"interval="5m" timeout="60s""#, "20")
+        + plain_monitor
+        + &monitor_with_depth_xml("b", r#"interval="10m""#, "10");
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
     let deep_monitor = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
     assert_eq!(imported.spec.depths["x"], MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
@@ -561,33 +602,46 @@ fn extreme_timestamps_do_not_overflow() {
     }
 }
 
+fn plan_changing_omissions(resources: &str, constraints: &str) -> Vec<String> {
+    let import = import_cib("", resources, constraints, "");
+    import.omissions.iter().filter(|omission| omission.changes_plan).map(ToString::to_string).collect()
+}
+
+fn large_set_members(first_number: usize) -> impl Iterator<Item = String> {
+    (first_number..first_number + 750).map(|n| format!("r{n}"))
+}
+
+fn large_set_xml(first_number: usize) -> String {
+    let members: String =
+        large_set_members(first_number).map(|name| format!(r#"<resource_ref id="{name}"/>"#)).collect();
+    format!(r#"<resource_set id="s{first_number}" sequential="false">{members}</resource_set>"#)
+}
+
+fn clone_xml(max: &str, unique: &str) -> String {
+    let meta = meta_attributes(&(nvpair("clone-max", max) + &nvpair("globally-unique", unique)));
+    format!(r#"<clone id="c">{meta}{}</clone>"#, dummy_primitive("r", ""))
+}
+
 #[test]
-fn counts_above_the_limits_are_reported_as_losses() {
-    let omissions = |resources: &str, constraints: &str| -> Vec<String> {
-        let import = import_cib("", resources, constraints, "");
-        import.omissions.iter().filter(|omission| omission.changes_plan).map(ToString::to_string).collect()
-    };
-    let names = |from: usize| (from..from + 750).map(|n| format!("r{n}"));
-    let primitives: String = names(0).chain(names(1000)).map(|name| dummy_primitive(&name, "")).collect();
-    let set = |from: usize| {
-        let members: String = names(from).map(|name| format!(r#"<resource_ref id="{name}"/>"#)).collect();
-        format!(r#"<resource_set id="s{from}" sequential="false">{members}</resource_set>"#)
-    };
-    let order = format!(r#"<rsc_order id="wide">{}{}</rsc_order>"#, set(0), set(1000));
-    let reported_omissions = omissions(&primitives, &order);
+fn counts_above_the_limits_are_reported() {
+    let primitives: String =
+        large_set_members(0).chain(large_set_members(1000)).map(|name| dummy_primitive(&name, "")).collect();
+    let order = format!(r#"<rsc_order id="wide">{}{}</rsc_order>"#, large_set_xml(0), large_set_xml(1000));
+    let reported_omissions = plan_changing_omissions(&primitives, &order);
     assert!(reported_omissions.len() == 1 && reported_omissions[0].contains("562500 pairs"), "{reported_omissions:?}");
 
-    let clone_xml = |max: &str, unique: &str| {
-        let meta = meta_attributes(&(nvpair("clone-max", max) + &nvpair("globally-unique", unique)));
-        format!(r#"<clone id="c">{meta}{}</clone>"#, dummy_primitive("r", ""))
-    };
-    let reported_omissions = omissions(&clone_xml("20000", "true"), "");
+    let reported_omissions = plan_changing_omissions(&clone_xml("20000", "true"), "");
     assert!(
         reported_omissions.len() == 1 && reported_omissions[0].contains("clone c: of its copies 10000 are planned"),
         "{reported_omissions:?}"
     );
-    assert_eq!(omissions(&clone_xml("INFINITY", "false"), ""), Vec::<String>::new(), "there is one per node at most");
-    let reported_omissions = omissions(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
+    assert_eq!(
+        plan_changing_omissions(&clone_xml("INFINITY", "false"), ""),
+        Vec::<String>::new(),
+        "there is one per node at most"
+    );
+    let reported_omissions =
+        plan_changing_omissions(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
     assert!(
         reported_omissions.len() == 1 && reported_omissions[0].contains("of its replicas 1000 are planned"),
         "{reported_omissions:?}"
@@ -602,14 +656,21 @@ fn an_id_with_an_empty_instance_number_gives_a_readable_state() {
     assert!(text.contains("db:"), "{text}");
 }
 
+fn order_xml(id: &str, kind: &str) -> String {
+    format!(r#"<rsc_order id="{id}" first="x" then="y" kind="{kind}"/>"#)
+}
+
 #[test]
 fn of_two_orders_between_the_same_resources_the_first_counts() {
-    let order = |id: &str, kind: &str| format!(r#"<rsc_order id="{id}" first="x" then="y" kind="{kind}"/>"#);
     let resources = [dummy_primitive("x", ""), dummy_primitive("y", "")].concat();
-    let imported = import_cib("", &resources, &[order("z", "Optional"), order("a", "Mandatory")].concat(), "");
+    let imported = import_cib("", &resources, &[order_xml("z", "Optional"), order_xml("a", "Mandatory")].concat(), "");
     let orders: Vec<(&str, OrderStrength)> =
         imported.spec.orders.iter().map(|(name, order)| (name.as_str(), order.strength)).collect();
     assert_eq!(orders, [("z", OrderStrength::Advisory)]);
+}
+
+fn promoted_location_xml(discovery: &str) -> String {
+    format!(r#"<rsc_location id="l" rsc="c" node="a" score="5" role="Promoted" resource-discovery="{discovery}"/>"#)
 }
 
 #[test]
@@ -619,14 +680,11 @@ fn an_exclusive_location_of_the_promoted_role_leaves_no_node() {
         meta_attributes(&nvpair("promotable", "true")),
         dummy_primitive("x", "")
     );
-    let location = |discovery: &str| {
-        format!(r#"<rsc_location id="l" rsc="c" node="a" score="5" role="Promoted" resource-discovery="{discovery}"/>"#)
-    };
-    let placed = |discovery: &str| {
-        let imported = import_cib(&nvpair("stonith-enabled", "false"), &clone, &location(discovery), "");
+    let count_placed_with = |discovery: &str| {
+        let imported = import_cib(&nvpair("stonith-enabled", "false"), &clone, &promoted_location_xml(discovery), "");
         hafen_plan::transition(&imported.spec, &imported.state).placement.len()
     };
-    assert_eq!([placed("always"), placed("exclusive")], [1, 0]);
+    assert_eq!([count_placed_with("always"), count_placed_with("exclusive")], [1, 0]);
 }
 
 #[test]

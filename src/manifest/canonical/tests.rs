@@ -146,6 +146,15 @@ fn repository_manifests() -> Vec<(PathBuf, String)> {
     texts
 }
 
+fn codes_and_waiver_reasons(text: &str) -> (Vec<String>, Vec<String>) {
+    let loaded = load(&[file(text)], &AgentCatalogue::default());
+    let mut codes: Vec<String> = loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect();
+    codes.sort();
+    let mut waived_reasons: Vec<String> = loaded.waived.into_iter().map(|waived| waived.reason).collect();
+    waived_reasons.sort();
+    (codes, waived_reasons)
+}
+
 #[test]
 fn formatting_keeps_the_findings_of_every_manifest_in_the_repository() {
     let texts = repository_manifests();
@@ -157,19 +166,9 @@ fn formatting_keeps_the_findings_of_every_manifest_in_the_repository() {
                 formatted_count += 1;
                 // Compare only the codes of findings and the reasons of waivers. Formatting moves lines and columns,
                 // and some messages name those.
-                let findings = |text: &str| {
-                    let loaded = load(&[file(text)], &AgentCatalogue::default());
-                    let mut codes: Vec<String> =
-                        loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect();
-                    codes.sort();
-                    let mut waived_reasons: Vec<String> =
-                        loaded.waived.into_iter().map(|waived| waived.reason).collect();
-                    waived_reasons.sort();
-                    (codes, waived_reasons)
-                };
                 assert_eq!(
-                    findings(&text),
-                    findings(&formatted_text),
+                    codes_and_waiver_reasons(&text),
+                    codes_and_waiver_reasons(&formatted_text),
                     "{}:\n{text}\nformatted:\n{formatted_text}",
                     path.display()
                 );

@@ -5,15 +5,14 @@ use hafen_model::spec::guest::domain_path;
 use hafen_model::{AgentCatalogue, OpName, QuorumLoss, Spec};
 use std::time::Duration;
 
+fn guest_manifest((name, spec): &(&str, &str)) -> String {
+    format!("---\napiVersion: hafen/v1alpha1\nkind: VirtualMachine\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n")
+}
+
 fn manifest_files(guests: &[(&str, &str)]) -> Vec<SourceFile> {
-    let guest = |(name, spec): &(&str, &str)| {
-        format!(
-            "---\napiVersion: hafen/v1alpha1\nkind: VirtualMachine\nmetadata: {{ name: {name} }}\nspec: {{ {spec} }}\n"
-        )
-    };
     let texts = [
         ("cluster.yaml", include_str!("../../../manifests/machines/cluster.yaml").to_owned()),
-        ("guests.yaml", guests.iter().map(guest).collect()),
+        ("guests.yaml", guests.iter().map(guest_manifest).collect()),
         ("init.j2", "#cloud-config\n".to_owned()),
     ];
     texts.map(|(path, text)| SourceFile { path: path.into(), bytes: text.into_bytes() }).into()
@@ -34,11 +33,12 @@ fn one_document_is_a_resource_with_its_memory_and_its_nodes() {
     );
     let local_disk_spec = "memory: 1GiB, quorumLoss: Stop, disks: { root: { size: 1GiB, volume: vg0, nodes: [n1] } }";
     let spec = load_spec(&manifest_files(&[("shop", &shop_spec), ("build", local_disk_spec)]));
-    let (shop, build) = (&spec.resources["shop"], &spec.resources["build"]);
-    assert_eq!((shop.utilization["memory"], shop.utilization["gpu"]), (2048 + 128, 0));
-    assert_eq!(shop.operations[&OpName::Stop].timeout, Duration::from_secs(330));
-    assert_eq!((shop.migratable, shop.quorum_loss), (true, QuorumLoss::Freeze));
-    assert_eq!((build.migratable, build.quorum_loss), (false, QuorumLoss::Stop));
+    let shop_resource = &spec.resources["shop"];
+    let build_resource = &spec.resources["build"];
+    assert_eq!((shop_resource.utilization["memory"], shop_resource.utilization["gpu"]), (2048 + 128, 0));
+    assert_eq!(shop_resource.operations[&OpName::Stop].timeout, Duration::from_secs(330));
+    assert_eq!((shop_resource.migratable, shop_resource.quorum_loss), (true, QuorumLoss::Freeze));
+    assert_eq!((build_resource.migratable, build_resource.quorum_loss), (false, QuorumLoss::Stop));
     assert_eq!(
         spec.files
             .of_resource(&"build".into())
@@ -77,17 +77,18 @@ fn no_change_of_a_field_restarts_the_guest() {
 
 #[test]
 fn rendered_output_loads_as_the_same_spec() {
-    let original = manifest_files(&[("shop", DRBD_GUEST_SPEC)]);
-    let lines = render_manifests(&original)
+    let original_files = manifest_files(&[("shop", DRBD_GUEST_SPEC)]);
+    let lines = render_manifests(&original_files)
         .documents
         .into_iter()
         .flat_map(|document| ["---".to_owned()].into_iter().chain(document.lines.into_iter().map(|line| line.text)));
-    let printed = SourceFile { path: "all.yaml".into(), bytes: lines.collect::<Vec<_>>().join("\n").into_bytes() };
-    let (original, printed) = (load_spec(&original), load_spec(&[printed]));
-    assert_eq!(
-        (printed.guests, printed.resources, printed.locations),
-        (original.guests, original.resources, original.locations)
-    );
+    let rendered_file =
+        SourceFile { path: "all.yaml".into(), bytes: lines.collect::<Vec<_>>().join("\n").into_bytes() };
+    let original_spec = load_spec(&original_files);
+    let rendered_spec = load_spec(&[rendered_file]);
+    assert_eq!(rendered_spec.guests, original_spec.guests);
+    assert_eq!(rendered_spec.resources, original_spec.resources);
+    assert_eq!(rendered_spec.locations, original_spec.locations);
 }
 
 #[test]

@@ -383,11 +383,21 @@ mod tests {
         );
     }
 
+    fn file(path: &str, text: &str) -> SourceFile {
+        SourceFile { path: path.into(), bytes: text.as_bytes().to_vec() }
+    }
+
+    fn overlay_of_shared_base(path: &str) -> SourceFile {
+        file(path, "kind: Overlay\nspec: { bases: [../../base] }\n")
+    }
+
     #[test]
     fn clusters_are_listed_only_if_every_file_belongs_to_one() {
-        let file = |path: &str, text: &str| SourceFile { path: path.into(), bytes: text.as_bytes().to_vec() };
-        let overlay = |path: &str| file(path, "kind: Overlay\nspec: { bases: [../../base] }\n");
-        let two_clusters = [overlay("clusters/prod/o.yaml"), overlay("clusters/test/o.yaml"), file("base/a.yaml", "")];
+        let two_clusters = [
+            overlay_of_shared_base("clusters/prod/o.yaml"),
+            overlay_of_shared_base("clusters/test/o.yaml"),
+            file("base/a.yaml", ""),
+        ];
         assert_eq!(cluster_dirs(&two_clusters), ["clusters/prod", "clusters/test"]);
         let mut more_files = two_clusters.to_vec();
         more_files.push(file("clusters/test/more/b.yaml", "kind: Overlays are no Overlay"));
@@ -395,21 +405,27 @@ mod tests {
         more_files.push(file("elsewhere/b.yaml", ""));
         assert!(cluster_dirs(&more_files).is_empty(), "a file of nobody");
         assert!(cluster_dirs(&two_clusters[1..]).is_empty(), "one alone");
-        assert!(cluster_dirs(&[overlay("a/b/o.yaml"), overlay("a/b/c/o.yaml")]).is_empty(), "one within the other");
-        assert!(cluster_dirs(&[overlay("o.yaml"), overlay("a/b/o.yaml")]).is_empty(), "one within the other");
+        assert!(
+            cluster_dirs(&[overlay_of_shared_base("a/b/o.yaml"), overlay_of_shared_base("a/b/c/o.yaml")]).is_empty(),
+            "one within the other"
+        );
+        assert!(
+            cluster_dirs(&[overlay_of_shared_base("o.yaml"), overlay_of_shared_base("a/b/o.yaml")]).is_empty(),
+            "one within the other"
+        );
+    }
+
+    fn overlay_with_bases(path: &str, bases: &str) -> SourceFile {
+        SourceFile { path: path.into(), bytes: format!("kind: Overlay\nspec: {{ bases: {bases} }}\n").into_bytes() }
     }
 
     #[test]
     fn nested_bases_are_read_once_and_no_file_is_added_twice() {
-        let overlay = |path: &str, bases: &str| SourceFile {
-            path: path.into(),
-            bytes: format!("kind: Overlay\nspec: {{ bases: {bases} }}\n").into_bytes(),
-        };
         let mut requested_dirs = Vec::new();
-        let files = add_overlay_base_files(vec![overlay("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
+        let files = add_overlay_base_files(vec![overlay_with_bases("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
             requested_dirs.push(dir.to_owned());
             Ok::<_, ()>(match dir {
-                "a" => vec![overlay("a/o.yaml", "[../b, ../a]")],
+                "a" => vec![overlay_with_bases("a/o.yaml", "[../b, ../a]")],
                 "b" => vec![SourceFile { path: "b/x.yaml".into(), bytes: Vec::new() }],
                 _ => Vec::new(),
             })

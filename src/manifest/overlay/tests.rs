@@ -35,26 +35,31 @@ fn without_origins(mut spec: Spec) -> Spec {
     spec
 }
 
+fn load_without_findings(cluster: &str) -> Spec {
+    let files = example_files(cluster);
+    let loaded = load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &referenced_agents(&files)));
+    let unexpected_findings: Vec<_> =
+        loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
+    assert!(unexpected_findings.is_empty(), "{unexpected_findings:#?}");
+    loaded.spec.unwrap()
+}
+
 #[test]
 fn one_base_makes_two_clusters_without_findings() {
-    let load = |cluster: &str| {
-        let files = example_files(cluster);
-        let loaded = load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &referenced_agents(&files)));
-        let unexpected_findings: Vec<_> =
-            loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
-        assert!(unexpected_findings.is_empty(), "{unexpected_findings:#?}");
-        loaded.spec.unwrap()
-    };
-    let (prod, test) = (load("prod"), load("test"));
-    assert_eq!((prod.cluster.name.as_str(), test.cluster.name.as_str()), ("prod", "test"));
-    let address = |spec: &Spec| spec.nodes["n1"].addresses[0].to_string();
-    assert_eq!((address(&prod), address(&test)), ("192.0.2.11".into(), "198.51.100.11".into()));
-    let start = |spec: &Spec| spec.resources["web-server"].operations[&hafen_model::OpName::Start].timeout;
-    assert_eq!((start(&prod), start(&test)), (Duration::from_secs(120), Duration::from_secs(20)));
-    let threshold = |spec: &Spec| spec.resources["web-server"].failure.threshold;
-    assert_eq!((threshold(&prod), threshold(&test)), (3, 1));
-    assert_eq!(prod.resources["web-ip"].params["cidr_netmask"], "24", "a number where a text is wanted");
-    assert!(prod.resources.contains_key("certificates") && !test.resources.contains_key("certificates"));
+    let prod_spec = load_without_findings("prod");
+    let test_spec = load_without_findings("test");
+    assert_eq!((prod_spec.cluster.name.as_str(), test_spec.cluster.name.as_str()), ("prod", "test"));
+    let address_of_n1 = |spec: &Spec| spec.nodes["n1"].addresses[0].to_string();
+    assert_eq!((address_of_n1(&prod_spec), address_of_n1(&test_spec)), ("192.0.2.11".into(), "198.51.100.11".into()));
+    let start_timeout_of = |spec: &Spec| spec.resources["web-server"].operations[&hafen_model::OpName::Start].timeout;
+    assert_eq!(
+        (start_timeout_of(&prod_spec), start_timeout_of(&test_spec)),
+        (Duration::from_secs(120), Duration::from_secs(20))
+    );
+    let failure_threshold_of = |spec: &Spec| spec.resources["web-server"].failure.threshold;
+    assert_eq!((failure_threshold_of(&prod_spec), failure_threshold_of(&test_spec)), (3, 1));
+    assert_eq!(prod_spec.resources["web-ip"].params["cidr_netmask"], "24", "a number where a text is wanted");
+    assert!(prod_spec.resources.contains_key("certificates") && !test_spec.resources.contains_key("certificates"));
 }
 
 #[test]
@@ -124,50 +129,57 @@ fn a_rendered_document_names_its_template_from_the_root() {
 #[test]
 fn origins_name_the_source_of_each_field() {
     let output = render_manifests(&example_files("prod"));
-    let field = |name: &str, path: &str| {
+    let origin_of_field = |name: &str, path: &str| {
         let document = output.documents.iter().find(|document| document.value["metadata"]["name"] == name).unwrap();
         let field = document.lines.iter().filter_map(|line| line.field.as_ref()).find(|field| field.path == path);
         field.unwrap_or_else(|| panic!("{name} {path}")).origin.to_string()
     };
-    assert_eq!(field("web-server", "spec.agent"), "base/web.yaml:23:10");
-    assert_eq!(field("web-server", "spec.operations.start.timeout"), "prod/overlay.yaml:16:41 patch");
-    assert_eq!(field("web-ip", "spec.params.ip"), "base/web.yaml:13:9 with network from prod/overlay.yaml:9:14");
+    assert_eq!(origin_of_field("web-server", "spec.agent"), "base/web.yaml:23:10");
+    assert_eq!(origin_of_field("web-server", "spec.operations.start.timeout"), "prod/overlay.yaml:16:41 patch");
     assert_eq!(
-        field("prod", "metadata.name"),
+        origin_of_field("web-ip", "spec.params.ip"),
+        "base/web.yaml:13:9 with network from prod/overlay.yaml:9:14"
+    );
+    assert_eq!(
+        origin_of_field("prod", "metadata.name"),
         "prod/overlay.yaml:8:14 value of cluster, used at base/cluster.yaml:4:19"
     );
     assert_eq!(
-        field("web-ip", "spec.params.cidr_netmask"),
+        origin_of_field("web-ip", "spec.params.cidr_netmask"),
         "base/overlay.yaml:14:40 default of netmask, used at base/web.yaml:15:19"
     );
-    assert_eq!(field("certificates", "spec.agent"), "prod/certificates.yaml:6:10");
+    assert_eq!(origin_of_field("certificates", "spec.agent"), "prod/certificates.yaml:6:10");
 }
 
 #[test]
 fn a_listing_has_the_final_values_with_their_source_locations() {
     let listing = listing(&example_files("prod"));
-    let field = |kind, name: &str, path: &str| {
+    let describe_field = |kind, name: &str, path: &str| {
         let field = &listing.get(kind, name).unwrap().fields[path];
         format!("{} {}", field.value, field.at)
     };
-    assert_eq!(field(Kind::Resource, "web-server", "operations.start.timeout"), "2m prod/overlay.yaml:16:41");
-    assert_eq!(field(Kind::Node, "n2", "addresses"), "[192.0.2.12] base/cluster.yaml:26:20");
+    assert_eq!(describe_field(Kind::Resource, "web-server", "operations.start.timeout"), "2m prod/overlay.yaml:16:41");
+    assert_eq!(describe_field(Kind::Node, "n2", "addresses"), "[192.0.2.12] base/cluster.yaml:26:20");
     assert_eq!(listing.documents().filter(|(kind, _, _)| *kind == Kind::Overlay).count(), 0);
+}
+
+fn load_with_changed_paths(change_path: &dyn Fn(&str) -> String) -> (Spec, usize) {
+    let mut files = example_files("prod");
+    files.iter_mut().for_each(|file| file.path = change_path(&file.path));
+    let loaded = load(&files, &AgentCatalogue::default());
+    (without_origins(loaded.spec.unwrap()), loaded.diagnostics.len())
+}
+
+fn path_relative_to_prod(path: &str) -> String {
+    path.strip_prefix("prod/").map_or_else(|| format!("../{path}"), str::to_owned)
 }
 
 #[test]
 fn the_root_of_the_paths_does_not_change_the_spec() {
-    let spec = |change: &dyn Fn(&str) -> String| {
-        let mut files = example_files("prod");
-        files.iter_mut().for_each(|file| file.path = change(&file.path));
-        let loaded = load(&files, &AgentCatalogue::default());
-        (without_origins(loaded.spec.unwrap()), loaded.diagnostics.len())
-    };
     // The same files, with paths relative to the repository and relative to the cluster's directory.
-    let from_root = spec(&|path: &str| path.to_owned());
-    let from_prod = |path: &str| path.strip_prefix("prod/").map_or_else(|| format!("../{path}"), str::to_owned);
-    assert_eq!(from_root, spec(&from_prod));
-    assert_eq!(from_root, spec(&|path: &str| format!("/srv/{path}")));
+    let loaded_from_root = load_with_changed_paths(&|path: &str| path.to_owned());
+    assert_eq!(loaded_from_root, load_with_changed_paths(&path_relative_to_prod));
+    assert_eq!(loaded_from_root, load_with_changed_paths(&|path: &str| format!("/srv/{path}")));
 }
 
 #[test]
@@ -178,30 +190,34 @@ fn without_an_overlay_variable_syntax_is_plain_text() {
     assert_eq!(loaded.spec.unwrap().resources["a"].params["cmdline"], "${HOME} $${x");
 }
 
+fn finding_codes(base: &str, overlay: &str) -> Vec<String> {
+    let overlay = format!(
+        "apiVersion: hafen/v1alpha1\nkind: Overlay\nmetadata: {{ name: o }}\nspec:\n  bases: [../base]\n{overlay}"
+    );
+    let loaded = load(&[file("base/a.yaml", base), file("c/o.yaml", overlay)], &AgentCatalogue::default());
+    loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect()
+}
+
 #[test]
 fn a_waiver_applies_where_a_value_is_set_or_used_and_may_be_unused_in_a_base() {
     let base = "apiVersion: hafen/v1alpha1\nkind: Overlay\nmetadata: { name: base }\nspec: { variables: { name: { type: String, default: a } } }\n\
                 ---\napiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata:\n  name: ${name} # hafen: ignore[HA0510] nobody votes yet\n\
                 spec: {} # hafen: ignore[HA0506] another cluster needs it\n";
-    let codes = |base: &str, overlay: &str| -> Vec<String> {
-        let overlay = format!(
-            "apiVersion: hafen/v1alpha1\nkind: Overlay\nmetadata: {{ name: o }}\nspec:\n  bases: [../base]\n{overlay}"
-        );
-        let loaded = load(&[file("base/a.yaml", base), file("c/o.yaml", overlay)], &AgentCatalogue::default());
-        loaded.diagnostics.into_iter().map(|diagnostic| diagnostic.code).collect()
-    };
     let no_codes: [&str; 0] = [];
-    assert_eq!(codes(base, ""), no_codes, "waived where it is used");
+    assert_eq!(finding_codes(base, ""), no_codes, "waived where it is used");
     let without_waiver = base.replace(" # hafen: ignore[HA0510] nobody votes yet", "");
-    assert_eq!(codes(&without_waiver, ""), ["HA0510"]);
+    assert_eq!(finding_codes(&without_waiver, ""), ["HA0510"]);
     let value = "  values:\n    name: b";
-    assert_eq!(codes(&without_waiver, &format!("{value}\n")), ["HA0510"]);
+    assert_eq!(finding_codes(&without_waiver, &format!("{value}\n")), ["HA0510"]);
     assert_eq!(
-        codes(&without_waiver, &format!("{value} # hafen: ignore[HA0510] a test\n")),
+        finding_codes(&without_waiver, &format!("{value} # hafen: ignore[HA0510] a test\n")),
         no_codes,
         "where it stands"
     );
-    assert_eq!(codes(&without_waiver, &format!("{value} # hafen: ignore[HA0506] a test\n")), ["HA0510", "HA0903"]);
+    assert_eq!(
+        finding_codes(&without_waiver, &format!("{value} # hafen: ignore[HA0506] a test\n")),
+        ["HA0510", "HA0903"]
+    );
 }
 
 #[test]

@@ -303,22 +303,25 @@ mod tests {
         }
     }
 
+    fn input_at(text: &str) -> CibRuleInput<'static> {
+        CibRuleInput { now_secs: parse_timestamp(text), ..CibRuleInput::default() }
+    }
+
+    fn rule_with_duration(duration: &str) -> String {
+        let bounds = format!(r#"<date_expression operation="in_range" start="2020-02-01"><duration {duration}/>"#);
+        format!("<rule>{bounds}</date_expression></rule>")
+    }
+
     #[test]
     fn a_duration_follows_the_calendar_and_may_overflow() {
-        let input_at = |text: &str| CibRuleInput { now_secs: parse_timestamp(text), ..CibRuleInput::default() };
-        let range = |duration: &str| {
-            let bounds = format!(r#"<date_expression operation="in_range" start="2020-02-01"><duration {duration}/>"#);
-            format!("<rule>{bounds}</date_expression></rule>")
-        };
-        assert!(evaluate(&range(r#"months="1""#), &input_at("2020-03-01")));
-        assert!(!evaluate(&range(r#"months="1""#), &input_at("2020-03-02")));
+        assert!(evaluate(&rule_with_duration(r#"months="1""#), &input_at("2020-03-01")));
+        assert!(!evaluate(&rule_with_duration(r#"months="1""#), &input_at("2020-03-02")));
         let overflowing_duration = format!(r#"years="{0}" hours="{0}""#, i64::MAX);
-        assert!(evaluate(&range(&overflowing_duration), &input_at("2999-01-01")));
+        assert!(evaluate(&rule_with_duration(&overflowing_duration), &input_at("2999-01-01")));
     }
 
     #[test]
     fn dates_hold_within_their_range() {
-        let input_at = |text: &str| CibRuleInput { now_secs: parse_timestamp(text), ..CibRuleInput::default() };
         let range = r#"<rule><date_expression operation="in_range" start="2020-01-01" end="2020-02-01"/></rule>"#;
         assert!(evaluate(range, &input_at("2020-01-15")));
         assert!(!evaluate(range, &input_at("2020-03-01")));

@@ -72,7 +72,7 @@ fn lists_of_nodes_have_the_new_names_and_outlets_keep_theirs() {
 }
 
 #[test]
-fn a_pattern_for_an_old_name_is_a_loss() {
+fn a_pattern_for_an_old_name_is_reported() {
     let imported =
         import_cib(&dummy_primitive("büro"), r#"<rsc_location id="l" rsc-pattern="^bü" node="a" score="5"/>"#, "");
     assert!(

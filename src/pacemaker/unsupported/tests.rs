@@ -51,7 +51,7 @@ fn is_harmless_setting(element: XmlElement<'_>) -> bool {
 }
 
 #[test]
-fn everything_not_reported_as_a_loss_has_an_effect() {
+fn everything_that_is_not_reported_has_an_effect() {
     let tree = XmlTree::parse(CIB).unwrap();
     let full_import = import_without(tree.root(), RemovedPart::Nothing).unwrap();
     let is_reported = |element: XmlElement<'_>| {
@@ -94,7 +94,7 @@ fn everything_not_reported_as_a_loss_has_an_effect() {
 }
 
 #[test]
-fn unread_settings_are_reported_and_significant_ones_make_the_import_lossy() {
+fn unread_settings_are_reported_and_significant_ones_can_change_a_plan() {
     let text = CIB
         .replace("<crm_config>", r#"<acls><acl_role id="reader"/></acls><alerts><alert id="mail-me" path="/bin/true"/></alerts><crm_config>"#)
         .replace(r#"name="no-quorum-policy""#, r#"name="no-qourum-policy""#)

@@ -417,16 +417,19 @@ mod tests {
         assert_eq!(root.child("c").map(|c| (c.attr("y"), line_number_at(text, c.offset()))), Some((Some("z"), 3)));
     }
 
+    fn error_line(text: &str) -> Option<usize> {
+        XmlTree::parse(text).err().map(|error| error.line)
+    }
+
     #[test]
     fn malformed_xml_is_refused_with_its_line() {
-        let line = |text: &str| XmlTree::parse(text).err().map(|error| error.line);
-        assert_eq!(line("<a>\n<b>\n</a>"), Some(3));
-        assert_eq!(line("<a>\n"), Some(2));
-        assert_eq!(line(""), Some(1));
-        assert_eq!(line("<a/>\n<b/>"), Some(2));
+        assert_eq!(error_line("<a>\n<b>\n</a>"), Some(3));
+        assert_eq!(error_line("<a>\n"), Some(2));
+        assert_eq!(error_line(""), Some(1));
+        assert_eq!(error_line("<a/>\n<b/>"), Some(2));
         assert!(XmlTree::parse("<!DOCTYPE a [<!ENTITY b \"c\">]><a/>").is_err());
         assert!(XmlTree::parse(&"<a>".repeat(100)).is_err());
-        assert_eq!(line("<a>\n<b x='1' y='2' x='3'/></a>"), Some(2), "an attribute that occurs twice");
+        assert_eq!(error_line("<a>\n<b x='1' y='2' x='3'/></a>"), Some(2), "an attribute that occurs twice");
         let many_attrs: String = (0..50).map(|number| format!(" a{number}=''")).collect();
         assert!(XmlTree::parse(&format!("<a{many_attrs}/>")).is_ok());
         assert!(XmlTree::parse(&format!("<a{many_attrs} a7=''/>")).is_err());

@@ -162,11 +162,12 @@ mod tests {
     const DOCUMENT: &str = "<cib a=\"1\" b=\"größer als acht &lt; 9\">\n <x-y ab=\"\" a=\"#>'\" />\
         <z><z b=\"2\"/><z b=\"&lt;\" ab=\"\"/><z b=\"3\" ab=\"4\"/></z></cib>\n";
 
+    fn dump_element(element: super::super::XmlElement<'_>) -> String {
+        let children: Vec<u32> = element.children().map(|child| child.index()).collect();
+        format!("{} {} {:?} {children:?}", element.tag(), element.offset(), element.attrs().collect::<Vec<_>>())
+    }
+
     fn dump_tree(tree: &XmlTree<'_>) -> Vec<String> {
-        let dump_element = |el: super::super::XmlElement<'_>| {
-            let children: Vec<u32> = el.children().map(|child| child.index()).collect();
-            format!("{} {} {:?} {children:?}", el.tag(), el.offset(), el.attrs().collect::<Vec<_>>())
-        };
         tree.elements().map(dump_element).collect()
     }
 

@@ -14,17 +14,21 @@ fn import_cib(devices: &str, topology: &str) -> CibImport {
 }
 
 fn device_xml(name: &str, params: &[(&str, &str)]) -> String {
-    let pair = |(key, value): &(&str, &str)| format!(r#"<nvpair id="{name}-{key}" name="{key}" value="{value}"/>"#);
-    let pairs: String = params.iter().map(pair).collect();
+    let format_nvpair =
+        |(key, value): &(&str, &str)| format!(r#"<nvpair id="{name}-{key}" name="{key}" value="{value}"/>"#);
+    let pairs: String = params.iter().map(format_nvpair).collect();
     format!(
         r#"<primitive id="{name}" class="stonith" type="fence_apc"><instance_attributes id="{name}-i">{pairs}
         </instance_attributes></primitive>"#
     )
 }
 
+fn format_level(level: &[hafen_model::DeviceId]) -> String {
+    level.iter().map(|d| d.as_str()).collect::<Vec<_>>().join("+")
+}
+
 fn format_levels(spec: &Spec, node: &str) -> String {
-    let level = |level: &Vec<hafen_model::DeviceId>| level.iter().map(|d| d.as_str()).collect::<Vec<_>>().join("+");
-    spec.nodes[node].fencing.iter().map(level).collect::<Vec<_>>().join(" ")
+    spec.nodes[node].fencing.iter().map(|level| format_level(level)).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -56,7 +60,7 @@ fn a_plug_that_names_a_node_means_that_node() {
 }
 
 #[test]
-fn a_single_machine_device_without_a_target_is_a_loss() {
+fn a_single_machine_device_without_a_target_is_reported() {
     let import_bmc =
         |params: &[(&str, &str)]| import_cib(&device_xml("bmc", params).replace("fence_apc", "fence_ipmilan"), "");
     let imported = import_bmc(&[("ip", "192.0.2.1")]);
