@@ -171,6 +171,7 @@ pub(super) fn format_inline(node: &YamlNode) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     fn listed_fields(text: &str) -> Vec<String> {
         let file = SourceFile { path: "a.yaml".into(), bytes: text.as_bytes().to_vec() };
@@ -225,11 +226,12 @@ mod tests {
     }
 
     fn placeholder_for(text: &str) -> String {
-        format!("(sealed {})", &Digest::of(text.as_bytes()).to_string()[..12])
+        encrypted_placeholder(&Digest::of(text.as_bytes()))
     }
 
     #[test]
     fn encrypted_values_are_listed_by_a_digest_that_changes_with_them() {
+        expect!["(sealed 527d1b3b75a4)"].assert_eq(&placeholder_for("begin\nend\n"));
         let original_fields = listed_secret_fields("begin\nend", "x");
         assert_eq!(
             original_fields,

@@ -2,7 +2,7 @@
 
 use super::testing::source_tree;
 use super::*;
-use expect_test::expect_file;
+use expect_test::{expect, expect_file};
 use hafen_model::{
     ActionMeta, AgentMetadata, DeepMonitor, DocumentRef, Kind, MonitorDepths, OnFail, OpName, ParameterMeta,
     QuorumLoss, Requires, Resource, Severity,
@@ -572,13 +572,12 @@ fn limit_messages(text: String) -> Vec<String> {
 
 #[test]
 fn sets_that_expand_to_too_many_pairs_are_refused_at_once() {
-    assert_eq!(
-        limit_messages(order_of_two_sets("wide", 750)),
-        ["these sets stand for 562500 pairs; the limit is 10000"]
-    );
+    expect!["these sets stand for 562500 pairs; the limit is 10000"]
+        .assert_eq(&limit_messages(order_of_two_sets("wide", 750)).join("\n"));
     assert_eq!(limit_messages(order_of_two_sets("fits", 100)), Vec::<String>::new());
     let many_orders: String = (0..6).map(|n| order_of_two_sets(&format!("o{n}"), 100)).collect();
-    assert_eq!(limit_messages(many_orders), ["with these, all sets stand for 60000 pairs; the limit is 50000"]);
+    expect!["with these, all sets stand for 60000 pairs; the limit is 50000"]
+        .assert_eq(&limit_messages(many_orders).join("\n"));
 }
 
 proptest! {

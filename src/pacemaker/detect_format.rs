@@ -31,20 +31,25 @@ pub(super) fn describe_non_cib_format(text: &str) -> &'static str {
 #[cfg(test)]
 mod tests {
     use crate::{ImportError, import};
+    use expect_test::expect;
 
     #[test]
     fn files_mistaken_for_a_cib_are_identified() {
         let texts = [
-            ("\n", "an empty file"),
-            ("{\"primitives\": []}", "JSON"),
-            ("Cluster Summary:\n  * Stack: corosync\n", "the output of `crm_mon`"),
-            ("Cluster Name: web\nCorosync Nodes:\n n1 n2\n", "the output of `pcs config`"),
-            ("# a comment\ntotem {\n}\nnodelist {\n  node {\n  }\n}\n", "`corosync.conf`, which has no resources"),
-            ("node 1: n1\nprimitive vip IPaddr2 \\\n\tparams ip=192.0.2.10\n", "the text of crmsh"),
-            ("Dear operator,", "plain text"),
+            ("\n", expect!["an empty file"]),
+            ("{\"primitives\": []}", expect!["JSON"]),
+            ("Cluster Summary:\n  * Stack: corosync\n", expect!["the output of `crm_mon`"]),
+            ("Cluster Name: web\nCorosync Nodes:\n n1 n2\n", expect!["the output of `pcs config`"]),
+            (
+                "# a comment\ntotem {\n}\nnodelist {\n  node {\n  }\n}\n",
+                expect!["`corosync.conf`, which has no resources"],
+            ),
+            ("node 1: n1\nprimitive vip IPaddr2 \\\n\tparams ip=192.0.2.10\n", expect!["the text of crmsh"]),
+            ("Dear operator,", expect!["plain text"]),
         ];
-        for (text, what) in texts {
-            assert_eq!(import(text, None).err(), Some(ImportError::Other { what }), "{text}");
+        for (text, expected_description) in texts {
+            let Err(ImportError::Other { what }) = import(text, None) else { panic!("taken for XML: {text}") };
+            expected_description.assert_eq(what);
         }
     }
 }

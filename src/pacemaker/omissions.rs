@@ -80,3 +80,14 @@ impl OmissionCollector {
         self.omissions
     }
 }
+
+/// Formats omissions for a snapshot, one in each line, and marks those that can change a plan.
+#[cfg(test)]
+pub(crate) fn format_omissions(omissions: &[ImportOmission]) -> String {
+    let mut text = String::new();
+    for omission in omissions {
+        let effect = if omission.changes_plan { "changes the plan" } else { "harmless" };
+        text += &format!("[{effect}] {omission}\n");
+    }
+    text
+}

@@ -1,6 +1,8 @@
 //! Tests the import with small CIBs.
 
 use super::*;
+use crate::omissions::format_omissions;
+use expect_test::expect;
 use hafen_manifest::{Purpose, SourceFile, load_for_purpose};
 use hafen_model::{
     AgentCatalogue, DeepMonitor, Discovery, Location, MonitorDepths, NodeSelector, OnLoss, OrderStrength, ResourceId,
@@ -66,11 +68,9 @@ fn a_configuration_alone_is_a_cib_without_a_status() {
     let configuration_only = whole_cib.replace("<cib>", "").replace("</cib>", "");
     let [whole_cib, configuration_only] = [whole_cib, configuration_only].map(|text| import(&text, None).unwrap());
     assert_eq!((whole_cib.spec, whole_cib.state), (configuration_only.spec, configuration_only.state));
-    assert!(
-        configuration_only.omissions[0].message.starts_with("this file holds no status"),
-        "{:?}",
-        configuration_only.omissions
-    );
+    expect![[r#"
+        [harmless] line 1: configuration: this file holds no status (the file of a node never does): planned as if all nodes were up and nothing ran; `cibadmin --query` has both
+    "#]].assert_eq(&format_omissions(&configuration_only.omissions));
 }
 
 #[test]
@@ -292,7 +292,10 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
         "{:?}",
         imported.state.nodes
     );
-    assert!(imported.omissions[0].message.starts_with("this file holds no status"), "{:?}", imported.omissions);
+    expect![[r#"
+        [harmless] line 1: cib: this file holds no status (the file of a node never does): planned as if all nodes were up and nothing ran; `cibadmin --query` has both
+        [harmless] line 1: cib: `colour` is unknown and has no effect
+    "#]].assert_eq(&format_omissions(&imported.omissions));
     assert!(!imported.has_plan_changing_omission(), "the manifests lack nothing");
     let transition = hafen_plan::transition(&imported.spec, &imported.state);
     let starts: Vec<&str> = transition.actions.iter().map(|action| action.resource.as_str()).collect();
@@ -304,11 +307,11 @@ fn without_a_status_all_nodes_are_up_and_nothing_runs() {
         "{:?}",
         imported.state.nodes
     );
-    assert!(
-        imported.omissions.iter().any(|omission| omission.message == "no node is known to be up"),
-        "{:?}",
-        imported.omissions
-    );
+    expect![[r#"
+        [harmless] line 1: cib: `colour` is unknown and has no effect
+        [harmless] line 3: status: no node is known to be up
+    "#]]
+    .assert_eq(&format_omissions(&imported.omissions));
 }
 
 fn ticket_xml(policy: &str) -> String {
@@ -545,9 +548,11 @@ fn a_second_monitor_and_a_stopped_role_monitor_are_reported() {
     let stopped_monitor = monitor_xml("s", r#"interval="30s" role="Stopped""#);
     let operations = stopped_monitor + &monitor_xml("a", r#"interval="10s""#) + &monitor_xml("b", r#"interval="20s""#);
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
-    let messages: Vec<&str> = imported.omissions.iter().map(|omission| omission.message.as_str()).collect();
-    assert!(messages.contains(&"one monitor of each role is kept, the first: not that of every 20s"), "{messages:?}");
-    assert!(messages.contains(&"copies that are to be stopped are not watched: no monitor every 30s"), "{messages:?}");
+    expect![[r#"
+        [harmless] line 3: primitive x: copies that are to be stopped are not watched: no monitor every 30s
+        [harmless] line 3: primitive x: one monitor of each role is kept, the first: not that of every 20s
+    "#]]
+    .assert_eq(&format_omissions(&imported.omissions));
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, std::time::Duration::from_secs(10));
     assert!(!imported.has_plan_changing_omission());
@@ -570,8 +575,10 @@ fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
     assert_eq!(imported.spec.depths["x"], MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, Duration::from_secs(10));
-    let messages: Vec<&str> = imported.omissions.iter().map(|omission| omission.message.as_str()).collect();
-    assert_eq!(messages, ["one deep monitor is kept, the first: not that of every 10m"]);
+    expect![[r#"
+        [harmless] line 3: primitive x: one deep monitor is kept, the first: not that of every 10m
+    "#]]
+    .assert_eq(&format_omissions(&imported.omissions));
     assert_eq!(round_trip_spec(&imported), imported.spec);
 }
 
@@ -628,13 +635,11 @@ fn counts_above_the_limits_are_reported() {
         large_set_members(0).chain(large_set_members(1000)).map(|name| dummy_primitive(&name, "")).collect();
     let order = format!(r#"<rsc_order id="wide">{}{}</rsc_order>"#, large_set_xml(0), large_set_xml(1000));
     let reported_omissions = plan_changing_omissions(&primitives, &order);
-    assert!(reported_omissions.len() == 1 && reported_omissions[0].contains("562500 pairs"), "{reported_omissions:?}");
+    expect!["line 3: rsc_order wide: its sets stand for 562500 pairs; the limit is 10000"]
+        .assert_eq(&reported_omissions.join("\n"));
 
     let reported_omissions = plan_changing_omissions(&clone_xml("20000", "true"), "");
-    assert!(
-        reported_omissions.len() == 1 && reported_omissions[0].contains("clone c: of its copies 10000 are planned"),
-        "{reported_omissions:?}"
-    );
+    expect!["line 3: clone c: of its copies 10000 are planned at most"].assert_eq(&reported_omissions.join("\n"));
     assert_eq!(
         plan_changing_omissions(&clone_xml("INFINITY", "false"), ""),
         Vec::<String>::new(),
@@ -642,10 +647,7 @@ fn counts_above_the_limits_are_reported() {
     );
     let reported_omissions =
         plan_changing_omissions(r#"<bundle id="b"><podman image="i" replicas="3200"/></bundle>"#, "");
-    assert!(
-        reported_omissions.len() == 1 && reported_omissions[0].contains("of its replicas 1000 are planned"),
-        "{reported_omissions:?}"
-    );
+    expect!["line 3: bundle b: of its replicas 1000 are planned at most"].assert_eq(&reported_omissions.join("\n"));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use crate::{
     FieldSource, Purpose, SourceFile, agent_snapshot, listing, load, load_for_purpose, referenced_agents,
     render_manifests,
 };
+use expect_test::expect;
 use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
 use std::path::PathBuf;
@@ -134,21 +135,15 @@ fn origins_name_the_source_of_each_field() {
         let field = document.lines.iter().filter_map(|line| line.field.as_ref()).find(|field| field.path == path);
         field.unwrap_or_else(|| panic!("{name} {path}")).origin.to_string()
     };
-    assert_eq!(origin_of_field("web-server", "spec.agent"), "base/web.yaml:23:10");
-    assert_eq!(origin_of_field("web-server", "spec.operations.start.timeout"), "prod/overlay.yaml:16:41 patch");
-    assert_eq!(
-        origin_of_field("web-ip", "spec.params.ip"),
-        "base/web.yaml:13:9 with network from prod/overlay.yaml:9:14"
-    );
-    assert_eq!(
-        origin_of_field("prod", "metadata.name"),
-        "prod/overlay.yaml:8:14 value of cluster, used at base/cluster.yaml:4:19"
-    );
-    assert_eq!(
-        origin_of_field("web-ip", "spec.params.cidr_netmask"),
-        "base/overlay.yaml:14:40 default of netmask, used at base/web.yaml:15:19"
-    );
-    assert_eq!(origin_of_field("certificates", "spec.agent"), "prod/certificates.yaml:6:10");
+    expect!["base/web.yaml:23:10"].assert_eq(&origin_of_field("web-server", "spec.agent"));
+    expect!["prod/overlay.yaml:16:41 patch"].assert_eq(&origin_of_field("web-server", "spec.operations.start.timeout"));
+    expect!["base/web.yaml:13:9 with network from prod/overlay.yaml:9:14"]
+        .assert_eq(&origin_of_field("web-ip", "spec.params.ip"));
+    expect!["prod/overlay.yaml:8:14 value of cluster, used at base/cluster.yaml:4:19"]
+        .assert_eq(&origin_of_field("prod", "metadata.name"));
+    expect!["base/overlay.yaml:14:40 default of netmask, used at base/web.yaml:15:19"]
+        .assert_eq(&origin_of_field("web-ip", "spec.params.cidr_netmask"));
+    expect!["prod/certificates.yaml:6:10"].assert_eq(&origin_of_field("certificates", "spec.agent"));
 }
 
 #[test]

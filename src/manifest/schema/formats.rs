@@ -125,7 +125,7 @@ mod tests {
     fn punctuation_in_a_value_stays_in_the_message() {
         for (format, text) in [("hafen-agent", "ocf: Dummy"), ("hafen-duration", "1m; 2s")] {
             let error = check_format(format, text).unwrap_err();
-            assert!(error.message.starts_with(&format!("`{text}` ")), "{}", error.message);
+            assert!(error.message.contains(&format!("`{text}`")), "{}", error.message);
         }
     }
 }

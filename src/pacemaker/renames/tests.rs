@@ -1,7 +1,9 @@
 //! Tests that the import replaces invalid names in all parts of a CIB.
 
 use super::{is_valid_name, sanitize_name};
+use crate::omissions::format_omissions;
 use crate::{CibImport, import};
+use expect_test::expect;
 use hafen_model::{NodeId, NodeSelector, ResourceId};
 
 const NODES: &str = r#"<node id="1" uname="a"/><node id="2" uname="nörd"/>"#;
@@ -51,15 +53,13 @@ fn references_and_the_state_have_the_new_names() {
     let state = format!("{:?}", imported.state);
     assert!(state.contains("b_ro-2") && !state.contains('ö') && !state.contains('ü'), "{state}");
 
-    let omissions: Vec<String> = imported.omissions.iter().map(ToString::to_string).collect();
-    assert!(
-        omissions.iter().any(|omission| omission.ends_with("primitive büro: the name `büro`, which is `b_ro-2` here"))
-    );
-    let node = imported
-        .omissions
-        .iter()
-        .find(|omission| omission.element.starts_with("node ") && omission.message.contains("`n_rd`"));
-    assert!(node.is_some_and(|omission| omission.changes_plan), "{omissions:?}");
+    expect![[r#"
+        [changes the plan] line 1: node 2: its name `nörd` is `n_rd` here, but a machine keeps its name: rename the machine
+        [harmless] line 1: group Gruppe ä: the name `Gruppe ä`, which is `Gruppe__` here
+        [harmless] line 1: primitive büro: the name `büro`, which is `b_ro-2` here
+        [harmless] line 1: primitive böro: the name `böro`, which is `b_ro-3` here
+        [harmless] line 2: rsc_location örtlich: the name `örtlich`, which is `_rtlich` here
+    "#]].assert_eq(&format_omissions(&imported.omissions));
 }
 
 #[test]
@@ -75,10 +75,11 @@ fn lists_of_nodes_have_the_new_names_and_outlets_keep_theirs() {
 fn a_pattern_for_an_old_name_is_reported() {
     let imported =
         import_cib(&dummy_primitive("büro"), r#"<rsc_location id="l" rsc-pattern="^bü" node="a" score="5"/>"#, "");
-    assert!(
-        imported
-            .omissions
-            .iter()
-            .any(|omission| omission.changes_plan && omission.message.contains("pattern is for the name `büro`"))
-    );
+    expect![[r#"
+        [changes the plan] line 1: node 2: its name `nörd` is `n_rd` here, but a machine keeps its name: rename the machine
+        [harmless] line 1: primitive büro: the name `büro`, which is `b_ro` here
+        [harmless] line 2: rsc_location l: it names nothing that is configured
+        [changes the plan] line 2: rsc_location l: its pattern is for the name `büro`, which is `b_ro` here
+        [harmless] line 2: status: no node is known to be up
+    "#]].assert_eq(&format_omissions(&imported.omissions));
 }

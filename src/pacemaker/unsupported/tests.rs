@@ -4,8 +4,10 @@
 use crate::known_names::{
     COMMON_ATTRS, ImportSupport, cluster_option_support, element_schema, meta_attribute_support, op_setting_support,
 };
+use crate::omissions::format_omissions;
 use crate::xml::{XmlElement, XmlTree};
 use crate::{CibImport, import};
+use expect_test::expect;
 
 const CIB: &str = include_str!("../../cli/author/import/tests.xml");
 
@@ -102,22 +104,15 @@ fn unread_settings_are_reported_and_significant_ones_can_change_a_plan() {
         .replace(r#"<op id="dm""#, r#"<op id="dm" requires="nothing" colour="red""#)
         .replace(r#"id="near" score="200""#, r#"id="near" score-attribute="ping""#);
     let imported = import(&text, None).unwrap();
-    let reported: Vec<(String, bool)> = imported
-        .omissions
-        .iter()
-        .map(|omission| (format!("{}: {}", omission.element, omission.message), omission.changes_plan))
-        .collect();
-    let expected = [
-        ("acl_role reader: it has no counterpart; no plan asks for it", false),
-        ("alert mail-me: it has no counterpart; no plan asks for it", false),
-        ("nvpair o3: `no-qourum-policy` is unknown and has no effect", false),
-        ("op dm: `requires` has no counterpart", true),
-        ("op dm: `colour` is unknown and has no effect", false),
-        ("nvpair nm1: `many` cannot be read, so what is usual for `priority` counts", true),
-        ("rsc_colocation near: `score-attribute` has no counterpart", true),
-    ];
-    for (entry, lossy) in expected {
-        assert!(reported.contains(&(entry.to_owned(), lossy)), "{entry}\n{reported:#?}");
-    }
+    expect![[r#"
+        [harmless] line 3: acl_role reader: it has no counterpart; no plan asks for it
+        [harmless] line 3: alert mail-me: it has no counterpart; no plan asks for it
+        [harmless] line 7: nvpair o3: `no-qourum-policy` is unknown and has no effect
+        [harmless] line 30: op dm: `colour` is unknown and has no effect
+        [changes the plan] line 30: op dm: `requires` has no counterpart
+        [changes the plan] line 34: nvpair nm1: `many` cannot be read, so what is usual for `priority` counts
+        [changes the plan] line 61: rsc_colocation near: `score-attribute` has no counterpart
+    "#]]
+    .assert_eq(&format_omissions(&imported.omissions));
     assert!(imported.has_plan_changing_omission() && !import(CIB, None).unwrap().has_plan_changing_omission());
 }

@@ -1,6 +1,8 @@
 //! Tests the conversion of a CIB's fence devices to devices of the spec.
 
+use crate::omissions::format_omissions;
 use crate::{CibImport, import};
+use expect_test::expect;
 use hafen_model::Spec;
 
 fn import_cib(devices: &str, topology: &str) -> CibImport {
@@ -64,11 +66,10 @@ fn a_single_machine_device_without_a_target_is_reported() {
     let import_bmc =
         |params: &[(&str, &str)]| import_cib(&device_xml("bmc", params).replace("fence_apc", "fence_ipmilan"), "");
     let imported = import_bmc(&[("ip", "192.0.2.1")]);
-    assert!(
-        imported.has_plan_changing_omission()
-            && imported.omissions[0].to_string().contains("bmc: it switches one machine"),
-        "{imported:?}"
-    );
+    assert!(imported.has_plan_changing_omission());
+    expect![[r#"
+        [changes the plan] line 3: primitive bmc: it switches one machine, and nothing says which: leave it in `fencing` of that node
+    "#]].assert_eq(&format_omissions(&imported.omissions));
     assert!(!import_bmc(&[("ip", "192.0.2.1"), ("pcmk_host_list", "n1")]).has_plan_changing_omission());
 }
 
