@@ -1,0 +1,240 @@
+//! The fields of Resource, Group, Clone and Bundle documents, before defaults are applied.
+
+use super::{
+    InheritableSettings, RawAddress, RawDuration, RawFile, RawName, RawOnChange, RawQuantity, RawSecret, RawString,
+    documents, inheritable,
+};
+use hafen_model::spec::defaults;
+use hafen_model::{Influence, MultipleActive, OnFail, OpName, QuorumLoss, Requires, Runtime, ScoresOf, TargetRole};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+inheritable! {
+    /// Default settings for all resources.
+    struct RawDefaults {}
+
+    /// One service.
+    struct RawResource {
+        /// The agent: `ocf:PROVIDER:TYPE` or `systemd:UNIT`. Agents of other classes (`CLASS:TYPE`) can appear in
+        /// plans, but are never run.
+        #[schemars(extend("format" = "hafen-agent"))]
+        agent: String,
+        /// Parameters of the agent. All values are strings.
+        params: Option<BTreeMap<String, RawString>>,
+        /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
+        secrets: Option<BTreeMap<String, RawSecret>>,
+        /// A floating IP address such as `192.0.2.10/24`, which comes up before the service starts, or follows a
+        /// clone's primary. hafen generates a resource `NAME-address` for it, which `hafen render` shows.
+        address: Option<String>,
+        /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
+        /// `params` and `secrets`.
+        files: Option<BTreeMap<String, RawFile>>,
+        /// A command that validates new files before they are installed, and must succeed within 10s. Only this command
+        /// sees the new files at their final paths.
+        check: Option<Vec<RawString>>,
+        /// How the running service picks up changed files: Restart (default), Reload, Ignore, or a command. A
+        /// promotable systemd unit also changes its role in this way.
+        on_change: Option<RawOnChange>,
+        /// A command that succeeds if this replica has caught up with the primary. Only such a replica is promoted.
+        promote_if: Option<Vec<RawString>>,
+        /// A command that runs before a replica starts, if another replica was promoted since this one last ran.
+        rejoin: Option<Vec<RawString>>,
+        /// How much of a node's capacity the resource needs.
+        utilization: Option<BTreeMap<String, RawQuantity>>,
+        /// The virtual machine or container resource inside which this resource runs; supported in plans only. This
+        /// resource starts after the outer one on the same node, and its failure restarts the outer one.
+        inside: Option<RawName>,
+        /// The longest acceptable downtime after the resource fails or its node is lost; validation reports an error if
+        /// the worst case is longer. With `monitorDeep`, the worst case includes the wait for that monitor.
+        max_outage: Option<RawDuration>,
+    }
+
+    /// Replicated containers. Each replica has its own address, its own connection and one replica of the resource
+    /// inside. Bundles can appear in plans, but are never run. The settings here apply to the address, the container
+    /// and the connection; the resource inside has its own settings.
+    struct RawBundle {
+        container: RawContainer,
+        /// The addresses of the containers, and how the cluster connects to them.
+        network: Option<RawBundleNetwork>,
+        /// Directories and files of the host that are mounted in each container.
+        storage: Option<Vec<RawMount>>,
+        /// The name of the resource that runs inside the container; default: only the image's own command runs.
+        resource: Option<RawName>,
+        /// Resources that depend on the bundle wait only for the replica on their own node; default false.
+        interleave: Option<bool>,
+        /// Which node's attributes hold the promotion scores of the inner resource: the container's or its host's;
+        /// default Inside.
+        scores_of: Option<ScoresOf>,
+    }
+
+    /// Resources that run together on one node. They start in order and stop in reverse order.
+    struct RawGroup {
+        /// Names of resources.
+        members: Vec<RawName>,
+    }
+
+    /// Several replicas of one resource or group.
+    struct RawClone {
+        /// The name of a resource or a group.
+        resource: RawName,
+        /// The maximum number of replicas; default one per node.
+        #[schemars(range(max = 10_000))]
+        max: Option<u32>,
+        /// The maximum number of replicas on one node; default 1.
+        #[schemars(range(max = 10_000))]
+        per_node: Option<u32>,
+        /// Allows some of the replicas to be promoted.
+        promotable: Option<RawPromotable>,
+        /// The agents of all replicas are notified about operations on the other replicas; default false.
+        notify: Option<bool>,
+        /// Resources that depend on the clone wait only for the replica on their own node; default false.
+        interleave: Option<bool>,
+        /// Replicas start one after the other; default false.
+        ordered: Option<bool>,
+        /// Each replica is a different service, identified by its number; default false.
+        globally_unique: Option<bool>,
+        /// The number of running replicas after which dependent resources may start; default: they wait for all
+        /// replicas that are starting.
+        #[schemars(range(min = 1))]
+        enough: Option<u32>,
+    }
+}
+
+documents! {
+    /// The containers of a bundle.
+    struct RawContainer {
+        runtime: Runtime,
+        /// The name of the container image.
+        image: String,
+        /// The number of replicas; default 1, or the value of `promoted`.
+        #[schemars(range(min = 1, max = 1_000))]
+        replicas: Option<u32>,
+        /// The maximum number of replicas on one node; default 1.
+        #[schemars(range(min = 1))]
+        per_host: Option<u32>,
+        /// The maximum number of promoted replicas of the resource inside. By default that resource is not promotable.
+        #[schemars(range(min = 1))]
+        promoted: Option<u32>,
+        /// Extra options for the command that runs the container.
+        run_options: Option<String>,
+        /// The command to run in the container instead of the image's own command.
+        command: Option<String>,
+    }
+
+    struct RawBundleNetwork {
+        /// The address of the first replica. The other replicas get the addresses after it.
+        address: Option<RawAddress>,
+        /// Prefix length of the addresses.
+        #[schemars(range(min = 1, max = 128))]
+        prefix: Option<u32>,
+        /// The network interface that gets the addresses; default: the interface that is already in their network.
+        interface: Option<String>,
+        /// The port of the connection into each container; default 3121.
+        #[schemars(range(min = 1, max = 65_535))]
+        port: Option<u32>,
+        /// The network mode of the container runtime, such as `host`.
+        mode: Option<String>,
+        /// The ports that are forwarded from each replica's address into its container: `"80"`, or `"8080:80"` if the
+        /// container's port differs.
+        publish: Option<Vec<RawString>>,
+    }
+
+    struct RawMount {
+        /// The path on the host.
+        from: String,
+        /// The path in the container.
+        to: String,
+        /// Each replica mounts its own directory below `from`, named after the replica; default false.
+        per_replica: Option<bool>,
+        /// Mount options for the container runtime.
+        options: Option<String>,
+    }
+
+    struct RawOperations {
+        start: Option<RawOperation>,
+        stop: Option<RawOperation>,
+        monitor: Option<RawOperation>,
+        /// The monitor for promoted instances, if they need a different one.
+        monitor_promoted: Option<RawOperation>,
+        /// A second monitor that is more thorough and runs less often. The regular monitor waits while it runs, and its
+        /// failure counts as a failure of `monitor`.
+        monitor_deep: Option<RawOperation>,
+        promote: Option<RawOperation>,
+        demote: Option<RawOperation>,
+        notify: Option<RawOperation>,
+        migrate_to: Option<RawOperation>,
+        migrate_from: Option<RawOperation>,
+        reload: Option<RawOperation>,
+    }
+
+    struct RawOperation {
+        /// How often a monitor runs; default 10s, or 5m for `monitorDeep`. `0s` disables the monitor, and other
+        /// operations ignore this field.
+        interval: Option<RawDuration>,
+        /// How long the operation may take; default 20s. The stop of a systemd unit gets 100s, or 10s more than the
+        /// unit's `TimeoutStopSec` if that is longer.
+        timeout: Option<RawDuration>,
+        /// What happens after the operation fails; default Restart. Default for `stop`: Fence if fencing is enabled,
+        /// otherwise Block.
+        on_fail: Option<OnFail>,
+        /// How thorough a monitor is: 0, 10, 20 or 30, passed to an OCF agent as `OCF_CHECK_LEVEL`; other operations
+        /// ignore it. The default is 10 for `monitorDeep`, and otherwise the agent's own (usually 0).
+        depth: Option<u32>,
+    }
+
+    #[derive(Copy)]
+    struct RawFailure {
+        /// The number of failures on one node after which the resource leaves it; default 3. 0: it never leaves.
+        #[schemars(range(max = 1_000_000))]
+        threshold: Option<u32>,
+        /// Failures older than this are forgotten; default 10m. `0s`: they are never forgotten.
+        timeout: Option<RawDuration>,
+    }
+
+    #[derive(Copy)]
+    struct RawPromotable {
+        /// The maximum number of promoted replicas; default 1.
+        max: Option<u32>,
+        /// The maximum number of promoted replicas on one node; default 1.
+        per_node: Option<u32>,
+    }
+}
+
+impl RawContainer {
+    pub fn replicas(&self) -> u32 {
+        self.replicas.unwrap_or(defaults::bundle_replicas(self.promoted))
+    }
+}
+
+impl RawResource {
+    pub fn is_systemd_unit(&self) -> bool {
+        self.agent.starts_with("systemd:")
+    }
+    /// Whether the document describes a file set, even an empty one.
+    pub fn has_file_set(&self) -> bool {
+        self.files.is_some()
+            || self.on_change.is_some()
+            || [&self.check, &self.promote_if, &self.rejoin].iter().any(|command| command.is_some())
+    }
+}
+
+impl RawOperations {
+    /// The configured operations, each with its name. `monitor_deep` is not included, because it has no [`OpName`].
+    pub fn configured(&self) -> impl Iterator<Item = (OpName, &RawOperation)> {
+        [
+            (OpName::Start, &self.start),
+            (OpName::Stop, &self.stop),
+            (OpName::Monitor, &self.monitor),
+            (OpName::MonitorPromoted, &self.monitor_promoted),
+            (OpName::Promote, &self.promote),
+            (OpName::Demote, &self.demote),
+            (OpName::Notify, &self.notify),
+            (OpName::MigrateTo, &self.migrate_to),
+            (OpName::MigrateFrom, &self.migrate_from),
+            (OpName::Reload, &self.reload),
+        ]
+        .into_iter()
+        .filter_map(|(name, operation)| operation.as_ref().map(|operation| (name, operation)))
+    }
+}
