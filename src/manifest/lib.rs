@@ -25,6 +25,7 @@ mod findings;
 mod generated;
 mod guests;
 mod listing;
+pub mod names;
 mod overlay;
 mod rendered;
 mod resolve;
@@ -234,7 +235,7 @@ fn agent_provides_metadata(name: &str) -> bool {
         Ok(AgentRef::Ocf { .. }) => true,
         Ok(AgentRef::Systemd { .. } | AgentRef::Foreign { .. }) => false,
         // Fence agents are executed by this name, so it must not contain a `/`.
-        Err(_) => name.starts_with("fence_") && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)),
+        Err(_) => name.starts_with("fence_") && name.chars().all(names::is_name_char),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks strings against the `format`s of hafen's JSON Schemas, such as `hafen-duration`.
 
-use super::raw::NAME_PATTERN;
 use crate::findings::{Code, did_you_mean};
+use crate::names::{NAME_PATTERN, is_name_char, is_valid_name};
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
 use hafen_model::{AgentRef, CalendarRange, FencingDevice, ParseError, ParseErrorKind, UnixTime, duration};
@@ -56,17 +56,6 @@ pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> 
         _ => {}
     }
     Ok(())
-}
-
-/// Whether a string matches [`NAME_PATTERN`].
-pub(super) fn is_valid_name(text: &str) -> bool {
-    text.len() <= 128
-        && text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
-        && text.chars().all(is_name_char)
-}
-
-fn is_name_char(c: char) -> bool {
-    c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-')
 }
 
 fn check_name(text: &str) -> Result<(), FormatError> {

@@ -9,9 +9,10 @@
 //!
 //! Deliberately absent: rules that involve several fields or documents.
 
-use super::formats::{FormatError, check_format, is_valid_name};
+use super::formats::{FormatError, check_format};
 use super::json_schema::ManifestSchemas;
 use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::names::is_valid_name;
 use crate::yaml::scalar::{ResolvedScalar, Yaml11Meaning};
 use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use hafen_model::Kind;

@@ -5,6 +5,7 @@
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
+use crate::names::NAME_PATTERN;
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
 use hafen_model::{CalendarRange, Score, UnixTime, duration};
@@ -13,9 +14,6 @@ use serde::{Deserialize, Deserializer};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
-
-/// The form of names as a regular expression, for editors.
-pub const NAME_PATTERN: &str = "^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$";
 
 /// Implements `JsonSchema` with a schema that is given explicitly and inlined wherever the type is used.
 macro_rules! inline_schema {

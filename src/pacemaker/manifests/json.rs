@@ -1,11 +1,12 @@
 //! Builds documents as JSON values, without the fields that are empty or have their default value.
 
+use hafen_manifest::API_VERSION;
 use hafen_model::duration;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
 pub(super) fn document(kind: &str, name: &str, spec: Value) -> Value {
-    json!({ "apiVersion": "hafen/v1alpha1", "kind": kind, "metadata": { "name": name }, "spec": spec })
+    json!({ "apiVersion": API_VERSION, "kind": kind, "metadata": { "name": name }, "spec": spec })
 }
 
 /// Builds a JSON object from `fields`, leaving out those whose value is null or an empty map.

@@ -8,12 +8,11 @@
 use super::omissions::OmissionCollector;
 use super::xml::{XmlElement, XmlTree};
 use crate::config::pattern;
+use hafen_manifest::names::{MAX_NAME_LEN, can_begin_name, is_name_char, is_valid_name};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum length of an object's name in hafen.
-const MAX_NAME_LENGTH: usize = 128;
 /// A name that is too long is cut to this length, which leaves room for the prefixes and numbers that the import adds.
-const TRUNCATED_NAME_LENGTH: usize = 100;
+const TRUNCATED_NAME_LEN: usize = 100;
 /// The XML attributes whose value is the name of an object, or a list of names.
 const ATTRS_WITH_OBJECT_NAMES: [&str; 11] =
     ["id", "uname", "rsc", "with-rsc", "first", "then", "node", "target", "ticket", "dc-uuid", "devices"];
@@ -23,19 +22,18 @@ const NVPAIRS_WITH_OBJECT_NAMES: [&str; 5] =
 
 /// Makes a valid name from a string. Characters that a name may not contain become `_`.
 pub(super) fn sanitize_name(text: &str) -> String {
-    let kept_length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_NAME_LENGTH } else { MAX_NAME_LENGTH };
+    let kept_length = if text.chars().count() > MAX_NAME_LEN { TRUNCATED_NAME_LEN } else { MAX_NAME_LEN };
     let mut name = String::new();
     for c in text.chars().take(kept_length) {
-        let is_allowed = c.is_ascii_alphanumeric() || (matches!(c, '.' | '-') && !name.is_empty());
+        let is_allowed = if name.is_empty() { can_begin_name(c) } else { is_name_char(c) };
         name.push(if is_allowed { c } else { '_' });
     }
     if name.is_empty() { "imported".to_owned() } else { name }
 }
 
-fn is_valid_name(text: &str) -> bool {
-    text.len() <= MAX_NAME_LENGTH
-        && !text.starts_with(['.', '-'])
-        && text.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'_' | b'.' | b'-'))
+/// Whether an object must be renamed. An empty name, as of an element without an `id`, is left as it is.
+fn needs_new_name(name: &str) -> bool {
+    !name.is_empty() && !is_valid_name(name)
 }
 
 /// Gives every object of a CIB a valid name.
@@ -69,13 +67,13 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, omissions: &mut Omiss
 /// Maps each invalid name in the CIB to a new, unused name, and reports each such change.
 fn choose_new_names(tree: &XmlTree<'_>, omissions: &mut OmissionCollector) -> BTreeMap<String, String> {
     let invalid_names: Vec<(XmlElement<'_>, &str)> =
-        all_defined_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
+        all_defined_names(tree).filter(|(_, name)| needs_new_name(name)).collect();
     let mut new_names: BTreeMap<String, String> = BTreeMap::new();
     if invalid_names.is_empty() {
         return new_names;
     }
     let mut taken_names: BTreeSet<String> =
-        all_defined_names(tree).map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
+        all_defined_names(tree).map(|(_, name)| name).filter(|name| !needs_new_name(name)).map(str::to_owned).collect();
     for (element, old_name) in invalid_names {
         let is_first_occurrence = !new_names.contains_key(old_name);
         let new_name = new_names
@@ -99,7 +97,7 @@ fn all_defined_names<'a>(tree: &'a XmlTree<'a>) -> impl Iterator<Item = (XmlElem
 
 /// Returns `name`, or `name-N` if `name` is in `taken_names`. Adds the result to `taken_names`.
 fn reserve_free_name(name: &str, taken_names: &mut BTreeSet<String>) -> String {
-    let stem: String = name.chars().take(TRUNCATED_NAME_LENGTH).collect();
+    let stem: String = name.chars().take(TRUNCATED_NAME_LEN).collect();
     let numbered_names = (2_u32..).map(|number| format!("{stem}-{number}"));
     let free_name = std::iter::once(name.to_owned()).chain(numbered_names).find(|name| !taken_names.contains(name));
     let free_name = free_name.unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Tests that the import replaces invalid names in all parts of a CIB.
 
-use super::{is_valid_name, sanitize_name};
+use super::{is_valid_name, needs_new_name, sanitize_name};
 use crate::omissions::format_omissions;
 use crate::{CibImport, import};
 use expect_test::expect;
@@ -26,7 +26,7 @@ fn sanitized_names_are_valid_and_valid_names_stay() {
         [("büro", "b_ro"), ("数据库", "___"), (".b", "_b"), ("-b", "_b"), ("a.b-c_1", "a.b-c_1"), ("", "imported")]
     {
         assert_eq!(sanitize_name(text), name);
-        assert_eq!((is_valid_name(name), is_valid_name(text)), (true, text == name || text.is_empty()), "{text}");
+        assert_eq!((is_valid_name(name), !needs_new_name(text)), (true, text == name || text.is_empty()), "{text}");
     }
     assert_eq!((sanitize_name(&"a".repeat(128)).len(), sanitize_name(&"a".repeat(200)).len()), (128, 100));
 }
