@@ -21,8 +21,8 @@ impl Work<'_> {
     /// Prepares a disk for a start, and creates it if it is new.
     pub(super) fn prepare_disk_for_start(&self, id: &DiskId, disk: &GuestDisk, timeout: Duration) -> GuestResult {
         let volume = self.volume(id)?;
-        if volume.record.place != disk.location {
-            return Err(DiskError::LocationDiffersFromManifest(volume.record.place).into());
+        if volume.record.location != disk.location {
+            return Err(DiskError::LocationDiffersFromManifest(volume.record.location).into());
         }
         if disk.location.is_drbd_pair() {
             self.prepare_drbd_disk(&volume, disk, timeout)?;
@@ -39,7 +39,7 @@ impl Work<'_> {
         let existing_volume = self.find_cluster_owned_volume(volume)?;
         if let Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size }) = existing_volume {
             if !volume.record.created {
-                self.report_disk(&volume.id, DiskReport::Made(size))?;
+                self.report_disk(&volume.id, DiskReport::Created(size))?;
             }
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl Work<'_> {
                 self.host.create_volume(volume, SizeMib(1))?;
                 return self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready);
             }
-            return Err(DiskError::Missing(volume.record.place.clone()).into());
+            return Err(DiskError::Missing(volume.record.location.clone()).into());
         }
         let size = self.begin_disk_creation(&volume.id, disk)?;
         // A volume that exists at this point is left over from an interrupted creation. It is incomplete, so remove it.
@@ -81,7 +81,7 @@ impl Work<'_> {
         }
         if !record.adopted {
             return Err(
-                DiskError::NotCreatedByCluster { disk: volume.id.clone(), location: record.place.clone() }.into()
+                DiskError::NotCreatedByCluster { disk: volume.id.clone(), location: record.location.clone() }.into()
             );
         }
         self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;
@@ -100,7 +100,7 @@ impl Work<'_> {
             return Err(DiskError::AdoptedDuringImageDownload.into());
         }
         let size = disk.size.max(image_size).ok_or(DiskError::NoSizeOrImage)?;
-        self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
+        self.report_disk(id, DiskReport::Creating { size, percent: 0 })?;
         Ok(size)
     }
 
@@ -110,7 +110,7 @@ impl Work<'_> {
         let state = self.cluster.state();
         let Some(spec) = state.spec() else { return Ok(()) };
         let is_migratable = spec.resources.get(self.name).is_some_and(|resource| resource.migratable);
-        if !is_migratable || !matches!(volume.record.place, DiskLocation::Folder(_)) {
+        if !is_migratable || !matches!(volume.record.location, DiskLocation::Folder(_)) {
             return Ok(());
         }
         self.host.write_shared_dir_test_file(volume, state.index)?;
@@ -121,11 +121,12 @@ impl Work<'_> {
             if node == self.node || !is_online {
                 continue;
             }
-            let request = GuestPeerRequest::Shares { disk: volume.id.clone(), token: state.index };
+            let request = GuestPeerRequest::CheckSharedDir { disk: volume.id.clone(), token: state.index };
             let error = match self.cluster.ask_peer(node, self.name, request) {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(_)) => {
-                    DiskError::DirNotSharedWithNode { node: node.clone(), location: volume.record.place.clone() }.into()
+                    DiskError::DirNotSharedWithNode { node: node.clone(), location: volume.record.location.clone() }
+                        .into()
                 }
                 Err(error) => GuestError::SharedStorageCheckFailed { node: node.clone(), cause: Box::new(error) },
             };
@@ -139,11 +140,11 @@ impl Work<'_> {
         if let Some(image) = &disk.image {
             self.host.write_image(volume, image, &|percent| {
                 // The percentage is only displayed, so a lost report does no harm.
-                self.report_disk(&volume.id, DiskReport::Fills { size, percent }).ok();
+                self.report_disk(&volume.id, DiskReport::Creating { size, percent }).ok();
             })?;
         }
         self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;
-        self.report_disk(&volume.id, DiskReport::Made(size))
+        self.report_disk(&volume.id, DiskReport::Created(size))
     }
 
     /// The size to which a disk must grow: the size in the manifest, if the disk exists and is smaller. Otherwise None.
@@ -156,7 +157,7 @@ impl Work<'_> {
     /// Grows a disk that this node has open. If the guest runs, libvirt is informed of the new size.
     pub(super) fn grow(&self, volume: &GuestVolume, running_guest: Option<&Guest>) -> GuestResult {
         let Some(mut size) = self.size_to_grow_to(volume) else { return Ok(()) };
-        let is_drbd_pair = volume.record.place.is_drbd_pair();
+        let is_drbd_pair = volume.record.location.is_drbd_pair();
         if is_drbd_pair {
             if !self.host.drbd_status(volume)?.is_some_and(|status| status.is_in_sync()) {
                 return Err(DiskError::ResizeNeedsSyncedReplicas(size).into());
@@ -173,7 +174,7 @@ impl Work<'_> {
         if let Some(guest) = running_guest {
             self.host.libvirt(guest, LibvirtRequest::Resize(volume, size))?;
         }
-        self.report_disk(&volume.id, DiskReport::Made(size))
+        self.report_disk(&volume.id, DiskReport::Created(size))
     }
 
     /// Deletes this node's volume of a disk, unless something uses it.
@@ -187,7 +188,7 @@ impl Work<'_> {
             // soon as its user closes it.
             return self.report_disk(&volume.id, DiskReport::InUse(disk_user));
         }
-        self.report_disk(&volume.id, DiskReport::Destroys)?;
+        self.report_disk(&volume.id, DiskReport::Destroying)?;
         self.take_down_drbd_resource(volume)?;
         let existing_volume = match self.host.find_volume(volume) {
             Ok(existing_volume) => existing_volume,

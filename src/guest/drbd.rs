@@ -29,7 +29,7 @@ impl DrbdFencePeerVerdict {
     /// the handler.
     pub fn request(cluster: &dyn GuestClusterView, node: &NodeId, disk: &DiskId) -> Self {
         let state = cluster.state();
-        let Some(peer) = state.disks.get(disk).and_then(|record| record.place.peer_of(node)) else {
+        let Some(peer) = state.disks.get(disk).and_then(|record| record.location.peer_of(node)) else {
             return Self::AskAgain;
         };
         if planted(Planted::BehindForgotten) {
@@ -49,13 +49,13 @@ impl Work<'_> {
     /// The guest's DRBD disks that have a disk replica on this node.
     pub(super) fn local_drbd_disks(&self) -> Vec<GuestVolume> {
         let state = self.cluster.state();
-        let local_disks = state.disks_of(self.name).filter(|(_, record)| record.place.peer_of(self.node).is_some());
+        let local_disks = state.disks_of(self.name).filter(|(_, record)| record.location.peer_of(self.node).is_some());
         local_disks.map(|(id, record)| GuestVolume { id: id.clone(), record: record.clone() }).collect()
     }
 
     /// The other node of a DRBD disk.
     fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, DiskError> {
-        volume.record.place.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOnNode(self.node.clone()))
+        volume.record.location.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOnNode(self.node.clone()))
     }
 
     fn report_peer_replica_outdated(&self, volume: &GuestVolume) -> GuestResult {
@@ -85,7 +85,7 @@ impl Work<'_> {
         // Before overwriting the disk, report to the cluster that writing the image begins. The cluster refuses this
         // report if the peer already has a complete volume, because the peer reports such a volume before it connects.
         // The refusal protects the peer's data.
-        self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
+        self.report_disk(id, DiskReport::Creating { size, percent: 0 })?;
         self.host.extend_volume(&volume, size)?;
         self.host.drbd(&volume, DrbdRequest::Resize(size))?;
         self.write_image_to_new_disk(&volume, disk, size)
@@ -112,12 +112,12 @@ impl Work<'_> {
         let record = &volume.record;
         // A DRBD connection is not enough, because the peer may still have a volume of an earlier cluster attached. So
         // also wait for the peer's report, which it sends only after it has checked its volume.
-        let peer_replica = record.copies.get(peer);
+        let peer_replica = record.replicas.get(peer);
         if status.peer.is_none() || peer_replica.is_none_or(|replica| replica.state == DiskReplicaState::Down) {
             let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
             return Ok(RetryLoopOutcome::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
         }
-        self.report_disk(&volume.id, DiskReport::Fills { size: record.size.unwrap_or_default(), percent: 0 })?;
+        self.report_disk(&volume.id, DiskReport::Creating { size: record.size.unwrap_or_default(), percent: 0 })?;
         self.report_peer_replica_outdated(volume)?;
         let force = !status.is_peer_up_to_date();
         Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
@@ -180,12 +180,12 @@ impl Work<'_> {
             && let Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size }) =
                 self.find_cluster_owned_volume(volume)?
         {
-            self.report_disk(&volume.id, DiskReport::Made(size))?;
+            self.report_disk(&volume.id, DiskReport::Created(size))?;
         }
-        let behind = record.behind.get(self.node);
+        let behind = record.outdated_replicas.get(self.node);
         // The index of the log entry that says that this node's disk replica must not be used any more, if there is
         // one. Such a replica is emptied and then gets a full resync from the peer.
-        let untrusted_since_index = behind.filter(|behind| behind.doubted).map(|behind| behind.noted_at);
+        let untrusted_since_index = behind.filter(|behind| behind.must_be_recreated).map(|behind| behind.noted_at);
         let status = match self.host.drbd_status(volume)? {
             Some(status) if status.is_primary => status,
             Some(status) if untrusted_since_index.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
@@ -207,16 +207,16 @@ impl Work<'_> {
 
     /// Marks this node's disk replica as empty, so that it gets new DRBD metadata and a full resync.
     fn mark_disk_replica_empty(&self, volume: &GuestVolume, noted_at: LogIndex) -> GuestResult {
-        self.report_disk(&volume.id, DiskReport::Wipes { noted_at })?;
+        self.report_disk(&volume.id, DiskReport::RecreatingReplica { noted_at })?;
         if self.find_cluster_owned_volume(volume)?.is_some() {
             self.host.set_volume_creation_stage(volume, VolumeCreationStage::Allocated)?;
         }
-        self.report_disk(&volume.id, DiskReport::Wiped { noted_at })
+        self.report_disk(&volume.id, DiskReport::ReplicaRecreated { noted_at })
     }
 
     /// Reports that this node's disk replica has no data, and checks that the peer has the data for a full resync.
     fn prepare_full_resync(&self, volume: &GuestVolume) -> GuestResult {
-        if !volume.record.behind.contains_key(self.node) {
+        if !volume.record.outdated_replicas.contains_key(self.node) {
             self.report_disk(&volume.id, DiskReport::Behind(self.node.clone()))?;
         }
         let state = self.cluster.state();
@@ -255,7 +255,7 @@ impl Work<'_> {
 
     /// Takes the disk's DRBD resource down on this node. Does nothing if the disk is not replicated or is down already.
     pub(super) fn take_down_drbd_resource(&self, volume: &GuestVolume) -> GuestResult {
-        if volume.record.place.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
+        if volume.record.location.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
             self.host.drbd(volume, DrbdRequest::Down)?;
         }
         Ok(())
@@ -266,13 +266,13 @@ impl Work<'_> {
     pub(super) fn report_drbd_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
         let GuestVolume { id, record } = volume;
         let peer = self.peer(volume)?;
-        if let Some(behind) = record.behind.get(peer)
-            && !behind.doubted
+        if let Some(behind) = record.outdated_replicas.get(peer)
+            && !behind.must_be_recreated
             && drbd_status.is_in_sync()
         {
             return self.report_disk(id, DiskReport::CaughtUp { node: peer.clone(), noted_at: behind.noted_at });
         }
-        if !drbd_status.is_primary || record.behind.contains_key(self.node) {
+        if !drbd_status.is_primary || record.outdated_replicas.contains_key(self.node) {
             return Ok(());
         }
         // DRBD does not run the `fence-peer` handler when the local disk fails, so the failure is reported here.
@@ -292,7 +292,7 @@ impl Work<'_> {
     pub(super) fn fail_suspended_drbd_writes(&self) -> GuestResult {
         for volume in self.local_drbd_disks() {
             if self.host.drbd_status(&volume)?.is_some_and(|drbd_status| drbd_status.is_suspended) {
-                self.host.drbd(&volume, DrbdRequest::Abandon)?;
+                self.host.drbd(&volume, DrbdRequest::FailBlockedWrites)?;
             }
         }
         Ok(())
@@ -313,7 +313,7 @@ impl Work<'_> {
             return Ok(());
         };
         if drbd_status.is_suspended {
-            self.host.drbd(volume, DrbdRequest::Abandon)?;
+            self.host.drbd(volume, DrbdRequest::FailBlockedWrites)?;
         }
         self.host.drbd(volume, DrbdRequest::Demote)?;
         if drbd_status.allows_two_primaries {

@@ -87,10 +87,12 @@ pub type GuestPeerResponse = Result<(), PeerRefusal>;
 pub enum GuestPeerRequest {
     /// Asks the destination host to prepare for an incoming migration. Holds the index of the log entry that began the
     /// migration.
-    Prepare(LogIndex),
+    #[serde(rename = "Prepare")]
+    PrepareMigration(LogIndex),
     /// Asks the node to confirm that it reads `token` from the file next to the disk's file. That proves that both
     /// nodes share the directory.
-    Shares { disk: DiskId, token: LogIndex },
+    #[serde(rename = "Shares")]
+    CheckSharedDir { disk: DiskId, token: LogIndex },
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -198,7 +200,7 @@ pub enum DrbdRequest {
     AllowTwoPrimaries(bool),
     ResumeWrites,
     /// Detaches the local disk from DRBD, so that the blocked writes fail.
-    Abandon,
+    FailBlockedWrites,
     /// Grows the DRBD device to the size of its volumes. Fails if the device is then still smaller than this size.
     Resize(SizeMib),
 }

@@ -70,7 +70,8 @@ impl Work<'_> {
     }
 
     fn prepare_destination_host(&self, migration: &ActiveMigration) -> GuestResult {
-        let response = self.cluster.ask_peer(&migration.target, self.name, GuestPeerRequest::Prepare(migration.id))?;
+        let response =
+            self.cluster.ask_peer(&migration.target, self.name, GuestPeerRequest::PrepareMigration(migration.id))?;
         Ok(response?)
     }
 
@@ -106,8 +107,8 @@ impl Work<'_> {
     /// Handles another node's request about this guest.
     pub fn answer(&self, request: &GuestPeerRequest) -> GuestPeerResponse {
         let result = match request {
-            GuestPeerRequest::Prepare(migration_id) => self.prepare_incoming_migration(*migration_id),
-            GuestPeerRequest::Shares { disk, token } => self.check_shared_dir_test_file(disk, *token),
+            GuestPeerRequest::PrepareMigration(migration_id) => self.prepare_incoming_migration(*migration_id),
+            GuestPeerRequest::CheckSharedDir { disk, token } => self.check_shared_dir_test_file(disk, *token),
         };
         result.map_err(PeerRefusal::from)
     }
@@ -116,7 +117,9 @@ impl Work<'_> {
     fn check_shared_dir_test_file(&self, disk: &DiskId, token: LogIndex) -> GuestResult {
         let volume = self.volume(disk)?;
         if self.host.read_shared_dir_test_file(&volume)? != Some(token) {
-            return Err(DiskError::SharedDirTestFileMissing { disk: volume.id, location: volume.record.place }.into());
+            return Err(
+                DiskError::SharedDirTestFileMissing { disk: volume.id, location: volume.record.location }.into()
+            );
         }
         Ok(())
     }

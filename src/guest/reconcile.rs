@@ -70,7 +70,7 @@ impl Work<'_> {
     /// Reconciles one disk, and reports its state if that has changed. Returns the delay until the next run.
     fn reconcile_disk(&self, state: &State, volume: &GuestVolume) -> Option<Duration> {
         let GuestVolume { id, record } = volume;
-        let has_replica = record.place.peer_of(self.node).is_some() && (record.size.is_some() || record.adopted);
+        let has_replica = record.location.peer_of(self.node).is_some() && (record.size.is_some() || record.adopted);
         let is_needed = record.orphaned_since_ms.is_none() || state.is_disk_in_use(id);
         let mut drbd_status = None;
         let result = if record.destroy_pending_on.contains(self.node) {
@@ -90,7 +90,7 @@ impl Work<'_> {
         let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let boot = state.nodes.get(self.node).map(|node| &node.incarnation.boot);
         let has_changed =
-            match record.copies.get(self.node).filter(|reported_replica| Some(&reported_replica.boot) == boot) {
+            match record.replicas.get(self.node).filter(|reported_replica| Some(&reported_replica.boot) == boot) {
                 // A disk that no manifest names any more keeps its last reported state. The planner needs that state if
                 // the disk is added back.
                 Some(reported_replica) => {
@@ -98,12 +98,14 @@ impl Work<'_> {
                 }
                 None => result.is_err() || (has_replica && is_needed),
             };
-        if has_changed && self.report_disk(id, DiskReport::Copy { state: replica_state, error }).is_err() {
+        if has_changed && self.report_disk(id, DiskReport::ReplicaState { state: replica_state, error }).is_err() {
             return Some(FAST_RECONCILE_INTERVAL);
         }
 
         match drbd_status {
-            Some(status) if status.is_in_sync() && !status.allows_two_primaries && record.behind.is_empty() => {
+            Some(status)
+                if status.is_in_sync() && !status.allows_two_primaries && record.outdated_replicas.is_empty() =>
+            {
                 Some(SLOW_RECONCILE_INTERVAL)
             }
             Some(_) => Some(FAST_RECONCILE_INTERVAL),

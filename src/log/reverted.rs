@@ -20,7 +20,8 @@ const DISK_ROLLBACK_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct DiskRollbackReport {
     pub node: NodeId,
     pub boot: BootId,
-    pub why: String,
+    #[serde(rename = "why")]
+    pub reason: String,
 }
 
 impl<T: Transport> RaftLog<T> {

@@ -17,7 +17,8 @@ const MAX_ALARMS: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     /// The index of the log entry that raised the alarm.
-    pub at: LogIndex,
+    #[serde(rename = "at")]
+    pub raised_at: LogIndex,
     pub at_ms: u64,
     pub text: String,
     /// What the alarm is about, so that it can end by itself. None: only an acknowledgement ends it. Stored since
@@ -60,8 +61,8 @@ impl fmt::Display for AlarmEndReason<'_> {
 }
 
 impl Alarm {
-    pub fn new(at: LogIndex, at_ms: u64, text: String) -> Self {
-        Self { at, at_ms, text, cause: None, acknowledged_by: None }
+    pub fn new(raised_at: LogIndex, at_ms: u64, text: String) -> Self {
+        Self { raised_at, at_ms, text, cause: None, acknowledged_by: None }
     }
 }
 
@@ -98,7 +99,7 @@ impl State {
             AlarmCause::Target => {
                 if matches!(self.rollout.trial, Trial::Passed { .. }) {
                     Some(AlarmEndReason::TargetConfirmed)
-                } else if self.has_new_target_since(alarm.at) {
+                } else if self.has_new_target_since(alarm.raised_at) {
                     Some(AlarmEndReason::TargetReplaced)
                 } else {
                     None
@@ -122,7 +123,7 @@ impl State {
         let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
         let mut has_acknowledged = false;
         for alarm in &mut self.alarms {
-            if !alarm_indexes.contains(&alarm.at) || alarm.acknowledged_by.is_some() {
+            if !alarm_indexes.contains(&alarm.raised_at) || alarm.acknowledged_by.is_some() {
                 continue;
             }
             let text = format!("{actor} acknowledged{reason_suffix}: {}", alarm.text);

@@ -74,7 +74,9 @@ impl State {
         self.prune_reloads();
         self.update_clone_notifications();
         // After these commands, the node's disk may have been replaced or restored from a backup.
-        if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
+        if let Command::Admit { node, .. } | Command::RemoveNode { node } | Command::MarkDiskRolledBack { node, .. } =
+            command
+        {
             self.forget_files_and_replicas_on(node);
             self.mark_disk_replicas_for_recreation(ctx, node);
         }
@@ -108,18 +110,18 @@ impl State {
                 self.apply_set_target(ctx, revision, parent.as_ref(), *spec, by)
             }
             Command::Assign { leader, changes } => self.apply_assign(ctx, leader, changes),
-            Command::AssignSeen { leader, seen_index, changes } => {
+            Command::AssignIfCurrent { leader, seen_index, changes } => {
                 self.check_no_node_joined_since(*seen_index)?;
                 self.apply_assign(ctx, leader, changes)
             }
             Command::LeaderStart { node, incarnation, term } => self.apply_leader_start(ctx, node, incarnation, *term),
-            Command::Join { node, incarnation, facts } => self.apply_join(ctx, node, incarnation, facts),
+            Command::Join { node, incarnation, join_info } => self.apply_join(ctx, node, incarnation, join_info),
             Command::Leave { node, incarnation } => self.apply_leave(ctx, node, incarnation),
             Command::Restarting { node, incarnation } => self.apply_daemon_restarting(ctx, node, incarnation),
-            Command::Contradiction { leader, node, boot } => self.apply_fenced_boot_alive(ctx, leader, node, boot),
-            Command::Drop { node } => self.apply_remove_node(ctx, node),
+            Command::FencedBootAlive { leader, node, boot } => self.apply_fenced_boot_alive(ctx, leader, node, boot),
+            Command::RemoveNode { node } => self.apply_remove_node(ctx, node),
             Command::Suspect { leader, node, boot, reason } => self.apply_suspect(ctx, leader, node, boot, reason),
-            Command::Clear { leader, node, boot, number } => {
+            Command::ClearSuspicion { leader, node, boot, number } => {
                 self.apply_clear_suspicion(ctx, leader, node, boot, *number)
             }
             Command::Claim { key, incarnation, assignment } => self.apply_claim(ctx, key, incarnation, *assignment),
@@ -129,7 +131,7 @@ impl State {
             Command::Advance { key, epoch, incarnation, to } => {
                 self.apply_claim_phase_change(ctx, key, *epoch, incarnation, *to)
             }
-            Command::AdvanceSeen { key, epoch, incarnation, seen_index, to } => {
+            Command::AdvanceIfCurrent { key, epoch, incarnation, seen_index, to } => {
                 self.check_stop_not_outdated(key, *to, *seen_index)?;
                 self.apply_claim_phase_change(ctx, key, *epoch, incarnation, *to)
             }
@@ -168,7 +170,7 @@ impl State {
                 self.apply_watchdog_report(ctx, node, incarnation, report.as_ref())
             }
             Command::ConfirmOff { node, boot, by, reason } => self.apply_confirm_off(ctx, node, boot, by, reason),
-            Command::Trust { node, level, digest, by, reason } => {
+            Command::VouchForFencingLevel { node, level, digest, by, reason } => {
                 self.apply_vouch_for_fencing_level(ctx, node, *level, *digest, by, reason)
             }
             Command::SetOverride { scope, kind, by, reason, expires_ms } => {
@@ -198,23 +200,25 @@ impl State {
                 self.apply_device_checked(ctx, node, incarnation, device, error.as_deref())
             }
             Command::Tick { leader, elapsed_ms, wall_ms } => self.apply_tick(ctx, leader, *elapsed_ms, *wall_ms),
-            Command::Announce(announcement) => self.apply_notification_request(ctx, announcement),
+            Command::RequestNotification(announcement) => self.apply_notification_request(ctx, announcement),
             Command::Notified(notification_result) => self.apply_notification_result(ctx, notification_result),
-            Command::Withdraw { notice, key, incarnation } => {
+            Command::WithdrawNotification { notice, key, incarnation } => {
                 self.apply_withdraw_notification(*notice, key, incarnation)
             }
             Command::Confirm { leader, revision, by } => self.apply_confirm_target(ctx, leader.as_ref(), revision, by),
-            Command::Overdue { leader, revision, reason } => self.apply_trial_overdue(ctx, leader, revision, reason),
+            Command::TrialOverdue { leader, revision, reason } => {
+                self.apply_trial_overdue(ctx, leader, revision, reason)
+            }
             Command::Rollback { from, by, reason } => self.apply_rollback(ctx, from, by, reason),
-            Command::ReleaseHold { revision, by } => self.apply_allow_rolled_back_commit(ctx, revision, by),
-            Command::NoteStatus { leader, revision, state, text } => {
+            Command::AllowRolledBackCommit { revision, by } => self.apply_allow_rolled_back_commit(ctx, revision, by),
+            Command::QueueCommitStatus { leader, revision, state, text } => {
                 self.apply_queue_commit_status(ctx, leader, revision, *state, text)
             }
             Command::StatusSent { leader, revision, number, delivery } => {
                 self.apply_commit_status_sent(ctx, leader, revision, *number, delivery)
             }
-            Command::Vacate { node } => self.apply_free_node_name(ctx, node),
-            Command::Condemn { leader, node, boot, reason } => {
+            Command::FreeNodeName { node } => self.apply_free_node_name(ctx, node),
+            Command::MarkDiskRolledBack { leader, node, boot, reason } => {
                 self.apply_node_disk_rollback(ctx, leader, node, boot, reason)
             }
             Command::FenceBoot { node, boot, test_level, by, reason, expires_ms } => {
@@ -224,10 +228,10 @@ impl State {
                 let kind = test_level.map_or(OverrideKind::Fence, |level| OverrideKind::TestFence { level });
                 self.apply_set_override(ctx, &OverrideScope::Node(node.clone()), &kind, by, reason, *expires_ms)
             }
-            Command::JudgeDevice { node, incarnation, device, verdict } => {
+            Command::ReportDeviceVerdict { node, incarnation, device, verdict } => {
                 self.apply_device_check_verdict(ctx, node, incarnation, device, verdict)
             }
-            Command::Fits(report) => self.apply_file_report(ctx, report),
+            Command::ReportFileStatus(report) => self.apply_file_report(ctx, report),
             Command::Session(change) => self.sessions.apply(change, self.now_ms),
             Command::Disk(command) => self.apply_disk_command(ctx, command),
             Command::ConsoleOpened { guest, is_screen, by } => {
@@ -244,7 +248,7 @@ impl State {
                 self.apply_accept_data_loss(ctx, resource, node, by, reason)
             }
             Command::AllowRejoin { resource, node, by } => self.apply_allow_rejoin(ctx, resource, node, by),
-            Command::TargetRan { leader, revision } => self.apply_target_took_effect(leader, revision),
+            Command::TargetTookEffect { leader, revision } => self.apply_target_took_effect(leader, revision),
             Command::RollbackRefused { leader, revision, reason, refusal } => {
                 self.apply_rollback_refused(ctx, leader, revision, reason, refusal)
             }

@@ -52,7 +52,8 @@ pub enum Command {
     Join {
         node: NodeId,
         incarnation: Incarnation,
-        facts: NodeJoinInfo,
+        #[serde(rename = "facts")]
+        join_info: NodeJoinInfo,
     },
     /// A node leaves the cluster. It runs nothing.
     Leave {
@@ -66,7 +67,8 @@ pub enum Command {
         incarnation: Incarnation,
     },
     /// Forget a node that has no `Node` document and no claims.
-    Drop {
+    #[serde(rename = "Drop")]
+    RemoveNode {
         node: NodeId,
     },
     /// The leader and a majority of the voters miss the heartbeats of this boot.
@@ -78,7 +80,8 @@ pub enum Command {
     },
     /// Ends a suspicion: the node's heartbeats have resumed before an attempt to fence it began. `number` identifies
     /// the suspicion.
-    Clear {
+    #[serde(rename = "Clear")]
+    ClearSuspicion {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
@@ -86,7 +89,8 @@ pub enum Command {
     },
     /// A machine that counted as switched off is still running the same boot. It has answered a heartbeat that was sent
     /// after the evidence was recorded.
-    Contradiction {
+    #[serde(rename = "Contradiction")]
+    FencedBootAlive {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
@@ -158,7 +162,8 @@ pub enum Command {
         reason: String,
     },
     /// An operator vouches for a fencing level: the person knows that it works.
-    Trust {
+    #[serde(rename = "Trust")]
+    VouchForFencingLevel {
         node: NodeId,
         level: u32,
         digest: Digest,
@@ -249,11 +254,13 @@ pub enum Command {
     },
     /// A node is about to perform an operation on a replica of a clone with `notify`. This variant and all variants
     /// below it need at least storage format 2 and feature level 2.
-    Announce(CloneNotificationRequest),
+    #[serde(rename = "Announce")]
+    RequestNotification(CloneNotificationRequest),
     /// The agent of one replica has run its `notify` action for a pending clone notification.
     Notified(CloneNotificationResult),
     /// Cancels the clone notification about an operation that will not take place.
-    Withdraw {
+    #[serde(rename = "Withdraw")]
+    WithdrawNotification {
         notice: Epoch,
         key: ClaimKey,
         incarnation: Incarnation,
@@ -266,7 +273,8 @@ pub enum Command {
         by: String,
     },
     /// The trial of the target has reached its deadline without a confirmation.
-    Overdue {
+    #[serde(rename = "Overdue")]
+    TrialOverdue {
         leader: Incarnation,
         revision: Revision,
         #[serde(rename = "why")]
@@ -279,12 +287,14 @@ pub enum Command {
         reason: String,
     },
     /// An operator allows the manifests of a rolled-back commit to be pushed again.
-    ReleaseHold {
+    #[serde(rename = "ReleaseHold")]
+    AllowRolledBackCommit {
         revision: Revision,
         by: String,
     },
     /// A new status of a commit, to be sent to the git hosting service.
-    NoteStatus {
+    #[serde(rename = "NoteStatus")]
+    QueueCommitStatus {
         leader: Incarnation,
         revision: Revision,
         state: CommitState,
@@ -308,7 +318,8 @@ pub enum Command {
     },
     /// Like [`Command::Assign`], but planned from the state after the entry `seen_index`. Refused if a node has joined
     /// since then: the plan may treat that node as lost, and would move away services that it still runs.
-    AssignSeen {
+    #[serde(rename = "AssignSeen")]
+    AssignIfCurrent {
         leader: Incarnation,
         #[serde(rename = "seen")]
         seen_index: LogIndex,
@@ -317,7 +328,8 @@ pub enum Command {
     /// Like [`Command::Advance`], but `seen_index` names the last log entry that the node had applied when it decided.
     /// A stop or demotion is refused if a dependent instance got a claim or was promoted since then. Otherwise a late
     /// command could stop a service that another one has just begun to use.
-    AdvanceSeen {
+    #[serde(rename = "AdvanceSeen")]
+    AdvanceIfCurrent {
         key: ClaimKey,
         epoch: Epoch,
         incarnation: Incarnation,
@@ -327,7 +339,8 @@ pub enum Command {
     },
     /// The node's disk lost data or was restored from a backup. The cluster ignores the reports of this boot and fences
     /// the node. This command and those below need storage format 3 and feature level 3.
-    Condemn {
+    #[serde(rename = "Condemn")]
+    MarkDiskRolledBack {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
@@ -346,7 +359,8 @@ pub enum Command {
         expires_ms: Option<u64>,
     },
     /// The verdict of a node's scheduled check of a fencing device, proposed only when it has changed.
-    JudgeDevice {
+    #[serde(rename = "JudgeDevice")]
+    ReportDeviceVerdict {
         node: NodeId,
         incarnation: Incarnation,
         device: DeviceId,
@@ -360,7 +374,8 @@ pub enum Command {
     },
     /// Frees the name of a node for a replacement machine. The old machine must have left, be proven off, or never have
     /// joined. The name can be used again once it is removed from the Raft membership.
-    Vacate {
+    #[serde(rename = "Vacate")]
+    FreeNodeName {
         node: NodeId,
     },
     /// An agent sets or deletes a cluster-wide attribute. `node` and `boot` say where the agent runs.
@@ -371,7 +386,8 @@ pub enum Command {
         value: Option<String>,
     },
     /// A node reports the status of a file set.
-    Fits(NodeFileReport),
+    #[serde(rename = "Fits")]
+    ReportFileStatus(NodeFileReport),
     /// The result of `promoteIf`: whether the replica on this node has all writes of the primary. The check started
     /// after the log entry `began`.
     InSync {
@@ -407,7 +423,8 @@ pub enum Command {
         by: String,
     },
     /// The target has taken effect, so it may serve as the destination of a later rollback.
-    TargetRan {
+    #[serde(rename = "TargetRan")]
+    TargetTookEffect {
         leader: Incarnation,
         revision: Revision,
     },
@@ -432,7 +449,7 @@ pub enum FenceDeviceCheckVerdict {
     Distrusted(String),
 }
 
-/// From this feature level on, nodes may propose [`Command::AssignSeen`] and [`Command::AdvanceSeen`].
+/// From this feature level on, nodes may propose [`Command::AssignIfCurrent`] and [`Command::AdvanceIfCurrent`].
 pub const STALE_COMMAND_CHECK_FEATURE_LEVEL: u32 = 2;
 
 impl Command {
@@ -448,10 +465,10 @@ impl Command {
             | Self::Join { .. }
             | Self::Leave { .. }
             | Self::Restarting { .. }
-            | Self::Drop { .. }
+            | Self::RemoveNode { .. }
             | Self::Suspect { .. }
-            | Self::Clear { .. }
-            | Self::Contradiction { .. }
+            | Self::ClearSuspicion { .. }
+            | Self::FencedBootAlive { .. }
             | Self::Claim { .. }
             | Self::Release { .. }
             | Self::Probe(_)
@@ -460,7 +477,7 @@ impl Command {
             | Self::SwitchedOn { .. }
             | Self::WatchdogElapsed { .. }
             | Self::ConfirmOff { .. }
-            | Self::Trust { .. }
+            | Self::VouchForFencingLevel { .. }
             | Self::SetOverride { .. }
             | Self::ClearOverride { .. }
             | Self::ClearFailures { .. }
@@ -474,30 +491,30 @@ impl Command {
             | Self::DeviceChecked { .. }
             | Self::Watchdog { .. }
             | Self::Recover { .. } => 1,
-            Self::Announce(_)
-            | Self::Withdraw { .. }
+            Self::RequestNotification(_)
+            | Self::WithdrawNotification { .. }
             | Self::Confirm { .. }
-            | Self::Overdue { .. }
+            | Self::TrialOverdue { .. }
             | Self::Rollback { .. }
-            | Self::ReleaseHold { .. }
-            | Self::NoteStatus { .. }
+            | Self::AllowRolledBackCommit { .. }
+            | Self::QueueCommitStatus { .. }
             | Self::StatusSent { .. }
             | Self::Migrate { .. }
-            | Self::AssignSeen { .. }
-            | Self::AdvanceSeen { .. } => 2,
-            Self::Condemn { .. }
+            | Self::AssignIfCurrent { .. }
+            | Self::AdvanceIfCurrent { .. } => 2,
+            Self::MarkDiskRolledBack { .. }
             | Self::FenceBoot { .. }
-            | Self::JudgeDevice { .. }
+            | Self::ReportDeviceVerdict { .. }
             | Self::Acknowledge { .. }
-            | Self::Vacate { .. }
+            | Self::FreeNodeName { .. }
             | Self::SetClusterAttribute { .. }
-            | Self::Fits(_)
+            | Self::ReportFileStatus(_)
             | Self::InSync { .. }
             | Self::Session(_)
             | Self::ConsoleOpened { .. } => 3,
             Self::AcceptLoss { .. }
             | Self::AllowRejoin { .. }
-            | Self::TargetRan { .. }
+            | Self::TargetTookEffect { .. }
             | Self::RollbackRefused { .. } => 4,
             Self::Advance { to, .. } => match to {
                 Phase::Reloading => 2,

@@ -140,7 +140,7 @@ pub struct State {
     pub target: Option<Target>,
     /// The target to which the cluster rolls back if the current one turns out to be bad. Its spec stays in `specs`.
     pub last_good: Option<Target>,
-    /// Unused. The field stays only because storage format 1 contains it. [`Rollout::held`] has replaced it.
+    /// Unused. The field stays only because storage format 1 contains it. [`Rollout::rolled_back`] has replaced it.
     #[serde(rename = "held")]
     pub unused_held: BTreeSet<Revision>,
     /// Unfinished uploads of specs (compiled manifests), by the digest of the spec. A spec arrives in several chunks.
@@ -168,7 +168,8 @@ pub struct State {
     /// The id of the newest fencing attempt.
     pub last_attempt: AttemptId,
     /// Fencing levels that were proved to work, or for which an operator vouches.
-    pub trust: BTreeMap<FencingLevelVerificationKey, FencingLevelVerification>,
+    #[serde(rename = "trust")]
+    pub verified_fencing_levels: BTreeMap<FencingLevelVerificationKey, FencingLevelVerification>,
     pub overrides: BTreeMap<OverrideId, Override>,
     /// The id of the newest override.
     pub last_override: OverrideId,
@@ -203,7 +204,7 @@ pub struct State {
     /// Nodes whose disk lost data or was restored from a backup, each with the affected boot. The cluster ignores the
     /// reports of such a boot and fences the node. Stored since format 3.
     #[serde(skip)]
-    pub condemned: BTreeMap<NodeId, BootWithDiskRollback>,
+    pub disk_rollbacks: BTreeMap<NodeId, BootWithDiskRollback>,
     /// Resources that somebody may have moved by hand, so that all nodes must probe them again. The value is a log
     /// index: a probe that began before it does not count. Stored since format 3.
     #[serde(skip)]

@@ -20,12 +20,14 @@ pub enum Refusal {
         node: NodeId,
     },
     /// The boot was proven off, so it can never take part again.
-    BurntBoot {
+    #[serde(rename = "BurntBoot")]
+    FencedBoot {
         node: NodeId,
         boot: BootId,
     },
     /// A new boot wants to join, but the old boot of this node is not proven to be over.
-    OldBootCounts {
+    #[serde(rename = "OldBootCounts")]
+    PreviousBootNotEnded {
         node: NodeId,
         boot: BootId,
     },
@@ -51,7 +53,8 @@ pub enum Refusal {
         resource: ResourceId,
     },
     /// A precondition of the assignment does not hold yet. `fact` describes it.
-    FactMissing {
+    #[serde(rename = "FactMissing")]
+    PreconditionNotMet {
         fact: String,
     },
     NotProbed {
@@ -78,7 +81,8 @@ pub enum Refusal {
         current: Option<Revision>,
     },
     /// A commit with the same manifests was rolled back, and no operator has allowed them again.
-    Held {
+    #[serde(rename = "Held")]
+    RolledBack {
         revision: Revision,
         #[serde(rename = "why")]
         reason: String,
@@ -115,8 +119,10 @@ impl fmt::Display for Refusal {
             Self::NotLeader => f.write_str("the proposer is no longer the leader"),
             Self::UnknownNode { node } => write!(f, "no node `{node}`"),
             Self::NotOnline { node } => write!(f, "{node} is not online"),
-            Self::BurntBoot { node, boot } => write!(f, "boot {boot} of {node} was proven off; reboot it to let it in"),
-            Self::OldBootCounts { node, boot } => write!(
+            Self::FencedBoot { node, boot } => {
+                write!(f, "boot {boot} of {node} was proven off; reboot it to let it in")
+            }
+            Self::PreviousBootNotEnded { node, boot } => write!(
                 f,
                 "boot {boot} of {node} is not over: another machine with this identity is alive, or was until just now"
             ),
@@ -126,7 +132,7 @@ impl fmt::Display for Refusal {
             Self::NotAssigned { key } => write!(f, "{key} is not assigned (any more)"),
             Self::LimitReached { resource, limit } => write!(f, "{resource} already runs as often as it may ({limit})"),
             Self::OverLimit { resource } => write!(f, "more copies of {resource} run than its limits allow"),
-            Self::FactMissing { fact } => write!(f, "{fact} must be true first"),
+            Self::PreconditionNotMet { fact } => write!(f, "{fact} must be true first"),
             Self::NotProbed { resource, node } => write!(f, "{node} has not said yet whether {resource} runs there"),
             Self::WrongPhase { key } => write!(f, "{key} is not in the right phase for that"),
             Self::StaleObservation => f.write_str("the observation is older than the last change"),
@@ -137,7 +143,7 @@ impl fmt::Display for Refusal {
                 write!(f, "another push was accepted meanwhile, the target is now {}", revision.short())
             }
             Self::TargetMoved { current: None } => f.write_str("there is no target yet"),
-            Self::Held { revision, reason } => {
+            Self::RolledBack { revision, reason } => {
                 write!(f, "the cluster returned from {}, which has the same manifests: {reason}", revision.short())
             }
             Self::AttemptOpen { attempt } => write!(f, "fencing attempt {attempt} is still open"),

@@ -40,12 +40,14 @@ pub struct Session {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionChange {
     /// Creates a login link. `link` is the digest of its secret.
-    Offer {
+    #[serde(rename = "Offer")]
+    CreateLink {
         link: Digest,
         session: Session,
     },
     /// Exchanges a login link for a session cookie.
-    Open {
+    #[serde(rename = "Open")]
+    RedeemLink {
         link: Digest,
         cookie: Digest,
     },
@@ -69,13 +71,13 @@ impl Sessions {
 
     pub fn apply(&mut self, change: &SessionChange, now_ms: u64) -> Result<(), Refusal> {
         match change {
-            SessionChange::Offer { link, session } => {
+            SessionChange::CreateLink { link, session } => {
                 if self.valid_sessions(now_ms).count() >= MAX_SESSIONS {
                     return Err(Refusal::TooLarge { subject: "the number of sessions".into() });
                 }
                 self.by_secret.insert(*link, session.clone());
             }
-            SessionChange::Open { link, cookie } => {
+            SessionChange::RedeemLink { link, cookie } => {
                 let link_session = match self.get(link, now_ms) {
                     Some(session) if session.link_ends_ms.is_some() => session.clone(),
                     Some(_) | None => return Err(Refusal::not_allowed("the link was used, or is too old")),
@@ -105,10 +107,10 @@ mod tests {
             let (secret, mut sessions, mut now, mut was_opened) = (|number: u8| Digest::of(&[number]), Sessions::default(), 0, false);
             let (user, author) = Default::default();
             let session = Session { user, author, node: "n1".into(), may_act: true, created_ms: 0, link_ends_ms: Some(10), ends_ms: 30 };
-            sessions.apply(&SessionChange::Offer { link: secret(0), session }, now).unwrap();
+            sessions.apply(&SessionChange::CreateLink { link: secret(0), session }, now).unwrap();
             for (link, cookie, pause) in attempts {
                 now += pause;
-                let is_opened = sessions.apply(&SessionChange::Open { link: secret(link), cookie: secret(cookie) }, now).is_ok();
+                let is_opened = sessions.apply(&SessionChange::RedeemLink { link: secret(link), cookie: secret(cookie) }, now).is_ok();
                 prop_assert_eq!(is_opened, link == 0 && now < 10 && !was_opened);
                 was_opened |= is_opened;
                 prop_assert_eq!(sessions.valid_sessions(now).count(), usize::from(now < if was_opened { 30 } else { 10 }));

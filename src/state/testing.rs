@@ -168,7 +168,7 @@ impl TestCluster {
             incarnation: self.state.nodes[node].incarnation.clone(),
             identity: self.spec.resources[resource].identity_digest(),
             reading,
-            at: LogIndex(5),
+            recorded_at: LogIndex(5),
             text: String::new(),
         };
         self.state.probes.insert(ProbeKey { resource: resource.into(), node: node.into() }, probe);

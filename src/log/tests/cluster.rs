@@ -167,13 +167,13 @@ async fn a_log_of_large_entries_is_bounded_by_its_bytes() {
     let config = super::LogConfig { snapshot_after_bytes: 200_000, ..TEST_CONFIG };
     let cluster = LogTestCluster::with_voters(&["n1"], config).await;
     let n1 = cluster.node("n1");
-    let large = || vec![Command::Drop { node: NodeId::new("x".repeat(50_000)) }];
+    let large = || vec![Command::RemoveNode { node: NodeId::new("x".repeat(50_000)) }];
     for _ in 0..30 {
         n1.propose(large()).await.expect("commits");
     }
     let purged = n1.inner.raft.metrics();
     eventually("a purge", || purged.borrow().purged.is_some_and(|id| id.index > 20)).await;
-    let too_large = vec![Command::Drop { node: NodeId::new("x".repeat(300_000)) }];
+    let too_large = vec![Command::RemoveNode { node: NodeId::new("x".repeat(300_000)) }];
     assert!(matches!(n1.propose(too_large).await, Err(ProposeError::TooLarge { .. })));
     cluster.stop_all().await;
 }

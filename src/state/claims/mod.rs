@@ -164,7 +164,7 @@ impl State {
         for condition in conditions {
             if !self.is_satisfied(condition) && !planted(Planted::OrderIgnored) {
                 let node_suffix = condition.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
-                return Err(Refusal::FactMissing {
+                return Err(Refusal::PreconditionNotMet {
                     fact: format!("{} {:?}{node_suffix}", condition.instance, condition.phase),
                 });
             }
@@ -331,7 +331,7 @@ impl State {
                 incarnation: incarnation.clone(),
                 identity,
                 reading: MonitorResult::Stopped,
-                at: ctx.index,
+                recorded_at: ctx.index,
                 text: CLAIM_RELEASED_PROBE_TEXT.into(),
             };
             self.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);

@@ -1,7 +1,7 @@
 //! Clone notifications, called notices here: which replicas of a clone with `notify: true` must be notified of an
 //! operation, and which have answered.
 //!
-//! A node announces an operation (`Announce`), and every active replica answers (`Notified`). Then the operation runs,
+//! A node announces an operation (`RequestNotification`), and every active replica answers (`Notified`). Then the operation runs,
 //! every active replica answers again, and the notice is deleted. After every accepted command,
 //! [`State::update_clone_notifications`] compares the notices with the claims. So nothing else has to tell this module
 //! when a claim changes or ends.
@@ -47,7 +47,8 @@ pub struct CloneNotification {
     #[serde(rename = "owed")]
     pub awaited_answers: BTreeMap<ClaimKey, Epoch>,
     /// The lists of replicas and nodes that agents receive with the notification.
-    pub copies: NotifyReplicaLists,
+    #[serde(rename = "copies")]
+    pub replica_lists: NotifyReplicaLists,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +97,7 @@ pub struct CloneNotificationResult {
 
 impl CloneNotificationStage {
     /// Which notification (pre or post) the replicas receive in this stage, if any.
-    pub fn moment(self) -> Option<NotifyPhase> {
+    pub fn notify_phase(self) -> Option<NotifyPhase> {
         match self {
             Self::Before => Some(NotifyPhase::Before),
             Self::Doing => None,
@@ -188,7 +189,7 @@ impl State {
             stage: CloneNotificationStage::Before,
             members,
             awaited_answers,
-            copies: self.notification_lists(resource, planned),
+            replica_lists: self.notification_lists(resource, planned),
         };
         self.notices.insert(notification_id, notice);
         ctx.emit_event(EventKind::Announced, None, None, text);
@@ -235,7 +236,7 @@ impl State {
                     stage: CloneNotificationStage::After,
                     members: [(key.clone(), NotifiedOperationProgress::Done)].into(),
                     awaited_answers: self.notification_recipients(resource),
-                    copies: self.notification_lists(resource, &planned),
+                    replica_lists: self.notification_lists(resource, &planned),
                 };
                 let notification_id = self.next_epoch();
                 self.notices.insert(notification_id, notice);

@@ -35,14 +35,14 @@ impl State {
             return Err(Refusal::StaleObservation);
         }
         let key = ProbeKey { resource: report.resource.clone(), node: report.node.clone() };
-        if self.probes.get(&key).is_some_and(|probe| report.began < probe.at) {
+        if self.probes.get(&key).is_some_and(|probe| report.began < probe.recorded_at) {
             return Err(Refusal::StaleObservation);
         }
         let probe = Probe {
             incarnation: report.incarnation.clone(),
             identity: report.identity,
             reading: report.reading,
-            at: ctx.index,
+            recorded_at: ctx.index,
             text: truncate(&report.text, MAX_AGENT_OUTPUT_CHARS),
         };
         self.probes.insert(key, probe);

@@ -107,7 +107,8 @@ pub struct Probe {
     pub identity: Digest,
     pub reading: MonitorResult,
     /// The index of the log entry that recorded this result.
-    pub at: LogIndex,
+    #[serde(rename = "at")]
+    pub recorded_at: LogIndex,
     pub text: String,
 }
 

@@ -24,7 +24,8 @@ pub struct DiskRecord {
     /// The guest that uses the disk, or used it last.
     pub guest: ResourceId,
     /// Where the disk is stored.
-    pub place: DiskLocation,
+    #[serde(rename = "place")]
+    pub location: DiskLocation,
     /// The TCP port of a disk that DRBD replicates. It is also the DRBD minor number. 0 for other disks.
     pub port: u16,
     /// The size of the disk. None until a node begins to create it.
@@ -44,9 +45,11 @@ pub struct DiskRecord {
     pub destroy_pending_on: BTreeSet<NodeId>,
     pub last_node: Option<NodeId>,
     /// The nodes whose disk replica may lack writes.
-    pub behind: BTreeMap<NodeId, OutdatedDiskReplica>,
+    #[serde(rename = "behind")]
+    pub outdated_replicas: BTreeMap<NodeId, OutdatedDiskReplica>,
     /// What each node last reported about its disk replica.
-    pub copies: BTreeMap<NodeId, DiskReplicaRecord>,
+    #[serde(rename = "copies")]
+    pub replicas: BTreeMap<NodeId, DiskReplicaRecord>,
     pub changed_at: LogIndex,
 }
 
@@ -59,11 +62,12 @@ pub struct OutdatedDiskReplica {
     pub since_ms: u64,
     /// True if the node may have been restored from a backup. DRBD would not notice that the data is old, so the disk
     /// replica must be recreated.
-    pub doubted: bool,
+    #[serde(rename = "doubted")]
+    pub must_be_recreated: bool,
     /// True if the other replica of the DRBD pair may be outdated too. The other replica is known to be current only if
     /// a node that writes to it has set this mark.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unproven: bool,
+    #[serde(rename = "unproven", default, skip_serializing_if = "std::ops::Not::not")]
+    pub peer_may_be_outdated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,10 +128,12 @@ pub enum DiskCommand {
         report: DiskReport,
     },
     /// An operator has decided what happens to the disk.
-    Order {
+    #[serde(rename = "Order")]
+    Decision {
         disk: DiskId,
         by: String,
-        order: OperatorDiskDecision,
+        #[serde(rename = "order")]
+        decision: OperatorDiskDecision,
     },
 }
 
@@ -136,38 +142,41 @@ impl DiskCommand {
     pub(crate) fn required_format(&self) -> u8 {
         match self {
             Self::Report { report, .. } => match report {
-                DiskReport::Fills { .. }
-                | DiskReport::Made(_)
-                | DiskReport::Copy { .. }
+                DiskReport::Creating { .. }
+                | DiskReport::Created(_)
+                | DiskReport::ReplicaState { .. }
                 | DiskReport::Behind(_)
                 | DiskReport::CaughtUp { .. }
-                | DiskReport::Wipes { .. }
-                | DiskReport::Wiped { .. }
-                | DiskReport::Destroys
+                | DiskReport::RecreatingReplica { .. }
+                | DiskReport::ReplicaRecreated { .. }
+                | DiskReport::Destroying
                 | DiskReport::Destroyed => 3,
                 DiskReport::InUse(_) => 4,
             },
-            Self::Order { order, .. } => match order {
+            Self::Decision { decision, .. } => match decision {
                 OperatorDiskDecision::Adopt | OperatorDiskDecision::Accept(_) | OperatorDiskDecision::Destroy => 3,
             },
         }
     }
 }
 
-/// A node's report about a disk. A node sends `Fills`, `Wipes` and `Destroys` before it overwrites or deletes data, and
+/// A node's report about a disk. A node sends `Creating`, `RecreatingReplica` and `Destroying` before it overwrites or deletes data, and
 /// continues only if the report is accepted. This is needed because the node's own copy of the cluster state may be
 /// outdated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
     /// The node is creating the disk, and has written `percent` of its initial image.
-    Fills {
+    #[serde(rename = "Fills")]
+    Creating {
         size: SizeMib,
         percent: u8,
     },
     /// The disk is complete, and has this size.
-    Made(SizeMib),
+    #[serde(rename = "Made")]
+    Created(SizeMib),
     /// The state of the reporting node's disk replica.
-    Copy {
+    #[serde(rename = "Copy")]
+    ReplicaState {
         #[serde(rename = "is")]
         state: DiskReplicaState,
         #[serde(rename = "trouble")]
@@ -181,17 +190,20 @@ pub enum DiskReport {
         noted_at: LogIndex,
     },
     /// The node is about to recreate its disk replica.
-    Wipes {
+    #[serde(rename = "Wipes")]
+    RecreatingReplica {
         #[serde(rename = "note")]
         noted_at: LogIndex,
     },
     /// The node has recreated its disk replica, which must now be synced.
-    Wiped {
+    #[serde(rename = "Wiped")]
+    ReplicaRecreated {
         #[serde(rename = "note")]
         noted_at: LogIndex,
     },
     /// The node is about to delete its data of the disk.
-    Destroys,
+    #[serde(rename = "Destroys")]
+    Destroying,
     Destroyed,
     /// The node refuses to destroy the disk because it is in use. The string has the details. Needs feature level 4.
     InUse(String),
@@ -211,10 +223,10 @@ fn refuse<T>(reason: String) -> Result<T, Refusal> {
 }
 
 impl DiskRecord {
-    fn new(guest: &ResourceId, place: &DiskLocation, port: u16) -> Self {
+    fn new(guest: &ResourceId, location: &DiskLocation, port: u16) -> Self {
         Self {
             guest: guest.clone(),
-            place: place.clone(),
+            location: location.clone(),
             port,
             size: None,
             created: false,
@@ -223,36 +235,36 @@ impl DiskRecord {
             orphaned_since_ms: None,
             destroy_pending_on: BTreeSet::new(),
             last_node: None,
-            behind: BTreeMap::new(),
-            copies: BTreeMap::new(),
+            outdated_replicas: BTreeMap::new(),
+            replicas: BTreeMap::new(),
             changed_at: LogIndex::default(),
         }
     }
 
     /// Whether data has been written at the disk's location. Until then, a commit may change the location.
     pub(crate) fn holds_data(&self) -> bool {
-        self.created || self.copies.values().any(|copy| copy.state != DiskReplicaState::Down)
+        self.created || self.replicas.values().any(|copy| copy.state != DiskReplicaState::Down)
     }
 
     /// The record that the disk replica on the DRBD peer of `node` is behind, if there is one.
     pub fn outdated_peer_replica(&self, node: &NodeId) -> Option<&OutdatedDiskReplica> {
-        self.behind.get(self.place.peer_of(node)?)
+        self.outdated_replicas.get(self.location.peer_of(node)?)
     }
 
     /// Whether the disk replica on the DRBD peer of `node` is known to be older than the replica on `node`.
     pub fn is_peer_replica_outdated(&self, node: &NodeId) -> bool {
-        self.outdated_peer_replica(node).is_some_and(|outdated_mark| !outdated_mark.unproven)
+        self.outdated_peer_replica(node).is_some_and(|outdated_mark| !outdated_mark.peer_may_be_outdated)
     }
 
     /// Why no guest may start from the disk replica on this node. None if the replica is usable.
     pub fn unusable_reason(&self, node: &NodeId) -> Option<DiskUnusableReason> {
-        if self.behind.contains_key(node) {
+        if self.outdated_replicas.contains_key(node) {
             return Some(DiskUnusableReason::Behind);
         }
-        if !self.created || !self.place.is_drbd_pair() {
+        if !self.created || !self.location.is_drbd_pair() {
             return None;
         }
-        match self.copies.get(node)?.state {
+        match self.replicas.get(node)?.state {
             DiskReplicaState::Current => None,
             DiskReplicaState::Unsure if self.is_peer_replica_outdated(node) => None,
             DiskReplicaState::Unsure => Some(DiskUnusableReason::WaitsForDrbdPeer),
@@ -263,18 +275,22 @@ impl DiskRecord {
 
     /// Refuses to recreate the disk replica on this node, unless the log entry `noted_at` marked it for that.
     fn check_marked_for_recreation(&self, node: &NodeId, noted_at: LogIndex) -> Result<(), Refusal> {
-        match self.behind.get(node) {
-            Some(behind) if behind.doubted && behind.noted_at == noted_at => Ok(()),
+        match self.outdated_replicas.get(node) {
+            Some(outdated_mark) if outdated_mark.must_be_recreated && outdated_mark.noted_at == noted_at => Ok(()),
             Some(_) | None => Err(Refusal::StaleObservation),
         }
     }
 
     fn mark_replica_outdated(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) -> &mut OutdatedDiskReplica {
-        let new_note =
-            OutdatedDiskReplica { noted_at: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
-        let outdated_mark = self.behind.entry(node.clone()).or_insert(new_note);
+        let new_mark = OutdatedDiskReplica {
+            noted_at: ctx.index,
+            since_ms: ctx.at_ms,
+            must_be_recreated: false,
+            peer_may_be_outdated: false,
+        };
+        let outdated_mark = self.outdated_replicas.entry(node.clone()).or_insert(new_mark);
         outdated_mark.noted_at = ctx.index;
-        outdated_mark.unproven = false;
+        outdated_mark.peer_may_be_outdated = false;
         outdated_mark
     }
 
@@ -285,10 +301,10 @@ impl DiskRecord {
         node: &NodeId,
         feature_level: u32,
     ) -> &mut OutdatedDiskReplica {
-        let unproven = feature_level >= STRICT_CHECKS_FEATURE_LEVEL
-            && self.behind.get(node).is_none_or(|outdated_mark| outdated_mark.unproven);
+        let peer_may_be_outdated = feature_level >= STRICT_CHECKS_FEATURE_LEVEL
+            && self.outdated_replicas.get(node).is_none_or(|outdated_mark| outdated_mark.peer_may_be_outdated);
         let outdated_mark = self.mark_replica_outdated(ctx, node);
-        outdated_mark.unproven = unproven;
+        outdated_mark.peer_may_be_outdated = peer_may_be_outdated;
         outdated_mark
     }
 }
@@ -309,7 +325,7 @@ impl State {
     /// Whether a node is online, and has reported in its current boot that its disk replica can be used.
     pub fn has_usable_disk_replica(&self, record: &DiskRecord, node: &NodeId) -> bool {
         let Some(member) = self.nodes.get(node) else { return false };
-        let Some(replica) = record.copies.get(node) else { return false };
+        let Some(replica) = record.replicas.get(node) else { return false };
         member.membership == Membership::Online
             && member.incarnation.boot == replica.boot
             && record.unusable_reason(node).is_none()
@@ -326,7 +342,7 @@ impl State {
             }
         }
         self.disks.retain(|id, record| match spec_disks.get(id) {
-            Some((_, location)) => **location == record.place || record.holds_data(),
+            Some((_, location)) => **location == record.location || record.holds_data(),
             None => record.size.is_some(),
         });
         let used_ports: BTreeSet<u16> = self.disks.values().map(|record| record.port).collect();
@@ -345,16 +361,17 @@ impl State {
         for (id, record) in &mut self.disks {
             if !spec_disks.contains_key(id) && record.orphaned_since_ms.is_none() {
                 record.orphaned_since_ms = Some(ctx.at_ms);
-                ctx.emit_event(EventKind::Disk, None, None, format!("the disk {id} is kept {}", record.place));
+                ctx.emit_event(EventKind::Disk, None, None, format!("the disk {id} is kept {}", record.location));
             }
         }
     }
 
     /// Marks the disk replicas on this node to be recreated, because the node may have been restored from a backup.
     pub(crate) fn mark_disk_replicas_for_recreation(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
-        for record in self.disks.values_mut().filter(|record| record.created && record.place.peer_of(node).is_some()) {
-            record.mark_replica_possibly_outdated(ctx, node, self.feature_level).doubted = true;
-            record.copies.remove(node);
+        for record in self.disks.values_mut().filter(|record| record.created && record.location.peer_of(node).is_some())
+        {
+            record.mark_replica_possibly_outdated(ctx, node, self.feature_level).must_be_recreated = true;
+            record.replicas.remove(node);
             record.changed_at = ctx.index;
         }
     }
@@ -364,14 +381,14 @@ impl State {
     /// are exempt.
     pub(crate) fn outdate_drbd_disks_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         let mut disks = std::mem::take(&mut self.disks);
-        for record in disks.values_mut().filter(|record| record.created && record.place.is_drbd_pair()) {
+        for record in disks.values_mut().filter(|record| record.created && record.location.is_drbd_pair()) {
             let runs_on_survivor =
                 self.claim_on(&record.guest, surviving_node).is_some() && !self.is_migrating(&record.guest);
             if runs_on_survivor && self.are_claims_valid_after_recover(surviving_node) {
                 continue;
             }
-            for node in record.place.nodes().to_vec() {
-                record.mark_replica_outdated(ctx, &node).unproven = true;
+            for node in record.location.nodes().to_vec() {
+                record.mark_replica_outdated(ctx, &node).peer_may_be_outdated = true;
             }
             record.changed_at = ctx.index;
         }
@@ -383,7 +400,7 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         command: &DiskCommand,
     ) -> Result<(), Refusal> {
-        let (DiskCommand::Report { disk, .. } | DiskCommand::Order { disk, .. }) = command;
+        let (DiskCommand::Report { disk, .. } | DiskCommand::Decision { disk, .. }) = command;
         let Some(mut record) = self.disks.get(disk).cloned() else {
             return refuse(format!("there is no disk `{disk}`"));
         };
@@ -396,8 +413,8 @@ impl State {
                     ctx.emit_event(EventKind::Disk, Some(node), Some(&guest), text);
                 }
             }
-            DiskCommand::Order { by, order, .. } => {
-                let text = self.apply_disk_decision(ctx, disk, &mut record, order)?;
+            DiskCommand::Decision { by, decision, .. } => {
+                let text = self.apply_disk_decision(ctx, disk, &mut record, decision)?;
                 ctx.emit_event(EventKind::Disk, None, Some(&guest), format!("{by}: {text}"));
             }
         }
@@ -421,39 +438,40 @@ impl State {
         report: &DiskReport,
     ) -> Result<(), Refusal> {
         match report {
-            DiskReport::Made(_) | DiskReport::Copy { .. } => {}
-            DiskReport::Fills { .. } => {
+            DiskReport::Created(_) | DiskReport::ReplicaState { .. } => {}
+            DiskReport::Creating { .. } => {
                 if record.created {
                     return refuse(format!("{disk} is made already"));
                 }
                 self.check_node_writes_guest_disks(&record.guest, reporter)?;
             }
             DiskReport::Behind(node) => {
-                if record.place.peer_of(node).is_none() {
+                if record.location.peer_of(node).is_none() {
                     return Err(Refusal::NothingToDo);
                 }
                 if node != reporter {
-                    if record.behind.contains_key(reporter) {
+                    if record.outdated_replicas.contains_key(reporter) {
                         return refuse(format!("the copy of {disk} on {reporter} is behind"));
                     }
                     self.check_node_writes_guest_disks(&record.guest, reporter)?;
                 }
             }
             DiskReport::CaughtUp { node, noted_at } => {
-                let is_current =
-                    record.behind.get(node).is_some_and(|behind| !behind.doubted && behind.noted_at == *noted_at);
+                let is_current = record.outdated_replicas.get(node).is_some_and(|outdated_mark| {
+                    !outdated_mark.must_be_recreated && outdated_mark.noted_at == *noted_at
+                });
                 if node == reporter || !is_current {
                     return Err(Refusal::StaleObservation);
                 }
             }
-            DiskReport::Wipes { noted_at } => {
+            DiskReport::RecreatingReplica { noted_at } => {
                 record.check_marked_for_recreation(reporter, *noted_at)?;
-                if !record.place.peer_of(reporter).is_some_and(|peer| self.has_usable_disk_replica(record, peer)) {
+                if !record.location.peer_of(reporter).is_some_and(|peer| self.has_usable_disk_replica(record, peer)) {
                     return refuse("this copy may have gone back in time, and waits for the other one".into());
                 }
             }
-            DiskReport::Wiped { noted_at } => record.check_marked_for_recreation(reporter, *noted_at)?,
-            DiskReport::Destroys | DiskReport::Destroyed | DiskReport::InUse(_) => {
+            DiskReport::ReplicaRecreated { noted_at } => record.check_marked_for_recreation(reporter, *noted_at)?,
+            DiskReport::Destroying | DiskReport::Destroyed | DiskReport::InUse(_) => {
                 if !record.destroy_pending_on.contains(reporter) {
                     return Err(Refusal::NothingToDo);
                 }
@@ -473,7 +491,7 @@ impl State {
         report: &DiskReport,
     ) -> Option<String> {
         match report {
-            DiskReport::Fills { size, percent } => {
+            DiskReport::Creating { size, percent } => {
                 record.size = Some(*size);
                 record.filled_percent = *percent;
                 // The node fills the disk from its image, so it found no existing data to adopt. Withdraw the
@@ -483,19 +501,19 @@ impl State {
                 }
                 None
             }
-            DiskReport::Made(size) if record.created => {
+            DiskReport::Created(size) if record.created => {
                 record.size = record.size.max(Some(*size));
-                Some(format!("the disk {disk} has grown: {size} {}", record.place))
+                Some(format!("the disk {disk} has grown: {size} {}", record.location))
             }
-            DiskReport::Made(size) => {
+            DiskReport::Created(size) => {
                 record.created = true;
                 record.size = Some(*size);
-                Some(format!("the disk {disk} is made: {size} {}", record.place))
+                Some(format!("the disk {disk} is made: {size} {}", record.location))
             }
-            DiskReport::Copy { state, error } => {
+            DiskReport::ReplicaState { state, error } => {
                 let error = truncate(error, MAX_ERROR_CHARS);
                 let replica = DiskReplicaRecord { boot: boot.clone(), state: *state, error: error.clone() };
-                let previous_replica = record.copies.insert(reporter.clone(), replica);
+                let previous_replica = record.replicas.insert(reporter.clone(), replica);
                 if error.is_empty() || previous_replica.is_some_and(|previous_replica| previous_replica.error == error)
                 {
                     return None;
@@ -503,7 +521,7 @@ impl State {
                 Some(format!("the disk {disk} on {reporter}: {error}"))
             }
             DiskReport::Behind(node) => {
-                let was_behind = record.behind.contains_key(node);
+                let was_behind = record.outdated_replicas.contains_key(node);
                 if self.check_node_writes_guest_disks(&record.guest, reporter).is_ok() {
                     record.mark_replica_outdated(ctx, node);
                 } else {
@@ -512,17 +530,17 @@ impl State {
                 if was_behind { None } else { Some(format!("the copy of {disk} on {node} is behind")) }
             }
             DiskReport::CaughtUp { node, .. } => {
-                record.behind.remove(node);
+                record.outdated_replicas.remove(node);
                 Some(format!("the copy of {disk} on {node} has caught up"))
             }
-            DiskReport::Wipes { .. } | DiskReport::Destroys => None,
-            DiskReport::Wiped { .. } => {
-                record.mark_replica_outdated(ctx, reporter).doubted = false;
+            DiskReport::RecreatingReplica { .. } | DiskReport::Destroying => None,
+            DiskReport::ReplicaRecreated { .. } => {
+                record.mark_replica_outdated(ctx, reporter).must_be_recreated = false;
                 Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
             }
             DiskReport::InUse(reason) => {
                 // The DRBD peer may have destroyed its disk replica already.
-                if let Some(peer) = record.place.peer_of(reporter).cloned()
+                if let Some(peer) = record.location.peer_of(reporter).cloned()
                     && !record.destroy_pending_on.contains(&peer)
                 {
                     record.mark_replica_possibly_outdated(ctx, &peer, self.feature_level);
@@ -546,7 +564,7 @@ impl State {
         decision: &OperatorDiskDecision,
     ) -> Result<String, Refusal> {
         let guest = record.guest.clone();
-        let location = record.place.clone();
+        let location = record.location.clone();
         if *decision != OperatorDiskDecision::Adopt && self.is_disk_in_use(disk) {
             return refuse(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
         }
@@ -559,13 +577,13 @@ impl State {
                 let Some(peer) = location.peer_of(node) else {
                     return refuse(format!("{disk} lies {location}, so {node} has no copy to choose"));
                 };
-                if record.copies.get(node).is_some_and(|copy| copy.state == DiskReplicaState::Partial) {
+                if record.replicas.get(node).is_some_and(|copy| copy.state == DiskReplicaState::Partial) {
                     return refuse(format!("the copy of {disk} on {node} is a mixture of old and new blocks"));
                 }
                 if self.has_usable_disk_replica(record, peer) {
                     return refuse(format!("the copy of {disk} on {peer} is there, and has all writes"));
                 }
-                record.behind.remove(node);
+                record.outdated_replicas.remove(node);
                 record.mark_replica_outdated(ctx, peer);
                 Ok(format!("the copy of {disk} on {node} counts; writes that only {peer} has are lost"))
             }
@@ -626,8 +644,8 @@ impl State {
     /// The nodes that must destroy a disk: each node that stores a replica of it. For a disk on shared storage it is
     /// only one node. A second node could act late and destroy a new disk with the same name.
     fn nodes_to_destroy_disk(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
-        if !record.place.nodes().is_empty() {
-            return record.place.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();
+        if !record.location.nodes().is_empty() {
+            return record.location.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();
         }
         let hosts = self.spec().into_iter().flat_map(|spec| spec.resource_nodes());
         let first_online =

@@ -62,7 +62,9 @@ impl State {
     /// Whether this node has an outdated replica of one of the guest's disks.
     fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
         let Some(guest) = self.effective_guest_settings(name) else { return false };
-        guest.replicated_disks().any(|disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node)))
+        guest
+            .replicated_disks()
+            .any(|disk| self.disks.get(disk).is_some_and(|record| record.outdated_replicas.contains_key(node)))
     }
 
     /// Whether a guest is migrating to a node whose disk replica has missed writes. The guest must not resume there.
@@ -170,10 +172,10 @@ impl State {
         }
         for (id, disk) in next_spec.guests.all.values().flat_map(|guest| &guest.disks) {
             if let Some(record) = self.disks.get(id)
-                && record.place != disk.location
+                && record.location != disk.location
                 && (record.holds_data() || self.is_disk_in_use(id))
             {
-                return Some(GuestChangeError::DiskMoved { disk: id, location: &record.place });
+                return Some(GuestChangeError::DiskMoved { disk: id, location: &record.location });
             }
         }
         None

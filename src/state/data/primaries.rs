@@ -41,8 +41,8 @@ pub struct PrimaryRecord {
     pub joined: BTreeSet<NodeId>,
     /// For each replica that may be out of sync, the index of the log entry that marked it so. Only a successful
     /// `promoteIf` that began after that entry removes the mark.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub doubted_at: BTreeMap<NodeId, LogIndex>,
+    #[serde(rename = "doubted_at", skip_serializing_if = "BTreeMap::is_empty")]
+    pub maybe_out_of_sync_since: BTreeMap<NodeId, LogIndex>,
     /// Until when each node is known to have all writes, in ms since 1970.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub current_until_ms: BTreeMap<NodeId, u64>,
@@ -83,7 +83,7 @@ impl PrimaryRecord {
     /// The replicas that still count as in sync but may not be, each with the index of the log entry that marked it as
     /// possibly out of sync.
     fn possibly_out_of_sync_replicas(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
-        self.doubted_at
+        self.maybe_out_of_sync_since
             .iter()
             .filter(|(node, _)| self.in_sync.contains(*node))
             .map(|(node, doubted_at)| (node, *doubted_at))
@@ -141,7 +141,7 @@ pub struct PromoteIfTiming {
     /// The pause after a success.
     pub interval: Duration,
     /// If the command has not ended after this time, it counts as failed.
-    pub overdue: Duration,
+    pub overdue_after: Duration,
     /// After this time the command is killed.
     pub timeout: Duration,
 }
@@ -154,12 +154,12 @@ impl PromoteIfTiming {
             Some(monitor) if !monitor.interval.is_zero() => monitor.interval,
             Some(_) | None => OperationSettings::DEFAULT_INTERVAL,
         };
-        Self { interval, overdue: interval.max(MIN_PROMOTE_IF_DEADLINE).min(timeout), timeout }
+        Self { interval, overdue_after: interval.max(MIN_PROMOTE_IF_DEADLINE).min(timeout), timeout }
     }
 
     /// The longest possible time since the last successful `promoteIf` of a replica that counts as in sync.
     pub fn max_age(&self) -> Duration {
-        self.interval + 2 * self.overdue
+        self.interval + 2 * self.overdue_after
     }
 }
 
@@ -330,15 +330,17 @@ impl State {
         let primary = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
         if is_strict && !is_in_sync {
             if !planted(Planted::DoubtIgnored) {
-                primary.doubted_at.entry(node.clone()).or_insert(ctx.index);
+                primary.maybe_out_of_sync_since.entry(node.clone()).or_insert(ctx.index);
             }
             return Ok(());
         }
         if is_strict {
-            if !has_promote_if || primary.doubted_at.get(node).is_some_and(|doubted_at| began < *doubted_at) {
+            if !has_promote_if
+                || primary.maybe_out_of_sync_since.get(node).is_some_and(|doubted_at| began < *doubted_at)
+            {
                 return Err(Refusal::StaleObservation);
             }
-            primary.doubted_at.remove(node);
+            primary.maybe_out_of_sync_since.remove(node);
             primary.current_until_ms.insert(node.clone(), last_check_ms);
         }
         if !is_in_sync {
@@ -393,7 +395,7 @@ impl State {
         }
         for (resource, node, primary_serves) in unchecked_replicas {
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
-            primary.doubted_at.insert(node.clone(), ctx.index);
+            primary.maybe_out_of_sync_since.insert(node.clone(), ctx.index);
             if primary_serves {
                 mark_out_of_sync(ctx, primary, &resource, &node);
             }
@@ -433,7 +435,7 @@ impl State {
             let last_check_ms = self.oldest_possible_sync_check_ms(&resource, self.now_ms);
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             for node in primary.node.iter().chain(&primary.in_sync) {
-                if !primary.doubted_at.contains_key(node) {
+                if !primary.maybe_out_of_sync_since.contains_key(node) {
                     primary.current_until_ms.insert(node.clone(), last_check_ms);
                 }
             }

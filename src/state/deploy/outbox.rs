@@ -2,7 +2,7 @@
 //! a new leader continues to send them.
 //!
 //! The outbox holds the newest status of each recent commit, and whether it was delivered. It changes when a commit
-//! becomes the target, when the leader sets a status (`NoteStatus`), and when the leader has tried to send one
+//! becomes the target, when the leader sets a status (`QueueCommitStatus`), and when the leader has tried to send one
 //! (`StatusSent`).
 //!
 //! Invariants:
@@ -54,11 +54,14 @@ pub struct CommitStatusEntry {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatusDeliveryState {
-    NotYet,
+    #[serde(rename = "NotYet")]
+    Unsent,
     /// The git hosting service confirmed that it has the status.
-    Yes,
+    #[serde(rename = "Yes")]
+    Delivered,
     /// The git hosting service does not know the commit, so the status is not sent again.
-    Never,
+    #[serde(rename = "Never")]
+    GivenUp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +75,7 @@ impl CommitStatusOutbox {
     /// The statuses that are still to be sent, oldest first.
     pub fn unsent(&self) -> Vec<(&Revision, &CommitStatusEntry)> {
         let mut unsent: Vec<_> =
-            self.statuses.iter().filter(|(_, status)| status.delivery == StatusDeliveryState::NotYet).collect();
+            self.statuses.iter().filter(|(_, status)| status.delivery == StatusDeliveryState::Unsent).collect();
         unsent.sort_by_key(|(_, status)| status.number);
         unsent
     }
@@ -113,7 +116,7 @@ impl State {
         current_revision: &Revision,
     ) {
         let Some(status) = self.outbox.statuses.get(previous_revision) else { return };
-        if let Some(held) = self.rollout.held.iter().find(|held| held.revision == *previous_revision) {
+        if let Some(held) = self.rollout.rolled_back.iter().find(|held| held.revision == *previous_revision) {
             let text = format!("back to {}: {}", current_revision.short(), held.reason);
             self.set_commit_status(ctx, previous_revision, CommitState::Failure, &text);
         } else if status.state == CommitState::Pending {
@@ -167,12 +170,12 @@ impl State {
             }
             StatusDelivery::Acknowledged => {
                 if let Some(status) = status {
-                    status.delivery = StatusDeliveryState::Yes;
+                    status.delivery = StatusDeliveryState::Delivered;
                 }
             }
             StatusDelivery::GivenUp(reason) => {
-                if let Some(status) = status.filter(|status| status.delivery == StatusDeliveryState::NotYet) {
-                    status.delivery = StatusDeliveryState::Never;
+                if let Some(status) = status.filter(|status| status.delivery == StatusDeliveryState::Unsent) {
+                    status.delivery = StatusDeliveryState::GivenUp;
                     let text = format!("{provider} is not told of {}: {}", revision.short(), truncate_text(reason));
                     ctx.emit_event(EventKind::Report, None, None, text);
                 }
@@ -198,7 +201,7 @@ impl State {
             state,
             text,
             since_ms,
-            delivery: StatusDeliveryState::NotYet,
+            delivery: StatusDeliveryState::Unsent,
         };
         self.outbox.statuses.insert(revision.clone(), status);
         while self.outbox.statuses.len() > MAX_STORED_COMMIT_STATUSES {
@@ -211,10 +214,10 @@ impl State {
         let target = self.target.as_ref().map(|target| &target.revision);
         let other_statuses = self.outbox.statuses.iter().filter(|(revision, _)| Some(*revision) != target);
         let oldest =
-            other_statuses.min_by_key(|(_, status)| (status.delivery == StatusDeliveryState::NotYet, status.number));
+            other_statuses.min_by_key(|(_, status)| (status.delivery == StatusDeliveryState::Unsent, status.number));
         let Some(revision) = oldest.map(|(revision, _)| revision.clone()) else { return };
         let dropped_status = self.outbox.statuses.remove(&revision);
-        if let Some(status) = dropped_status.filter(|status| status.delivery == StatusDeliveryState::NotYet) {
+        if let Some(status) = dropped_status.filter(|status| status.delivery == StatusDeliveryState::Unsent) {
             let text =
                 format!("that {} is `{}` was never told: too many newer ones wait", revision.short(), status.state);
             ctx.emit_event(EventKind::Report, None, None, text);

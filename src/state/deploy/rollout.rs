@@ -33,14 +33,15 @@ const MAX_ROLLED_BACK_REVISIONS: usize = 16;
 pub struct Rollout {
     pub trial: Trial,
     /// The commits that were rolled back, oldest first. Their manifests are refused until an operator releases them.
-    pub held: Vec<RolledBackRevision>,
+    #[serde(rename = "held")]
+    pub rolled_back: Vec<RolledBackRevision>,
     /// The commit to which `main` in git points, if it is not the target.
     #[serde(rename = "tip")]
     pub git_tip: Option<Revision>,
     /// `Some` until the target has taken effect. It lists the resources that were unhealthy before the commit, so that
     /// the target is not blamed for them. This field and those below are stored separately, by `storage::sections`.
     #[serde(skip)]
-    pub untried: Option<BTreeSet<ResourceId>>,
+    pub excused_until_effective: Option<BTreeSet<ResourceId>>,
     /// True while the deadline of the trial still has to be set. The next `Tick` sets it, because a `Tick` brings the
     /// cluster's shared clock up to date, and the clock of the node that received the push may be wrong.
     #[serde(skip)]
@@ -48,7 +49,7 @@ pub struct Rollout {
     /// Resources that a probe found already running, and that the last good target does not have. A rollback must not
     /// stop them.
     #[serde(skip)]
-    pub taken_over: BTreeSet<ResourceId>,
+    pub found_running: BTreeSet<ResourceId>,
 }
 
 /// Whether the target is on trial, and how the trial ended.
@@ -105,7 +106,7 @@ impl Rollout {
     pub fn excused(&self) -> Option<&BTreeSet<ResourceId>> {
         match &self.trial {
             Trial::On { excused, .. } | Trial::Failed { excused, .. } => Some(excused),
-            Trial::Off | Trial::Passed { .. } => self.untried.as_ref(),
+            Trial::Off | Trial::Passed { .. } => self.excused_until_effective.as_ref(),
         }
     }
 
@@ -128,25 +129,26 @@ impl Rollout {
 
     /// The rolled-back commit whose manifests are equivalent to this spec, if there is one.
     pub fn matching_rolled_back_revision(&self, spec: &Spec) -> Option<&RolledBackRevision> {
-        if self.held.is_empty() {
+        if self.rolled_back.is_empty() {
             return None;
         }
         let semantic_digest = semantic_digest(spec);
-        self.held.iter().rev().find(|held| held.semantic_digest == semantic_digest)
+        self.rolled_back.iter().rev().find(|held| held.semantic_digest == semantic_digest)
     }
 
     /// Remembers a rolled-back commit. Replaces earlier records of the same commit or of equivalent manifests.
     fn hold(&mut self, held: RolledBackRevision) {
-        if self.held.len() >= MAX_ROLLED_BACK_REVISIONS {
-            self.held.remove(0);
+        if self.rolled_back.len() >= MAX_ROLLED_BACK_REVISIONS {
+            self.rolled_back.remove(0);
         }
-        self.held.retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
-        self.held.push(held);
+        self.rolled_back
+            .retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
+        self.rolled_back.push(held);
     }
 
     /// Whether the current target may serve as the destination of a later rollback.
     fn is_valid_rollback_destination(&self) -> bool {
-        if self.untried.is_some() {
+        if self.excused_until_effective.is_some() {
             return false;
         }
         match &self.trial {
@@ -205,7 +207,7 @@ impl State {
             && self.rollout.is_valid_rollback_destination()
         {
             self.last_good = Some(target);
-            self.rollout.taken_over.clear();
+            self.rollout.found_running.clear();
         }
         self.rollout.git_tip = None;
         unhealthy_definitions
@@ -226,7 +228,8 @@ impl State {
             }
         }
         let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
-        self.rollout.untried = if is_strict && !is_rollback { Some(excused_resources.clone()) } else { None };
+        self.rollout.excused_until_effective =
+            if is_strict && !is_rollback { Some(excused_resources.clone()) } else { None };
         // Older hafen versions cannot store a trial, so a trial begins only once all nodes are upgraded.
         if let Some(confirmation) = spec.cluster.confirmation
             && self.feature_level >= RELOAD_FEATURE_LEVEL
@@ -259,7 +262,10 @@ impl State {
     /// from taking effect.
     pub(crate) fn extend_trial_after_override(&mut self, ended_override: &Override) {
         let may_have_delayed_target = matches!(ended_override.kind, OverrideKind::Maintenance | OverrideKind::Stop);
-        if may_have_delayed_target && self.rollout.untried.is_some() && self.rollout.until_ms().is_some() {
+        if may_have_delayed_target
+            && self.rollout.excused_until_effective.is_some()
+            && self.rollout.until_ms().is_some()
+        {
             self.rollout.deadline_pending = true;
         }
     }
@@ -268,7 +274,7 @@ impl State {
     pub(crate) fn record_resource_found_running(&mut self, resource: &ResourceId) {
         let is_new = self.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(resource));
         if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && is_new {
-            self.rollout.taken_over.insert(resource.clone());
+            self.rollout.found_running.insert(resource.clone());
         }
     }
 
@@ -284,7 +290,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         self.check_revision_is_target(revision)?;
-        self.rollout.untried.take().ok_or(Refusal::NothingToDo)?;
+        self.rollout.excused_until_effective.take().ok_or(Refusal::NothingToDo)?;
         Ok(())
     }
 
@@ -421,9 +427,9 @@ impl State {
         revision: &Revision,
         actor: &str,
     ) -> Result<(), Refusal> {
-        let held_count = self.rollout.held.len();
-        self.rollout.held.retain(|held| held.revision != *revision);
-        if self.rollout.held.len() == held_count {
+        let held_count = self.rollout.rolled_back.len();
+        self.rollout.rolled_back.retain(|held| held.revision != *revision);
+        if self.rollout.rolled_back.len() == held_count {
             return Err(Refusal::NothingToDo);
         }
         ctx.emit_event(EventKind::Target, None, None, format!("{} may be tried again ({actor})", revision.short()));

@@ -48,7 +48,7 @@ impl State {
         }
         let spec = self.uploaded_spec(digest)?;
         if let Some(held) = self.rollout.matching_rolled_back_revision(&spec) {
-            return Err(Refusal::Held { revision: held.revision.clone(), reason: held.reason.clone() });
+            return Err(Refusal::RolledBack { revision: held.revision.clone(), reason: held.reason.clone() });
         }
         self.check_acceptable_as_target(&spec)?;
         self.uploads.remove(&digest);
@@ -264,7 +264,7 @@ impl State {
         self.durations.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
         self.started_guests.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
         self.fenced_for_stop.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
-        self.rollout.taken_over.retain(|resource| target_resources.contains_key(resource));
+        self.rollout.found_running.retain(|resource| target_resources.contains_key(resource));
         self.halted.retain(|resource| target_resources.contains_key(resource));
         self.history
             .retain(|key, _| target_resources.contains_key(&key.instance.resource) || self.claims.contains_key(key));

@@ -199,7 +199,7 @@ impl State {
         }
         let Some(node) = self.nodes.get(&attempt.node) else { return false };
         Self::fencing_level_digest(node, attempt.level).is_some_and(|digest| {
-            self.trust.contains_key(&FencingLevelVerificationKey {
+            self.verified_fencing_levels.contains_key(&FencingLevelVerificationKey {
                 node: attempt.node.clone(),
                 level: attempt.level,
                 digest,
@@ -223,11 +223,12 @@ impl State {
             });
         }
         // Delete the verifications of earlier versions of this fencing level, which had other devices or parameters.
-        self.trust.retain(|key, _| !(&key.node == node_name && key.level == level));
+        self.verified_fencing_levels.retain(|key, _| !(&key.node == node_name && key.level == level));
         let reason = truncate(reason, MAX_REASON_CHARS);
         let text = format!("{actor} vouches for level {} of the fencing of {node_name}: {reason}", level + 1);
         let trust = FencingLevelVerification { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
-        self.trust.insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
+        self.verified_fencing_levels
+            .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
         ctx.emit_event(EventKind::FenceCheck, Some(node_name), None, text);
         Ok(())
     }
@@ -256,7 +257,8 @@ impl State {
                 reason: String::new(),
                 at_ms: ctx.at_ms,
             };
-            self.trust.insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
+            self.verified_fencing_levels
+                .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
         }
     }
 

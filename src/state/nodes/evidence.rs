@@ -74,7 +74,7 @@ impl State {
         }
         let node = self.known_node_mut(name)?;
         if node.fenced_boots.contains(boot) {
-            return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
+            return Err(Refusal::FencedBoot { node: name.clone(), boot: boot.clone() });
         }
         match &node.suspicion {
             Some(suspicion) if suspicion.number == suspicion_number && suspicion.boot == *boot => {}
@@ -207,7 +207,7 @@ impl State {
             contradicted_levels.push(attempt.level);
         }
         self.mark_devices_false_off(ctx, leader, &devices, &false_power_off_message(name, boot));
-        self.trust.retain(|key, _| !(&key.node == name && contradicted_levels.contains(&key.level)));
+        self.verified_fencing_levels.retain(|key, _| !(&key.node == name && contradicted_levels.contains(&key.level)));
         let explanation = match contradicted_levels.last() {
             Some(level) => format!("level {} of its fencing lied and is not trusted any more", level + 1),
             None => "whoever confirmed that erred".to_owned(),
@@ -241,14 +241,15 @@ impl State {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
         self.probes.retain(|key, _| &key.node != name);
-        self.condemned.insert(name.clone(), BootWithDiskRollback { boot: boot.clone(), reason: reason.to_owned() });
+        self.disk_rollbacks
+            .insert(name.clone(), BootWithDiskRollback { boot: boot.clone(), reason: reason.to_owned() });
         let cause = AlarmCause::Boot { node: name.clone(), boot: boot.clone() };
         self.raise_alarm_with_cause(ctx, cause, format!("{name} must be fenced: {reason}"));
         Ok(())
     }
 
     pub(crate) fn has_disk_rolled_back(&self, name: &NodeId, boot: &BootId) -> bool {
-        self.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot)
+        self.disk_rollbacks.get(name).is_some_and(|condemned| condemned.boot == *boot)
     }
 
     /// Ends the claims of a boot that is proven to be over. The boot can never join the cluster again.
@@ -279,7 +280,7 @@ impl State {
             }
         }
         if self.has_disk_rolled_back(name, boot) {
-            self.condemned.remove(name);
+            self.disk_rollbacks.remove(name);
         }
         // A request to fence is meant for one boot only. This boot is over, so the request must not hit the next one.
         self.remove_node_overrides(name, OverrideKind::is_fence);

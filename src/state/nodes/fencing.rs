@@ -132,7 +132,7 @@ impl State {
         if let Some(override_) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) {
             return Some(format!("{} asked for it: {}", override_.by, override_.reason));
         }
-        let condemned = self.condemned.get(node)?;
+        let condemned = self.disk_rollbacks.get(node)?;
         let current_boot = &self.nodes.get(node)?.incarnation.boot;
         if condemned.boot == *current_boot { Some(condemned.reason.clone()) } else { None }
     }

@@ -48,7 +48,7 @@ impl State {
         }
         if let Some(node) = self.nodes.get(name) {
             if node.has_boot_ended(&incarnation.boot) && !planted(Planted::OldBootAccepted) {
-                return Err(Refusal::BurntBoot { node: name.clone(), boot: incarnation.boot.clone() });
+                return Err(Refusal::FencedBoot { node: name.clone(), boot: incarnation.boot.clone() });
             }
             // The command was proposed twice, because the first reply was lost.
             if node.incarnation == *incarnation && node.membership != Membership::Left {
@@ -110,7 +110,7 @@ impl State {
             return Ok(());
         }
         if !self.is_node_name_vacant(name) {
-            return Err(Refusal::OldBootCounts { node: name.clone(), boot: node.incarnation.boot.clone() });
+            return Err(Refusal::PreviousBootNotEnded { node: name.clone(), boot: node.incarnation.boot.clone() });
         }
         Ok(())
     }
@@ -175,7 +175,7 @@ impl State {
     pub(crate) fn check_boot_is_live(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
         let node = self.check_current_boot(name, boot)?;
         if node.fenced_boots.contains(boot) {
-            return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
+            return Err(Refusal::FencedBoot { node: name.clone(), boot: boot.clone() });
         }
         Ok(node)
     }

@@ -37,7 +37,7 @@ pub struct NodeState {
     /// The node's daemon announced that it restarts. False again after its next `Join`.
     pub restarting: bool,
     pub suspicion: Option<Suspicion>,
-    /// The sequence number of the last suspicion of this node. A `Clear` command names this number, so a late command
+    /// The sequence number of the last suspicion of this node. A `ClearSuspicion` command names this number, so a late command
     /// cannot end a newer suspicion.
     pub last_suspicion: u64,
     /// The node's newest `Node` manifest, with its fencing devices. It stays here after it was removed from git, so
@@ -107,7 +107,8 @@ pub struct StoredNodeManifest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchdogReport {
     /// The kind, identity and timeout of the watchdog device.
-    pub facts: WatchdogInfo,
+    #[serde(rename = "facts")]
+    pub device: WatchdogInfo,
     /// The timing of the watchdog lease that the node uses. It can differ from the manifests until the node has applied
     /// a change.
     pub timing: LeaseTiming,

@@ -76,11 +76,11 @@ impl State {
         let Some(report) = self.nodes.get(name).and_then(|node| node.watchdog.as_ref()) else {
             return Err(WatchdogEvidenceError::NotReported { node: name.clone() });
         };
-        if report.facts.kind == WatchdogKind::SoftwareInGuest {
-            let identity = report.facts.identity.clone();
+        if report.device.kind == WatchdogKind::SoftwareInGuest {
+            let identity = report.device.identity.clone();
             return Err(WatchdogEvidenceError::SoftwareInGuest { node: name.clone(), identity });
         }
-        let inequality = report.timing.inequality(report.facts.timeout);
+        let inequality = report.timing.inequality(report.device.timeout);
         if !inequality.holds() {
             return Err(WatchdogEvidenceError::LeaseTooShort { node: name.clone(), inequality: Box::new(inequality) });
         }
@@ -199,8 +199,8 @@ impl State {
         let text = match report {
             Some(report) => format!(
                 "{name} has armed its watchdog ({}, {} s), lease {} ms{caveat}",
-                report.facts.identity,
-                report.facts.timeout.as_secs(),
+                report.device.identity,
+                report.device.timeout.as_secs(),
                 report.timing.lease_ttl.as_millis()
             ),
             None => format!("{name} has no armed watchdog"),

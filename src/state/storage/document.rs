@@ -130,8 +130,8 @@ documents! {
         membership: Membership,
         boot: BootId,
         /// How often the daemon has started in this boot.
-        #[serde(default = "default_one", skip_serializing_if = "is_one")]
-        starts: u64,
+        #[serde(rename = "starts", default = "default_one", skip_serializing_if = "is_one")]
+        daemon_starts: u64,
         #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         joined_at: LogIndex,
         #[serde(default, skip_serializing_if = "is_default")]
@@ -152,11 +152,11 @@ documents! {
         #[serde(default, skip_serializing_if = "is_default")]
         permanent_attributes: BTreeMap<String, String>,
         /// The boots that were proven off.
-        #[serde(default, skip_serializing_if = "is_default")]
-        burnt: BTreeSet<BootId>,
+        #[serde(rename = "burnt", default, skip_serializing_if = "is_default")]
+        fenced_boots: BTreeSet<BootId>,
         /// The boots that sent heartbeats after they had been proven off.
-        #[serde(default, skip_serializing_if = "is_default")]
-        contradicted: BTreeSet<BootId>,
+        #[serde(rename = "contradicted", default, skip_serializing_if = "is_default")]
+        contradicted_boots: BTreeSet<BootId>,
         #[serde(default, skip_serializing_if = "is_default")]
         restarting: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -170,15 +170,15 @@ documents! {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         document: Option<StoredNodeManifest>,
         /// When the node was fenced within the last hour.
-        #[serde(default, skip_serializing_if = "is_default")]
-        fenced_ms: Vec<u64>,
+        #[serde(rename = "fencedMs", default, skip_serializing_if = "is_default")]
+        fence_times_ms: Vec<u64>,
         #[serde(default, skip_serializing_if = "is_default")]
         bad_devices: BTreeMap<DeviceId, UnusableDevice>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         watchdog: Option<WatchdogReport>,
         /// The last boot that was proven off because its watchdog lease expired.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        lease_over: Option<BootId>,
+        #[serde(rename = "leaseOver", default, skip_serializing_if = "Option::is_none")]
+        lease_expired_boot: Option<BootId>,
     }
 
     struct ClaimEntry {
@@ -203,8 +203,8 @@ documents! {
         #[serde(default, skip_serializing_if = "is_default")]
         after: Vec<InstanceId>,
         /// Whether a probe found the instance running without a claim.
-        #[serde(default, skip_serializing_if = "is_default")]
-        found: bool,
+        #[serde(rename = "found", default, skip_serializing_if = "is_default")]
+        found_by_probe: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failure: Option<ClaimFailure>,
         /// The new definition, if a reload is under way.
@@ -260,8 +260,8 @@ documents! {
         /// manifests was probed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         identity: Option<Digest>,
-        #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
-        at: LogIndex,
+        #[serde(rename = "at", default = "default_index", skip_serializing_if = "is_default_index")]
+        recorded_at: LogIndex,
         #[serde(default, skip_serializing_if = "is_default")]
         text: String,
     }
@@ -409,7 +409,7 @@ impl NodeEntry {
         Self {
             membership: node.membership,
             boot: node.incarnation.boot,
-            starts: node.incarnation.counter,
+            daemon_starts: node.incarnation.counter,
             joined_at: node.joined_at,
             since_ms: node.since_ms,
             addresses: node.addresses,
@@ -419,17 +419,17 @@ impl NodeEntry {
             recipient: node.recipient,
             attributes: node.attributes,
             permanent_attributes: node.permanent_attributes,
-            burnt: node.fenced_boots,
-            contradicted: node.contradicted_boots,
+            fenced_boots: node.fenced_boots,
+            contradicted_boots: node.contradicted_boots,
             restarting: node.restarting,
             suspicion: node.suspicion,
             last_suspicion: node.last_suspicion,
             listed: node.listed,
             document: if node.listed { None } else { node.document.map(Arc::unwrap_or_clone) },
-            fenced_ms: node.fence_times_ms,
+            fence_times_ms: node.fence_times_ms,
             bad_devices: node.bad_devices,
             watchdog: node.watchdog,
-            lease_over: node.lease_expired_boot,
+            lease_expired_boot: node.lease_expired_boot,
         }
     }
 
@@ -437,7 +437,7 @@ impl NodeEntry {
         let entry = self.clone();
         NodeState {
             membership: entry.membership,
-            incarnation: Incarnation { boot: entry.boot, counter: entry.starts },
+            incarnation: Incarnation { boot: entry.boot, counter: entry.daemon_starts },
             joined_at: entry.joined_at,
             since_ms: entry.since_ms,
             addresses: entry.addresses,
@@ -447,17 +447,17 @@ impl NodeEntry {
             recipient: entry.recipient,
             attributes: entry.attributes,
             permanent_attributes: entry.permanent_attributes,
-            fenced_boots: entry.burnt,
-            contradicted_boots: entry.contradicted,
+            fenced_boots: entry.fenced_boots,
+            contradicted_boots: entry.contradicted_boots,
             restarting: entry.restarting,
             suspicion: entry.suspicion,
             last_suspicion: entry.last_suspicion,
             document: entry.document.map(Arc::new).or_else(|| StoredNodeManifest::from_spec(spec, name)),
             listed: entry.listed,
-            fence_times_ms: entry.fenced_ms,
+            fence_times_ms: entry.fence_times_ms,
             bad_devices: entry.bad_devices,
             watchdog: entry.watchdog,
-            lease_expired_boot: entry.lease_over,
+            lease_expired_boot: entry.lease_expired_boot,
         }
     }
 }
@@ -479,7 +479,7 @@ impl ClaimEntry {
             granted_at: claim.granted_at,
             changed_at: claim.changed_at,
             after: claim.after,
-            found: claim.found_by_probe,
+            found_by_probe: claim.found_by_probe,
             failure: claim.failure,
             reload: state.reloads.get(key).and_then(|digest| state.cloned_definition(digest)),
         }
@@ -504,7 +504,7 @@ impl ClaimEntry {
             changed_at: entry.changed_at,
             since_ms: entry.since_ms,
             after: entry.after,
-            found_by_probe: entry.found,
+            found_by_probe: entry.found_by_probe,
             failure: entry.failure,
         };
         let key = ClaimKey { instance: entry.instance, node: entry.node };
@@ -576,7 +576,7 @@ impl ProbeEntry {
             reading: probe.reading,
             incarnation: Some(probe.incarnation.clone()).filter(|incarnation| *incarnation != node_incarnation),
             identity: Some(probe.identity).filter(|identity| Some(*identity) != current_identity_digest),
-            at: probe.at,
+            recorded_at: probe.recorded_at,
             text: probe.text.clone(),
         }
     }
@@ -587,7 +587,7 @@ impl ProbeEntry {
             incarnation: self.incarnation.clone().unwrap_or_else(|| state.current_incarnation(&self.node)),
             identity: self.identity.or_else(|| state.current_identity_digest(&self.resource)).unwrap_or_default(),
             reading: self.reading,
-            at: self.at,
+            recorded_at: self.recorded_at,
             text: self.text.clone(),
         };
         state.probes.insert(key, probe);

@@ -60,8 +60,8 @@ pub struct ExportedTarget {
     #[serde(default, skip_serializing_if = "FileSets::is_empty")]
     pub files: FileSets,
     /// The status of each file set on each node.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub fits: FileReports,
+    #[serde(rename = "fits", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_reports: FileReports,
     /// Which replicas have the newest data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
@@ -69,8 +69,8 @@ pub struct ExportedTarget {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub guests: BTreeMap<ResourceId, Arc<Guest>>,
     /// The settings with which each guest was started.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub started: BTreeMap<ResourceId, Arc<Guest>>,
+    #[serde(rename = "started", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub started_guests: BTreeMap<ResourceId, Arc<Guest>>,
     /// The disks of guests.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disks: BTreeMap<DiskId, DiskRecord>,
@@ -90,9 +90,9 @@ impl ExportedTarget {
             guests: GuestSpecs { all: self.guests.clone(), ..GuestSpecs::default() },
             ..self.spec.clone()
         };
-        state.file_reports = self.fits.clone();
+        state.file_reports = self.file_reports.clone();
         state.primaries = self.primaries.clone();
-        state.started_guests = self.started.clone();
+        state.started_guests = self.started_guests.clone();
         state.disks = self.disks.clone();
         state.store_target_definitions(&spec);
         let (digest, _) = spec_to_chunks(&spec);
@@ -127,10 +127,10 @@ impl StateDocument {
             agents: spec.agents.clone(),
             depths: spec.depths.clone(),
             files: spec.files.for_planner(),
-            fits: state.file_reports.clone(),
+            file_reports: state.file_reports.clone(),
             primaries: state.primaries.clone(),
             guests: spec.guests.all.clone(),
-            started: state.started_guests.clone(),
+            started_guests: state.started_guests.clone(),
             disks: state.disks.clone(),
             documents: documents.redacted(),
         });

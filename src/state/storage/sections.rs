@@ -34,7 +34,8 @@ struct Section {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct FencingEvidenceSection {
-    condemned: BTreeMap<NodeId, BootWithDiskRollback>,
+    #[serde(rename = "condemned")]
+    disk_rollbacks: BTreeMap<NodeId, BootWithDiskRollback>,
     distrusted: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "asked_anew")]
@@ -80,9 +81,11 @@ struct GuestsSection {
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct RolloutSection {
-    untried: Option<BTreeSet<ResourceId>>,
+    #[serde(rename = "untried")]
+    excused_until_effective: Option<BTreeSet<ResourceId>>,
     deadline_pending: bool,
-    taken_over: BTreeSet<ResourceId>,
+    #[serde(rename = "taken_over")]
+    found_running: BTreeSet<ResourceId>,
 }
 
 /// The stored form of `State::awaited_monitors`.
@@ -159,7 +162,7 @@ impl JsonSections {
     pub fn from_state(state: &State) -> Self {
         let mut sections = Self::default();
         let evidence = FencingEvidenceSection {
-            condemned: state.condemned.clone(),
+            disk_rollbacks: state.disk_rollbacks.clone(),
             distrusted: state.distrusted_devices.clone(),
             reprobe_since: state.reprobe_since.clone(),
             once_distrusted: state.previously_distrusted.clone(),
@@ -194,8 +197,12 @@ impl JsonSections {
             records_level,
             &GuestsSection { disks: state.disks.clone(), started: state.started_guests.clone() },
         );
-        let Rollout { untried, deadline_pending, taken_over, .. } = state.rollout.clone();
-        sections.put("rollout", STRICT_CHECKS_FEATURE_LEVEL, &RolloutSection { untried, deadline_pending, taken_over });
+        let Rollout { excused_until_effective, deadline_pending, found_running, .. } = state.rollout.clone();
+        sections.put(
+            "rollout",
+            STRICT_CHECKS_FEATURE_LEVEL,
+            &RolloutSection { excused_until_effective, deadline_pending, found_running },
+        );
         sections.put(
             "maintenance",
             STRICT_CHECKS_FEATURE_LEVEL,
@@ -215,7 +222,7 @@ impl JsonSections {
     pub fn restore_into_state(mut self, state: &mut State) -> Result<(), SnapshotError> {
         self.check_feature_levels()?;
         let evidence: FencingEvidenceSection = self.take("evidence")?;
-        state.condemned = evidence.condemned;
+        state.disk_rollbacks = evidence.disk_rollbacks;
         state.distrusted_devices = evidence.distrusted;
         state.reprobe_since = evidence.reprobe_since;
         state.previously_distrusted = evidence.once_distrusted;
@@ -234,8 +241,9 @@ impl JsonSections {
         let guests: GuestsSection = self.take("guests")?;
         state.disks = guests.disks;
         state.started_guests = guests.started;
-        let RolloutSection { untried, deadline_pending, taken_over } = self.take("rollout")?;
-        state.rollout = Rollout { untried, deadline_pending, taken_over, ..std::mem::take(&mut state.rollout) };
+        let RolloutSection { excused_until_effective, deadline_pending, found_running } = self.take("rollout")?;
+        state.rollout =
+            Rollout { excused_until_effective, deadline_pending, found_running, ..std::mem::take(&mut state.rollout) };
         state.awaited_monitors = self.take::<MaintenanceSection>("maintenance")?.awaited_monitors;
         state.fenced_for_stop = self.take::<FencingSection>("fencing")?.fenced_for_stop;
         let specs: SpecsSection = self.take("specs")?;
@@ -304,7 +312,7 @@ mod tests {
     fn fields_that_a_section_lacks_take_their_defaults() {
         let mut state = State::default();
         evidence_section(STORAGE_FORMAT_3_FEATURE_LEVEL).restore_into_state(&mut state).unwrap();
-        assert_eq!(state.condemned["n1"].reason, "old");
+        assert_eq!(state.disk_rollbacks["n1"].reason, "old");
         assert!(state.distrusted_devices.is_empty());
     }
 

@@ -32,7 +32,7 @@ fn an_alarm_about_a_node_ends_when_the_node_is_back() {
 #[test]
 fn an_acknowledged_alarm_is_over_and_stays_so_in_a_snapshot() {
     let mut case = quarantined_cluster();
-    let raised_at = case.state.alarms[0].at;
+    let raised_at = case.state.alarms[0].raised_at;
     let acknowledge =
         |raised_at| Command::Acknowledge { alarms: vec![raised_at], by: "ann".into(), reason: "seen".into() };
     assert_eq!(case.try_apply(acknowledge(LogIndex(1))), Err(Refusal::NothingToDo), "another alarm");
@@ -47,7 +47,7 @@ fn an_acknowledged_alarm_is_over_and_stays_so_in_a_snapshot() {
 fn below_its_feature_level_nothing_new_is_stored() {
     let mut case = quarantined_cluster();
     case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
-    let raised_at = case.state.alarms[0].at;
+    let raised_at = case.state.alarms[0].raised_at;
     let acknowledge = Command::Acknowledge { alarms: vec![raised_at], by: "ann".into(), reason: String::new() };
     assert!(matches!(case.try_apply(acknowledge), Err(Refusal::NotAllowed { .. })));
     let mut old_cluster = StateFixture::new();

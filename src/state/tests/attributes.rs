@@ -27,7 +27,7 @@ fn an_attribute_of_the_cluster_outlives_its_writer_which_cannot_change_it_any_mo
         case.try_apply(Command::SetAttribute { node, boot, name: "master-db".into(), value: Some("1".into()) })
             .is_err()
     );
-    assert!(matches!(case.try_apply(set_primary_command("n3")), Err(Refusal::BurntBoot { .. })));
+    assert!(matches!(case.try_apply(set_primary_command("n3")), Err(Refusal::FencedBoot { .. })));
     assert_eq!(decode(&encode(&case.state)).unwrap().cluster_attributes["primary"], "n2");
 }
 
@@ -43,7 +43,7 @@ proptest! {
             let node = NodeId::new(name.as_str());
             if case.state.nodes.contains_key(&node) {
                 case.apply_ok(Command::Leave { node: node.clone(), incarnation: incarnation(&name, 1, 1) });
-                case.apply_ok(Command::Drop { node });
+                case.apply_ok(Command::RemoveNode { node });
             } else {
                 case.state.admitted.insert(node, AdmittedNode { addresses: Vec::new(), port: 7443 });
                 case.apply_ok(StateFixture::latest_join_command(&name, 1, 1));

@@ -73,7 +73,7 @@ fn a_promotion_needs_the_assignment_the_limit_and_its_facts() {
     assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::NotAssigned { .. })));
     let fact = Precondition { instance: instance_id("db"), node: None, phase: RequiredInstanceState::Running };
     case.assign_after("drbd:0@n1", Role::Promoted, Vec::new(), vec![fact]);
-    assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::FactMissing { .. })));
+    assert!(matches!(case.advance("drbd:0@n1", Phase::Promoting), Err(Refusal::PreconditionNotMet { .. })));
     case.add_assignment("drbd:0@n1", Role::Promoted);
     case.add_assignment("drbd:1@n2", Role::Promoted);
     case.advance("drbd:0@n1", Phase::Promoting).unwrap();
@@ -137,13 +137,13 @@ fn the_preconditions_of_the_assignment_must_hold() {
     let mut case = StateFixture::new();
     let db_on_n1 = |phase| Precondition { instance: instance_id("db"), node: Some("n1".into()), phase };
     case.assign_after("web@n2", Role::Started, vec![db_on_n1(RequiredInstanceState::Running)], Vec::new());
-    assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })));
+    assert!(matches!(case.claim("web@n2"), Err(Refusal::PreconditionNotMet { .. })));
     case.add_assignment("db@n1", Role::Started);
     case.claim("db@n1").unwrap();
-    assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })), "starting is not running");
+    assert!(matches!(case.claim("web@n2"), Err(Refusal::PreconditionNotMet { .. })), "starting is not running");
     case.report("db@n1", ActionKind::Start, 0).unwrap();
     case.monitor("db@n1", MonitorResult::Stopped).unwrap();
-    assert!(matches!(case.claim("web@n2"), Err(Refusal::FactMissing { .. })), "failed is not running");
+    assert!(matches!(case.claim("web@n2"), Err(Refusal::PreconditionNotMet { .. })), "failed is not running");
     assert!(!case.state.is_satisfied(&db_on_n1(RequiredInstanceState::Gone)));
     case.stop("db@n1");
     assert!(
@@ -549,7 +549,7 @@ fn a_stop_is_refused_if_a_dependent_was_granted_after_it_was_decided() {
         case.assign_after("web@n1", Role::Started, vec![fact.clone()], Vec::new());
         case.claim("web@n1").unwrap();
         let (epoch, incarnation) = (case.claim_at("db@n1").epoch, incarnation("n1", 1, 1));
-        let advance_command = |seen_index| Command::AdvanceSeen {
+        let advance_command = |seen_index| Command::AdvanceIfCurrent {
             key: claim_key("db@n1"),
             epoch,
             incarnation: incarnation.clone(),
@@ -577,7 +577,7 @@ fn a_stop_that_was_decided_before_the_claim_changed_is_refused() {
     case.run("db@n1");
     let (epoch, incarnation) = (case.claim_at("db@n1").epoch, incarnation("n1", 1, 1));
     let to = Phase::Stopping;
-    let stop = |seen_index| Command::AdvanceSeen {
+    let stop = |seen_index| Command::AdvanceIfCurrent {
         key: claim_key("db@n1"),
         epoch,
         incarnation: incarnation.clone(),

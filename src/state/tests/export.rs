@@ -12,10 +12,10 @@ fn secrets_are_redacted_in_reports_about_files_and_disks() {
     let file_report = FileReport { stamp: Digest::default(), epoch: None, status: FileStatus::Ready, note };
     let file_set = FileSetId::Resource("db".into());
     case.state.store_file_report(&file_set, &"n1".into(), file_report, LogIndex(1));
-    let disk_report = DiskReport::Copy { state: DiskReplicaState::Down, error: "no image for hunter2".into() };
+    let disk_report = DiskReport::ReplicaState { state: DiskReplicaState::Down, error: "no image for hunter2".into() };
     super::guests::report_disk(&mut case, "n1", disk_report).unwrap();
 
     let target = StateDocument::export(&case.state, &ManifestListing::default()).unwrap().target.unwrap();
-    assert_eq!(target.fits[&file_set]["n1"].report.note, format!("reload said: {REDACTED} is wrong"));
-    assert_eq!(target.disks["root"].copies["n1"].error, format!("no image for {REDACTED}"));
+    assert_eq!(target.file_reports[&file_set]["n1"].report.note, format!("reload said: {REDACTED} is wrong"));
+    assert_eq!(target.disks["root"].replicas["n1"].error, format!("no image for {REDACTED}"));
 }

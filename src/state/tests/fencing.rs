@@ -213,8 +213,13 @@ fn untested_levels_do_not_count_where_tests_are_required() {
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert_eq!(case.state.claims.len(), 1);
     let digest = State::fencing_level_digest(&case.state.nodes["n3"], 0).unwrap();
-    let trust =
-        |digest| Command::Trust { node: "n3".into(), level: 0, digest, by: "ann".into(), reason: "seen".into() };
+    let trust = |digest| Command::VouchForFencingLevel {
+        node: "n3".into(),
+        level: 0,
+        digest,
+        by: "ann".into(),
+        reason: "seen".into(),
+    };
     assert!(case.try_apply(trust(Digest::of(b"other"))).is_err());
     case.apply_ok(trust(digest));
     let attempt = case.fence("n3", "n1");
@@ -270,7 +275,7 @@ fn a_failed_fence_test_is_not_repeated() {
         assert!(case.state.overrides.is_empty() && case.state.fence_request_reason(&"n3".into()).is_none());
         let suspicion = case.state.nodes["n3"].suspicion.clone().unwrap();
         let (node, boot) = ("n3".into(), case.state.nodes["n3"].incarnation.boot.clone());
-        case.apply_ok(Command::Clear { leader: case.leader(), node, boot, number: suspicion.number });
+        case.apply_ok(Command::ClearSuspicion { leader: case.leader(), node, boot, number: suspicion.number });
         assert_eq!(case.membership("n3"), Membership::Online);
     }
 }
@@ -290,9 +295,9 @@ fn the_reason_for_trusting_a_level_is_stored_and_truncated() {
     let mut case = StateFixture::new();
     let digest = State::fencing_level_digest(&case.state.nodes["n3"], 0).unwrap();
     let (by, reason) = ("ann".to_owned(), "pulled the plug".repeat(100));
-    case.apply_ok(Command::Trust { node: "n3".into(), level: 0, digest, by, reason });
+    case.apply_ok(Command::VouchForFencingLevel { node: "n3".into(), level: 0, digest, by, reason });
     let key = FencingLevelVerificationKey { node: "n3".into(), level: 0, digest };
-    assert_eq!(case.state.trust[&key].reason.len(), 300, "bounded");
+    assert_eq!(case.state.verified_fencing_levels[&key].reason.len(), 300, "bounded");
 }
 
 /// Level 0 proved the boot of n3 off, but the boot is heard again.
@@ -302,7 +307,7 @@ fn contradicted_cluster() -> StateFixture {
     let attempt = case.fence("n3", "n1");
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     let boot = incarnation("n3", 1, 1).boot;
-    case.apply_ok(Command::Contradiction { leader: case.leader(), node: "n3".into(), boot });
+    case.apply_ok(Command::FencedBootAlive { leader: case.leader(), node: "n3".into(), boot });
     case
 }
 
@@ -310,7 +315,7 @@ fn contradicted_cluster() -> StateFixture {
 fn a_contradicted_level_gains_no_trust_when_the_node_reboots() {
     let mut case = contradicted_cluster();
     case.reboot("n3", 2);
-    assert!(case.state.trust.is_empty(), "{:?}", case.state.trust);
+    assert!(case.state.verified_fencing_levels.is_empty(), "{:?}", case.state.verified_fencing_levels);
 }
 
 #[test]
@@ -328,7 +333,7 @@ fn a_contradicted_attempt_is_kept_while_its_boot_is_current() {
 /// The verdict of n2 about the only fencing device of n3.
 fn device_verdict_command(case: &StateFixture, verdict: FenceDeviceCheckVerdict) -> Command {
     let device = case.state.spec().unwrap().nodes["n3"].fencing[0][0].clone();
-    Command::JudgeDevice { node: "n2".into(), incarnation: incarnation("n2", 1, 1), device, verdict }
+    Command::ReportDeviceVerdict { node: "n2".into(), incarnation: incarnation("n2", 1, 1), device, verdict }
 }
 
 #[test]
@@ -378,11 +383,17 @@ fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost(
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert_eq!(case.membership("n3"), Membership::Suspect);
     // Another node reads the device correctly.
-    let Command::JudgeDevice { device, verdict, .. } = device_verdict_command(&case, FenceDeviceCheckVerdict::Usable)
+    let Command::ReportDeviceVerdict { device, verdict, .. } =
+        device_verdict_command(&case, FenceDeviceCheckVerdict::Usable)
     else {
         panic!()
     };
-    case.apply_ok(Command::JudgeDevice { node: "n1".into(), incarnation: incarnation("n1", 1, 1), device, verdict });
+    case.apply_ok(Command::ReportDeviceVerdict {
+        node: "n1".into(),
+        incarnation: incarnation("n1", 1, 1),
+        device,
+        verdict,
+    });
     assert!(case.state.distrusted_devices.is_empty() && case.state.nodes["n2"].bad_devices.is_empty());
 }
 
@@ -408,7 +419,7 @@ fn a_device_is_distrusted_if_a_boot_that_it_read_off_is_alive() {
     assert!(case.state.unreliable_fence_devices().is_empty());
     let (leader, boot) =
         (case.state.leader.clone().unwrap().incarnation, case.state.nodes["n3"].incarnation.boot.clone());
-    case.apply_ok(Command::Contradiction { leader, node: "n3".into(), boot });
+    case.apply_ok(Command::FencedBootAlive { leader, node: "n3".into(), boot });
     assert_eq!(case.state.unreliable_fence_devices().len(), 1);
     case.state.nodes.get_mut("n3").unwrap().incarnation = incarnation("n3", 2, 1);
     assert_eq!(case.state.unreliable_fence_devices().len(), 1, "until it reads on");

@@ -55,7 +55,7 @@ fn format2_sample() -> (Entry, State) {
         state: CommitState::Success,
         text: "healthy".into(),
         since_ms: 5,
-        delivery: StatusDeliveryState::Never,
+        delivery: StatusDeliveryState::GivenUp,
     };
     let failing = Some(StatusDeliveryFailure { since_ms: 6, reason: "no route".into() });
     case.state.outbox = CommitStatusOutbox { last_number: 9, statuses: [("4".into(), status)].into(), failing };
@@ -65,8 +65,8 @@ fn format2_sample() -> (Entry, State) {
         case.announce_command(ActionKind::Promote, &["drbd:1@n2"]),
         case.notified_command("drbd:1@n2", ExecStatus::TimedOut),
         case.report_command("db@n1", ActionKind::Reload, 1, None),
-        Command::Withdraw { notice, key: claim_key("drbd:0@n1"), incarnation: incarnation.clone() },
-        Command::NoteStatus {
+        Command::WithdrawNotification { notice, key: claim_key("drbd:0@n1"), incarnation: incarnation.clone() },
+        Command::QueueCommitStatus {
             leader: incarnation.clone(),
             revision: "4".into(),
             state: CommitState::Failure,
@@ -111,7 +111,7 @@ fn format3_sample() -> (Entry, State) {
     let (node, device): (NodeId, DeviceId) = ("n1".into(), "pdu-n2".into());
     let incarnation = case.state.nodes["n1"].incarnation.clone();
     let commands = vec![
-        Command::JudgeDevice {
+        Command::ReportDeviceVerdict {
             node: node.clone(),
             incarnation: incarnation.clone(),
             device: device.clone(),
@@ -125,13 +125,18 @@ fn format3_sample() -> (Entry, State) {
             reason: "a test".into(),
             expires_ms: Some(9),
         },
-        Command::Condemn { leader, node: "n2".into(), boot: boot(&case, "n2"), reason: "its disk is old".into() },
+        Command::MarkDiskRolledBack {
+            leader,
+            node: "n2".into(),
+            boot: boot(&case, "n2"),
+            reason: "its disk is old".into(),
+        },
     ];
     commands.iter().for_each(|command| case.apply_ok(command.clone()));
     let not_run = case.notified_command("drbd:1@n2", ExecStatus::NotRun);
     let verdict = FenceDeviceCheckVerdict::Unusable("no answer".into());
     entry.commands = commands;
-    entry.commands.extend([not_run, Command::JudgeDevice { node, incarnation, device, verdict }]);
+    entry.commands.extend([not_run, Command::ReportDeviceVerdict { node, incarnation, device, verdict }]);
     (entry, case.state)
 }
 
@@ -143,12 +148,12 @@ fn format4_sample() -> (Entry, State) {
     case.fence_off("n1");
     case.apply_ok(super::replicas::accept_loss_command());
     case.state.fenced_for_stop.insert("db".into(), "n1".into());
-    case.state.rollout.taken_over.insert("web".into());
+    case.state.rollout.found_running.insert("web".into());
     let (leader, revision) = (case.leader(), Revision::from("2"));
     let commands = vec![
         super::replicas::accept_loss_command(),
         Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() },
-        Command::TargetRan { leader: leader.clone(), revision: revision.clone() },
+        Command::TargetTookEffect { leader: leader.clone(), revision: revision.clone() },
         Command::RollbackRefused { leader, revision, reason: "db is down".into(), refusal: "it stops web".into() },
     ];
     (Entry { at_ms: 79, commands }, case.state)

@@ -9,11 +9,11 @@ fn mirrored_volume(group: &str) -> DiskLocation {
     DiskLocation::Volume { group: group.into(), nodes: vec!["n1".into(), "n2".into()] }
 }
 
-fn define_guest(spec: &mut Spec, name: &str, place: DiskLocation) {
+fn define_guest(spec: &mut Spec, name: &str, location: DiskLocation) {
     let agent = GUEST_AGENT.parse().unwrap();
     spec.resources
         .insert(name.into(), Resource { params: [("uuid".into(), name.into())].into(), ..Resource::new(agent) });
-    let disks = [("root".into(), GuestDisk { location: place, size: Some(SizeMib(8)), image: None })].into();
+    let disks = [("root".into(), GuestDisk { location, size: Some(SizeMib(8)), image: None })].into();
     spec.guests.all.insert(name.into(), Arc::new(Guest { uuid: name.into(), disks, ..Guest::default() }));
 }
 
@@ -42,8 +42,8 @@ pub(super) fn report_disk(case: &mut StateFixture, node: &str, report: DiskRepor
     case.try_apply(Command::Disk(DiskCommand::Report { disk: "root".into(), node: node.into(), boot, report }))
 }
 
-fn decide_disk(case: &mut StateFixture, order: OperatorDiskDecision) -> Result<(), Refusal> {
-    case.try_apply(Command::Disk(DiskCommand::Order { disk: "root".into(), by: "ann".into(), order }))
+fn decide_disk(case: &mut StateFixture, decision: OperatorDiskDecision) -> Result<(), Refusal> {
+    case.try_apply(Command::Disk(DiskCommand::Decision { disk: "root".into(), by: "ann".into(), decision }))
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn only_the_node_of_the_guest_marks_a_replica_as_behind_or_caught_up() {
     report_disk(&mut case, "n1", DiskReport::Behind("n2".into())).unwrap();
     let caught_up = |case: &StateFixture| DiskReport::CaughtUp {
         node: "n2".into(),
-        noted_at: case.state.disks["root"].behind["n2"].noted_at,
+        noted_at: case.state.disks["root"].outdated_replicas["n2"].noted_at,
     };
     let old = caught_up(&case);
     report_disk(&mut case, "n1", DiskReport::Behind("n2".into())).unwrap();
@@ -69,10 +69,10 @@ fn only_the_node_of_the_guest_marks_a_replica_as_behind_or_caught_up() {
 #[test]
 fn a_partly_synced_replica_is_never_accepted() {
     let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
+    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     case.stop("vm@n1");
     for (replica_state, accepted) in [(DiskReplicaState::Partial, false), (DiskReplicaState::Unsure, true)] {
-        report_disk(&mut case, "n2", DiskReport::Copy { state: replica_state, error: String::new() }).unwrap();
+        report_disk(&mut case, "n2", DiskReport::ReplicaState { state: replica_state, error: String::new() }).unwrap();
         assert_eq!(decide_disk(&mut case, OperatorDiskDecision::Accept("n2".into())).is_ok(), accepted);
     }
     assert_eq!(
@@ -84,8 +84,8 @@ fn a_partly_synced_replica_is_never_accepted() {
 #[test]
 fn a_disk_is_filled_once_and_outlives_its_document() {
     let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
-    assert!(report_disk(&mut case, "n1", DiskReport::Fills { size: SizeMib(8), percent: 0 }).is_err());
+    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+    assert!(report_disk(&mut case, "n1", DiskReport::Creating { size: SizeMib(8), percent: 0 }).is_err());
     remove_guest(&mut case.world.spec, "vm");
     define_guest(&mut case.world.spec, "renamed", mirrored_volume("vg0"));
     case.push("3");
@@ -96,7 +96,7 @@ fn a_disk_is_filled_once_and_outlives_its_document() {
     case.push("4");
     assert!(
         decide_disk(&mut case, OperatorDiskDecision::Destroy).is_err()
-            && report_disk(&mut case, "n1", DiskReport::Destroys).is_err()
+            && report_disk(&mut case, "n1", DiskReport::Destroying).is_err()
     );
     case.stop("vm@n1");
     decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap();
@@ -110,12 +110,12 @@ fn a_disk_is_filled_once_and_outlives_its_document() {
 #[test]
 fn a_commit_changes_the_location_of_a_disk_only_until_it_is_created() {
     let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Fills { size: SizeMib(1 << 30), percent: 0 }).unwrap();
+    report_disk(&mut case, "n1", DiskReport::Creating { size: SizeMib(1 << 30), percent: 0 }).unwrap();
     case.stop("vm@n1");
     define_guest(&mut case.world.spec, "vm", mirrored_volume("vg1"));
     case.push("3");
-    assert_eq!((&case.state.disks["root"].place, case.state.disks["root"].size), (&mirrored_volume("vg1"), None));
-    report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
+    assert_eq!((&case.state.disks["root"].location, case.state.disks["root"].size), (&mirrored_volume("vg1"), None));
+    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     define_guest(&mut case.world.spec, "vm", mirrored_volume("vg2"));
     assert!(matches!(case.state.guest_change_error(&case.world.spec), Some(GuestChangeError::DiskMoved { .. })));
 }
@@ -143,7 +143,7 @@ fn a_commit_that_would_restart_a_guest_is_refused() {
 #[test]
 fn doubting_one_copy_never_proves_the_other_one_current() {
     let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
+    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     // What n1 wrote while n2 was off is not in the log of n2.
     let (off, by) = (vec!["n1".into(), "n3".into()], "ann".into());
     case.apply_ok(Command::Recover { node: "n2".into(), generation: 1, nodes_off: off, by, reason: "a fire".into() });
@@ -157,7 +157,7 @@ fn doubting_one_copy_never_proves_the_other_one_current() {
 #[test]
 fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
     let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
+    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     case.stop("vm@n1");
     remove_guest(&mut case.world.spec, "vm");
     case.world.resource_mut("db").params.insert("device".into(), mirrored_volume("vg0").source_path(&"root".into()));
@@ -170,12 +170,12 @@ fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
 #[test]
 fn destroying_a_disk_is_cancelled_if_it_is_in_use() {
     let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Made(SizeMib(8))).unwrap();
+    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     case.stop("vm@n1");
     remove_guest(&mut case.world.spec, "vm");
     case.push("3");
     decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap();
     report_disk(&mut case, "n1", DiskReport::InUse("a backup reads it".into())).unwrap();
     assert!(case.state.disks["root"].created);
-    assert_eq!(report_disk(&mut case, "n2", DiskReport::Destroys), Err(Refusal::NothingToDo));
+    assert_eq!(report_disk(&mut case, "n2", DiskReport::Destroying), Err(Refusal::NothingToDo));
 }

@@ -23,7 +23,7 @@ fn a_new_boot_ends_the_claims_of_the_old_one_which_cannot_rejoin() {
     case.run("db@n2");
     case.reboot("n2", 2);
     assert!(case.state.claims.is_empty());
-    assert!(matches!(case.try_apply(StateFixture::join_command("n2", 1, 5)), Err(Refusal::BurntBoot { .. })));
+    assert!(matches!(case.try_apply(StateFixture::join_command("n2", 1, 5)), Err(Refusal::FencedBoot { .. })));
     assert_eq!(case.membership("n2"), Membership::Online);
 }
 
@@ -32,7 +32,7 @@ fn a_new_boot_is_not_let_in_before_the_leader_says_that_the_old_one_is_over() {
     let mut case = StateFixture::new();
     case.run("db@n2");
     let old = incarnation("n2", 1, 1).boot;
-    let old_boot_refusal = Err(Refusal::OldBootCounts { node: "n2".into(), boot: old.clone() });
+    let old_boot_refusal = Err(Refusal::PreviousBootNotEnded { node: "n2".into(), boot: old.clone() });
     assert_eq!(
         case.try_apply(StateFixture::join_command("n2", 2, 1)),
         old_boot_refusal,
@@ -51,7 +51,7 @@ fn a_new_boot_is_not_let_in_before_the_leader_says_that_the_old_one_is_over() {
     assert!(case.state.claims.is_empty());
     case.apply_ok(StateFixture::join_command("n2", 2, 1));
     assert_eq!(case.membership("n2"), Membership::Online);
-    assert!(matches!(case.try_apply(StateFixture::join_command("n2", 1, 5)), Err(Refusal::BurntBoot { .. })));
+    assert!(matches!(case.try_apply(StateFixture::join_command("n2", 1, 5)), Err(Refusal::FencedBoot { .. })));
 }
 
 #[test]
@@ -98,12 +98,12 @@ fn neither_an_unadmitted_nor_a_dropped_node_can_join() {
     let (by, reason) = ("ann".to_owned(), "I pulled the plug".to_owned());
     case.apply_ok(Command::ConfirmOff { node: "n3".into(), boot, by, reason });
     assert!(
-        matches!(case.try_apply(Command::Drop { node: "n3".into() }), Err(Refusal::NotAllowed { .. })),
+        matches!(case.try_apply(Command::RemoveNode { node: "n3".into() }), Err(Refusal::NotAllowed { .. })),
         "it is listed"
     );
     case.world.spec.nodes.remove("n3");
     case.push("2");
-    case.apply_ok(Command::Drop { node: "n3".into() });
+    case.apply_ok(Command::RemoveNode { node: "n3".into() });
     assert!(
         case.try_apply(StateFixture::join_command("n3", 1, 2)).is_err(),
         "the burnt boot must not come back as a stranger"
@@ -116,7 +116,7 @@ fn a_node_is_dropped_only_when_nothing_is_left_of_it() {
     case.run("db@n3");
     case.world.spec.nodes.remove("n3");
     case.push("2");
-    let drop = Command::Drop { node: "n3".into() };
+    let drop = Command::RemoveNode { node: "n3".into() };
     assert!(case.try_apply(drop.clone()).is_err(), "it holds a claim");
     case.stop("db@n3");
     assert!(case.try_apply(drop.clone()).is_err(), "it is online");
@@ -152,7 +152,7 @@ fn only_the_newest_leader_suspects_and_only_the_current_boot() {
 fn a_suspicion_is_cleared_by_its_number_and_not_once_fencing_began() {
     let mut case = StateFixture::new();
     let boot = incarnation("n3", 1, 1).boot;
-    let clear = |case: &StateFixture, number| Command::Clear {
+    let clear = |case: &StateFixture, number| Command::ClearSuspicion {
         leader: case.leader(),
         node: "n3".into(),
         boot: boot.clone(),
@@ -184,7 +184,7 @@ fn confirming_off_needs_a_suspect_node_a_name_and_a_reason() {
     case.apply_ok(confirm(1, "ann", "the plug is out"));
     assert!(case.state.claims.is_empty());
     assert_eq!(case.membership("n3"), Membership::Fenced);
-    assert!(matches!(case.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::BurntBoot { .. })));
+    assert!(matches!(case.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::FencedBoot { .. })));
 }
 
 #[test]
@@ -284,8 +284,8 @@ fn put_token(case: &mut StateFixture, id: u64) {
 fn join_as_machine(node: &str, boot: u64, machine: u64) -> Command {
     let incarnation = incarnation(node, boot, 1);
     let incarnation = Incarnation { boot: incarnation.boot.with_machine_number(machine), ..incarnation };
-    let facts = NodeJoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
-    Command::Join { node: node.into(), incarnation, facts }
+    let newest_join_info = NodeJoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
+    Command::Join { node: node.into(), incarnation, join_info: newest_join_info }
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_never_comes_back() {
     let mut case = StateFixture::new();
     put_token(&mut case, 1);
     case.run("db@n3");
-    let vacate = Command::Vacate { node: "n3".into() };
+    let vacate = Command::FreeNodeName { node: "n3".into() };
     let admit = Command::Admit { token: 1, node: "n3".into(), addresses: Vec::new(), port: 1 };
     assert!(matches!(case.try_apply(vacate.clone()), Err(Refusal::NotAllowed { .. })), "it is online");
     case.suspect("n3");
@@ -312,7 +312,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_never_comes_back() {
     case.apply_ok(Command::Rebooted { leader: case.leader(), node: "n3".into(), boot });
     for boot in [1, 2] {
         assert!(
-            matches!(case.try_apply(StateFixture::join_command("n3", boot, 9)), Err(Refusal::BurntBoot { .. })),
+            matches!(case.try_apply(StateFixture::join_command("n3", boot, 9)), Err(Refusal::FencedBoot { .. })),
             "{boot}"
         );
     }
@@ -330,11 +330,11 @@ fn a_join_that_did_not_end_is_repeated_with_the_same_token() {
     };
     case.apply_ok(admit("n4", 40));
     assert!(case.try_apply(admit("n4", 4)).is_err(), "the log may still have the member with the wrong address");
-    case.apply_ok(Command::Vacate { node: "n4".into() });
+    case.apply_ok(Command::FreeNodeName { node: "n4".into() });
     assert!(case.try_apply(admit("n5", 4)).is_err(), "the token is that of n4");
     case.apply_ok(admit("n4", 4));
     case.apply_ok(join_as_machine("n4", 1, 9));
-    assert!(case.try_apply(Command::Vacate { node: "n4".into() }).is_err(), "now it is there");
+    assert!(case.try_apply(Command::FreeNodeName { node: "n4".into() }).is_err(), "now it is there");
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn a_node_that_left_rejoins_without_a_reboot_and_a_fenced_one_does_not() {
     case.suspect("n3");
     let boot = case.state.nodes["n3"].incarnation.boot.clone();
     case.apply_ok(Command::ConfirmOff { node: "n3".into(), boot, by: "ann".into(), reason: "off".into() });
-    assert!(matches!(case.try_apply(join_as_machine("n3", 1, 6)), Err(Refusal::BurntBoot { .. })), "it was not off");
+    assert!(matches!(case.try_apply(join_as_machine("n3", 1, 6)), Err(Refusal::FencedBoot { .. })), "it was not off");
     case.apply_ok(join_as_machine("n3", 2, 6));
 }
 
@@ -359,7 +359,7 @@ fn feature_levels_rise_once_everybody_supports_them() {
         Err(Refusal::NotAllowed { .. })
     ));
     let old = NodeJoinInfo { feature_level: 0, ..join_info() };
-    let join = Command::Join { node: "n1".into(), incarnation: incarnation("n1", 1, 2), facts: old };
+    let join = Command::Join { node: "n1".into(), incarnation: incarnation("n1", 1, 2), join_info: old };
     assert!(matches!(case.try_apply(join), Err(Refusal::NotAllowed { .. })));
 }
 
@@ -386,7 +386,7 @@ fn recover_ends_only_the_claims_of_the_nodes_stated_to_be_off() {
     assert!(matches!(case.try_apply(StateFixture::join_command("n2", 2, 1)), Err(Refusal::NotAllowed { .. })));
     assert_eq!(case.try_apply(recover(1, &["n3"])), Err(Refusal::NothingToDo), "once is enough");
     case.state.admitted.insert("n2".into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
-    assert!(matches!(case.try_apply(StateFixture::join_command("n2", 1, 2)), Err(Refusal::BurntBoot { .. })));
+    assert!(matches!(case.try_apply(StateFixture::join_command("n2", 1, 2)), Err(Refusal::FencedBoot { .. })));
     case.apply_ok(StateFixture::join_command("n2", 2, 1));
     assert_eq!(case.membership("n2"), Membership::Online);
 }

@@ -84,7 +84,7 @@ impl StateFixture {
     }
 
     pub fn join_command(node: &str, boot: u64, counter: u64) -> Command {
-        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts: join_info() }
+        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), join_info: join_info() }
     }
 
     /// The leader no longer hears the node's old boot, and the node joins with this boot.
@@ -98,7 +98,7 @@ impl StateFixture {
     /// A `Join` of a program that supports the newest feature level.
     pub fn latest_join_command(node: &str, boot: u64, counter: u64) -> Command {
         let join_info = NodeJoinInfo { feature_level: FEATURE_LEVEL, ..join_info() };
-        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), facts: join_info }
+        Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), join_info }
     }
 
     pub fn leader(&self) -> Incarnation {

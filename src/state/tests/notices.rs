@@ -20,7 +20,7 @@ pub fn notifying_cluster() -> StateFixture {
 impl StateFixture {
     pub fn announce_command(&self, operation: ActionKind, key_texts: &[&str]) -> Command {
         let keys: Vec<_> = key_texts.iter().map(|key_text| claim_key(key_text)).collect();
-        Command::Announce(CloneNotificationRequest {
+        Command::RequestNotification(CloneNotificationRequest {
             node: keys[0].node.clone(),
             incarnation: self.state.nodes[&keys[0].node].incarnation.clone(),
             resource: keys[0].instance.resource.clone(),
@@ -67,7 +67,7 @@ fn every_active_instance_is_notified_before_and_after_a_promotion() {
     case.add_assignment("drbd:0@n1", Role::Promoted);
     case.announce(ActionKind::Promote, &["drbd:0@n1"]);
     assert_eq!(case.notice_summary(), "Before drbd:0@n1 drbd:1@n2");
-    let copies = &case.state.notices.values().next().unwrap().copies;
+    let copies = &case.state.notices.values().next().unwrap().replica_lists;
     assert_eq!(copies.promote, [(instance_id("drbd:0"), "n1".into())]);
     assert_eq!((copies.active.len(), copies.unpromoted.len(), copies.promoted.len()), (2, 2, 0));
     case.answer_notice("drbd:1@n2");
@@ -91,7 +91,7 @@ fn starts_and_stops_notify_the_instances_that_are_active_at_that_moment() {
     case.stop("drbd:1@n2");
     case.announce(ActionKind::Start, &["drbd:1@n2"]);
     assert_eq!(case.notice_summary(), "Before drbd:0@n1");
-    assert_eq!(case.state.notices.values().next().unwrap().copies.inactive, [instance_id("drbd:1")]);
+    assert_eq!(case.state.notices.values().next().unwrap().replica_lists.inactive, [instance_id("drbd:1")]);
     let early = case.claim("drbd:1@n2");
     assert!(matches!(early, Err(Refusal::NotAllowed { .. })), "asked for before it was announced: {early:?}");
     case.answer_notice("drbd:0@n1");
@@ -157,7 +157,8 @@ fn an_operation_that_fails_or_is_withdrawn_ends_its_notice() {
     failed.report("drbd:0@n1", ActionKind::Promote, 1).unwrap();
     assert_eq!(failed.notice_summary(), "");
 
-    let withdraw = |incarnation| Command::Withdraw { notice: number, key: claim_key("drbd:0@n1"), incarnation };
+    let withdraw =
+        |incarnation| Command::WithdrawNotification { notice: number, key: claim_key("drbd:0@n1"), incarnation };
     assert!(case.try_apply(withdraw(incarnation("n1", 1, 9))).is_err());
     case.apply_ok(withdraw(incarnation("n1", 1, 1)));
     assert_eq!(case.notice_summary(), "");
@@ -197,7 +198,7 @@ fn a_state_that_needs_nothing_of_format_2_is_stored_as_format_1() {
 fn a_withdrawn_operation_is_refused_and_a_running_one_is_not_announced_again() {
     let mut case = notifying_cluster();
     case.add_assignment("drbd:0@n1", Role::Promoted);
-    let withdraw = |case: &StateFixture| Command::Withdraw {
+    let withdraw = |case: &StateFixture| Command::WithdrawNotification {
         notice: *case.state.notices.keys().next_back().unwrap(),
         key: claim_key("drbd:0@n1"),
         incarnation: case.state.nodes["n1"].incarnation.clone(),
@@ -228,7 +229,10 @@ fn a_primary_that_is_fenced_counts_as_demoted_and_stopped() {
     assert_eq!(operations, [ActionKind::Demote, ActionKind::Stop]);
     case.answer_notice("drbd:0@n1");
     assert_eq!(case.notice_summary(), "After drbd:0@n1");
-    assert_eq!(case.state.notices.values().next().unwrap().copies.demote, [(instance_id("drbd:1"), "n2".into())]);
+    assert_eq!(
+        case.state.notices.values().next().unwrap().replica_lists.demote,
+        [(instance_id("drbd:1"), "n2".into())]
+    );
 }
 
 #[test]
@@ -263,7 +267,7 @@ fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_agai
         assert!(case.try_apply(case.announce_command(later.0, &[later.1])).is_err());
         case.report(first.1, first.0, 0).unwrap();
         case.announce(later.0, &[later.1]);
-        let copies = &case.state.clone_notification_for(later.0, &claim_key(later.1)).unwrap().1.copies;
+        let copies = &case.state.clone_notification_for(later.0, &claim_key(later.1)).unwrap().1.replica_lists;
         assert_eq!((copies.promoted.len(), copies.active.len()), if later == start { (1, 1) } else { (0, 2) });
     }
 }

@@ -30,7 +30,7 @@ fn reporting_cluster() -> StateFixture {
 }
 
 fn note_status_command(case: &StateFixture, revision: &str, state: CommitState, text: &str) -> Command {
-    Command::NoteStatus { leader: case.leader(), revision: revision.into(), state, text: text.into() }
+    Command::QueueCommitStatus { leader: case.leader(), revision: revision.into(), state, text: text.into() }
 }
 
 fn status_sent_command(case: &StateFixture, revision: &str, number: u64, delivery: StatusDelivery) -> Command {
@@ -47,7 +47,7 @@ fn a_new_target_is_pending_and_the_previous_one_gets_a_final_status() {
     assert_eq!(case.state.outbox.statuses.len(), 1, "nothing is said of what came before there was a report");
     assert_eq!(
         (status_of(&case, "2").state, status_of(&case, "2").delivery),
-        (CommitState::Pending, StatusDeliveryState::NotYet)
+        (CommitState::Pending, StatusDeliveryState::Unsent)
     );
     case.world.resource_mut("db").priority = 1;
     case.push("3");
@@ -76,9 +76,9 @@ fn the_delivery_of_an_older_status_changes_nothing_about_a_newer_one() {
     let new = status_of(&case, "2").number;
     case.apply_ok(status_sent_command(&case, "2", old, StatusDelivery::Acknowledged));
     case.apply_ok(status_sent_command(&case, "2", old, StatusDelivery::GivenUp("unknown".into())));
-    assert_eq!(status_of(&case, "2").delivery, StatusDeliveryState::NotYet);
+    assert_eq!(status_of(&case, "2").delivery, StatusDeliveryState::Unsent);
     case.apply_ok(status_sent_command(&case, "2", new, StatusDelivery::Acknowledged));
-    assert_eq!(status_of(&case, "2").delivery, StatusDeliveryState::Yes);
+    assert_eq!(status_of(&case, "2").delivery, StatusDeliveryState::Delivered);
     // Results that come late, come twice, or name an unknown status change nothing.
     let before = case.state.outbox.clone();
     for (revision, number) in [("2", old), ("2", new), ("2", 99), ("nobody", 1)] {
@@ -87,8 +87,12 @@ fn the_delivery_of_an_older_status_changes_nothing_about_a_newer_one() {
     case.apply_ok(note_status_command(&case, "2", CommitState::Success, "healthy"));
     assert_eq!(case.state.outbox, before);
     let other = incarnation("n3", 1, 1);
-    let stale =
-        Command::NoteStatus { leader: other, revision: "2".into(), state: CommitState::Failure, text: "no".into() };
+    let stale = Command::QueueCommitStatus {
+        leader: other,
+        revision: "2".into(),
+        state: CommitState::Failure,
+        text: "no".into(),
+    };
     assert_eq!(case.try_apply(stale), Err(Refusal::NotLeader));
 }
 
@@ -147,7 +151,7 @@ proptest! {
             let (outbox, target) = (&case.state.outbox, &case.state.target.as_ref().unwrap().revision);
             prop_assert!(outbox.statuses.len() <= 8 && outbox.statuses.contains_key(target) && outbox.last_number >= before.last_number);
             let is_dropped_unsent = |(revision, status): &(&Revision, &CommitStatusEntry)| {
-                status.delivery == StatusDeliveryState::NotYet && !outbox.statuses.contains_key(*revision)
+                status.delivery == StatusDeliveryState::Unsent && !outbox.statuses.contains_key(*revision)
             };
             let dropped_count = before.statuses.iter().filter(is_dropped_unsent).count();
             prop_assert_eq!(dropped_count, events.iter().filter(|event| event.text.contains("never told")).count());

@@ -75,7 +75,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             }];
             match fault_roll % 3 {
                 0 => Command::Assign { leader, changes },
-                _ => Command::AssignSeen { leader, seen_index: began, changes },
+                _ => Command::AssignIfCurrent { leader, seen_index: began, changes },
             }
         }
         3..=6 => {
@@ -88,7 +88,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             let to = PHASES[variant_roll % PHASES.len()];
             match fault_roll % 3 {
                 0 => Command::Advance { key, epoch, incarnation: owner, to },
-                _ => Command::AdvanceSeen { key, epoch, incarnation: owner, seen_index: began, to },
+                _ => Command::AdvanceIfCurrent { key, epoch, incarnation: owner, seen_index: began, to },
             }
         }
         10 => Command::Release { key, epoch, incarnation: owner },
@@ -129,7 +129,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
         19 if [node, NODES[variant_roll % 3]].iter().all(|name| state.nodes.contains_key(*name)) => {
             case.fence_command(node, NODES[variant_roll % 3])
         }
-        19 => Command::Drop { node: node.into() },
+        19 => Command::RemoveNode { node: node.into() },
         20 => {
             let last = state.attempts.iter().next_back();
             let (attempt, executor) =
@@ -142,7 +142,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
         }
         21 => match variant_roll % 6 {
             5 => Command::Rebooted { leader, node: node.into(), boot: incarnation_of(node).boot },
-            0 => Command::Clear {
+            0 => Command::ClearSuspicion {
                 leader,
                 node: node.into(),
                 boot: incarnation_of(node).boot,
@@ -153,7 +153,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
                 Command::ConfirmOff { node: node.into(), boot: incarnation_of(node).boot, by, reason }
             }
             2 => Command::Leave { node: node.into(), incarnation: incarnation_of(node) },
-            3 => Command::Drop { node: node.into() },
+            3 => Command::RemoveNode { node: node.into() },
             _ => Command::LeaderStart {
                 node: node.into(),
                 incarnation: incarnation_of(node),
@@ -178,7 +178,14 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             let node = key.node.clone();
             let (incarnation, resource) = (incarnation_of(node.as_str()), key.instance.resource.clone());
             let (keys, planned) = (vec![key.clone(), super::claim_key(key_text)], vec![(operation, key)]);
-            Command::Announce(CloneNotificationRequest { node, incarnation, resource, operation, keys, planned })
+            Command::RequestNotification(CloneNotificationRequest {
+                node,
+                incarnation,
+                resource,
+                operation,
+                keys,
+                planned,
+            })
         }
         _ => {
             let notice = state.notices.iter().nth(value_roll % state.notices.len().max(1));
@@ -189,7 +196,7 @@ fn random_command(case: &mut StateFixture, rolls: [u16; 5]) -> Command {
             let (key, epoch) = awaited.map_or((key, epoch), |(key, epoch)| (key.clone(), *epoch));
             let incarnation = state.claims.get(&key).map_or(owner, |claim| claim.incarnation.clone());
             if variant_roll % 5 == 0 {
-                return Command::Withdraw { notice: number, key, incarnation };
+                return Command::WithdrawNotification { notice: number, key, incarnation };
             }
             let status = [ExecStatus::Exited(0), ExecStatus::TimedOut][variant_roll % 2];
             Command::Notified(CloneNotificationResult {

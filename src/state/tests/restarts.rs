@@ -26,7 +26,7 @@ fn apply(state: &mut State, command: Command) -> Result<(), Refusal> {
 fn join(state: &mut State, node: &str, boot: &str, counter: u64) -> Result<(), Refusal> {
     state.admitted.entry(node.into()).or_insert(AdmittedNode { addresses: Vec::new(), port: 7443 });
     let command =
-        Command::Join { node: NodeId::new(node), incarnation: incarnation(boot, counter), facts: join_info() };
+        Command::Join { node: NodeId::new(node), incarnation: incarnation(boot, counter), join_info: join_info() };
     apply(state, command)
 }
 
@@ -59,7 +59,7 @@ fn report_reboot(state: &mut State) {
 
 fn contradict(state: &mut State) -> Result<(), Refusal> {
     let command =
-        Command::Contradiction { leader: incarnation("a", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
+        Command::FencedBootAlive { leader: incarnation("a", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
     apply(state, command)
 }
 
@@ -100,10 +100,11 @@ fn a_fenced_boot_that_is_heard_again_becomes_suspect() {
     assert_eq!(contradict(&mut state), Err(Refusal::NothingToDo));
     // The boot is heard, but its suspicion cannot be cleared and it cannot join.
     let number = state.nodes[&node].last_suspicion;
-    let clear = Command::Clear { leader: incarnation("a", 1), node: node.clone(), boot: BootId::new("b"), number };
-    assert!(matches!(apply(&mut state, clear), Err(Refusal::BurntBoot { .. })));
-    assert!(matches!(join(&mut state, "n2", "b", 2), Err(Refusal::BurntBoot { .. })));
-    assert!(matches!(join(&mut state, "n2", "c", 1), Err(Refusal::OldBootCounts { .. })), "it lives");
+    let clear =
+        Command::ClearSuspicion { leader: incarnation("a", 1), node: node.clone(), boot: BootId::new("b"), number };
+    assert!(matches!(apply(&mut state, clear), Err(Refusal::FencedBoot { .. })));
+    assert!(matches!(join(&mut state, "n2", "b", 2), Err(Refusal::FencedBoot { .. })));
+    assert!(matches!(join(&mut state, "n2", "c", 1), Err(Refusal::PreviousBootNotEnded { .. })), "it lives");
     report_reboot(&mut state);
     join(&mut state, "n2", "c", 1).unwrap();
     assert_eq!(state.nodes[&node].membership, Membership::Online);
@@ -147,17 +148,19 @@ fn the_level_that_lied_is_trusted_no_more() {
     state.attempts.insert(AttemptId(1), attempt);
     let key = |level| FencingLevelVerificationKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
     for level in [0, 1] {
-        state.trust.insert(key(level), FencingLevelVerification { by: "me".into(), reason: String::new(), at_ms: 0 });
+        state
+            .verified_fencing_levels
+            .insert(key(level), FencingLevelVerification { by: "me".into(), reason: String::new(), at_ms: 0 });
     }
     contradict(&mut state).unwrap();
-    assert!(!state.trust.contains_key(&key(0)));
-    assert!(state.trust.contains_key(&key(1)), "the other level said nothing wrong");
+    assert!(!state.verified_fencing_levels.contains_key(&key(0)));
+    assert!(state.verified_fencing_levels.contains_key(&key(1)), "the other level said nothing wrong");
 }
 
 #[test]
 fn only_the_leader_reports_a_contradiction() {
     let mut state = with_n2_confirmed_off();
     let command =
-        Command::Contradiction { leader: incarnation("z", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
+        Command::FencedBootAlive { leader: incarnation("z", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
     assert_eq!(apply(&mut state, command), Err(Refusal::NotLeader));
 }

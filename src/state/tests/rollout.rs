@@ -22,7 +22,7 @@ fn revision(text: &str) -> Revision {
 
 impl StateFixture {
     fn overdue_command(&self, text: &str) -> Command {
-        Command::Overdue { leader: self.leader(), revision: revision(text), reason: "db is down".into() }
+        Command::TrialOverdue { leader: self.leader(), revision: revision(text), reason: "db is down".into() }
     }
 
     fn confirm_command(&self, text: &str) -> Command {
@@ -47,7 +47,8 @@ fn a_commit_not_confirmed_in_time_is_rolled_back_and_main_stays() {
     case.tick(0);
     assert_eq!(case.state.next_expiry_ms(), case.state.rollout.until_ms());
     case.advance_time(DEADLINE);
-    let other = Command::Overdue { leader: incarnation("n2", 1, 1), revision: revision("2"), reason: String::new() };
+    let other =
+        Command::TrialOverdue { leader: incarnation("n2", 1, 1), revision: revision("2"), reason: String::new() };
     assert_eq!(case.try_apply(other), Err(Refusal::NotLeader));
     assert!(matches!(case.try_apply(case.overdue_command("1")), Err(Refusal::TargetMoved { .. })));
     case.apply_ok(case.overdue_command("2"));
@@ -76,9 +77,9 @@ fn rolled_back_manifests_are_refused_until_their_hold_is_released() {
         Command::SetTarget { revision: revision("3"), parent: Some(revision("1")), spec: digest, by: "b".into() };
     assert_eq!(
         case.try_apply(set_target.clone()),
-        Err(Refusal::Held { revision: revision("2"), reason: "db is down".into() })
+        Err(Refusal::RolledBack { revision: revision("2"), reason: "db is down".into() })
     );
-    let release = Command::ReleaseHold { revision: revision("2"), by: "b".into() };
+    let release = Command::AllowRolledBackCommit { revision: revision("2"), by: "b".into() };
     case.apply_ok(release.clone());
     assert_eq!(case.try_apply(release), Err(Refusal::NothingToDo));
     case.apply_ok(set_target);
@@ -117,7 +118,7 @@ fn one_rollback_never_leads_to_another() {
 fn an_unhealthy_rollback_target_raises_an_alarm_and_stays() {
     let mut case = cluster_on_trial(ConfirmedBy::Operator);
     case.apply_ok(case.confirm_command("2"));
-    case.apply_ok(Command::TargetRan { leader: case.leader(), revision: revision("2") });
+    case.apply_ok(Command::TargetTookEffect { leader: case.leader(), revision: revision("2") });
     case.world.resource_mut("db").priority = 8;
     case.push("3");
     case.advance_time(DEADLINE);
@@ -182,7 +183,7 @@ fn holds_are_bounded_and_the_oldest_goes() {
         let from = revision(&format!("bad-{number}"));
         case.apply_ok(Command::Rollback { from, by: "ann".into(), reason: String::new() });
     }
-    let held: Vec<&RolledBackRevision> = case.state.rollout.held.iter().collect();
+    let held: Vec<&RolledBackRevision> = case.state.rollout.rolled_back.iter().collect();
     assert_eq!(held.len(), 16);
     assert_eq!(held.last().unwrap().revision.as_str(), "bad-39");
 }

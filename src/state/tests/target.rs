@@ -69,11 +69,11 @@ fn an_assignment_planned_before_a_node_joined_is_refused() {
     let unassign = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
     case.suspect("n1");
     case.apply_ok(StateFixture::join_command("n1", 1, 2));
-    let stale = Command::AssignSeen { leader: leader.clone(), seen_index, changes: unassign.clone() };
+    let stale = Command::AssignIfCurrent { leader: leader.clone(), seen_index, changes: unassign.clone() };
     assert_eq!(case.try_apply(stale), Err(Refusal::StaleObservation));
     assert!(case.state.assignment.contains_key(&claim_key("db@n1").instance), "it stays where it runs");
     let seen_index = case.state.index;
-    case.apply_ok(Command::AssignSeen { leader, seen_index, changes: unassign });
+    case.apply_ok(Command::AssignIfCurrent { leader, seen_index, changes: unassign });
     assert!(case.state.assignment.is_empty());
 }
 

@@ -4,9 +4,9 @@ use super::*;
 use std::time::Duration;
 
 fn watchdog_report() -> WatchdogReport {
-    let facts =
+    let watchdog_info =
         WatchdogInfo { identity: "i6300ESB".into(), timeout: Duration::from_secs(3), kind: WatchdogKind::Hardware };
-    WatchdogReport { facts, timing: LeaseTiming::DEFAULT }
+    WatchdogReport { device: watchdog_info, timing: LeaseTiming::DEFAULT }
 }
 
 impl StateFixture {
@@ -54,8 +54,8 @@ fn an_expired_lease_ends_the_claims_of_the_boot_and_fences_it() {
     let node = &case.state.nodes["n3"];
     let boot = incarnation("n3", 1, 1).boot;
     assert_eq!((node.membership, &node.lease_expired_boot), (Membership::Fenced, &Some(boot.clone())));
-    assert!(matches!(case.try_apply(case.elapsed_command(12_000)), Err(Refusal::BurntBoot { .. })));
-    assert!(matches!(case.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::BurntBoot { .. })));
+    assert!(matches!(case.try_apply(case.elapsed_command(12_000)), Err(Refusal::FencedBoot { .. })));
+    assert!(matches!(case.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::FencedBoot { .. })));
     case.apply_ok(StateFixture::join_command("n3", 2, 1));
     assert_eq!(case.state.nodes["n3"].watchdog, None, "another boot arms its own");
 }
@@ -66,7 +66,7 @@ fn an_elapsed_lease_is_refused_if_the_node_was_heard_meanwhile() {
     case.assert_refused(case.elapsed_command(12_000), "heard meanwhile");
     case.suspect("n3");
     let stale = case.elapsed_command(12_000);
-    let clear = Command::Clear {
+    let clear = Command::ClearSuspicion {
         leader: case.leader(),
         node: "n3".into(),
         boot: incarnation("n3", 1, 1).boot,
@@ -128,15 +128,20 @@ fn a_watchdog_that_proves_nothing_is_refused_with_the_reason() {
     };
     assert_refused_after("not reported an armed watchdog", &|case| case.apply_ok(StateFixture::watchdog_command(None)));
     assert_refused_after("a timer of a guest", &|case| {
-        let facts = WatchdogInfo { kind: WatchdogKind::SoftwareInGuest, ..watchdog_report().facts };
-        let events =
-            case.apply_for_events(StateFixture::watchdog_command(Some(WatchdogReport { facts, ..watchdog_report() })));
+        let watchdog_info = WatchdogInfo { kind: WatchdogKind::SoftwareInGuest, ..watchdog_report().device };
+        let events = case.apply_for_events(StateFixture::watchdog_command(Some(WatchdogReport {
+            device: watchdog_info,
+            ..watchdog_report()
+        })));
         let caveat = "it proves nothing: the watchdog of n3 (i6300ESB) is a timer of a guest";
         assert!(events.iter().any(|event| event.text.contains(caveat)), "{events:?}");
     });
     assert_refused_after("2 x 4s watchdog time-out", &|case| {
-        let facts = WatchdogInfo { timeout: Duration::from_secs(4), ..watchdog_report().facts };
-        case.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport { facts, ..watchdog_report() })));
+        let watchdog_info = WatchdogInfo { timeout: Duration::from_secs(4), ..watchdog_report().device };
+        case.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport {
+            device: watchdog_info,
+            ..watchdog_report()
+        })));
     });
     assert_refused_after("2 voters are too few", &|case| {
         case.world.spec.nodes.get_mut("n2").unwrap().role = NodeRole::Agent;
