@@ -67,11 +67,11 @@ impl Work<'_> {
     /// operator has adopted it.
     pub(super) fn find_cluster_owned_volume(&self, volume: &GuestVolume) -> GuestResult<Option<ClusterOwnedVolume>> {
         let Some(existing_volume) = self.host.find_volume(volume)? else { return Ok(None) };
-        let record = &volume.record;
+        let disk_record = &volume.record;
         // A volume that an operator has just adopted may still be marked as incomplete, from hafen's failed attempt to
         // create it. That marker must be ignored, or the volume would be overwritten.
-        let is_newly_adopted = record.adopted
-            && !record.created
+        let is_newly_adopted = disk_record.adopted
+            && !disk_record.created
             && self.cluster.state().feature_level >= STRICT_CHECKS_FEATURE_LEVEL
             && !planted(Planted::AdoptedDiskRemade);
         if let Some(stage) = existing_volume.stage
@@ -79,10 +79,12 @@ impl Work<'_> {
         {
             return Ok(Some(ClusterOwnedVolume { stage, size: existing_volume.size }));
         }
-        if !record.adopted {
-            return Err(
-                DiskError::NotCreatedByCluster { disk: volume.id.clone(), location: record.location.clone() }.into()
-            );
+        if !disk_record.adopted {
+            return Err(DiskError::NotCreatedByCluster {
+                disk: volume.id.clone(),
+                location: disk_record.location.clone(),
+            }
+            .into());
         }
         self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?;
         Ok(Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size: existing_volume.size }))
@@ -117,7 +119,8 @@ impl Work<'_> {
         let eligible_nodes = spec.files.of_resource(self.name).into_iter().flat_map(|set| set.eligible_nodes.keys());
         let mut result = Ok(());
         for node in eligible_nodes {
-            let is_online = state.nodes.get(node).is_some_and(|record| record.membership == Membership::Online);
+            let is_online =
+                state.nodes.get(node).is_some_and(|disk_record| disk_record.membership == Membership::Online);
             if node == self.node || !is_online {
                 continue;
             }

@@ -29,7 +29,7 @@ impl DrbdFencePeerVerdict {
     /// the handler.
     pub fn request(cluster: &dyn GuestClusterView, node: &NodeId, disk: &DiskId) -> Self {
         let state = cluster.state();
-        let Some(peer) = state.disks.get(disk).and_then(|record| record.location.peer_of(node)) else {
+        let Some(peer) = state.disks.get(disk).and_then(|disk_record| disk_record.location.peer_of(node)) else {
             return Self::AskAgain;
         };
         if planted(Planted::BehindForgotten) {
@@ -49,8 +49,9 @@ impl Work<'_> {
     /// The guest's DRBD disks that have a disk replica on this node.
     pub(super) fn local_drbd_disks(&self) -> Vec<GuestVolume> {
         let state = self.cluster.state();
-        let local_disks = state.disks_of(self.name).filter(|(_, record)| record.location.peer_of(self.node).is_some());
-        local_disks.map(|(id, record)| GuestVolume { id: id.clone(), record: record.clone() }).collect()
+        let local_disks =
+            state.disks_of(self.name).filter(|(_, disk_record)| disk_record.location.peer_of(self.node).is_some());
+        local_disks.map(|(id, disk_record)| GuestVolume { id: id.clone(), record: disk_record.clone() }).collect()
     }
 
     /// The other node of a DRBD disk.
@@ -109,18 +110,18 @@ impl Work<'_> {
         peer: &NodeId,
         status: DrbdStatus,
     ) -> GuestResult<RetryLoopOutcome> {
-        let record = &volume.record;
+        let disk_record = &volume.record;
         // A DRBD connection is not enough, because the peer may still have a volume of an earlier cluster attached. So
         // also wait for the peer's report, which it sends only after it has checked its volume.
-        let peer_replica = record.replicas.get(peer);
+        let peer_replica = disk_record.replicas.get(peer);
         if status.peer.is_none() || peer_replica.is_none_or(|replica| replica.state == DiskReplicaState::Down) {
             let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
             return Ok(RetryLoopOutcome::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
         }
-        self.report_disk(&volume.id, DiskReport::Creating { size: record.size.unwrap_or_default(), percent: 0 })?;
+        self.report_disk(&volume.id, DiskReport::Creating { size: disk_record.size.unwrap_or_default(), percent: 0 })?;
         self.report_peer_replica_outdated(volume)?;
-        let force = !status.is_peer_up_to_date();
-        Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+        let needs_force = !status.is_peer_up_to_date();
+        Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: needs_force })))
     }
 
     /// Tries to make this node the DRBD primary of a disk that has data. That is allowed only if this node has the
@@ -149,8 +150,8 @@ impl Work<'_> {
         if let Err(error) = self.check_has_newest_data(volume, peer, disk_state) {
             return Ok(RetryLoopOutcome::Retry(error.into()));
         }
-        let force = disk_state == DrbdDiskState::Outdated;
-        Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+        let needs_force = disk_state == DrbdDiskState::Outdated;
+        Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: needs_force })))
     }
 
     fn check_has_newest_data(
@@ -175,17 +176,19 @@ impl Work<'_> {
 
     /// Brings the disk's DRBD resource up on this node, and lets it connect to its peer. Returns its status.
     pub(super) fn ensure_drbd_resource_up(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
-        let record = &volume.record;
-        if !record.created
+        let disk_record = &volume.record;
+        if !disk_record.created
             && let Some(ClusterOwnedVolume { stage: VolumeCreationStage::Ready, size }) =
                 self.find_cluster_owned_volume(volume)?
         {
             self.report_disk(&volume.id, DiskReport::Created(size))?;
         }
-        let behind = record.outdated_replicas.get(self.node);
+        let outdated_mark = disk_record.outdated_replicas.get(self.node);
         // The index of the log entry that says that this node's disk replica must not be used any more, if there is
         // one. Such a replica is emptied and then gets a full resync from the peer.
-        let untrusted_since_index = behind.filter(|behind| behind.must_be_recreated).map(|behind| behind.noted_at);
+        let untrusted_since_index = outdated_mark
+            .filter(|outdated_mark| outdated_mark.must_be_recreated)
+            .map(|outdated_mark| outdated_mark.noted_at);
         let status = match self.host.drbd_status(volume)? {
             Some(status) if status.is_primary => status,
             Some(status) if untrusted_since_index.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
@@ -199,8 +202,9 @@ impl Work<'_> {
             }
         };
         if status.is_standalone {
-            let discard = behind.is_some() && record.outdated_peer_replica(self.node).is_none() && !status.is_primary;
-            self.host.drbd(volume, DrbdRequest::Connect { discard })?;
+            let discard_local_changes =
+                outdated_mark.is_some() && disk_record.outdated_peer_replica(self.node).is_none() && !status.is_primary;
+            self.host.drbd(volume, DrbdRequest::Connect { discard: discard_local_changes })?;
         }
         Ok(status)
     }
@@ -221,7 +225,7 @@ impl Work<'_> {
         }
         let state = self.cluster.state();
         let peer = self.peer(volume)?;
-        if !state.disks.get(&volume.id).is_some_and(|record| state.has_usable_disk_replica(record, peer)) {
+        if !state.disks.get(&volume.id).is_some_and(|disk_record| state.has_usable_disk_replica(disk_record, peer)) {
             return Err(DiskError::ReplicaMissing { peer: peer.clone() }.into());
         }
         Ok(())
@@ -229,18 +233,18 @@ impl Work<'_> {
 
     /// Creates and formats the volume if necessary, and attaches it to DRBD.
     fn bring_drbd_resource_up(&self, volume: &GuestVolume) -> GuestResult {
-        let record = &volume.record;
+        let disk_record = &volume.record;
         let stage = self.find_cluster_owned_volume(volume)?.map(|existing_volume| existing_volume.stage);
-        if record.created && matches!(stage, None | Some(VolumeCreationStage::Allocated)) {
+        if disk_record.created && matches!(stage, None | Some(VolumeCreationStage::Allocated)) {
             self.prepare_full_resync(volume)?;
         }
         match stage {
-            Some(VolumeCreationStage::Formatted) if record.created => {
+            Some(VolumeCreationStage::Formatted) if disk_record.created => {
                 self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready)?
             }
             Some(VolumeCreationStage::Ready | VolumeCreationStage::Formatted) => {}
             Some(VolumeCreationStage::Allocated) | None => {
-                let size = record.size.ok_or(DiskError::CreationNotBegun)?;
+                let size = disk_record.size.ok_or(DiskError::CreationNotBegun)?;
                 if stage.is_none() {
                     self.host.create_volume(volume, size)?;
                 } else {
@@ -264,15 +268,15 @@ impl Work<'_> {
     /// Reports to the cluster which disk replica has missed writes or is in sync again. The caller must read
     /// `drbd_status` after `volume`, so that the status is not older than the disk's record.
     pub(super) fn report_drbd_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
-        let GuestVolume { id, record } = volume;
+        let GuestVolume { id, record: disk_record } = volume;
         let peer = self.peer(volume)?;
-        if let Some(behind) = record.outdated_replicas.get(peer)
-            && !behind.must_be_recreated
+        if let Some(outdated_mark) = disk_record.outdated_replicas.get(peer)
+            && !outdated_mark.must_be_recreated
             && drbd_status.is_in_sync()
         {
-            return self.report_disk(id, DiskReport::CaughtUp { node: peer.clone(), noted_at: behind.noted_at });
+            return self.report_disk(id, DiskReport::CaughtUp { node: peer.clone(), noted_at: outdated_mark.noted_at });
         }
-        if !drbd_status.is_primary || record.outdated_replicas.contains_key(self.node) {
+        if !drbd_status.is_primary || disk_record.outdated_replicas.contains_key(self.node) {
             return Ok(());
         }
         // DRBD does not run the `fence-peer` handler when the local disk fails, so the failure is reported here.
@@ -281,7 +285,7 @@ impl Work<'_> {
         } else if drbd_status.is_suspended && drbd_status.peer.is_none() {
             self.report_peer_replica_outdated(volume)?;
             self.host.drbd(volume, DrbdRequest::ResumeWrites)
-        } else if !drbd_status.is_peer_up_to_date() && !record.is_peer_replica_outdated(self.node) {
+        } else if !drbd_status.is_peer_up_to_date() && !disk_record.is_peer_replica_outdated(self.node) {
             self.report_peer_replica_outdated(volume)
         } else {
             Ok(())

@@ -150,7 +150,7 @@ impl Work<'_> {
     /// Looks up a disk in the current cluster state.
     fn volume(&self, id: &DiskId) -> GuestResult<GuestVolume> {
         match self.cluster.state().disks.get(id) {
-            Some(record) => Ok(GuestVolume { id: id.clone(), record: record.clone() }),
+            Some(disk_record) => Ok(GuestVolume { id: id.clone(), record: disk_record.clone() }),
             None => Err(DiskError::Unknown(id.clone()).into()),
         }
     }

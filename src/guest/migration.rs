@@ -15,7 +15,7 @@ use std::time::Duration;
 /// A live migration that the cluster state currently allows.
 #[derive(PartialEq, Eq)]
 struct ActiveMigration {
-    target: NodeId,
+    destination: NodeId,
     /// The index of the log entry that began the migration.
     id: LogIndex,
 }
@@ -32,11 +32,11 @@ impl Work<'_> {
     fn active_migration(&self) -> Option<ActiveMigration> {
         let state = self.cluster.state();
         let instance = InstanceId::plain(self.name.clone());
-        let (source, target) = state.active_migration(&instance)?;
+        let (source, destination) = state.active_migration(&instance)?;
         if state.is_migrating_to_stale_disk(self.name) || state.claims[source].phase != Phase::MigratingTo {
             return None;
         }
-        Some(ActiveMigration { target: target.node.clone(), id: state.claims[target].granted_at })
+        Some(ActiveMigration { destination: destination.node.clone(), id: state.claims[destination].granted_at })
     }
 
     /// Migrates the guest to the destination host. Succeeds when the guest's process has exited here and its DRBD disks
@@ -63,15 +63,18 @@ impl Work<'_> {
             }
         }
         self.prepare_destination_host(migration).map_err(|error| GuestError::PrepareDestinationFailed {
-            node: migration.target.clone(),
+            node: migration.destination.clone(),
             cause: Box::new(error),
         })?;
-        self.host.begin_migration(guest, &migration.target, migration.id)
+        self.host.begin_migration(guest, &migration.destination, migration.id)
     }
 
     fn prepare_destination_host(&self, migration: &ActiveMigration) -> GuestResult {
-        let response =
-            self.cluster.ask_peer(&migration.target, self.name, GuestPeerRequest::PrepareMigration(migration.id))?;
+        let response = self.cluster.ask_peer(
+            &migration.destination,
+            self.name,
+            GuestPeerRequest::PrepareMigration(migration.id),
+        )?;
         Ok(response?)
     }
 
@@ -127,7 +130,7 @@ impl Work<'_> {
     /// Prepares this host to receive the guest.
     fn prepare_incoming_migration(&self, migration_id: LogIndex) -> GuestResult {
         self.wait_until_log_index_applied(migration_id)?;
-        if self.active_migration() != Some(ActiveMigration { target: self.node.clone(), id: migration_id }) {
+        if self.active_migration() != Some(ActiveMigration { destination: self.node.clone(), id: migration_id }) {
             return Err(MigrationError::Cancelled.into());
         }
         let state = self.cluster.state();

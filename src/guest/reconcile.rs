@@ -24,8 +24,8 @@ impl Work<'_> {
         if let Some(guest) = state.effective_guest_settings(self.name) {
             delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECONCILE_INTERVAL)));
         }
-        for (id, record) in state.disks_of(self.name) {
-            delays.push(self.reconcile_disk(&state, &GuestVolume { id: id.clone(), record: record.clone() }));
+        for (id, disk_record) in state.disks_of(self.name) {
+            delays.push(self.reconcile_disk(&state, &GuestVolume { id: id.clone(), record: disk_record.clone() }));
         }
         delays.into_iter().flatten().min()
     }
@@ -69,11 +69,12 @@ impl Work<'_> {
 
     /// Reconciles one disk, and reports its state if that has changed. Returns the delay until the next run.
     fn reconcile_disk(&self, state: &State, volume: &GuestVolume) -> Option<Duration> {
-        let GuestVolume { id, record } = volume;
-        let has_replica = record.location.peer_of(self.node).is_some() && (record.size.is_some() || record.adopted);
-        let is_needed = record.orphaned_since_ms.is_none() || state.is_disk_in_use(id);
+        let GuestVolume { id, record: disk_record } = volume;
+        let has_replica =
+            disk_record.location.peer_of(self.node).is_some() && (disk_record.size.is_some() || disk_record.adopted);
+        let is_needed = disk_record.orphaned_since_ms.is_none() || state.is_disk_in_use(id);
         let mut drbd_status = None;
-        let result = if record.destroy_pending_on.contains(self.node) {
+        let result = if disk_record.destroy_pending_on.contains(self.node) {
             self.destroy(volume)
         } else if has_replica && is_needed {
             self.ensure_drbd_resource_up(volume).and_then(|status| {
@@ -90,7 +91,7 @@ impl Work<'_> {
         let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let boot = state.nodes.get(self.node).map(|node| &node.incarnation.boot);
         let has_changed =
-            match record.replicas.get(self.node).filter(|reported_replica| Some(&reported_replica.boot) == boot) {
+            match disk_record.replicas.get(self.node).filter(|reported_replica| Some(&reported_replica.boot) == boot) {
                 // A disk that no manifest names any more keeps its last reported state. The planner needs that state if
                 // the disk is added back.
                 Some(reported_replica) => {
@@ -104,7 +105,7 @@ impl Work<'_> {
 
         match drbd_status {
             Some(status)
-                if status.is_in_sync() && !status.allows_two_primaries && record.outdated_replicas.is_empty() =>
+                if status.is_in_sync() && !status.allows_two_primaries && disk_record.outdated_replicas.is_empty() =>
             {
                 Some(SLOW_RECONCILE_INTERVAL)
             }
@@ -124,9 +125,10 @@ impl Work<'_> {
         }
         // Report the sync state even if forbidding two primaries fails, because each of the two steps may be waiting
         // for the other.
-        let forbid_result = if status.allows_two_primaries { self.disable_drbd_dual_primary(volume) } else { Ok(()) };
+        let disable_dual_primary_result =
+            if status.allows_two_primaries { self.disable_drbd_dual_primary(volume) } else { Ok(()) };
         self.report_drbd_sync_state(volume, status)?;
-        forbid_result?;
+        disable_dual_primary_result?;
 
         let size_to_grow_to = self.size_to_grow_to(volume);
         let size = if !volume.record.created {

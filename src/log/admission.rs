@@ -50,7 +50,7 @@ pub(super) struct RaftParticipationGate {
     /// How often `hafen recover` has continued the cluster, as far as this node's log knows.
     generation: u64,
     /// The members that this node waits for at the start.
-    pub(super) awaited: watch::Sender<AwaitedMembers>,
+    pub(super) awaited_members: watch::Sender<AwaitedMembers>,
     quorum_contact: Arc<Mutex<LastQuorumContact>>,
 }
 
@@ -77,7 +77,7 @@ impl RaftParticipationGate {
             startup_snapshot,
             elections,
             generation: identity.generation,
-            awaited: watch::Sender::default(),
+            awaited_members: watch::Sender::default(),
             quorum_contact: Arc::default(),
         }
     }
@@ -188,7 +188,7 @@ impl RaftParticipationGate {
         self,
         raft: Raft,
         transport: T,
-        framing: RaftRequestCodec,
+        request_codec: RaftRequestCodec,
         silent_member_timeout: Duration,
     ) {
         // A halted node never takes part in Raft, so there is nothing to ask.
@@ -200,7 +200,7 @@ impl RaftParticipationGate {
         for peer in &peers {
             tokio::spawn(query_acked_position(
                 transport.clone(),
-                framing,
+                request_codec,
                 peer.clone(),
                 self.clone(),
                 reply_sender.clone(),
@@ -209,7 +209,7 @@ impl RaftParticipationGate {
         drop(reply_sender);
         let mut round = StartupQueryRound::new(voters, peers, silent_member_timeout, Instant::now());
         while let StartupQueryStep::Wait(deadline) = round.next_step(Instant::now()) {
-            self.awaited.send_replace(round.awaited());
+            self.awaited_members.send_replace(round.awaited_members());
             let reply = match deadline {
                 Some(deadline) => tokio::time::timeout_at(deadline, reply_receiver.recv()).await,
                 None => Ok(reply_receiver.recv().await),
@@ -233,7 +233,7 @@ impl RaftParticipationGate {
         if self.store.halt_reason().is_some() {
             return;
         }
-        match round.awaited() {
+        match round.awaited_members() {
             AwaitedMembers::Silent(silent, _) => {
                 tracing::warn!(?silent, "takes part although some members have not answered")
             }
@@ -241,8 +241,8 @@ impl RaftParticipationGate {
                 tracing::info!("no member that answered misses anything on this disk")
             }
         }
-        self.awaited.send_replace(AwaitedMembers::Nobody);
-        self.elections.admit(&raft);
+        self.awaited_members.send_replace(AwaitedMembers::Nobody);
+        self.elections.pass_startup_check(&raft);
     }
 
     /// The members that this node must ask. None: Raft has stopped.
@@ -287,13 +287,13 @@ pub(super) struct AckedPositionReply {
 /// needed.
 async fn query_acked_position<T: Transport>(
     transport: T,
-    framing: RaftRequestCodec,
+    request_codec: RaftRequestCodec,
     peer: NodeId,
-    admission: RaftParticipationGate,
+    participation_gate: RaftParticipationGate,
     reply_sender: mpsc::UnboundedSender<(NodeId, AckedPositionReply)>,
 ) {
-    let Ok(body) = framing.frame(&AckedLogPositions::new(), &admission.own_id) else { return };
-    while !reply_sender.is_closed() && admission.store.halt_reason().is_none() {
+    let Ok(body) = request_codec.frame(&AckedLogPositions::new(), &participation_gate.own_id) else { return };
+    while !reply_sender.is_closed() && participation_gate.store.halt_reason().is_none() {
         match transport.send(&peer, RpcKind::AckedPositionQuery, body.clone(), ACKED_POSITION_QUERY_TIMEOUT).await {
             Ok(reply) => {
                 if let Some(reply) = decode_acked_position_reply(&reply) {
@@ -301,8 +301,10 @@ async fn query_acked_position<T: Transport>(
                     return;
                 }
             }
-            Err(TransportError::LeftBehind { generation }) => admission.halt_if_recovered_elsewhere(generation).await,
-            Err(TransportError::Replaced) => admission.halt_as_replaced().await,
+            Err(TransportError::LeftBehind { generation }) => {
+                participation_gate.halt_if_recovered_elsewhere(generation).await
+            }
+            Err(TransportError::Replaced) => participation_gate.halt_as_replaced().await,
             Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
         }
         tokio::time::sleep(ACKED_POSITION_RETRY_PAUSE).await;

@@ -50,7 +50,7 @@ pub(super) struct StartupQueryRound {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StartupQueryStep {
-    Admit,
+    Participate,
     /// Wait for another reply, until the deadline if one is given.
     Wait(Option<Instant>),
 }
@@ -97,13 +97,13 @@ impl StartupQueryRound {
             majority_reached_at + self.silent_member_timeout
         };
         if self.silent_members.is_empty() || now >= deadline {
-            StartupQueryStep::Admit
+            StartupQueryStep::Participate
         } else {
             StartupQueryStep::Wait(Some(deadline))
         }
     }
 
-    pub(super) fn awaited(&self) -> AwaitedMembers {
+    pub(super) fn awaited_members(&self) -> AwaitedMembers {
         if self.majority_reached_at.is_none() {
             return AwaitedMembers::Majority(self.voters.intersection(&self.silent_members).cloned().collect());
         }
@@ -135,24 +135,30 @@ mod tests {
             StartupQueryStep::Wait(None),
             "one of three decides nothing, however long it waits"
         );
-        assert_eq!(round.awaited(), AwaitedMembers::Majority(vec!["n2".into(), "n3".into()]));
+        assert_eq!(round.awaited_members(), AwaitedMembers::Majority(vec!["n2".into(), "n3".into()]));
         // The network came up late. The time for the silent members begins with the majority.
-        let later = started_at + SILENT_MEMBER_TIMEOUT * 9;
-        round.record_reply(&"n2".into(), false, later);
-        assert_eq!(round.next_step(later), StartupQueryStep::Wait(Some(later + SILENT_MEMBER_TIMEOUT)));
+        let majority_replied_at = started_at + SILENT_MEMBER_TIMEOUT * 9;
+        round.record_reply(&"n2".into(), false, majority_replied_at);
         assert_eq!(
-            round.awaited(),
+            round.next_step(majority_replied_at),
+            StartupQueryStep::Wait(Some(majority_replied_at + SILENT_MEMBER_TIMEOUT))
+        );
+        assert_eq!(
+            round.awaited_members(),
             AwaitedMembers::Silent(vec!["n3".into(), "w".into()], SILENT_MEMBER_TIMEOUT),
             "who has no vote can go on, too"
         );
         assert_eq!(
-            round.next_step(later + SILENT_MEMBER_TIMEOUT),
-            StartupQueryStep::Admit,
+            round.next_step(majority_replied_at + SILENT_MEMBER_TIMEOUT),
+            StartupQueryStep::Participate,
             "a dead machine never answers"
         );
-        round.record_reply(&"n3".into(), false, later);
-        round.record_reply(&"w".into(), false, later);
-        assert_eq!((round.next_step(later), round.awaited()), (StartupQueryStep::Admit, AwaitedMembers::Nobody));
+        round.record_reply(&"n3".into(), false, majority_replied_at);
+        round.record_reply(&"w".into(), false, majority_replied_at);
+        assert_eq!(
+            (round.next_step(majority_replied_at), round.awaited_members()),
+            (StartupQueryStep::Participate, AwaitedMembers::Nobody)
+        );
     }
 
     #[test]
@@ -165,8 +171,8 @@ mod tests {
             round.next_step(started_at),
             StartupQueryStep::Wait(Some(started_at + RUNNING_CLUSTER_REPLY_TIMEOUT))
         );
-        assert_eq!(round.next_step(started_at + RUNNING_CLUSTER_REPLY_TIMEOUT), StartupQueryStep::Admit);
+        assert_eq!(round.next_step(started_at + RUNNING_CLUSTER_REPLY_TIMEOUT), StartupQueryStep::Participate);
         let single_node = StartupQueryRound::new(names(&[]), names(&[]), SILENT_MEMBER_TIMEOUT, started_at);
-        assert_eq!(single_node.next_step(started_at), StartupQueryStep::Admit);
+        assert_eq!(single_node.next_step(started_at), StartupQueryStep::Participate);
     }
 }

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 /// share one state.
 #[derive(Clone)]
 pub(super) struct ElectionControl {
-    admitted: watch::Sender<bool>,
+    startup_check_passed: watch::Sender<bool>,
     conditions: Arc<Mutex<ElectionConditions>>,
 }
 
@@ -46,20 +46,20 @@ impl ElectionControl {
             is_allowed_by_daemon: true,
             is_backing_off: false,
         }));
-        Self { admitted: watch::Sender::new(false), conditions }
+        Self { startup_check_passed: watch::Sender::new(false), conditions }
     }
 
     pub(super) fn has_passed_startup_check(&self) -> bool {
-        *self.admitted.borrow()
+        *self.startup_check_passed.borrow()
     }
 
     /// A channel that becomes true once the startup check of this node's disk has passed. It never changes back.
     pub(super) fn watch_startup_check_passed(&self) -> watch::Receiver<bool> {
-        self.admitted.subscribe()
+        self.startup_check_passed.subscribe()
     }
 
-    pub(super) fn admit(&self, raft: &Raft) {
-        self.admitted.send_replace(true);
+    pub(super) fn pass_startup_check(&self, raft: &Raft) {
+        self.startup_check_passed.send_replace(true);
         self.update(raft, |_| {});
     }
 
@@ -135,9 +135,9 @@ mod tests {
     fn backoffs_spread_over_several_ticks_and_stay_below_two_seconds() {
         let config = LogConfig::DEFAULT;
         let (shortest, longest) = (election_backoff(config, 0.0), election_backoff(config, 1.0));
-        let tick = config.append_timeout * 3 / 2;
+        let timer_interval = config.append_timeout * 3 / 2;
         assert!(shortest >= config.election_min);
-        assert!(longest - shortest >= tick * 8, "few draw the same look: {shortest:?} to {longest:?}");
+        assert!(longest - shortest >= timer_interval * 8, "few draw the same look: {shortest:?} to {longest:?}");
         assert!(longest <= Duration::from_secs(2), "{longest:?}");
         assert_eq!((election_backoff(config, -1.0), election_backoff(config, 7.0)), (shortest, longest));
     }

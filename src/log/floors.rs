@@ -139,11 +139,11 @@ impl AckedPositionTracker {
         if tracker_state.voters.as_ref().is_some_and(|voters| !voters.contains(&id)) {
             return;
         }
-        let previous = tracker_state.floors.get(&id).copied();
-        let mut raised = previous.unwrap_or_default();
-        raised.raise(floor);
-        if previous != Some(raised) {
-            tracker_state.floors.insert(id, raised);
+        let previous_floor = tracker_state.floors.get(&id).copied();
+        let mut raised_floor = previous_floor.unwrap_or_default();
+        raised_floor.raise(floor);
+        if previous_floor != Some(raised_floor) {
+            tracker_state.floors.insert(id, raised_floor);
             tracker_state.is_dirty = true;
         }
     }
@@ -201,22 +201,25 @@ mod tests {
     #[test]
     fn a_disk_is_below_its_floor_only_if_something_is_lost() {
         let mut floor = AckedLogPosition::of_follower(&vote(3), entry_id(3, 100), entry_id(3, 90));
-        let position = |term, last| LogPosition { term, last };
-        assert!(!floor.is_ahead_of(&position(3, entry_id(3, 100))));
-        assert!(!floor.is_ahead_of(&position(4, entry_id(4, 98))), "a later leader replaced what was not committed");
-        assert!(!floor.is_ahead_of(&position(4, entry_id(3, 97))), "and was just about to");
-        assert!(floor.is_ahead_of(&position(3, entry_id(3, 99))), "in the same term nothing is replaced");
-        assert!(floor.is_ahead_of(&position(4, entry_id(3, 89))), "what was committed is never replaced");
-        assert!(floor.is_ahead_of(&position(2, entry_id(3, 100))), "its vote is gone");
-        assert!(floor.is_ahead_of(&position(0, None)));
-        let sent = AckedLogPosition::of_leader(&vote(3), entry_id(3, 100), entry_id(3, 90));
-        assert!(sent.is_ahead_of(&position(3, entry_id(3, 99))), "what it sent to nobody but one was on its own disk");
-        assert!(!sent.is_ahead_of(&position(3, entry_id(3, 100))));
+        let disk_at = |term, last| LogPosition { term, last };
+        assert!(!floor.is_ahead_of(&disk_at(3, entry_id(3, 100))));
+        assert!(!floor.is_ahead_of(&disk_at(4, entry_id(4, 98))), "a later leader replaced what was not committed");
+        assert!(!floor.is_ahead_of(&disk_at(4, entry_id(3, 97))), "and was just about to");
+        assert!(floor.is_ahead_of(&disk_at(3, entry_id(3, 99))), "in the same term nothing is replaced");
+        assert!(floor.is_ahead_of(&disk_at(4, entry_id(3, 89))), "what was committed is never replaced");
+        assert!(floor.is_ahead_of(&disk_at(2, entry_id(3, 100))), "its vote is gone");
+        assert!(floor.is_ahead_of(&disk_at(0, None)));
+        let leader_floor = AckedLogPosition::of_leader(&vote(3), entry_id(3, 100), entry_id(3, 90));
+        assert!(
+            leader_floor.is_ahead_of(&disk_at(3, entry_id(3, 99))),
+            "what it sent to nobody but one was on its own disk"
+        );
+        assert!(!leader_floor.is_ahead_of(&disk_at(3, entry_id(3, 100))));
         floor.raise(&AckedLogPosition::of_voter(&vote(5)));
-        assert!(floor.is_ahead_of(&position(4, entry_id(4, 200))));
-        assert!(!floor.is_ahead_of(&position(5, entry_id(3, 95))), "what it had in term 3 may be replaced by now");
+        assert!(floor.is_ahead_of(&disk_at(4, entry_id(4, 200))));
+        assert!(!floor.is_ahead_of(&disk_at(5, entry_id(3, 95))), "what it had in term 3 may be replaced by now");
         floor.raise(&AckedLogPosition::of_follower(&vote(4), entry_id(4, 120), entry_id(4, 120)));
-        assert!(floor.is_ahead_of(&position(5, entry_id(4, 119))), "late word of what is committed counts");
+        assert!(floor.is_ahead_of(&disk_at(5, entry_id(4, 119))), "late word of what is committed counts");
     }
 
     #[test]
@@ -224,13 +227,13 @@ mod tests {
         let tracker = AckedPositionTracker::default();
         tracker.raise(1, &AckedLogPosition::of_voter(&vote(3)));
         tracker.raise(2, &AckedLogPosition::of_voter(&vote(3)));
-        let saved = tracker.unsaved_positions().expect("is new");
-        tracker.mark_saved(&saved);
+        let saved_floors = tracker.unsaved_positions().expect("is new");
+        tracker.mark_saved(&saved_floors);
         tracker.raise(2, &AckedLogPosition::of_voter(&vote(2)));
         assert_eq!(tracker.unsaved_positions(), None, "nothing new");
         tracker.set_voters([1].into());
         assert_eq!(tracker.unsaved_positions().expect("is new").keys().copied().collect::<Vec<_>>(), [1]);
-        tracker.merge(&saved);
+        tracker.merge(&saved_floors);
         assert_eq!(tracker.get(2), None);
     }
 }

@@ -130,16 +130,16 @@ impl LogFile {
         builder.set_cache_size(REDB_CACHE_BYTES).set_check_integrity_on_open(file_existed);
         let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
         let mut log_file = Self::from_database(db, path, lock)?;
-        let mut loaded = log_file.load()?;
-        log_file.committed = loaded.committed;
-        loaded.permanent_halt_reason = log_file.read_permanent_halt_reason()?;
+        let mut loaded_log = log_file.load()?;
+        log_file.committed = loaded_log.committed;
+        loaded_log.permanent_halt_reason = log_file.read_permanent_halt_reason()?;
         log_file.floors.load(log_file.read_meta::<AckedLogPositions>(ACKED_POSITIONS_KEY)?.unwrap_or_default());
         let snapshot_exists = dir.join(crate::snapshot::SNAPSHOT_FILE).exists();
-        log_file.check_identity(identity, loaded.last.is_some() || loaded.vote.is_some() || snapshot_exists)?;
+        log_file.check_identity(identity, loaded_log.last.is_some() || loaded_log.vote.is_some() || snapshot_exists)?;
         if !file_existed {
             sync_dir(dir)?;
         }
-        Ok((log_file, loaded))
+        Ok((log_file, loaded_log))
     }
 
     /// Wraps an open database, and creates its tables if it has none.
@@ -156,10 +156,10 @@ impl LogFile {
         Ok(log_file)
     }
 
-    pub(super) fn append(&mut self, records: &[EncodedEntry]) -> Result<(), LogError> {
+    pub(super) fn append(&mut self, encoded_entries: &[EncodedEntry]) -> Result<(), LogError> {
         self.write_transaction(|txn| {
             let mut log = txn.open_table(LOG_TABLE)?;
-            for record in records {
+            for record in encoded_entries {
                 log.insert(record.index, record.bytes.as_slice())?;
             }
             Ok(())
@@ -276,14 +276,14 @@ impl LogFile {
 
     /// Reads the whole log, and checks that it has no gap.
     fn load(&self) -> Result<LoadedLog, LogError> {
-        let mut loaded = LoadedLog {
+        let mut loaded_log = LoadedLog {
             vote: self.read_meta(VOTE_KEY)?,
             committed: self.read_meta(COMMITTED_KEY)?,
             purged: self.read_meta(PURGED_KEY)?,
             ..LoadedLog::default()
         };
         let mut first_gap = None;
-        let first_index = loaded.purged.map_or(0, |purged: LogId| purged.index + 1);
+        let first_index = loaded_log.purged.map_or(0, |purged: LogId| purged.index + 1);
         let mut expected_index = first_index;
         self.for_each_entry(0..=u64::MAX, |entry, size| {
             let id = *entry.get_log_id();
@@ -291,17 +291,17 @@ impl LogFile {
                 first_gap = Some((expected_index, id.index));
             }
             expected_index = id.index.saturating_add(1);
-            loaded.entry_sizes.insert(id.index, size);
-            loaded.last = Some(id);
+            loaded_log.entry_sizes.insert(id.index, size);
+            loaded_log.last = Some(id);
         })?;
         if let Some((missing_index, actual_index)) = first_gap {
             return Err(self.corrupt_error(format!("entry {actual_index} follows in place of {missing_index}")));
         }
-        loaded.last = loaded.last.or(loaded.purged);
+        loaded_log.last = loaded_log.last.or(loaded_log.purged);
         // The stored commit index is only a hint. If it pointed past the end of the log, openraft would refuse to
         // start.
-        loaded.committed = loaded.committed.min(loaded.last);
-        Ok(loaded)
+        loaded_log.committed = loaded_log.committed.min(loaded_log.last);
+        Ok(loaded_log)
     }
 
     /// The identity that the log in `dir` belongs to; None if there is no log, or if it has no identity yet. Holds the
@@ -396,7 +396,7 @@ impl LogFile {
         match table.get(key).map_err(|error| self.redb_error(error))? {
             None => Ok(None),
             Some(value) => match decode_record(key.as_bytes(), value.value()) {
-                Ok(decoded) => Ok(Some(decoded)),
+                Ok(decoded_value) => Ok(Some(decoded_value)),
                 Err(reason) => Err(self.corrupt_error(format!("record `{key}`: {reason}"))),
             },
         }
@@ -544,11 +544,12 @@ enum RecordError {
 }
 
 fn decode_record<T: for<'de> Deserialize<'de>>(key: &[u8], record: &[u8]) -> Result<T, RecordError> {
-    let (format, rest) = record.split_first().ok_or(RecordError::Empty)?;
+    let (format, checksum_and_payload) = record.split_first().ok_or(RecordError::Empty)?;
     if *format != RECORD_FORMAT {
         return Err(RecordError::UnknownFormat(*format));
     }
-    let (stored_checksum, payload) = rest.split_at_checked(CHECKSUM_BYTES).ok_or(RecordError::Truncated)?;
+    let (stored_checksum, payload) =
+        checksum_and_payload.split_at_checked(CHECKSUM_BYTES).ok_or(RecordError::Truncated)?;
     if stored_checksum != checksum(key, payload) {
         return Err(RecordError::WrongChecksum);
     }
@@ -569,9 +570,9 @@ mod tests {
         assert_eq!(decode_record::<(u64, String)>(b"a", &record), Ok((7, "text".to_owned())));
         assert!(decode_record::<(u64, String)>(b"b", &record).is_err());
         for offset in 0..record.len() {
-            let mut corrupted = record.clone();
-            corrupted[offset] ^= 4;
-            assert!(decode_record::<(u64, String)>(b"a", &corrupted).is_err(), "byte {offset}");
+            let mut corrupted_record = record.clone();
+            corrupted_record[offset] ^= 4;
+            assert!(decode_record::<(u64, String)>(b"a", &corrupted_record).is_err(), "byte {offset}");
         }
     }
 
@@ -600,19 +601,19 @@ mod tests {
         ];
         for ((index, hex), payload) in FORMAT_1_ENTRIES.into_iter().zip(payloads) {
             let expected = RaftEntry { log_id: log_id(300, 0, index), payload };
-            let written: String = EncodedEntry::encode(&expected)
+            let written_hex: String = EncodedEntry::encode(&expected)
                 .expect("encodes")
                 .bytes
                 .iter()
                 .map(|byte| format!("{byte:02x}"))
                 .collect();
-            assert_eq!(written, hex, "what is written now");
+            assert_eq!(written_hex, hex, "what is written now");
             let bytes: Vec<u8> = (0..hex.len() / 2)
                 .map(|offset| u8::from_str_radix(&hex[offset * 2..offset * 2 + 2], 16).expect("hex"))
                 .collect();
-            let decoded: RaftEntry = decode_record(&index.to_be_bytes(), &bytes).expect("reads");
-            assert_eq!(decoded.log_id, expected.log_id);
-            assert_eq!(postcard::to_stdvec(&decoded.payload), postcard::to_stdvec(&expected.payload));
+            let decoded_value: RaftEntry = decode_record(&index.to_be_bytes(), &bytes).expect("reads");
+            assert_eq!(decoded_value.log_id, expected.log_id);
+            assert_eq!(postcard::to_stdvec(&decoded_value.payload), postcard::to_stdvec(&expected.payload));
         }
     }
 

@@ -155,7 +155,8 @@ impl<T: Transport> RaftLog<T> {
     /// wrongly conclude that a change has already been made.
     fn require_leader(&self) -> Result<(), MembershipError> {
         let leadership =
-            view_from_metrics(&self.metrics(), self.inner.admission.elections.has_passed_startup_check()).leadership;
+            view_from_metrics(&self.metrics(), self.inner.participation_gate.elections.has_passed_startup_check())
+                .leadership;
         if leadership.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: leadership.leader }) }
     }
 
@@ -230,14 +231,14 @@ enum RemovedVoterPolicy {
 /// need a majority of the old voters too.
 pub(super) async fn finish_interrupted_voter_changes(
     raft: Raft,
-    admission: RaftParticipationGate,
+    participation_gate: RaftParticipationGate,
     membership_lock: MembershipLock,
     pause: Duration,
 ) {
     let mut metrics = raft.metrics();
     while metrics.wait_for(is_leader_in_joint_consensus).await.is_ok() {
         let guard = membership_lock.lock().await;
-        if admission.may_participate() && is_leader_in_joint_consensus(&raft.metrics().borrow()) {
+        if participation_gate.may_participate() && is_leader_in_joint_consensus(&raft.metrics().borrow()) {
             // An empty change makes openraft leave the joint configuration and keep only the new voters.
             let final_change = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
             if !matches!(timeout(MEMBERSHIP_CHANGE_TIMEOUT, final_change).await, Ok(Ok(_))) {

@@ -148,8 +148,9 @@ impl RaftRequestCodec {
         if body.len() > kind.max_bytes() {
             return Err(RaftRequestError::TooLarge { limit: kind.max_bytes() });
         }
-        let (format, rest) = body.split_first().ok_or(RaftRequestError::ForeignCluster)?;
-        let (tag, request) = rest.split_at_checked(CLUSTER_TAG_BYTES).ok_or(RaftRequestError::ForeignCluster)?;
+        let (format, tag_and_request) = body.split_first().ok_or(RaftRequestError::ForeignCluster)?;
+        let (tag, request) =
+            tag_and_request.split_at_checked(CLUSTER_TAG_BYTES).ok_or(RaftRequestError::ForeignCluster)?;
         if *format != FRAME_FORMAT || tag != self.0 {
             return Err(RaftRequestError::ForeignCluster);
         }
@@ -181,8 +182,8 @@ pub(super) struct SnapshotRequest {
 /// Creates a connection to each peer for openraft.
 pub(super) struct RaftConnector<T> {
     pub(super) transport: T,
-    pub(super) framing: RaftRequestCodec,
-    pub(super) admission: RaftParticipationGate,
+    pub(super) request_codec: RaftRequestCodec,
+    pub(super) participation_gate: RaftParticipationGate,
     /// The longest pause before an unreachable peer is contacted again. It is shorter than an election timeout, so that
     /// a returning peer hears from its leader before it stands for election.
     pub(super) max_backoff: Duration,
@@ -194,8 +195,8 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
     async fn new_client(&mut self, peer_id: u64, node: &RaftNode) -> RaftPeerConnection<T> {
         RaftPeerConnection {
             transport: self.transport.clone(),
-            framing: self.framing,
-            admission: self.admission.clone(),
+            request_codec: self.request_codec,
+            participation_gate: self.participation_gate.clone(),
             peer_id,
             peer: node.name.clone(),
             max_backoff: self.max_backoff,
@@ -206,8 +207,8 @@ impl<T: Transport> RaftNetworkFactory<TypeConfig> for RaftConnector<T> {
 /// Raft's connection to one peer.
 pub(super) struct RaftPeerConnection<T> {
     transport: T,
-    framing: RaftRequestCodec,
-    admission: RaftParticipationGate,
+    request_codec: RaftRequestCodec,
+    participation_gate: RaftParticipationGate,
     peer_id: u64,
     peer: NodeId,
     max_backoff: Duration,
@@ -222,11 +223,13 @@ impl<T: Transport> RaftPeerConnection<T> {
     ) -> Result<A, Unreachable> {
         // Send nothing until the other members have confirmed that this node's disk lost nothing. Before that, no node
         // may follow this node or vote for it. Raft retries after a pause.
-        if !self.admission.may_participate() {
+        if !self.participation_gate.may_participate() {
             return Err(Unreachable::new(&RaftRequestError::StartupCheckPending));
         }
-        let body =
-            self.framing.frame(&self.admission.floors.all(), request).map_err(|error| Unreachable::new(&error))?;
+        let body = self
+            .request_codec
+            .frame(&self.participation_gate.floors.all(), request)
+            .map_err(|error| Unreachable::new(&error))?;
         if body.len() > kind.max_bytes() {
             let error = RaftRequestError::TooLarge { limit: kind.max_bytes() };
             tracing::error!(peer = %self.peer, kind = kind.as_str(), bytes = body.len(), %error, "a raft request is not sent");
@@ -235,9 +238,9 @@ impl<T: Transport> RaftPeerConnection<T> {
         let result = self.transport.send(&self.peer, kind, body, timeout).await;
         match result {
             Err(TransportError::LeftBehind { generation }) => {
-                self.admission.halt_if_recovered_elsewhere(generation).await
+                self.participation_gate.halt_if_recovered_elsewhere(generation).await
             }
-            Err(TransportError::Replaced) => self.admission.halt_as_replaced().await,
+            Err(TransportError::Replaced) => self.participation_gate.halt_as_replaced().await,
             Ok(_) | Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
         }
         let response = result.map_err(|error| Unreachable::new(&error))?;
@@ -258,23 +261,23 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
             check_one_leader_per_term(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
         }
         let last_sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
-        let matched = match &response {
+        let last_matched = match &response {
             AppendEntriesResponse::Success => Some(last_sent),
             AppendEntriesResponse::PartialSuccess(last_matched) => Some(*last_matched),
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
         // Record what the follower must now have on its disk, before Raft counts its acknowledgement.
-        if let Some(matched) = matched {
-            self.admission
+        if let Some(last_matched) = last_matched {
+            self.participation_gate
                 .floors
-                .raise(self.peer_id, &AckedLogPosition::of_follower(&rpc.vote, matched, rpc.leader_commit));
+                .raise(self.peer_id, &AckedLogPosition::of_follower(&rpc.vote, last_matched, rpc.leader_commit));
         }
         Ok(response)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RpcError> {
         let response: VoteResponse<u64> = self.call(RpcKind::Vote, &rpc, option.hard_ttl()).await?;
-        self.admission.floors.raise(self.peer_id, &AckedLogPosition::of_voter(&response.vote));
+        self.participation_gate.floors.raise(self.peer_id, &AckedLogPosition::of_voter(&response.vote));
         Ok(response)
     }
 
@@ -312,22 +315,22 @@ mod tests {
 
     #[test]
     fn frames_of_another_cluster_or_generation_are_refused_unread() {
-        let framing = |cluster: &str, generation| {
+        let codec_for = |cluster: &str, generation| {
             RaftRequestCodec::new(&LogIdentity { cluster: cluster.to_owned(), generation, node: NodeId::from("n1") })
         };
         let floors = AckedLogPositions::from([(7, AckedLogPosition::default())]);
-        let body = framing("prod", 1).frame(&floors, &"hello").expect("encodes");
-        assert_eq!(framing("prod", 1).unframe::<String>(RpcKind::Vote, &body), Ok((floors, "hello".to_owned())));
-        for other in [framing("prod", 2), framing("test", 1)] {
+        let body = codec_for("prod", 1).frame(&floors, &"hello").expect("encodes");
+        assert_eq!(codec_for("prod", 1).unframe::<String>(RpcKind::Vote, &body), Ok((floors, "hello".to_owned())));
+        for other in [codec_for("prod", 2), codec_for("test", 1)] {
             assert_eq!(other.unframe::<String>(RpcKind::Vote, &body), Err(RaftRequestError::ForeignCluster));
         }
-        let n1 = |generation| LogIdentity { cluster: "prod".into(), generation, node: NodeId::from("n1") };
-        assert_eq!(framing("prod", 0).newer_recovery_generation(&n1(0), &body), Some(1));
-        assert_eq!(framing("prod", 1).newer_recovery_generation(&n1(1), &body), None, "it is this one");
-        assert_eq!(framing("prod", 2).newer_recovery_generation(&n1(2), &body), None, "it is an older one");
+        let n1_identity = |generation| LogIdentity { cluster: "prod".into(), generation, node: NodeId::from("n1") };
+        assert_eq!(codec_for("prod", 0).newer_recovery_generation(&n1_identity(0), &body), Some(1));
+        assert_eq!(codec_for("prod", 1).newer_recovery_generation(&n1_identity(1), &body), None, "it is this one");
+        assert_eq!(codec_for("prod", 2).newer_recovery_generation(&n1_identity(2), &body), None, "it is an older one");
         for length in 0..9 {
             assert_eq!(
-                framing("prod", 1).unframe::<String>(RpcKind::Vote, &body[..length]),
+                codec_for("prod", 1).unframe::<String>(RpcKind::Vote, &body[..length]),
                 Err(RaftRequestError::ForeignCluster)
             );
         }

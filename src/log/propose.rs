@@ -141,7 +141,7 @@ impl<T: Transport> RaftLog<T> {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let request =
             ForwardedProposal { entry: SerdeBytes(entry.to_vec().into()), timeout_ms: saturating_ms(timeout) };
-        let Ok(body) = self.inner.framing.frame(&self.inner.admission.floors.all(), &request) else {
+        let Ok(body) = self.inner.request_codec.frame(&self.inner.participation_gate.floors.all(), &request) else {
             return LeaderReply::NotLeader;
         };
         let result = tokio::select! {
@@ -155,11 +155,11 @@ impl<T: Transport> RaftLog<T> {
             Err(TransportError::NotSent(_)) => LeaderReply::NotLeader,
             Err(TransportError::Unknown(reason)) => LeaderReply::Unknown(format!("{leader}: {reason}")),
             Err(TransportError::LeftBehind { generation }) => {
-                self.inner.admission.halt_if_recovered_elsewhere(generation).await;
+                self.inner.participation_gate.halt_if_recovered_elsewhere(generation).await;
                 LeaderReply::NotLeader
             }
             Err(TransportError::Replaced) => {
-                self.inner.admission.halt_as_replaced().await;
+                self.inner.participation_gate.halt_as_replaced().await;
                 LeaderReply::NotLeader
             }
         }

@@ -165,14 +165,14 @@ pub struct RaftLog<T> {
 pub(super) struct RaftLogInner<T> {
     pub(super) raft: Raft,
     pub(super) transport: T,
-    pub(super) framing: RaftRequestCodec,
+    pub(super) request_codec: RaftRequestCodec,
     pub(super) identity: LogIdentity,
     pub(super) config: LogConfig,
     pub(super) publisher: StatePublisher,
     pub(super) view: watch::Sender<LogView>,
     pub(super) halt: HaltSignal,
     pub(super) store: RaftLogStore,
-    pub(super) admission: RaftParticipationGate,
+    pub(super) participation_gate: RaftParticipationGate,
     pub(super) membership_lock: MembershipLock,
     /// The nodes that reported that their disk lost data or was restored from a backup.
     pub(super) disk_rollback_reports: watch::Sender<BTreeMap<NodeId, DiskRollbackReport>>,
@@ -194,12 +194,12 @@ impl<T: Transport> RaftLog<T> {
         let runtime = RaftRuntime::start().map_err(|error| LogError::from_io(dir, &error))?;
         let halt = HaltSignal::new();
         let publisher = StatePublisher::new();
-        let framing = RaftRequestCodec::new(&identity);
+        let request_codec = RaftRequestCodec::new(&identity);
         let (store, state_machine) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
         let elections = ElectionControl::new();
         let own_id = raft_id(&identity.node);
         let joined_at = if planted(Planted::StandsBeforeJoin) { LogIndex(0) } else { config.joined_at };
-        let admission = RaftParticipationGate::new(
+        let participation_gate = RaftParticipationGate::new(
             &identity,
             joined_at,
             store.clone(),
@@ -208,8 +208,8 @@ impl<T: Transport> RaftLog<T> {
         );
         let network = RaftConnector {
             transport: transport.clone(),
-            framing,
-            admission: admission.clone(),
+            request_codec,
+            participation_gate: participation_gate.clone(),
             max_backoff: config.election_min / 2,
         };
         let raft_store = store.clone();
@@ -237,7 +237,7 @@ impl<T: Transport> RaftLog<T> {
             view: view.clone(),
             raft: raft.clone(),
             store: store.clone(),
-            admission: admission.clone(),
+            participation_gate: participation_gate.clone(),
             halt: halt.clone(),
             max_log_bytes: config.snapshot_after_bytes,
             snapshot_index_before_compaction: None,
@@ -245,35 +245,35 @@ impl<T: Transport> RaftLog<T> {
         let membership_lock = MembershipLock::default();
         runtime.spawn(async move { watcher.run().await });
         runtime.spawn(send_heartbeats(raft.clone(), config.heartbeat_interval));
-        runtime.spawn(admission.elections.clone().back_off_after_elections(
+        runtime.spawn(participation_gate.elections.clone().back_off_after_elections(
             raft.clone(),
             config,
             elections::random_fraction,
         ));
-        runtime.spawn(admission.elections.clone().allow_elections_after_join(raft.clone(), joined_at));
+        runtime.spawn(participation_gate.elections.clone().allow_elections_after_join(raft.clone(), joined_at));
         runtime.spawn(finish_interrupted_voter_changes(
             raft.clone(),
-            admission.clone(),
+            participation_gate.clone(),
             membership_lock.clone(),
             config.heartbeat_interval,
         ));
-        runtime.spawn(admission.clone().run_startup_disk_check(
+        runtime.spawn(participation_gate.clone().run_startup_disk_check(
             raft.clone(),
             transport.clone(),
-            framing,
+            request_codec,
             config.silent_member_timeout,
         ));
         let inner = RaftLogInner {
             raft,
             transport,
-            framing,
+            request_codec,
             identity,
             config,
             publisher,
             view,
             halt,
             store,
-            admission,
+            participation_gate,
             membership_lock,
             disk_rollback_reports: watch::Sender::default(),
             _runtime: runtime,
@@ -314,14 +314,14 @@ impl<T: Transport> RaftLog<T> {
 
     /// The members whose replies this starting node waits for before it takes part in Raft.
     pub fn watch_awaited_members(&self) -> watch::Receiver<AwaitedMembers> {
-        self.inner.admission.awaited.subscribe()
+        self.inner.participation_gate.awaited_members.subscribe()
     }
 
     /// Sets whether this voter may stand for election; the default is yes. A voter that cannot reach a quorum cannot
     /// win, but every candidacy raises its term. When it returns, that higher term forces the cluster to hold an
     /// election (openraft 0.9 has no pre-vote). This setting only affects availability.
     pub fn allow_elections(&self, candidacy: Candidacy) {
-        self.inner.admission.elections.set_allowed(&self.inner.raft, matches!(candidacy, Candidacy::Allowed));
+        self.inner.participation_gate.elections.set_allowed(&self.inner.raft, matches!(candidacy, Candidacy::Allowed));
     }
 
     /// Asks a majority of the voters whether this node leads at this moment. False: it does not lead, or too few voters
@@ -330,7 +330,7 @@ impl<T: Transport> RaftLog<T> {
     /// A voter that confirms has seen no newer leader up to its answer. So a later leader can only have committed
     /// entries after this call began.
     pub async fn confirm_leadership(&self) -> bool {
-        self.inner.admission.may_participate() && self.inner.raft.get_read_log_id().await.is_ok()
+        self.inner.participation_gate.may_participate() && self.inner.raft.get_read_log_id().await.is_ok()
     }
 
     pub fn identity(&self) -> &LogIdentity {
@@ -355,7 +355,7 @@ async fn open_storage(
         let store = RaftLogStore::open(&dir, &identity, &halt)?;
         let state_machine = LogStateMachine::open(&dir, publisher, halt)?;
         let store = store.with_snapshot_end(state_machine.watch_snapshot_end());
-        state_machine.check_snapshot_covers_purged(dir.as_path(), store.purged())?;
+        state_machine.check_snapshot_covers_purged(dir.as_path(), store.last_purged())?;
         Ok((store, state_machine))
     });
     open_task.await.unwrap_or_else(|error| Err(LogError::Stopped(error.to_string())))
@@ -383,7 +383,7 @@ struct MetricsWatcher {
     view: watch::Sender<LogView>,
     raft: Raft,
     store: RaftLogStore,
-    admission: RaftParticipationGate,
+    participation_gate: RaftParticipationGate,
     halt: HaltSignal,
     max_log_bytes: u64,
     /// Set while a snapshot that was requested because of the log's size is pending. The value is the index of the
@@ -410,35 +410,35 @@ impl MetricsWatcher {
     }
 
     async fn follow_metrics(&mut self) {
-        let mut admitted_receiver = self.elections.watch_startup_check_passed();
+        let mut startup_check_receiver = self.elections.watch_startup_check_passed();
         let mut halt_receiver = self.halt.subscribe();
         loop {
             let changed = tokio::select! {
                 changed = self.metrics.changed() => changed,
-                changed = admitted_receiver.changed() => changed,
+                changed = startup_check_receiver.changed() => changed,
                 _ = halt_receiver.wait_for(Option::is_some) => return,
             };
             if changed.is_err() {
                 return;
             }
             let metrics = self.metrics.borrow_and_update().clone();
-            let view = view_from_metrics(&metrics, *admitted_receiver.borrow_and_update());
+            let view = view_from_metrics(&metrics, *startup_check_receiver.borrow_and_update());
             let voters: std::collections::BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
             // The set is empty until Raft has read its log.
             if !voters.is_empty() {
-                self.admission.floors.set_voters(voters);
+                self.participation_gate.floors.set_voters(voters);
             }
             if let Some(age) = view.quorum_ack_age
                 && view.leadership.voters.len() > 1
             {
-                self.admission.record_quorum_contact(age);
+                self.participation_gate.record_quorum_contact(age);
             }
-            self.view.send_if_modified(|previous| {
+            self.view.send_if_modified(|previous_view| {
                 // `quorum_ack_age` changes with every heartbeat. Store the new value, but wake the subscribers only if
                 // the leadership or the members have changed.
-                let changed = previous.leadership != view.leadership || previous.members != view.members;
-                *previous = view;
-                changed
+                let has_changed = previous_view.leadership != view.leadership || previous_view.members != view.members;
+                *previous_view = view;
+                has_changed
             });
             if let Err(fatal) = &metrics.running_state {
                 self.halt.set(&match fatal {

@@ -39,8 +39,8 @@ impl SingleNodeRecovery {
     /// Prepares the recovery. Checks the log and the snapshot as a normal start does, and fails if the node could not
     /// start afterwards. The daemon must not be running. This call blocks.
     pub fn prepare(dir: &Path, identity: &LogIdentity, node: RaftNode) -> Result<Self, LogError> {
-        let (log_file, loaded) = LogFile::open(dir, identity)?;
-        if let Some(reason) = loaded.permanent_halt_reason {
+        let (log_file, loaded_log) = LogFile::open(dir, identity)?;
+        if let Some(reason) = loaded_log.permanent_halt_reason {
             return Err(reason);
         }
         if node.name != identity.node {
@@ -49,16 +49,16 @@ impl SingleNodeRecovery {
             );
         }
         let state_machine = LogStateMachine::open(dir, StatePublisher::new(), HaltSignal::new())?;
-        state_machine.check_snapshot_covers_purged(dir, loaded.purged)?;
-        let snapshot = state_machine.last_applied();
-        let last_ids: Vec<LogId> = loaded.last.into_iter().chain(snapshot).collect();
+        state_machine.check_snapshot_covers_purged(dir, loaded_log.purged)?;
+        let snapshot_end = state_machine.last_applied();
+        let last_ids: Vec<LogId> = loaded_log.last.into_iter().chain(snapshot_end).collect();
         // The new entry must come after the end of both the log and the snapshot. Otherwise it would count as applied,
         // and would never be read.
         let Some(index) = last_ids.iter().map(|entry_id| entry_id.index.saturating_add(1)).max() else {
             return Err(LogError::Io { path: dir.to_path_buf(), text: "there is no log to go on with".to_owned() });
         };
         let own_id = raft_id(&identity.node);
-        let voted_term = loaded.vote.map_or(0, |vote: Vote| vote.leader_id().term);
+        let voted_term = loaded_log.vote.map_or(0, |vote: Vote| vote.leader_id().term);
         let term = last_ids.iter().map(|entry_id| entry_id.leader_id.term).fold(voted_term, u64::max).saturating_add(1);
         let entry_id = LogId::new(CommittedLeaderId::new(term, own_id), index);
         let members = Membership::new(vec![BTreeSet::from([own_id])], BTreeMap::from([(own_id, node)]));
@@ -67,7 +67,7 @@ impl SingleNodeRecovery {
             .map_err(|error| LogError::Io { path: dir.to_path_buf(), text: format!("cannot encode: {error}") })?;
         let next_identity = LogIdentity { generation: identity.generation.saturating_add(1), ..identity.clone() };
         let purge_up_to =
-            snapshot.filter(|snapshot_end| loaded.last.is_none_or(|last| last.index < snapshot_end.index));
+            snapshot_end.filter(|snapshot_end| loaded_log.last.is_none_or(|last| last.index < snapshot_end.index));
         // This vote is not committed: the node must first elect itself, in a further term.
         Ok(Self { log_file, next_identity, vote: Vote::new(term, own_id), membership_entry, purge_up_to })
     }

@@ -19,8 +19,8 @@ impl<T: Transport> RaftLog<T> {
     /// append is fsynced before this returns.
     pub async fn handle(&self, kind: RpcKind, body: Bytes) -> Result<Bytes, RaftRequestError> {
         let inner = &self.inner;
-        if let Some(generation) = inner.framing.newer_recovery_generation(&inner.identity, &body) {
-            inner.admission.halt_if_recovered_elsewhere(generation).await;
+        if let Some(generation) = inner.request_codec.newer_recovery_generation(&inner.identity, &body) {
+            inner.participation_gate.halt_if_recovered_elsewhere(generation).await;
         }
         // Tell the sender that `hafen recover` has continued the cluster elsewhere. The sender may be unable to reach
         // the recovered node itself.
@@ -29,30 +29,30 @@ impl<T: Transport> RaftLog<T> {
         }
         match kind {
             RpcKind::Append => {
-                let (floors, request) = inner.framing.unframe(kind, &body)?;
+                let (floors, request) = inner.request_codec.unframe(kind, &body)?;
                 self.handle_append(&floors, request).await
             }
             RpcKind::Vote => {
-                let (floors, request) = inner.framing.unframe(kind, &body)?;
+                let (floors, request) = inner.request_codec.unframe(kind, &body)?;
                 self.handle_vote(&floors, request).await
             }
             RpcKind::Snapshot => {
-                let (floors, request) = inner.framing.unframe(kind, &body)?;
+                let (floors, request) = inner.request_codec.unframe(kind, &body)?;
                 self.handle_snapshot(&floors, request).await
             }
             // Ignore the voters' acknowledged log positions that come with a forwarded proposal. The sender may have
             // been disconnected for a while. It could then report the position of a voter that was since removed and
             // came back with an empty disk.
             RpcKind::Forward => {
-                let (_, request) = inner.framing.unframe(kind, &body)?;
+                let (_, request) = inner.request_codec.unframe(kind, &body)?;
                 encode_response(&self.handle_forwarded_proposal(request).await)
             }
             RpcKind::AckedPositionQuery => {
-                let (_, id) = inner.framing.unframe::<u64>(kind, &body)?;
-                encode_response(&inner.admission.answer_acked_position_query(id))
+                let (_, id) = inner.request_codec.unframe::<u64>(kind, &body)?;
+                encode_response(&inner.participation_gate.answer_acked_position_query(id))
             }
             RpcKind::Reverted => {
-                let (_, report) = inner.framing.unframe::<DiskRollbackReport>(kind, &body)?;
+                let (_, report) = inner.request_codec.unframe::<DiskRollbackReport>(kind, &body)?;
                 inner.disk_rollback_reports.send_modify(|reports| {
                     reports.insert(report.node.clone(), report);
                 });
@@ -66,16 +66,16 @@ impl<T: Transport> RaftLog<T> {
         floors: &AckedLogPositions,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<Bytes, RaftRequestError> {
-        let admission = &self.inner.admission;
+        let participation_gate = &self.inner.participation_gate;
         self.validator().check_append(&request)?;
-        admission.merge_and_check_acked_positions(floors).await?;
+        participation_gate.merge_and_check_acked_positions(floors).await?;
         if let Some(leader) = request.vote.leader_id().voted_for() {
             let last_sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
-            admission
+            participation_gate
                 .floors
                 .raise(leader, &AckedLogPosition::of_leader(&request.vote, last_sent, request.leader_commit));
         }
-        admission.record_leader_commit(request.leader_commit);
+        participation_gate.record_leader_commit(request.leader_commit);
         encode_response(&self.inner.raft.append_entries(request).await.map_err(|error| self.stopped_error(&error))?)
     }
 
@@ -84,12 +84,12 @@ impl<T: Transport> RaftLog<T> {
         floors: &AckedLogPositions,
         request: VoteRequest<u64>,
     ) -> Result<Bytes, RaftRequestError> {
-        let admission = &self.inner.admission;
+        let participation_gate = &self.inner.participation_gate;
         self.validator().check_candidate(&request.vote)?;
-        admission.merge_and_check_acked_positions(floors).await?;
+        participation_gate.merge_and_check_acked_positions(floors).await?;
         // Do not vote before this machine has the entry that admitted it. The candidate may mean the previous machine
         // of this name, which had entries that this one still lacks.
-        if !admission.has_own_join_entry() {
+        if !participation_gate.has_own_join_entry() {
             return Err(RaftRequestError::NotCaughtUpAfterJoin);
         }
         let vote = request.vote;
@@ -100,7 +100,7 @@ impl<T: Transport> RaftLog<T> {
         if response.vote_granted
             && let Some(candidate) = vote.leader_id().voted_for()
         {
-            admission.floors.raise(candidate, &AckedLogPosition::of_voter(&vote));
+            participation_gate.floors.raise(candidate, &AckedLogPosition::of_voter(&vote));
         }
         encode_response(&response)
     }
@@ -116,7 +116,7 @@ impl<T: Transport> RaftLog<T> {
         if let Err(SnapshotError::Damaged(reason)) = codec::decode(&request.state.0) {
             return Err(RaftRequestError::Malformed(reason));
         }
-        self.inner.admission.merge_and_check_acked_positions(floors).await?;
+        self.inner.participation_gate.merge_and_check_acked_positions(floors).await?;
         let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
         let install_result = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
         encode_response(&install_result.map_err(|error| self.stopped_error(&error))?)
@@ -128,7 +128,7 @@ impl<T: Transport> RaftLog<T> {
         RequestValidator {
             own_id: metrics.id,
             vote: metrics.vote,
-            committed: metrics.last_applied.max(self.inner.store.committed()),
+            committed: metrics.last_applied.max(self.inner.store.last_committed()),
         }
     }
 

@@ -31,7 +31,7 @@ impl<T: Transport> RaftLog<T> {
         peer: &NodeId,
         report: &DiskRollbackReport,
     ) -> Result<(), TransportError> {
-        let body = self.inner.framing.frame(&Default::default(), report);
+        let body = self.inner.request_codec.frame(&Default::default(), report);
         let body = body.map_err(|error| TransportError::NotSent(error.to_string()))?;
         self.inner.transport.send(peer, RpcKind::Reverted, body, DISK_ROLLBACK_REPORT_TIMEOUT).await.map(drop)
     }

@@ -51,14 +51,14 @@ impl SnapshotFile {
         let path = self.dir.join(SNAPSHOT_FILE);
         let encoded_meta = postcard::to_stdvec(meta)
             .map_err(|error| LogError::Io { path: path.clone(), text: format!("cannot encode a snapshot: {error}") })?;
-        let length = u32::try_from(encoded_meta.len())
+        let meta_length = u32::try_from(encoded_meta.len())
             .map_err(|_| LogError::Io { path: path.clone(), text: "the snapshot's metadata is too long".to_owned() })?;
         let mut hasher = sha2::Sha256::new();
-        for part in [&length.to_be_bytes(), encoded_meta.as_slice(), state] {
+        for part in [&meta_length.to_be_bytes(), encoded_meta.as_slice(), state] {
             hasher.update(part);
         }
         let digest: [u8; 32] = hasher.finalize().into();
-        let content = [MAGIC.as_slice(), &digest, &length.to_be_bytes(), encoded_meta.as_slice(), state].concat();
+        let content = [MAGIC.as_slice(), &digest, &meta_length.to_be_bytes(), encoded_meta.as_slice(), state].concat();
         hafen_fs::replace(&path, &content, FileMode::PRIVATE).map_err(|error| LogError::from_io(&path, &error))?;
         self.last_included.send_replace(meta.last_log_id);
         Ok(())
@@ -86,9 +86,9 @@ fn read(path: &Path) -> Result<Option<(SnapshotMeta, Bytes)>, LogError> {
 }
 
 /// Prepends the magic and a correct checksum to `rest`. For `fuzzing`.
-pub(super) fn prepend_magic_and_checksum(rest: &[u8]) -> Bytes {
-    let digest: [u8; 32] = sha2::Sha256::digest(rest).into();
-    [MAGIC.as_slice(), &digest, rest].concat().into()
+pub(super) fn prepend_magic_and_checksum(remaining_bytes: &[u8]) -> Bytes {
+    let digest: [u8; 32] = sha2::Sha256::digest(remaining_bytes).into();
+    [MAGIC.as_slice(), &digest, remaining_bytes].concat().into()
 }
 
 /// Why the bytes of a snapshot file cannot be used.
@@ -106,18 +106,20 @@ pub(super) enum SnapshotParseError {
 
 /// Checks the bytes of a snapshot file, and splits them into Raft's metadata and the encoded state.
 pub(super) fn parse(bytes: &Bytes) -> Result<(SnapshotMeta, Bytes), SnapshotParseError> {
-    let (magic, rest) = bytes.split_at_checked(MAGIC.len()).ok_or(SnapshotParseError::Truncated)?;
+    let (magic, remaining_bytes) = bytes.split_at_checked(MAGIC.len()).ok_or(SnapshotParseError::Truncated)?;
     if magic != MAGIC {
         return Err(SnapshotParseError::UnknownFormat);
     }
-    let (digest, rest) = rest.split_first_chunk::<32>().ok_or(SnapshotParseError::Truncated)?;
-    let actual_digest: [u8; 32] = sha2::Sha256::digest(rest).into();
+    let (digest, remaining_bytes) = remaining_bytes.split_first_chunk::<32>().ok_or(SnapshotParseError::Truncated)?;
+    let actual_digest: [u8; 32] = sha2::Sha256::digest(remaining_bytes).into();
     if *digest != actual_digest {
         return Err(SnapshotParseError::WrongChecksum);
     }
-    let (length, rest) = rest.split_first_chunk::<4>().ok_or(SnapshotParseError::Truncated)?;
-    let (meta, state) =
-        rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or(SnapshotParseError::Truncated)?;
+    let (meta_length, remaining_bytes) =
+        remaining_bytes.split_first_chunk::<4>().ok_or(SnapshotParseError::Truncated)?;
+    let (meta, state) = remaining_bytes
+        .split_at_checked(u32::from_be_bytes(*meta_length) as usize)
+        .ok_or(SnapshotParseError::Truncated)?;
     Ok((postcard::from_bytes(meta)?, bytes.slice_ref(state)))
 }
 
@@ -146,13 +148,13 @@ mod tests {
         let (file, _) = SnapshotFile::open(dir.path()).expect("opens");
         file.write(&meta(9), b"nine").expect("writes");
         let path = dir.path().join(SNAPSHOT_FILE);
-        let original = std::fs::read(&path).expect("reads");
-        for offset in 0..original.len() {
-            let mut corrupted = original.clone();
-            corrupted[offset] ^= 1;
-            std::fs::write(&path, &corrupted).expect("writes");
+        let original_bytes = std::fs::read(&path).expect("reads");
+        for offset in 0..original_bytes.len() {
+            let mut corrupted_bytes = original_bytes.clone();
+            corrupted_bytes[offset] ^= 1;
+            std::fs::write(&path, &corrupted_bytes).expect("writes");
             assert!(matches!(file.read(), Err(LogError::Corrupt { .. })), "byte {offset}");
-            std::fs::write(&path, &original[..offset]).expect("writes");
+            std::fs::write(&path, &original_bytes[..offset]).expect("writes");
             assert!(matches!(file.read(), Err(LogError::Corrupt { .. })), "cut at {offset}");
         }
     }
@@ -185,12 +187,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let (file, _) = SnapshotFile::open(dir.path()).expect("opens");
         file.write(&meta(5), b"five").expect("writes");
-        let complete = std::fs::read(dir.path().join(SNAPSHOT_FILE)).expect("reads");
-        for cut in 0..=complete.len() {
-            std::fs::write(hafen_fs::temporary_path(&dir.path().join(SNAPSHOT_FILE)), &complete[..cut])
+        let complete_bytes = std::fs::read(dir.path().join(SNAPSHOT_FILE)).expect("reads");
+        for kept_bytes in 0..=complete_bytes.len() {
+            std::fs::write(hafen_fs::temporary_path(&dir.path().join(SNAPSHOT_FILE)), &complete_bytes[..kept_bytes])
                 .expect("writes");
             let (_, snapshot) = SnapshotFile::open(dir.path()).expect("opens");
-            assert_eq!(snapshot, Some((meta(5), Bytes::from_static(b"five"))), "{cut} bytes");
+            assert_eq!(snapshot, Some((meta(5), Bytes::from_static(b"five"))), "{kept_bytes} bytes");
         }
     }
 }

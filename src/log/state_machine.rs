@@ -102,7 +102,7 @@ impl LogStateMachine {
 
     fn apply_entry(&mut self, entry: RaftEntry, events: &mut Vec<Event>) -> Result<CommandResults, LogError> {
         let id = *entry.get_log_id();
-        let answers = match entry.payload {
+        let command_results = match entry.payload {
             EntryPayload::Blank => Vec::new(),
             EntryPayload::Membership(membership) => {
                 self.membership = StoredMembership::new(Some(id), membership);
@@ -112,7 +112,7 @@ impl LogStateMachine {
         };
         Arc::make_mut(&mut self.state).index = LogIndex(id.index);
         self.last_applied = Some(id);
-        Ok(answers)
+        Ok(command_results)
     }
 
     fn apply_proposal(
@@ -126,9 +126,9 @@ impl LogStateMachine {
         if proposal.only_term.is_some_and(|term| term != id.leader_id.term) {
             return Ok(entry.commands.iter().map(|_| Err(Refusal::NotLeader)).collect());
         }
-        let (answers, new_events) = Arc::make_mut(&mut self.state).apply(LogIndex(id.index), &entry);
+        let (command_results, new_events) = Arc::make_mut(&mut self.state).apply(LogIndex(id.index), &entry);
         events.extend(new_events);
-        Ok(answers)
+        Ok(command_results)
     }
 }
 
@@ -159,11 +159,11 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
         I::IntoIter: OptionalSend,
     {
         let mut events = Vec::new();
-        let mut answers = Vec::new();
+        let mut command_results = Vec::new();
         for entry in entries {
             let id = *entry.get_log_id();
             match self.apply_entry(entry, &mut events) {
-                Ok(answer) => answers.push(answer),
+                Ok(entry_results) => command_results.push(entry_results),
                 Err(error) => {
                     self.halt.set(&error);
                     return Err(StorageIOError::apply(id, &error).into());
@@ -171,7 +171,7 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
             }
         }
         self.publisher.publish(&self.state, events);
-        Ok(answers)
+        Ok(command_results)
     }
 
     async fn get_snapshot_builder(&mut self) -> LogSnapshotBuilder {

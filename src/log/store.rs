@@ -74,18 +74,18 @@ struct LogFileQueue {
 }
 
 impl LogFileQueue {
-    fn send(&self, job: impl FnOnce(&mut LogFile) + Send + 'static) -> Result<(), LogError> {
-        self.jobs.send(Some(Box::new(job))).map_err(|_| self.halt.get().unwrap_or(LogError::Closed))
+    fn send(&self, file_job: impl FnOnce(&mut LogFile) + Send + 'static) -> Result<(), LogError> {
+        self.jobs.send(Some(Box::new(file_job))).map_err(|_| self.halt.get().unwrap_or(LogError::Closed))
     }
 
     async fn call<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut LogFile) -> Result<T, LogError> + Send + 'static,
+        file_job: impl FnOnce(&mut LogFile) -> Result<T, LogError> + Send + 'static,
     ) -> Result<T, LogError> {
         let (result_sender, result_receiver) = oneshot::channel();
         let halt = self.halt.clone();
         self.send(move |log_file| {
-            let result = run_unless_halted(&halt, || job(log_file));
+            let result = run_unless_halted(&halt, || file_job(log_file));
             // An error means that the caller no longer waits. The work is done anyway.
             let _ = result_sender.send(result);
         })?;
@@ -94,11 +94,11 @@ impl LogFileQueue {
 }
 
 /// Runs a job unless an earlier one failed: after a failed write, no later write may reach the disk.
-fn run_unless_halted<T>(halt: &HaltSignal, job: impl FnOnce() -> Result<T, LogError>) -> Result<T, LogError> {
+fn run_unless_halted<T>(halt: &HaltSignal, file_job: impl FnOnce() -> Result<T, LogError>) -> Result<T, LogError> {
     if let Some(error) = halt.get() {
         return Err(error);
     }
-    job().inspect_err(|error| halt.set(error))
+    file_job().inspect_err(|error| halt.set(error))
 }
 
 /// Metadata of the log and its newest entries, held in memory so that most queries need not read the file.
@@ -112,7 +112,7 @@ struct LogCache {
     entry_sizes: BTreeMap<u64, u32>,
     total_bytes: u64,
     /// The newest entries, without a gap, up to the last one.
-    tail: BTreeMap<u64, (RaftEntry, u32)>,
+    newest_entries: BTreeMap<u64, (RaftEntry, u32)>,
     cached_entry_bytes: u64,
 }
 
@@ -121,13 +121,13 @@ impl LogCache {
         let id = *entry.get_log_id();
         self.entry_sizes.insert(id.index, size);
         self.total_bytes += u64::from(size);
-        self.tail.insert(id.index, (entry, size));
+        self.newest_entries.insert(id.index, (entry, size));
         self.cached_entry_bytes += u64::from(size);
         self.last = Some(id);
-        while self.tail.len() > MAX_CACHED_ENTRIES
-            || (self.cached_entry_bytes > MAX_CACHED_ENTRY_BYTES && self.tail.len() > 1)
+        while self.newest_entries.len() > MAX_CACHED_ENTRIES
+            || (self.cached_entry_bytes > MAX_CACHED_ENTRY_BYTES && self.newest_entries.len() > 1)
         {
-            let Some((_, (_, size))) = self.tail.pop_first() else { break };
+            let Some((_, (_, size))) = self.newest_entries.pop_first() else { break };
             self.cached_entry_bytes = self.cached_entry_bytes.saturating_sub(u64::from(size));
         }
     }
@@ -135,17 +135,17 @@ impl LogCache {
     /// Keeps only the entries whose index passes `keep`.
     fn retain(&mut self, keep: impl Fn(u64) -> bool) {
         self.entry_sizes.retain(|index, _| keep(*index));
-        self.tail.retain(|index, _| keep(*index));
+        self.newest_entries.retain(|index, _| keep(*index));
         self.recount_bytes();
     }
 
     fn recount_bytes(&mut self) {
         self.total_bytes = self.entry_sizes.values().map(|size| u64::from(*size)).sum();
-        self.cached_entry_bytes = self.tail.values().map(|(_, size)| u64::from(*size)).sum();
+        self.cached_entry_bytes = self.newest_entries.values().map(|(_, size)| u64::from(*size)).sum();
     }
 
     /// The part of a range that is in the log.
-    fn clamp(&self, range: &impl RangeBounds<u64>) -> Option<RangeInclusive<u64>> {
+    fn clamp_to_log(&self, range: &impl RangeBounds<u64>) -> Option<RangeInclusive<u64>> {
         let (&first, _) = self.entry_sizes.first_key_value()?;
         let (&last, _) = self.entry_sizes.last_key_value()?;
         let start_index = match range.start_bound() {
@@ -182,7 +182,7 @@ impl LogCache {
 #[derive(Clone)]
 pub(super) struct RaftLogStore {
     queue: LogFileQueue,
-    summary: Arc<Mutex<LogCache>>,
+    cache: Arc<Mutex<LogCache>>,
     floors: AckedPositionTracker,
     path: Arc<PathBuf>,
     /// Why this log may only be read, if an earlier start recorded a reason.
@@ -210,13 +210,13 @@ impl RaftLogStore {
             .name("raft-store".to_owned())
             .spawn(move || run_store_thread(log_file, &job_receiver, &thread_halt, closed_sender))?;
         let LoadedLog { vote, committed, purged, last, entry_sizes, permanent_halt_reason } = loaded;
-        let mut summary = LogCache { vote, committed, purged, last, entry_sizes, ..LogCache::default() };
-        summary.recount_bytes();
+        let mut cache = LogCache { vote, committed, purged, last, entry_sizes, ..LogCache::default() };
+        cache.recount_bytes();
         // Start with a closed channel, so that no entry can be purged until `with_snapshot_end` sets the real one.
         let (_, snapshot_end) = watch::channel(None);
         let queue = LogFileQueue { jobs, halt: halt.clone() };
-        let summary = Arc::new(Mutex::new(summary));
-        Ok(Self { queue, summary, floors, path, permanent_halt_reason, snapshot_end, closed })
+        let cache = Arc::new(Mutex::new(cache));
+        Ok(Self { queue, cache, floors, path, permanent_halt_reason, snapshot_end, closed })
     }
 
     /// Sets the channel that reports the last entry in a durable snapshot. Entries up to that one may be purged.
@@ -224,11 +224,11 @@ impl RaftLogStore {
         Self { snapshot_end, ..self }
     }
 
-    pub(super) fn purged(&self) -> Option<LogId> {
+    pub(super) fn last_purged(&self) -> Option<LogId> {
         self.lock_log_cache().purged
     }
 
-    pub(super) fn committed(&self) -> Option<LogId> {
+    pub(super) fn last_committed(&self) -> Option<LogId> {
         self.lock_log_cache().committed
     }
 
@@ -258,8 +258,8 @@ impl RaftLogStore {
 
     /// The term and the last entry of this voter; never less than what it has acknowledged.
     pub(super) fn position(&self) -> LogPosition {
-        let summary = self.lock_log_cache();
-        LogPosition { term: summary.vote.map_or(0, |vote| vote.leader_id().term), last: summary.last }
+        let cache = self.lock_log_cache();
+        LogPosition { term: cache.vote.map_or(0, |vote| vote.leader_id().term), last: cache.last }
     }
 
     /// Stops this node for good, and records on its disk that this log must not be used again.
@@ -267,7 +267,7 @@ impl RaftLogStore {
         let halt = self.queue.halt.clone();
         let job_halt = halt.clone();
         let reason = error.clone();
-        let job = move |log_file: &mut LogFile| {
+        let file_job = move |log_file: &mut LogFile| {
             // Stop even if the record cannot be written. After a restart, the other nodes report the reason again.
             if let Err(error) = log_file.halt_permanently(&reason) {
                 tracing::error!(%error, "it could not be written down that this log must not be used again");
@@ -277,7 +277,7 @@ impl RaftLogStore {
             job_halt.set(&reason);
             Ok(())
         };
-        let _ = self.queue.call(job).await;
+        let _ = self.queue.call(file_job).await;
         halt.set(&error);
     }
 
@@ -296,15 +296,15 @@ impl RaftLogStore {
 
     fn lock_log_cache(&self) -> MutexGuard<'_, LogCache> {
         // The few updates of the summary do not panic halfway. If one did, the node is about to stop anyway.
-        self.summary.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn read(&self, range: Option<RangeInclusive<u64>>) -> Result<Vec<RaftEntry>, StorageError> {
         let Some(range) = range else { return Ok(Vec::new()) };
         {
-            let summary = self.lock_log_cache();
-            if summary.tail.first_key_value().is_some_and(|(first, _)| first <= range.start()) {
-                return Ok(summary.tail.range(range).map(|(_, (entry, _))| entry.clone()).collect());
+            let cache = self.lock_log_cache();
+            if cache.newest_entries.first_key_value().is_some_and(|(first, _)| first <= range.start()) {
+                return Ok(cache.newest_entries.range(range).map(|(_, (entry, _))| entry.clone()).collect());
             }
         }
         self.queue
@@ -353,8 +353,8 @@ fn run_store_thread(
     _closed: watch::Sender<()>,
 ) {
     let path = log_file.path().to_path_buf();
-    while let Ok(Some(job)) = queue.recv() {
-        if let Err(error) = catch_redb_panic(&path, || job(&mut log_file)) {
+    while let Ok(Some(file_job)) = queue.recv() {
+        if let Err(error) = catch_redb_panic(&path, || file_job(&mut log_file)) {
             halt.set(&error);
             break;
         }
@@ -367,14 +367,14 @@ impl RaftLogReader<TypeConfig> for RaftLogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<RaftEntry>, StorageError> {
-        let range = self.lock_log_cache().clamp(&range);
+        let range = self.lock_log_cache().clamp_to_log(&range);
         self.read(range).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, StorageError> {
         let range = {
-            let summary = self.lock_log_cache();
-            summary.clamp(&(start..end)).map(|range| summary.limit_to_one_request(range))
+            let cache = self.lock_log_cache();
+            cache.clamp_to_log(&(start..end)).map(|range| cache.limit_to_one_request(range))
         };
         self.read(range).await
     }
@@ -384,8 +384,8 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
-        let summary = self.lock_log_cache();
-        Ok(LogState { last_purged_log_id: summary.purged, last_log_id: summary.last })
+        let cache = self.lock_log_cache();
+        Ok(LogState { last_purged_log_id: cache.purged, last_log_id: cache.last })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -394,7 +394,10 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
-        self.queue.call(move |log_file| log_file.save_vote(&vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
+        self.queue
+            .call(move |log_file| log_file.save_vote(&vote))
+            .await
+            .map_err(|error| StorageIOError::write_vote(&error))?;
         self.lock_log_cache().vote = Some(vote);
         Ok(())
     }
@@ -405,7 +408,9 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         self.lock_log_cache().committed = committed;
-        self.queue.send(move |log_file| log_file.set_committed(committed)).map_err(|e| StorageIOError::write(&e))?;
+        self.queue
+            .send(move |log_file| log_file.set_committed(committed))
+            .map_err(|error| StorageIOError::write(&error))?;
         Ok(())
     }
 
@@ -418,25 +423,25 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let mut records = Vec::new();
+        let mut encoded_entries = Vec::new();
         {
-            let mut summary = self.lock_log_cache();
+            let mut cache = self.lock_log_cache();
             for entry in entries {
                 if let EntryPayload::Normal(proposal) = &entry.payload {
                     proposal.mark_appended();
                 }
-                let record = EncodedEntry::encode(&entry)
-                    .map_err(|e| StorageIOError::write_log_entry(*entry.get_log_id(), &e))?;
-                summary.push(entry, u32::try_from(record.bytes.len()).unwrap_or(u32::MAX));
-                records.push(record);
+                let encoded_entry = EncodedEntry::encode(&entry)
+                    .map_err(|error| StorageIOError::write_log_entry(*entry.get_log_id(), &error))?;
+                cache.push(entry, u32::try_from(encoded_entry.bytes.len()).unwrap_or(u32::MAX));
+                encoded_entries.push(encoded_entry);
             }
         }
         let halt = self.queue.halt.clone();
-        let job = move |log_file: &mut LogFile| {
-            let result = run_unless_halted(&halt, || log_file.append(&records));
+        let file_job = move |log_file: &mut LogFile| {
+            let result = run_unless_halted(&halt, || log_file.append(&encoded_entries));
             callback.log_io_completed(result.map_err(std::io::Error::other));
         };
-        self.queue.send(job).map_err(|error| StorageIOError::write_logs(&error).into())
+        self.queue.send(file_job).map_err(|error| StorageIOError::write_logs(&error).into())
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
@@ -446,14 +451,14 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
             None => None,
         };
         {
-            let mut summary = self.lock_log_cache();
-            summary.last = new_last_id.or(summary.purged);
+            let mut cache = self.lock_log_cache();
+            cache.last = new_last_id.or(cache.purged);
         }
         let from_index = log_id.index;
         self.queue
             .call(move |log_file| log_file.truncate(from_index))
             .await
-            .map_err(|e| StorageIOError::write_logs(&e))?;
+            .map_err(|error| StorageIOError::write_logs(&error))?;
         Ok(())
     }
 
@@ -461,22 +466,22 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     /// purges them.
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         {
-            let mut summary = self.lock_log_cache();
-            summary.retain(|index| index > log_id.index);
-            summary.purged = summary.purged.max(Some(log_id));
-            if summary.entry_sizes.is_empty() {
-                summary.last = summary.purged;
+            let mut cache = self.lock_log_cache();
+            cache.retain(|index| index > log_id.index);
+            cache.purged = cache.purged.max(Some(log_id));
+            if cache.entry_sizes.is_empty() {
+                cache.last = cache.purged;
             }
         }
         let mut snapshot_end = self.snapshot_end.clone();
         let halt = self.queue.halt.clone();
-        let job = move |log_file: &mut LogFile| {
+        let file_job = move |log_file: &mut LogFile| {
             // The error can be ignored here: `HaltSignal` stores it, and every later write fails with it.
             let _ = run_unless_halted(&halt, || {
                 wait_for_snapshot(&mut snapshot_end, &halt, log_id)?;
                 log_file.purge(log_id)
             });
         };
-        self.queue.send(job).map_err(|error| StorageIOError::write_logs(&error).into())
+        self.queue.send(file_job).map_err(|error| StorageIOError::write_logs(&error).into())
     }
 }

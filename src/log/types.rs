@@ -69,19 +69,19 @@ pub struct LogProposal {
     pub only_term: Option<u64>,
     pub entry: SerdeBytes,
     #[serde(skip)]
-    appended: Option<Arc<AtomicBool>>,
+    was_appended: Option<Arc<AtomicBool>>,
 }
 
 impl LogProposal {
     /// Creates a proposal, and a flag that is set when the proposal enters this node's log. While the flag is not set,
     /// the proposal can never be committed.
     pub fn new(only_term: Option<u64>, entry: Vec<u8>) -> (Self, Arc<AtomicBool>) {
-        let appended = Arc::new(AtomicBool::new(false));
-        (Self { only_term, entry: SerdeBytes(entry.into()), appended: Some(appended.clone()) }, appended)
+        let was_appended = Arc::new(AtomicBool::new(false));
+        (Self { only_term, entry: SerdeBytes(entry.into()), was_appended: Some(was_appended.clone()) }, was_appended)
     }
 
     pub fn mark_appended(&self) {
-        if let Some(flag) = &self.appended {
+        if let Some(flag) = &self.was_appended {
             flag.store(true, Ordering::SeqCst);
         }
     }

@@ -59,13 +59,15 @@ impl State {
         }
         self.end_overdue_fence_attempts(ctx);
         let mut history = std::mem::take(&mut self.history);
-        history.retain(|key, record| self.failure_expiry_ms(key, record).is_none_or(|expiry_ms| expiry_ms > now_ms));
+        history.retain(|key, instance_history| {
+            self.failure_expiry_ms(key, instance_history).is_none_or(|expiry_ms| expiry_ms > now_ms)
+        });
         self.history = history;
     }
 
     /// When the failures of a record expire. None: it has no failures, or they last until a cleanup.
-    fn failure_expiry_ms(&self, key: &ClaimKey, record: &OperationHistory) -> Option<u64> {
-        if record.fail_count == 0 {
+    fn failure_expiry_ms(&self, key: &ClaimKey, instance_history: &OperationHistory) -> Option<u64> {
+        if instance_history.fail_count == 0 {
             return None;
         }
         let (_, definition) = self.current_definition(&key.instance.resource)?;
@@ -73,7 +75,7 @@ impl State {
         if timeout_ms == 0 {
             return None;
         }
-        Some(record.last_failure_ms.saturating_add(timeout_ms))
+        Some(instance_history.last_failure_ms.saturating_add(timeout_ms))
     }
 
     /// The next time at which an override, a fencing attempt, a failure, a retry pause or a trial expires. The leader
@@ -88,11 +90,13 @@ impl State {
                 expiry_times_ms.push(attempt.deadline_ms);
             }
         }
-        for (key, record) in &self.history {
-            expiry_times_ms.extend(self.failure_expiry_ms(key, record));
-            let awaits_retry = record.fail_count > 0 && record.start_failed && record.retry_ms > self.now_ms;
+        for (key, instance_history) in &self.history {
+            expiry_times_ms.extend(self.failure_expiry_ms(key, instance_history));
+            let awaits_retry = instance_history.fail_count > 0
+                && instance_history.start_failed
+                && instance_history.retry_ms > self.now_ms;
             if awaits_retry && self.current_definition(&key.instance.resource).is_some() {
-                expiry_times_ms.push(record.retry_ms);
+                expiry_times_ms.push(instance_history.retry_ms);
             }
         }
         for (name, node) in &self.nodes {

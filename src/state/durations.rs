@@ -56,16 +56,16 @@ impl State {
         if self.feature_level < RELOAD_FEATURE_LEVEL {
             return;
         }
-        let samples = self.durations.entry(resource.clone()).or_default().entry(action).or_default();
-        samples.push(u32::try_from(duration_ms).unwrap_or(u32::MAX));
-        let surplus_count = samples.len().saturating_sub(MAX_DURATION_SAMPLES);
-        samples.drain(..surplus_count);
+        let durations_ms = self.durations.entry(resource.clone()).or_default().entry(action).or_default();
+        durations_ms.push(u32::try_from(duration_ms).unwrap_or(u32::MAX));
+        let surplus_count = durations_ms.len().saturating_sub(MAX_DURATION_SAMPLES);
+        durations_ms.drain(..surplus_count);
     }
 
     /// The longest recorded duration of this action on this resource, if any is recorded.
     pub fn longest_duration(&self, resource: &ResourceId, action: ActionKind) -> Option<Duration> {
-        let longest = self.durations.get(resource)?.get(&action)?.iter().max()?;
-        Some(Duration::from_millis((*longest).into()))
+        let longest_ms = self.durations.get(resource)?.get(&action)?.iter().max()?;
+        Some(Duration::from_millis((*longest_ms).into()))
     }
 
     /// The duration of the slowest recorded attempt that fenced this node successfully, if there is one.

@@ -55,7 +55,7 @@ impl State {
 
     /// The resources whose history has a failure. A resource occurs once for each such record.
     pub(crate) fn failed_resources(&self) -> impl Iterator<Item = &ResourceId> {
-        self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource)
+        self.history.iter().filter(|(_, history)| history.fail_count > 0).map(|(key, _)| &key.instance.resource)
     }
 
     /// Whether the target was accepted after the log entry with this index.

@@ -52,10 +52,11 @@ pub enum Refusal {
     OverLimit {
         resource: ResourceId,
     },
-    /// A precondition of the assignment does not hold yet. `fact` describes it.
+    /// A precondition of the assignment does not hold yet. `precondition` describes it.
     #[serde(rename = "FactMissing")]
     PreconditionNotMet {
-        fact: String,
+        #[serde(rename = "fact")]
+        precondition: String,
     },
     NotProbed {
         resource: ResourceId,
@@ -132,7 +133,7 @@ impl fmt::Display for Refusal {
             Self::NotAssigned { key } => write!(f, "{key} is not assigned (any more)"),
             Self::LimitReached { resource, limit } => write!(f, "{resource} already runs as often as it may ({limit})"),
             Self::OverLimit { resource } => write!(f, "more copies of {resource} run than its limits allow"),
-            Self::PreconditionNotMet { fact } => write!(f, "{fact} must be true first"),
+            Self::PreconditionNotMet { precondition } => write!(f, "{precondition} must be true first"),
             Self::NotProbed { resource, node } => write!(f, "{node} has not said yet whether {resource} runs there"),
             Self::WrongPhase { key } => write!(f, "{key} is not in the right phase for that"),
             Self::StaleObservation => f.write_str("the observation is older than the last change"),

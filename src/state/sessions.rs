@@ -104,16 +104,16 @@ mod tests {
 
         #[test]
         fn a_link_opens_one_session_in_time_and_a_cookie_opens_none(attempts in prop::collection::vec((0..4_u8, 1..4_u8, 0..9_u64), 0..9)) {
-            let (secret, mut sessions, mut now, mut was_opened) = (|number: u8| Digest::of(&[number]), Sessions::default(), 0, false);
+            let (secret, mut sessions, mut now_ms, mut was_opened) = (|number: u8| Digest::of(&[number]), Sessions::default(), 0, false);
             let (user, author) = Default::default();
             let session = Session { user, author, node: "n1".into(), may_act: true, created_ms: 0, link_ends_ms: Some(10), ends_ms: 30 };
-            sessions.apply(&SessionChange::CreateLink { link: secret(0), session }, now).unwrap();
-            for (link, cookie, pause) in attempts {
-                now += pause;
-                let is_opened = sessions.apply(&SessionChange::RedeemLink { link: secret(link), cookie: secret(cookie) }, now).is_ok();
-                prop_assert_eq!(is_opened, link == 0 && now < 10 && !was_opened);
+            sessions.apply(&SessionChange::CreateLink { link: secret(0), session }, now_ms).unwrap();
+            for (link, cookie, pause_ms) in attempts {
+                now_ms += pause_ms;
+                let is_opened = sessions.apply(&SessionChange::RedeemLink { link: secret(link), cookie: secret(cookie) }, now_ms).is_ok();
+                prop_assert_eq!(is_opened, link == 0 && now_ms < 10 && !was_opened);
                 was_opened |= is_opened;
-                prop_assert_eq!(sessions.valid_sessions(now).count(), usize::from(now < if was_opened { 30 } else { 10 }));
+                prop_assert_eq!(sessions.valid_sessions(now_ms).count(), usize::from(now_ms < if was_opened { 30 } else { 10 }));
             }
         }
     }

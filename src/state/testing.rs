@@ -43,8 +43,8 @@ impl std::fmt::Debug for TestCluster {
                 claim.failure.as_ref().map(|failure| failure.kind)
             )?;
         }
-        for (key, record) in &self.state.history {
-            writeln!(f, "{key} failed {} moved {}", record.fail_count, record.moved)?;
+        for (key, history) in &self.state.history {
+            writeln!(f, "{key} failed {} moved {}", history.fail_count, history.moved)?;
         }
         let overrides: Vec<_> =
             self.state.overrides.values().map(|override_| (&override_.scope, &override_.kind)).collect();
@@ -137,7 +137,7 @@ impl TestCluster {
                 timeout: Duration::from_secs(20),
                 on_fail: OnFail::Restart,
             };
-            let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|op| (op, operation.clone()));
+            let operations = [OpName::Start, OpName::Stop, OpName::Monitor].map(|op_name| (op_name, operation.clone()));
             let resource = Resource {
                 params: BTreeMap::from([("state".to_owned(), format!("/run/{name}"))]),
                 operations: operations.into(),
@@ -293,7 +293,7 @@ impl TestCluster {
     }
 
     pub fn add_history(&mut self, key_text: &str, fail_count: u32) -> &mut OperationHistory {
-        let record = OperationHistory {
+        let history = OperationHistory {
             at_ms: self.state.now_ms,
             duration_ms: 1,
             fail_count,
@@ -301,7 +301,7 @@ impl TestCluster {
             last_failure: "failed".into(),
             ..OperationHistory::new(ActionKind::Monitor, ExecStatus::Exited(1))
         };
-        self.state.history.insert(claim_key(key_text), record);
+        self.state.history.insert(claim_key(key_text), history);
         self.state.history.get_mut(&claim_key(key_text)).unwrap()
     }
 

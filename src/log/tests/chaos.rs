@@ -5,7 +5,7 @@
 //! answered `Unknown` may be in it, but only once.
 
 use super::super::types::RaftEntry;
-use super::{FaultRng, InMemoryTransport, LogConfig, LogTestCluster, eventually, marker_command};
+use super::{FaultRng, InMemoryTransport, LogConfig, LogTestCluster, marker_command, wait_until};
 use crate::RaftLog;
 use crate::log_file::LOG_FILE;
 use hafen_state::Command;
@@ -30,21 +30,21 @@ enum ProposalOutcome {
 
 async fn run_client(
     cluster: Arc<LogTestCluster>,
-    number: u64,
-    stop: Arc<AtomicBool>,
+    client_number: u64,
+    should_stop: Arc<AtomicBool>,
 ) -> Vec<(String, ProposalOutcome)> {
     let mut outcomes = Vec::new();
     for round in 0.. {
-        if stop.load(Ordering::SeqCst) {
+        if should_stop.load(Ordering::SeqCst) {
             break;
         }
-        let name = NODE_NAMES[(number + round) as usize % NODE_NAMES.len()];
-        let node = cluster.net.nodes.lock().expect("lock").get(name).cloned();
+        let name = NODE_NAMES[(client_number + round) as usize % NODE_NAMES.len()];
+        let node = cluster.network.nodes.lock().expect("lock").get(name).cloned();
         let Some(node): Option<RaftLog<InMemoryTransport>> = node else {
             tokio::time::sleep(Duration::from_millis(5)).await;
             continue;
         };
-        let text = format!("c{number}r{round}");
+        let text = format!("c{client_number}r{round}");
         let outcome = match node.propose(marker_command(&text)).await {
             Ok(applied) => ProposalOutcome::Committed(applied.index.0),
             Err(ProposeError::NoLeader) => ProposalOutcome::NotCommitted,
@@ -61,17 +61,17 @@ async fn lose_power(cluster: &LogTestCluster, name: &str) {
     cluster.isolate(name);
     let path = cluster.path(name).join(LOG_FILE);
     // A power loss is instantaneous, a copy is not. So use only a copy during which the file did not change.
-    let mut image = std::fs::read(&path).expect("reads");
+    let mut file_bytes = std::fs::read(&path).expect("reads");
     loop {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        let reread = std::fs::read(&path).expect("reads");
-        if reread == image {
+        let reread_bytes = std::fs::read(&path).expect("reads");
+        if reread_bytes == file_bytes {
             break;
         }
-        image = reread;
+        file_bytes = reread_bytes;
     }
     cluster.stop(name).await;
-    std::fs::write(&path, image).expect("writes");
+    std::fs::write(&path, file_bytes).expect("writes");
     cluster.start(name).await;
 }
 
@@ -91,7 +91,7 @@ async fn inject_fault(cluster: &LogTestCluster, rng: &mut FaultRng) {
         _ => lose_power(cluster, name).await,
     }
     tokio::time::sleep(Duration::from_millis(100 + 100 * rng.roll(8) as u64)).await;
-    cluster.heal();
+    cluster.reconnect_all();
     tokio::time::sleep(Duration::from_millis(50 * rng.roll(8) as u64)).await;
 }
 
@@ -115,35 +115,39 @@ async fn proposal_results_match_the_log_under_random_faults() {
     let config =
         LogConfig { snapshot_after_entries: 1_000_000, propose_timeout: Duration::from_secs(1), ..super::TEST_CONFIG };
     let cluster = Arc::new(LogTestCluster::with_voters(&NODE_NAMES, config).await);
-    let stop = Arc::new(AtomicBool::new(false));
-    let clients: Vec<_> =
-        (0..CLIENT_COUNT).map(|n| tokio::spawn(run_client(cluster.clone(), n, stop.clone()))).collect();
+    let should_stop = Arc::new(AtomicBool::new(false));
+    let clients: Vec<_> = (0..CLIENT_COUNT)
+        .map(|client_number| tokio::spawn(run_client(cluster.clone(), client_number, should_stop.clone())))
+        .collect();
     let mut rng = FaultRng(u64::from(std::process::id()));
     for _ in 0..FAULT_COUNT {
         inject_fault(&cluster, &mut rng).await;
     }
-    stop.store(true, Ordering::SeqCst);
+    should_stop.store(true, Ordering::SeqCst);
     let mut outcomes = Vec::new();
     for client in clients {
         outcomes.extend(client.await.expect("ends"));
     }
     let leader = cluster.leader().await;
-    eventually("the end", || {
+    wait_until("the end", || {
         let log = cluster.node(leader.as_str());
         log.leadership().applied_index == log.leadership().last_log_index
     })
     .await;
     cluster.node(leader.as_str()).propose(marker_command("the end")).await.expect("commits");
     cluster.wait_for_same_state(&NODE_NAMES).await;
-    let logs = [
+    let indexes_per_node = [
         indexes_by_text(&cluster.node("n1")).await,
         indexes_by_text(&cluster.node("n2")).await,
         indexes_by_text(&cluster.node("n3")).await,
     ];
-    assert!(logs[0] == logs[1] && logs[1] == logs[2], "the logs differ");
-    let mut count = [0; 3];
+    assert!(
+        indexes_per_node[0] == indexes_per_node[1] && indexes_per_node[1] == indexes_per_node[2],
+        "the logs differ"
+    );
+    let mut outcome_counts = [0; 3];
     for (text, outcome) in &outcomes {
-        let indexes = logs[0].get(text).map_or(&[][..], Vec::as_slice);
+        let indexes = indexes_per_node[0].get(text).map_or(&[][..], Vec::as_slice);
         match outcome {
             ProposalOutcome::Committed(index) => assert_eq!(indexes, [*index], "{text} was answered Ok"),
             ProposalOutcome::NotCommitted => {
@@ -151,13 +155,13 @@ async fn proposal_results_match_the_log_under_random_faults() {
             }
             ProposalOutcome::Unknown => assert!(indexes.len() <= 1, "{text} is there twice: {indexes:?}"),
         }
-        count[match outcome {
+        outcome_counts[match outcome {
             ProposalOutcome::Committed(_) => 0,
             ProposalOutcome::NotCommitted => 1,
             ProposalOutcome::Unknown => 2,
         }] += 1;
     }
-    println!("ok {}, never {}, unknown {}", count[0], count[1], count[2]);
-    assert!(count[0] > 50, "hardly anything was committed: {count:?}");
+    println!("ok {}, never {}, unknown {}", outcome_counts[0], outcome_counts[1], outcome_counts[2]);
+    assert!(outcome_counts[0] > 50, "hardly anything was committed: {outcome_counts:?}");
     cluster.stop_all().await;
 }

@@ -42,7 +42,7 @@ impl DiskOp {
     }
 
     /// The part of a write that reaches the disk when the power fails during it.
-    fn torn(&self) -> Option<Self> {
+    fn torn_half(&self) -> Option<Self> {
         match self {
             Self::Write(offset, data) if data.len() > 1 => Some(Self::Write(*offset, data[..data.len() / 2].to_vec())),
             Self::Write(..) | Self::SetLen(_) | Self::Sync => None,
@@ -69,7 +69,7 @@ impl MemoryBackend {
         Self(Arc::new(Mutex::new(MemoryBackendState { bytes, ..MemoryBackendState::default() })))
     }
 
-    fn failing(op_index: usize, errno: i32) -> Self {
+    fn failing_from_op(op_index: usize, errno: i32) -> Self {
         Self(Arc::new(Mutex::new(MemoryBackendState {
             fails_at: Some((op_index, errno)),
             ..MemoryBackendState::default()
@@ -119,14 +119,14 @@ impl StorageBackend for MemoryBackend {
     }
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         let mut state = self.0.lock().expect("lock");
-        let number = state.read_count;
+        let read_number = state.read_count;
         state.read_count += 1;
-        if state.failing_reads.as_ref().is_some_and(|reads| reads.contains(&number)) {
+        if state.failing_reads.as_ref().is_some_and(|reads| reads.contains(&read_number)) {
             return Err(io::Error::from_raw_os_error(EIO));
         }
         let start = usize::try_from(offset).expect("fits");
-        let part = state.bytes.get(start..start + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
-        out.copy_from_slice(part);
+        let stored_bytes = state.bytes.get(start..start + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        out.copy_from_slice(stored_bytes);
         Ok(())
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -157,8 +157,8 @@ impl StorageBackend for MemoryBackend {
 
 fn open_as(dir: &Path, backend: &MemoryBackend, identity: &LogIdentity) -> Result<(LogFile, LoadedLog), LogError> {
     // `Disk` looks in the directory to find out whether the log file exists.
-    let placeholder = if backend.bytes().is_empty() { Vec::new() } else { vec![1] };
-    std::fs::write(dir.join(LOG_FILE), placeholder).expect("writes");
+    let placeholder_bytes = if backend.bytes().is_empty() { Vec::new() } else { vec![1] };
+    std::fs::write(dir.join(LOG_FILE), placeholder_bytes).expect("writes");
     LogFile::open_with(dir, identity, |builder, _| builder.create_with_backend(backend.clone()))
 }
 
@@ -175,7 +175,7 @@ fn recovered_identity() -> LogIdentity {
 #[derive(Debug, Clone, PartialEq, Default)]
 struct LogContent {
     /// The log must not be used again. The other fields are then empty.
-    is_retired: bool,
+    is_halted_permanently: bool,
     generation: u64,
     vote: Option<Vote>,
     purged: Option<openraft::LogId<u64>>,
@@ -189,30 +189,30 @@ fn content_of_image(dir: &Path, image: Vec<u8>) -> Result<LogContent, LogError> 
 
 fn content_of_backend(dir: &Path, backend: &MemoryBackend) -> Result<LogContent, LogError> {
     let mut identity = identity("n1");
-    let opened = match open_as(dir, backend, &identity) {
+    let open_result = match open_as(dir, backend, &identity) {
         Err(LogError::IdentityMismatch { .. }) => {
             identity = recovered_identity();
             open_as(dir, backend, &identity)
         }
         other => other,
     };
-    let (disk, loaded) = opened?;
-    if loaded.permanent_halt_reason.is_some() {
-        return Ok(LogContent { is_retired: true, ..LogContent::default() });
+    let (log_file, loaded_log) = open_result?;
+    if loaded_log.permanent_halt_reason.is_some() {
+        return Ok(LogContent { is_halted_permanently: true, ..LogContent::default() });
     }
-    let entries = disk.read(0..=u64::MAX)?;
-    let bytes = |entry: &RaftEntry| postcard::to_stdvec(entry).expect("encodes");
+    let entries = log_file.read(0..=u64::MAX)?;
+    let encode_entry = |entry: &RaftEntry| postcard::to_stdvec(entry).expect("encodes");
     Ok(LogContent {
-        is_retired: false,
+        is_halted_permanently: false,
         generation: identity.generation,
-        vote: loaded.vote,
-        purged: loaded.purged,
-        entries: entries.iter().map(bytes).collect(),
-        floors: disk.floors().all(),
+        vote: loaded_log.vote,
+        purged: loaded_log.purged,
+        entries: entries.iter().map(encode_entry).collect(),
+        floors: log_file.floors().all(),
     })
 }
 
-fn record(term: u64, index: u64, text: &str) -> EncodedEntry {
+fn encoded_entry(term: u64, index: u64, text: &str) -> EncodedEntry {
     let mut entry = RaftEntry::from_app_data(LogProposal::new(None, text.as_bytes().to_vec()).0);
     entry.set_log_id(&log_id(term, 0, index));
     EncodedEntry::encode(&entry).expect("encodes")
@@ -222,29 +222,35 @@ type WriteStep = fn(&mut LogFile) -> Result<(), LogError>;
 
 /// A short series of steps that contains every kind of write.
 const WRITE_STEPS: [WriteStep; 12] = [
-    |disk| disk.save_vote(&Vote::new(1, 7)),
-    |disk| disk.append(&[record(1, 0, "zero"), record(1, 1, "one"), record(1, 2, &"two".repeat(500))]),
-    |disk| {
-        disk.set_committed(Some(log_id(1, 0, 1)));
-        disk.floors().raise(9, &AckedLogPosition::of_voter(&Vote::new(1, 9)));
-        disk.append(&[record(1, 3, "three")])
+    |log_file| log_file.save_vote(&Vote::new(1, 7)),
+    |log_file| {
+        log_file.append(&[
+            encoded_entry(1, 0, "zero"),
+            encoded_entry(1, 1, "one"),
+            encoded_entry(1, 2, &"two".repeat(500)),
+        ])
     },
-    |disk| disk.save_vote(&Vote::new_committed(2, 8)),
-    |disk| disk.truncate(3),
-    |disk| disk.append(&[record(2, 3, "another three"), record(2, 4, &"four".repeat(2000))]),
-    |disk| disk.purge(log_id(1, 0, 1)),
-    |disk| disk.append(&[record(2, 5, "five")]),
-    |disk| disk.save_vote(&Vote::new(3, 7)),
-    |disk| disk.write_recovery(&recovered_identity(), &Vote::new(4, 7), &record(4, 6, "alone"), None),
-    |disk| {
-        disk.write_recovery(
+    |log_file| {
+        log_file.set_committed(Some(log_id(1, 0, 1)));
+        log_file.floors().raise(9, &AckedLogPosition::of_voter(&Vote::new(1, 9)));
+        log_file.append(&[encoded_entry(1, 3, "three")])
+    },
+    |log_file| log_file.save_vote(&Vote::new_committed(2, 8)),
+    |log_file| log_file.truncate(3),
+    |log_file| log_file.append(&[encoded_entry(2, 3, "another three"), encoded_entry(2, 4, &"four".repeat(2000))]),
+    |log_file| log_file.purge(log_id(1, 0, 1)),
+    |log_file| log_file.append(&[encoded_entry(2, 5, "five")]),
+    |log_file| log_file.save_vote(&Vote::new(3, 7)),
+    |log_file| log_file.write_recovery(&recovered_identity(), &Vote::new(4, 7), &encoded_entry(4, 6, "alone"), None),
+    |log_file| {
+        log_file.write_recovery(
             &recovered_identity(),
             &Vote::new(5, 7),
-            &record(5, 9, "alone again"),
+            &encoded_entry(5, 9, "alone again"),
             Some(log_id(2, 0, 8)),
         )
     },
-    |disk| disk.append(&[record(5, 10, "ten")]),
+    |log_file| log_file.append(&[encoded_entry(5, 10, "ten")]),
 ];
 
 fn reverted_error() -> LogError {
@@ -252,21 +258,21 @@ fn reverted_error() -> LogError {
 }
 
 /// The same steps, followed by the record that the log went back in time.
-fn steps_then_retire() -> Vec<WriteStep> {
-    WRITE_STEPS.into_iter().chain([(|disk| disk.halt_permanently(&reverted_error())) as WriteStep]).collect()
+fn write_steps_then_halt() -> Vec<WriteStep> {
+    WRITE_STEPS.into_iter().chain([(|log_file| log_file.halt_permanently(&reverted_error())) as WriteStep]).collect()
 }
 
 /// Runs these steps. Returns all writes, and after each step the number of writes so far and the content of the log.
 fn record_writes(dir: &Path) -> (Vec<DiskOp>, Vec<(usize, LogContent)>) {
     let backend = MemoryBackend::default();
-    let (mut disk, _) = open(dir, &backend).expect("opens");
-    let mut acknowledged = vec![(backend.op_count(), content_of_copy(&backend))];
-    for step in steps_then_retire() {
-        step(&mut disk).expect("writes");
-        acknowledged.push((backend.op_count(), content_of_copy(&backend)));
+    let (mut log_file, _) = open(dir, &backend).expect("opens");
+    let mut acknowledged_steps = vec![(backend.op_count(), content_of_copy(&backend))];
+    for step in write_steps_then_halt() {
+        step(&mut log_file).expect("writes");
+        acknowledged_steps.push((backend.op_count(), content_of_copy(&backend)));
     }
-    assert!(acknowledged.windows(2).all(|pair| pair[0].1 != pair[1].1), "each step changes something");
-    (backend.ops(), acknowledged)
+    assert!(acknowledged_steps.windows(2).all(|pair| pair[0].1 != pair[1].1), "each step changes something");
+    (backend.ops(), acknowledged_steps)
 }
 
 fn content_of_copy(backend: &MemoryBackend) -> LogContent {
@@ -282,20 +288,20 @@ fn image_after<'a>(ops: impl IntoIterator<Item = &'a DiskOp>) -> Vec<u8> {
 
 /// The files that a crash after these operations can leave.
 fn crash_images(ops: &[DiskOp]) -> Vec<Vec<u8>> {
-    let synced = ops.iter().rposition(|op| matches!(op, DiskOp::Sync)).map_or(0, |index| index + 1);
-    let (durable, unsynced) = ops.split_at(synced);
-    let image_with = |surviving_ops: Vec<&DiskOp>| image_after(durable.iter().chain(surviving_ops));
-    let mut images = vec![image_with(Vec::new()), image_with(unsynced.iter().collect())];
-    for left_out in 0..unsynced.len() {
-        images.push(image_with(vec![&unsynced[left_out]]));
+    let synced_op_count = ops.iter().rposition(|op| matches!(op, DiskOp::Sync)).map_or(0, |index| index + 1);
+    let (durable_ops, unsynced_ops) = ops.split_at(synced_op_count);
+    let image_with = |surviving_ops: Vec<&DiskOp>| image_after(durable_ops.iter().chain(surviving_ops));
+    let mut images = vec![image_with(Vec::new()), image_with(unsynced_ops.iter().collect())];
+    for left_out in 0..unsynced_ops.len() {
+        images.push(image_with(vec![&unsynced_ops[left_out]]));
         images.push(image_with(
-            unsynced.iter().enumerate().filter(|(index, _)| *index != left_out).map(|(_, op)| op).collect(),
+            unsynced_ops.iter().enumerate().filter(|(index, _)| *index != left_out).map(|(_, op)| op).collect(),
         ));
     }
-    if let Some((last, before)) = unsynced.split_last()
-        && let Some(torn) = last.torn()
+    if let Some((last_op, earlier_ops)) = unsynced_ops.split_last()
+        && let Some(torn_write) = last_op.torn_half()
     {
-        images.push(image_with(before.iter().chain([&torn]).collect()));
+        images.push(image_with(earlier_ops.iter().chain([&torn_write]).collect()));
     }
     images
 }
@@ -303,44 +309,46 @@ fn crash_images(ops: &[DiskOp]) -> Vec<Vec<u8>> {
 #[test]
 fn a_power_loss_keeps_all_acknowledged_writes_and_no_torn_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (ops, acknowledged) = record_writes(dir.path());
-    let first_op = acknowledged[0].0;
-    let mut tried = 0;
-    for crash in first_op..=ops.len() {
-        let done_steps = acknowledged.iter().rposition(|(writes, _)| *writes <= crash).expect("the first");
+    let (ops, acknowledged_steps) = record_writes(dir.path());
+    let first_op = acknowledged_steps[0].0;
+    let mut image_count = 0;
+    for ops_before_crash in first_op..=ops.len() {
+        let done_steps =
+            acknowledged_steps.iter().rposition(|(writes, _)| *writes <= ops_before_crash).expect("the first");
         // The step that the crash interrupted may be complete in the file.
-        let allowed = &acknowledged[done_steps..(done_steps + 2).min(acknowledged.len())];
-        for image in crash_images(&ops[..crash]) {
-            let actual =
-                content_of_image(dir.path(), image).unwrap_or_else(|error| panic!("after {crash} writes: {error}"));
+        let allowed_steps = &acknowledged_steps[done_steps..(done_steps + 2).min(acknowledged_steps.len())];
+        for image in crash_images(&ops[..ops_before_crash]) {
+            let actual_content = content_of_image(dir.path(), image)
+                .unwrap_or_else(|error| panic!("after {ops_before_crash} writes: {error}"));
             assert!(
-                allowed.iter().any(|(_, content)| *content == actual),
-                "after {crash} writes, step {done_steps}: {actual:?}"
+                allowed_steps.iter().any(|(_, content)| *content == actual_content),
+                "after {ops_before_crash} writes, step {done_steps}: {actual_content:?}"
             );
-            tried += 1;
+            image_count += 1;
         }
     }
-    eprintln!("{} writes, {tried} images", ops.len());
-    assert!(tried > 100, "{tried}");
+    eprintln!("{} writes, {image_count} images", ops.len());
+    assert!(image_count > 100, "{image_count}");
 }
 
 #[test]
 fn a_disk_failure_stops_acknowledgements_and_keeps_earlier_writes() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (ops, acknowledged) = record_writes(dir.path());
+    let (ops, acknowledged_steps) = record_writes(dir.path());
     for errno in [EIO, 28, 30] {
-        for fails_at in acknowledged[0].0..ops.len() {
-            let backend = MemoryBackend::failing(fails_at, errno);
-            let (mut disk, _) = open(dir.path(), &backend).expect("opens");
-            let done_steps = steps_then_retire().iter().take_while(|step| step(&mut disk).is_ok()).count();
-            let max_done_steps = acknowledged.iter().rposition(|(writes, _)| *writes <= fails_at).expect("the first");
+        for fails_at in acknowledged_steps[0].0..ops.len() {
+            let backend = MemoryBackend::failing_from_op(fails_at, errno);
+            let (mut log_file, _) = open(dir.path(), &backend).expect("opens");
+            let done_steps = write_steps_then_halt().iter().take_while(|step| step(&mut log_file).is_ok()).count();
+            let max_done_steps =
+                acknowledged_steps.iter().rposition(|(writes, _)| *writes <= fails_at).expect("the first");
             assert!(done_steps <= max_done_steps, "write {fails_at} failed, and step {done_steps} was acknowledged");
-            drop(disk);
-            let actual = content_of_image(dir.path(), backend.bytes()).expect("opens");
-            let allowed = &acknowledged[done_steps..(done_steps + 2).min(acknowledged.len())];
+            drop(log_file);
+            let actual_content = content_of_image(dir.path(), backend.bytes()).expect("opens");
+            let allowed_steps = &acknowledged_steps[done_steps..(done_steps + 2).min(acknowledged_steps.len())];
             assert!(
-                allowed.iter().any(|(_, content)| *content == actual),
-                "write {fails_at}, step {done_steps}: {actual:?}"
+                allowed_steps.iter().any(|(_, content)| *content == actual_content),
+                "write {fails_at}, step {done_steps}: {actual_content:?}"
             );
         }
     }
@@ -349,25 +357,28 @@ fn a_disk_failure_stops_acknowledgements_and_keeps_earlier_writes() {
 #[test]
 fn a_read_that_fails_is_an_error_and_never_a_shorter_log() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let running = MemoryBackend::default();
-    let (mut disk, _) = open(dir.path(), &running).expect("opens");
-    WRITE_STEPS.iter().for_each(|step| step(&mut disk).expect("writes"));
-    let unclosed = running.bytes();
-    drop(disk);
-    let mut refused = 0;
-    for image in [unclosed, running.bytes()] {
+    let open_backend = MemoryBackend::default();
+    let (mut log_file, _) = open(dir.path(), &open_backend).expect("opens");
+    WRITE_STEPS.iter().for_each(|step| step(&mut log_file).expect("writes"));
+    let unclosed_image = open_backend.bytes();
+    drop(log_file);
+    let mut refused_count = 0;
+    for image in [unclosed_image, open_backend.bytes()] {
         let backend = MemoryBackend::with_bytes(image.clone());
-        let expected = content_of_backend(dir.path(), &backend).expect("opens");
+        let expected_content = content_of_backend(dir.path(), &backend).expect("opens");
         for read in 0..backend.read_count() {
-            for last in [read, usize::MAX] {
-                match content_of_backend(dir.path(), &MemoryBackend::with_failing_reads(image.clone(), read..=last)) {
-                    Ok(actual) => assert_eq!(actual, expected, "read {read}"),
-                    Err(_) => refused += 1,
+            for last_failing_read in [read, usize::MAX] {
+                match content_of_backend(
+                    dir.path(),
+                    &MemoryBackend::with_failing_reads(image.clone(), read..=last_failing_read),
+                ) {
+                    Ok(actual_content) => assert_eq!(actual_content, expected_content, "read {read}"),
+                    Err(_) => refused_count += 1,
                 }
             }
         }
     }
-    assert!(refused > 10, "{refused}");
+    assert!(refused_count > 10, "{refused_count}");
 }
 
 /// The positions to test in a file: the whole header, and a part of the rest. The step is odd, so it divides no page
@@ -380,59 +391,62 @@ fn test_offsets(len: usize) -> impl Iterator<Item = usize> {
 fn a_flipped_byte_is_found_or_changes_nothing() {
     let dir = tempfile::tempdir().expect("temp dir");
     let backend = MemoryBackend::default();
-    let (mut disk, _) = open(dir.path(), &backend).expect("opens");
-    WRITE_STEPS.iter().for_each(|step| step(&mut disk).expect("writes"));
-    let running = backend.bytes();
-    drop(disk);
-    let closed = backend.bytes();
-    let expected = content_of_image(dir.path(), closed.clone()).expect("opens");
-    let before = MemoryBackend::default();
-    let (mut disk, _) = open(dir.path(), &before).expect("opens");
-    WRITE_STEPS.iter().take(WRITE_STEPS.len() - 1).for_each(|step| step(&mut disk).expect("writes"));
-    let before = before.bytes();
-    drop(disk);
-    let without_the_last = content_of_image(dir.path(), before).expect("opens");
-    let (mut detected, mut went_back) = (0, 0);
-    for offset in test_offsets(closed.len()) {
+    let (mut log_file, _) = open(dir.path(), &backend).expect("opens");
+    WRITE_STEPS.iter().for_each(|step| step(&mut log_file).expect("writes"));
+    let unclosed_image = backend.bytes();
+    drop(log_file);
+    let closed_image = backend.bytes();
+    let expected_content = content_of_image(dir.path(), closed_image.clone()).expect("opens");
+    let shorter_backend = MemoryBackend::default();
+    let (mut log_file, _) = open(dir.path(), &shorter_backend).expect("opens");
+    WRITE_STEPS.iter().take(WRITE_STEPS.len() - 1).for_each(|step| step(&mut log_file).expect("writes"));
+    let shorter_image = shorter_backend.bytes();
+    drop(log_file);
+    let content_without_last_step = content_of_image(dir.path(), shorter_image).expect("opens");
+    let (mut detected_count, mut lost_write_count) = (0, 0);
+    for offset in test_offsets(closed_image.len()) {
         let bit = 1 << (offset % 8);
-        let mut corrupted = closed.clone();
-        corrupted[offset] ^= bit;
-        match content_of_image(dir.path(), corrupted) {
-            Ok(actual) => assert_eq!(actual, expected, "byte {offset}"),
-            Err(_) => detected += 1,
+        let mut corrupted_image = closed_image.clone();
+        corrupted_image[offset] ^= bit;
+        match content_of_image(dir.path(), corrupted_image) {
+            Ok(actual_content) => assert_eq!(actual_content, expected_content, "byte {offset}"),
+            Err(_) => detected_count += 1,
         }
         // In a file that was not closed, a damaged last transaction can look like one that the crash tore.
-        let mut corrupted = running.clone();
-        corrupted[offset] ^= bit;
-        match content_of_image(dir.path(), corrupted) {
-            Ok(actual) if actual == expected => {}
-            Ok(older) => {
-                assert_eq!(older, without_the_last, "byte {offset}");
-                went_back += 1;
+        let mut corrupted_image = unclosed_image.clone();
+        corrupted_image[offset] ^= bit;
+        match content_of_image(dir.path(), corrupted_image) {
+            Ok(actual_content) if actual_content == expected_content => {}
+            Ok(older_content) => {
+                assert_eq!(older_content, content_without_last_step, "byte {offset}");
+                lost_write_count += 1;
             }
             Err(_) => {}
         }
     }
-    eprintln!("{} bytes: {detected} flips refused; of an unclosed file {went_back} cost the last write", closed.len());
-    assert!(detected > 0);
+    eprintln!(
+        "{} bytes: {detected_count} flips refused; of an unclosed file {lost_write_count} cost the last write",
+        closed_image.len()
+    );
+    assert!(detected_count > 0);
 }
 
 #[test]
 fn a_file_cut_at_any_length_is_refused_or_whole() {
     let dir = tempfile::tempdir().expect("temp dir");
     let backend = MemoryBackend::default();
-    let (mut disk, _) = open(dir.path(), &backend).expect("opens");
-    WRITE_STEPS.iter().for_each(|step| step(&mut disk).expect("writes"));
-    drop(disk);
+    let (mut log_file, _) = open(dir.path(), &backend).expect("opens");
+    WRITE_STEPS.iter().for_each(|step| step(&mut log_file).expect("writes"));
+    drop(log_file);
     let bytes = backend.bytes();
-    let expected = content_of_image(dir.path(), bytes.clone()).expect("opens");
-    let mut refused = 0;
+    let expected_content = content_of_image(dir.path(), bytes.clone()).expect("opens");
+    let mut refused_count = 0;
     // Skip length 0: an empty file counts as a new log, and only the other voters can detect the loss.
     for length in test_offsets(bytes.len()).skip(1) {
         match content_of_image(dir.path(), bytes[..length].to_vec()) {
-            Ok(actual) => assert_eq!(actual, expected, "{length} bytes"),
-            Err(_) => refused += 1,
+            Ok(actual_content) => assert_eq!(actual_content, expected_content, "{length} bytes"),
+            Err(_) => refused_count += 1,
         }
     }
-    assert!(refused > 300, "{refused}");
+    assert!(refused_count > 300, "{refused_count}");
 }

@@ -4,7 +4,7 @@ use super::super::error::LogError;
 use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::store::{HaltSignal, RaftLogStore};
 use super::super::types::{LogProposal, RaftEntry, SerdeBytes, SnapshotMeta, StorageError, TypeConfig};
-use super::{LogTestCluster, TEST_CONFIG, eventually, identity, marker_command};
+use super::{LogTestCluster, TEST_CONFIG, identity, marker_command, wait_until};
 use crate::log_file::{LOG_FILE, LogFile, TEMP_LOG_COPY_FILE};
 use crate::state_machine::{LogStateMachine, StatePublisher};
 use hafen_model::LogIndex;
@@ -33,10 +33,10 @@ impl StoreBuilder<TypeConfig, RaftLogStore, LogStateMachine, tempfile::TempDir> 
         let dir = tempfile::tempdir().expect("temp dir");
         let halt = HaltSignal::new();
         let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
-        let machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt).expect("opens");
+        let state_machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt).expect("opens");
         // The suite purges entries without writing a snapshot, so pretend that a snapshot contains everything.
-        let everything = watch::channel(Some(log_id(u64::MAX, 0, u64::MAX))).1;
-        Ok((dir, store.with_snapshot_end(everything), machine))
+        let snapshot_of_all_entries = watch::channel(Some(log_id(u64::MAX, 0, u64::MAX))).1;
+        Ok((dir, store.with_snapshot_end(snapshot_of_all_entries), state_machine))
     }
 }
 
@@ -65,21 +65,21 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 3).await;
     let path = dir.path().join(LOG_FILE);
-    let inode = || path.metadata().expect("is there").ino();
-    let (before, bytes) = (inode(), std::fs::read(&path).expect("reads"));
+    let current_inode = || path.metadata().expect("is there").ino();
+    let (inode_before, bytes) = (current_inode(), std::fs::read(&path).expect("reads"));
     let old_file = std::fs::File::open(&path).expect("opens");
     // An unfinished copy, as a power loss during a start leaves it.
     std::fs::write(dir.path().join(TEMP_LOG_COPY_FILE), "half of a lo").expect("writes");
     fill_log(dir.path(), 4).await;
-    assert_ne!(inode(), before);
+    assert_ne!(current_inode(), inode_before);
     assert!(!dir.path().join(TEMP_LOG_COPY_FILE).exists());
     let mut old_bytes = Vec::new();
     (&old_file).read_to_end(&mut old_bytes).expect("reads");
     assert!(old_bytes == bytes, "the old file was written to");
     // `read_identity` runs before a start and also writes to the file, so it must copy the file too.
-    let before = inode();
+    let inode_before = current_inode();
     assert_eq!(LogFile::read_identity(dir.path()), Ok(Some(identity("n1"))));
-    assert_ne!(inode(), before);
+    assert_ne!(current_inode(), inode_before);
 }
 
 #[tokio::test]
@@ -102,23 +102,23 @@ async fn a_flipped_byte_in_an_entry_makes_opening_fail() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 40).await;
     let path = dir.path().join(LOG_FILE);
-    let original = std::fs::read(&path).expect("reads");
+    let original_bytes = std::fs::read(&path).expect("reads");
     for marker in [b"marker-0!".as_slice(), b"marker-17!", b"marker-40!"] {
-        let mut corrupted = original.clone();
-        let mut flips = 0;
-        for offset in 0..corrupted.len() - marker.len() {
-            if &original[offset..offset + marker.len()] == marker {
-                corrupted[offset] ^= 0x20;
-                flips += 1;
+        let mut corrupted_bytes = original_bytes.clone();
+        let mut flip_count = 0;
+        for offset in 0..corrupted_bytes.len() - marker.len() {
+            if &original_bytes[offset..offset + marker.len()] == marker {
+                corrupted_bytes[offset] ^= 0x20;
+                flip_count += 1;
             }
         }
-        assert!(flips > 0, "the entry is in the file");
-        std::fs::write(&path, &corrupted).expect("writes");
+        assert!(flip_count > 0, "the entry is in the file");
+        std::fs::write(&path, &corrupted_bytes).expect("writes");
         let error = open_error(dir.path(), "n1").expect("is refused");
         assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
         assert!(error.to_string().contains("join this node under a new name"), "{error}");
     }
-    std::fs::write(&path, &original).expect("writes");
+    std::fs::write(&path, &original_bytes).expect("writes");
     assert_eq!(open_error(dir.path(), "n1"), None);
 }
 
@@ -127,9 +127,9 @@ async fn a_file_cut_short_is_refused() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 40).await;
     let path = dir.path().join(LOG_FILE);
-    let original = std::fs::read(&path).expect("reads");
-    for length in [1, 100, 4096, original.len() / 2] {
-        std::fs::write(&path, &original[..length]).expect("writes");
+    let original_bytes = std::fs::read(&path).expect("reads");
+    for length in [1, 100, 4096, original_bytes.len() / 2] {
+        std::fs::write(&path, &original_bytes[..length]).expect("writes");
         assert!(open_error(dir.path(), "n1").is_some(), "{length} bytes");
     }
 }
@@ -148,12 +148,12 @@ async fn another_identity_and_a_second_daemon_are_refused() {
 #[derive(Debug)]
 struct FillableDisk {
     file: FileBackend,
-    full: Arc<AtomicBool>,
+    is_full: Arc<AtomicBool>,
 }
 
 impl FillableDisk {
     fn check_space(&self) -> io::Result<()> {
-        if self.full.load(Ordering::SeqCst) { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) }
+        if self.is_full.load(Ordering::SeqCst) { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) }
     }
 }
 
@@ -196,19 +196,19 @@ impl StorageBackend for FillableDisk {
 #[tokio::test]
 async fn a_full_disk_stops_acknowledging_for_good_and_loses_nothing() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (halt, full) = (HaltSignal::new(), Arc::new(AtomicBool::new(false)));
-    let disk_full = full.clone();
-    let (disk, loaded) = LogFile::open_with(dir.path(), &identity("n1"), move |builder, path| {
+    let (halt, is_full) = (HaltSignal::new(), Arc::new(AtomicBool::new(false)));
+    let backend_is_full = is_full.clone();
+    let (log_file, loaded_log) = LogFile::open_with(dir.path(), &identity("n1"), move |builder, path| {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        builder.create_with_backend(FillableDisk { file: FileBackend::new(file)?, full: disk_full })
+        builder.create_with_backend(FillableDisk { file: FileBackend::new(file)?, is_full: backend_is_full })
     })
     .expect("opens");
-    let mut store = RaftLogStore::from_file(disk, loaded, &halt).expect("starts");
+    let mut store = RaftLogStore::from_file(log_file, loaded_log, &halt).expect("starts");
     store.blocking_append([entry(0, "a"), entry(1, "b")]).await.expect("appends");
-    full.store(true, Ordering::SeqCst);
+    is_full.store(true, Ordering::SeqCst);
     store.blocking_append([entry(2, "c")]).await.expect_err("is full");
     assert!(matches!(halt.get(), Some(LogError::DiskFull { .. })), "{:?}", halt.get());
-    full.store(false, Ordering::SeqCst);
+    is_full.store(false, Ordering::SeqCst);
     store.blocking_append([entry(2, "c")]).await.expect_err("stays stopped");
     store.save_vote(&openraft::Vote::new(3, 1)).await.expect_err("stays stopped");
     store.close().await;
@@ -224,24 +224,24 @@ async fn acknowledged_writes_survive_a_power_loss() {
     for index in 0..20 {
         store.blocking_append([entry(index, "x")]).await.expect("appends");
         store.save_vote(&openraft::Vote::new(index + 1, 7)).await.expect("votes");
-        let image = copy_of_files(dir.path());
-        let mut crashed =
-            RaftLogStore::open(image.path(), &identity("n1"), &HaltSignal::new()).expect("opens the image");
-        assert_eq!(crashed.get_log_state().await.expect("reads").last_log_id, Some(log_id(1, 0, index)));
-        assert_eq!(crashed.read_vote().await.expect("reads"), Some(openraft::Vote::new(index + 1, 7)));
+        let copy_dir = copy_of_files(dir.path());
+        let mut store_after_crash =
+            RaftLogStore::open(copy_dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens the image");
+        assert_eq!(store_after_crash.get_log_state().await.expect("reads").last_log_id, Some(log_id(1, 0, index)));
+        assert_eq!(store_after_crash.read_vote().await.expect("reads"), Some(openraft::Vote::new(index + 1, 7)));
     }
 }
 
 /// A copy of the files as they are on disk at this moment, without closing them.
 fn copy_of_files(dir: &Path) -> tempfile::TempDir {
-    let image = tempfile::tempdir().expect("temp dir");
+    let copy_dir = tempfile::tempdir().expect("temp dir");
     for name in [LOG_FILE, SNAPSHOT_FILE] {
-        match std::fs::copy(dir.join(name), image.path().join(name)) {
+        match std::fs::copy(dir.join(name), copy_dir.path().join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => panic!("{error}"),
             Ok(_) | Err(_) => {}
         }
     }
-    image
+    copy_dir
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -250,103 +250,109 @@ async fn nothing_is_purged_before_the_snapshot_that_holds_it_is_durable_and_noth
     fill_log(dir.path(), 5).await;
     let halt = HaltSignal::new();
     let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
-    let mut machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
-    let mut store = store.with_snapshot_end(machine.watch_snapshot_end());
+    let mut state_machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
+    let mut store = store.with_snapshot_end(state_machine.watch_snapshot_end());
     // Raft does the same when it receives a snapshot that reaches beyond the log: it requests the purge and later
     // writes without waiting for the snapshot to be written.
     store.purge(log_id(1, 0, 9)).await.expect("is queued");
-    let mut later = store.clone();
-    let appended = tokio::spawn(async move { later.blocking_append([entry(10, "after")]).await });
+    let mut later_writer = store.clone();
+    let append_task = tokio::spawn(async move { later_writer.blocking_append([entry(10, "after")]).await });
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    let crashed =
+    let store_after_crash =
         RaftLogStore::open(copy_of_files(dir.path()).path(), &identity("n1"), &HaltSignal::new()).expect("is whole");
-    assert_eq!((crashed.purged(), crashed.position().last), (None, Some(log_id(1, 0, 5))));
+    assert_eq!((store_after_crash.last_purged(), store_after_crash.position().last), (None, Some(log_id(1, 0, 5))));
     let meta = SnapshotMeta { last_log_id: Some(log_id(1, 0, 9)), ..SnapshotMeta::default() };
     let body = SerdeBytes(codec::encode(&hafen_state::State::default()).into());
-    machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
-    appended.await.expect("ends").expect("is written");
-    let after =
+    state_machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
+    append_task.await.expect("ends").expect("is written");
+    let store_after_snapshot =
         RaftLogStore::open(copy_of_files(dir.path()).path(), &identity("n1"), &HaltSignal::new()).expect("is whole");
-    assert_eq!((after.purged(), after.position().last), (Some(log_id(1, 0, 9)), Some(log_id(1, 0, 10))));
+    assert_eq!(
+        (store_after_snapshot.last_purged(), store_after_snapshot.position().last),
+        (Some(log_id(1, 0, 9)), Some(log_id(1, 0, 10)))
+    );
     assert_eq!(halt.get(), None);
     store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purge_whose_snapshot_never_comes_stops_the_node_and_purges_nothing() {
-    for fails in [true, false] {
+    for does_snapshot_fail in [true, false] {
         let dir = tempfile::tempdir().expect("temp dir");
         fill_log(dir.path(), 5).await;
         let halt = HaltSignal::new();
         let store = RaftLogStore::open(dir.path(), &identity("n1"), &halt).expect("opens");
-        let machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
-        let mut store = store.with_snapshot_end(machine.watch_snapshot_end());
+        let state_machine = LogStateMachine::open(dir.path(), StatePublisher::new(), halt.clone()).expect("opens");
+        let mut store = store.with_snapshot_end(state_machine.watch_snapshot_end());
         store.purge(log_id(1, 0, 9)).await.expect("is queued");
         // First case: the snapshot cannot be written. Second case: its writer is gone.
-        if fails {
+        if does_snapshot_fail {
             halt.set(&LogError::DiskFull { path: dir.path().to_path_buf() })
         } else {
-            drop(machine)
+            drop(state_machine)
         }
         store.save_vote(&openraft::Vote::new(3, 1)).await.expect_err("nothing is written any more");
         assert!(halt.get().is_some());
         store.close().await;
-        let again = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens again");
-        assert_eq!((again.purged(), again.position().last), (None, Some(log_id(1, 0, 5))));
+        let reopened_store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens again");
+        assert_eq!((reopened_store.last_purged(), reopened_store.position().last), (None, Some(log_id(1, 0, 5))));
     }
 }
 
 #[tokio::test]
 async fn commands_of_another_term_are_refused_one_by_one() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let mut machine = LogStateMachine::open(dir.path(), StatePublisher::new(), HaltSignal::new()).expect("opens");
+    let mut state_machine = LogStateMachine::open(dir.path(), StatePublisher::new(), HaltSignal::new()).expect("opens");
     let bytes = codec::encode_entry(&hafen_state::Entry { at_ms: 0, commands: marker_command("x") });
     let entry_for_term = |index, term| {
         let mut entry = RaftEntry::from_app_data(LogProposal::new(Some(term), bytes.clone()).0);
         entry.set_log_id(&log_id(4, 0, index));
         entry
     };
-    let answers = machine.apply([entry_for_term(1, 3), entry_for_term(2, 4)]).await.expect("applies");
-    assert_eq!(answers[0], vec![Err(Refusal::NotLeader)]);
-    assert_ne!(answers[1], vec![Err(Refusal::NotLeader)]);
+    let command_results = state_machine.apply([entry_for_term(1, 3), entry_for_term(2, 4)]).await.expect("applies");
+    assert_eq!(command_results[0], vec![Err(Refusal::NotLeader)]);
+    assert_ne!(command_results[1], vec![Err(Refusal::NotLeader)]);
 }
 
 #[tokio::test]
 async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
     let cluster = LogTestCluster::with_voters(&["n1"], TEST_CONFIG).await;
     let n1 = cluster.node("n1");
-    let before = n1.propose(marker_command("before")).await.expect("commits");
+    let applied_before = n1.propose(marker_command("before")).await.expect("commits");
     let proposal = LogProposal::new(None, vec![250, 1, 2, 3]).0;
     n1.inner.raft.client_write(proposal).await.expect_err("cannot be applied");
-    let halted = n1.watch_halt();
-    eventually("the halt", || halted.borrow().is_some()).await;
-    let reason = halted.borrow().clone();
+    let halt_receiver = n1.watch_halt();
+    wait_until("the halt", || halt_receiver.borrow().is_some()).await;
+    let reason = halt_receiver.borrow().clone();
     assert!(matches!(reason, Some(LogError::UndecodableEntry { .. })), "{reason:?}");
     n1.propose(marker_command("after")).await.expect_err("has stopped");
-    assert_eq!(n1.state().index, before.index);
+    assert_eq!(n1.state().index, applied_before.index);
     cluster.stop("n1").await;
     drop(n1);
-    let again = cluster.try_start("n1").await.err();
-    let index = LogIndex(before.index.0 + 1).0;
-    assert!(matches!(again, Some(LogError::UndecodableEntry { index: at, .. }) if at == index), "{again:?}");
+    let restart_error = cluster.try_start("n1").await.err();
+    let index = LogIndex(applied_before.index.0 + 1).0;
+    assert!(
+        matches!(restart_error, Some(LogError::UndecodableEntry { index: reported_index, .. }) if reported_index == index),
+        "{restart_error:?}"
+    );
 }
 
 #[tokio::test]
 async fn an_append_to_a_peer_is_split_by_size_and_old_entries_come_from_disk() {
     let dir = tempfile::tempdir().expect("temp dir");
     let mut store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens");
-    let large = "x".repeat(100_000);
+    let large_text = "x".repeat(100_000);
     for index in 0..30 {
-        store.blocking_append([entry(index, &large)]).await.expect("appends");
+        store.blocking_append([entry(index, &large_text)]).await.expect("appends");
     }
     for _ in 0..2 {
         for start in [0, 7, 29] {
-            let part = store.limited_get_log_entries(start, 30).await.expect("reads");
-            let expected: Vec<u64> = (start..30).take(5).collect();
-            assert_eq!(part.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), expected);
+            let request_entries = store.limited_get_log_entries(start, 30).await.expect("reads");
+            let expected_indexes: Vec<u64> = (start..30).take(5).collect();
+            assert_eq!(request_entries.iter().map(|entry| entry.log_id.index).collect::<Vec<_>>(), expected_indexes);
         }
-        let huge = store.try_get_log_entries(3..=26).await.expect("reads");
-        assert_eq!(huge.len(), 24);
+        let unsplit_entries = store.try_get_log_entries(3..=26).await.expect("reads");
+        assert_eq!(unsplit_entries.len(), 24);
         store.close().await;
         store = RaftLogStore::open(dir.path(), &identity("n1"), &HaltSignal::new()).expect("opens again");
     }

@@ -1,7 +1,7 @@
 //! Tests of voters that start again after the cluster continued on another voter alone.
 
 use super::super::{AwaitedMembers, LogError, RaftLog, RpcKind, SingleNodeRecovery};
-use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, node};
+use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, identity, marker_command, node, wait_until};
 use hafen_model::NodeId;
 use hafen_state::port::Log as _;
 use std::time::Duration;
@@ -20,25 +20,26 @@ async fn recovered_cluster(config: super::LogConfig) -> (LogTestCluster, super::
 }
 
 async fn start_recovered(cluster: &LogTestCluster, next_identity: &super::LogIdentity) -> RaftLog<InMemoryTransport> {
-    let wire = InMemoryTransport { from: NodeId::from("n3"), net: cluster.net.clone() };
-    let log = RaftLog::start(cluster.config, &cluster.path("n3"), next_identity.clone(), wire).await.expect("starts");
-    cluster.net.nodes.lock().expect("lock").insert("n3".into(), log.clone());
+    let transport = InMemoryTransport { from: NodeId::from("n3"), network: cluster.network.clone() };
+    let log =
+        RaftLog::start(cluster.config, &cluster.path("n3"), next_identity.clone(), transport).await.expect("starts");
+    cluster.network.nodes.lock().expect("lock").insert("n3".into(), log.clone());
     log
 }
 
 async fn assert_left_behind(cluster: &LogTestCluster, name: &str) {
-    let halted = cluster.node(name).watch_halt();
-    eventually("that it learns of it", || halted.borrow().is_some()).await;
-    let reason = halted.borrow().clone();
+    let halt_receiver = cluster.node(name).watch_halt();
+    wait_until("that it learns of it", || halt_receiver.borrow().is_some()).await;
+    let reason = halt_receiver.borrow().clone();
     assert!(matches!(reason, Some(LogError::LeftBehind { generation: 2, .. })), "{reason:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_that_returns_learns_of_a_newer_generation_before_it_elects_anybody() {
     let (cluster, next_identity) = recovered_cluster(TEST_CONFIG).await;
-    let survivor = start_recovered(&cluster, &next_identity).await;
-    survivor.propose(marker_command("alone")).await.expect("commits alone");
-    cluster.net.sent_requests.lock().expect("lock").clear();
+    let survivor_log = start_recovered(&cluster, &next_identity).await;
+    survivor_log.propose(marker_command("alone")).await.expect("commits alone");
+    cluster.network.sent_requests.lock().expect("lock").clear();
     for name in ["n1", "n2"] {
         cluster.start(name).await;
     }
@@ -46,14 +47,14 @@ async fn a_majority_that_returns_learns_of_a_newer_generation_before_it_elects_a
         assert_left_behind(&cluster, name).await;
         assert!(!cluster.state(name).tokens.is_empty(), "its state can be read");
     }
-    let requested_votes = cluster
-        .net
+    let has_requested_votes = cluster
+        .network
         .sent_requests
         .lock()
         .expect("lock")
         .iter()
         .any(|(from, kind)| *kind == RpcKind::Vote && from.as_str() != "n3");
-    assert!(!requested_votes, "nobody stood");
+    assert!(!has_requested_votes, "nobody stood");
     // The nodes still know it after a restart, and report it to other nodes that cannot reach the survivor.
     cluster.stop("n1").await;
     cluster.stop("n2").await;
@@ -67,7 +68,7 @@ async fn a_majority_that_returns_learns_of_a_newer_generation_before_it_elects_a
         ),
         "and it cannot go on alone"
     );
-    survivor.propose(marker_command("still alone")).await.expect("the survivor is not disturbed");
+    survivor_log.propose(marker_command("still alone")).await.expect("the survivor is not disturbed");
     cluster.stop_all().await;
 }
 
@@ -78,12 +79,12 @@ async fn a_silent_member_is_named_and_awaited_for_a_limited_time() {
     for name in ["n1", "n2"] {
         cluster.start(name).await;
     }
-    let awaited = cluster.node("n1").watch_awaited_members();
-    let silent = AwaitedMembers::Silent(vec!["n3".into()], Duration::from_secs(2));
-    eventually("that n3 is waited for", || *awaited.borrow() == silent).await;
+    let awaited_receiver = cluster.node("n1").watch_awaited_members();
+    let waiting_for_n3 = AwaitedMembers::Silent(vec!["n3".into()], Duration::from_secs(2));
+    wait_until("that n3 is waited for", || *awaited_receiver.borrow() == waiting_for_n3).await;
     assert_eq!(cluster.view("n1").leadership.leader, None);
     cluster.leader().await;
-    assert_eq!(*awaited.borrow(), AwaitedMembers::Nobody);
+    assert_eq!(*awaited_receiver.borrow(), AwaitedMembers::Nobody);
     // The nodes also stop when they learn of the new generation only after they have elected a leader.
     start_recovered(&cluster, &next_identity).await;
     for name in ["n1", "n2"] {
@@ -103,11 +104,11 @@ async fn a_daemon_that_restarts_beside_a_living_quorum_waits_for_nobody() {
     cluster.node("n1").propose(marker_command("first")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
     let leader = cluster.leader().await;
-    let others: Vec<&str> = THREE_NODES.into_iter().filter(|name| *name != leader.as_str()).collect();
-    cluster.stop(others[0]).await;
-    cluster.stop(others[1]).await;
-    cluster.start(others[1]).await;
-    cluster.node(others[1]).propose(marker_command("second")).await.expect("commits with two of three");
-    assert_eq!(*cluster.node(others[1]).watch_awaited_members().borrow(), AwaitedMembers::Nobody);
+    let followers: Vec<&str> = THREE_NODES.into_iter().filter(|name| *name != leader.as_str()).collect();
+    cluster.stop(followers[0]).await;
+    cluster.stop(followers[1]).await;
+    cluster.start(followers[1]).await;
+    cluster.node(followers[1]).propose(marker_command("second")).await.expect("commits with two of three");
+    assert_eq!(*cluster.node(followers[1]).watch_awaited_members().borrow(), AwaitedMembers::Nobody);
     cluster.stop_all().await;
 }

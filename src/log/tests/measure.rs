@@ -14,18 +14,18 @@ async fn measure_profile(label: &str, config: LogConfig) {
     let leader = cluster.node(leader_name.as_str());
     let mut latencies = Vec::new();
     for round in 0..300 {
-        let start = Instant::now();
+        let started_at = Instant::now();
         leader.propose(marker_command(&format!("r{}", round % 10))).await.expect("commits");
-        latencies.push(start.elapsed());
+        latencies.push(started_at.elapsed());
     }
     latencies.sort();
-    let rate = 300.0 / latencies.iter().sum::<Duration>().as_secs_f64();
+    let commits_per_second = 300.0 / latencies.iter().sum::<Duration>().as_secs_f64();
     println!(
-        "{label}: one client: {rate:.0}/s, p50 {:?}, p99 {:?}",
+        "{label}: one client: {commits_per_second:.0}/s, p50 {:?}, p99 {:?}",
         percentile(&latencies, 50),
         percentile(&latencies, 99)
     );
-    let start = Instant::now();
+    let started_at = Instant::now();
     let clients: Vec<_> = (0..32)
         .map(|_| {
             let leader = leader.clone();
@@ -39,13 +39,13 @@ async fn measure_profile(label: &str, config: LogConfig) {
     for client in clients {
         client.await.expect("ends");
     }
-    println!("{label}: 32 clients: {:.0}/s", 640.0 / start.elapsed().as_secs_f64());
-    let other = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader_name.as_str()).expect("three");
+    println!("{label}: 32 clients: {:.0}/s", 640.0 / started_at.elapsed().as_secs_f64());
+    let follower = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader_name.as_str()).expect("three");
     cluster.isolate(leader_name.as_str());
-    let start = Instant::now();
-    cluster.node(other).propose(marker_command("next")).await.expect("commits");
-    println!("{label}: leader cut to next commit {:?}", start.elapsed());
-    cluster.heal();
+    let started_at = Instant::now();
+    cluster.node(follower).propose(marker_command("next")).await.expect("commits");
+    println!("{label}: leader cut to next commit {:?}", started_at.elapsed());
+    cluster.reconnect_all();
     cluster.stop_all().await;
 }
 
@@ -72,20 +72,20 @@ fn cpu_time() -> Duration {
 async fn measure_idle_cpu_and_restart_time() {
     for (label, config) in [("default", LogConfig::DEFAULT), ("fast", LogConfig::FAST)] {
         let cluster = LogTestCluster::with_voters(&["n1", "n2", "n3"], config).await;
-        let (start, before) = (Instant::now(), cpu_time());
+        let (started_at, cpu_time_before) = (Instant::now(), cpu_time());
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let share = (cpu_time() - before).as_secs_f64() / start.elapsed().as_secs_f64() / 3.0;
-        println!("{label}: {:.2} % of a core per node at rest", share * 100.0);
-        let start = Instant::now();
+        let cpu_share = (cpu_time() - cpu_time_before).as_secs_f64() / started_at.elapsed().as_secs_f64() / 3.0;
+        println!("{label}: {:.2} % of a core per node at rest", cpu_share * 100.0);
+        let started_at = Instant::now();
         cluster.stop_all().await;
-        println!("{label}: stopped three nodes in {:?}", start.elapsed());
-        let start = Instant::now();
+        println!("{label}: stopped three nodes in {:?}", started_at.elapsed());
+        let started_at = Instant::now();
         for name in ["n1", "n2", "n3"] {
             cluster.start(name).await;
         }
         let leader = cluster.leader().await;
         cluster.node(leader.as_str()).propose(marker_command("x")).await.expect("commits");
-        println!("{label}: cold start of three nodes to the first commit {:?}", start.elapsed());
+        println!("{label}: cold start of three nodes to the first commit {:?}", started_at.elapsed());
         cluster.stop_all().await;
     }
 }

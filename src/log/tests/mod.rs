@@ -60,10 +60,10 @@ fn marker_command(text: &str) -> Vec<Command> {
     vec![Command::PutToken { id: u64::from_be_bytes([a, b, c, d, e, f, g, h]), token }]
 }
 
-async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
+async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < WAIT_TIMEOUT, "{description} did not happen");
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "{description} did not happen");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -90,7 +90,7 @@ struct InMemoryNetwork {
     /// Append requests arrive, but their answers are lost.
     drops_append_responses: Mutex<bool>,
     /// Nodes that receive no further entries once their log reaches this index.
-    stalled_at: Mutex<BTreeMap<NodeId, u64>>,
+    stall_indexes: Mutex<BTreeMap<NodeId, u64>>,
     /// The sender and the kind of every attempted request.
     sent_requests: Mutex<BTreeSet<(NodeId, RpcKind)>>,
 }
@@ -98,13 +98,13 @@ struct InMemoryNetwork {
 #[derive(Clone)]
 struct InMemoryTransport {
     from: NodeId,
-    net: Arc<InMemoryNetwork>,
+    network: Arc<InMemoryNetwork>,
 }
 
 impl InMemoryTransport {
     fn can_reach(&self, peer: &NodeId) -> bool {
-        let isolated = self.net.isolated.lock().expect("lock");
-        !isolated.contains(&self.from) && !isolated.contains(peer)
+        let isolated_nodes = self.network.isolated.lock().expect("lock");
+        !isolated_nodes.contains(&self.from) && !isolated_nodes.contains(peer)
     }
 }
 
@@ -116,34 +116,34 @@ impl Transport for InMemoryTransport {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
-        self.net.sent_requests.lock().expect("lock").insert((self.from.clone(), kind));
-        let node = self.net.nodes.lock().expect("lock").get(peer).cloned();
+        self.network.sent_requests.lock().expect("lock").insert((self.from.clone(), kind));
+        let node = self.network.nodes.lock().expect("lock").get(peer).cloned();
         let Some(node) = node.filter(|_| self.can_reach(peer)) else {
             return Err(TransportError::NotSent("cut".to_owned()));
         };
-        let stalls_at = self.net.stalled_at.lock().expect("lock").get(peer).copied();
-        let last = node.inner.store.position().last.map_or(0, |id| id.index);
-        if kind == RpcKind::Append && stalls_at.is_some_and(|index| last >= index) {
+        let stall_index = self.network.stall_indexes.lock().expect("lock").get(peer).copied();
+        let last_index = node.inner.store.position().last.map_or(0, |id| id.index);
+        if kind == RpcKind::Append && stall_index.is_some_and(|index| last_index >= index) {
             return Err(TransportError::NotSent("stalled".to_owned()));
         }
         let delay = match kind {
-            RpcKind::Vote => *self.net.vote_delay.lock().expect("lock"),
+            RpcKind::Vote => *self.network.vote_delay.lock().expect("lock"),
             RpcKind::Append
             | RpcKind::Snapshot
             | RpcKind::Forward
             | RpcKind::AckedPositionQuery
             | RpcKind::Reverted => Duration::ZERO,
         };
-        let answer = tokio::time::timeout(timeout, async {
+        let response = tokio::time::timeout(timeout, async {
             tokio::time::sleep(delay).await;
             node.handle(kind, body).await
         })
         .await;
-        if kind == RpcKind::Append && *self.net.drops_append_responses.lock().expect("lock") {
+        if kind == RpcKind::Append && *self.network.drops_append_responses.lock().expect("lock") {
             return Err(TransportError::Unknown("its answer is lost".to_owned()));
         }
-        match answer {
-            Ok(Ok(answer)) if self.can_reach(peer) => Ok(answer),
+        match response {
+            Ok(Ok(response)) if self.can_reach(peer) => Ok(response),
             Ok(Ok(_)) => Err(TransportError::Unknown("cut meanwhile".to_owned())),
             // Behave like the routes of the daemon: a node of a later generation than the first reports its generation
             // to a foreign sender.
@@ -160,7 +160,7 @@ impl Transport for InMemoryTransport {
 /// The nodes of one test, each with its own data directory.
 struct LogTestCluster {
     dir: tempfile::TempDir,
-    net: Arc<InMemoryNetwork>,
+    network: Arc<InMemoryNetwork>,
     config: LogConfig,
     /// The index of the join of each machine that has replaced another one.
     join_indexes: Mutex<BTreeMap<NodeId, LogIndex>>,
@@ -171,7 +171,7 @@ impl LogTestCluster {
     async fn with_voters(members: &[&str], config: LogConfig) -> Self {
         let cluster = Self {
             dir: tempfile::tempdir().expect("temp dir"),
-            net: Arc::default(),
+            network: Arc::default(),
             config,
             join_indexes: Mutex::default(),
         };
@@ -188,25 +188,25 @@ impl LogTestCluster {
 
     async fn start(&self, name: &str) {
         let log = self.try_start(name).await.expect("starts");
-        self.net.nodes.lock().expect("lock").insert(NodeId::from(name), log);
+        self.network.nodes.lock().expect("lock").insert(NodeId::from(name), log);
     }
 
     async fn try_start(&self, name: &str) -> Result<RaftLog<InMemoryTransport>, super::LogError> {
-        let transport = InMemoryTransport { from: NodeId::from(name), net: self.net.clone() };
+        let transport = InMemoryTransport { from: NodeId::from(name), network: self.network.clone() };
         let joined_at = self.join_indexes.lock().expect("lock").get(name).copied().unwrap_or(LogIndex(0));
         RaftLog::start(LogConfig { joined_at, ..self.config }, &self.path(name), identity(name), transport).await
     }
 
     async fn stop(&self, name: &str) {
-        let log = self.net.nodes.lock().expect("lock").remove(&NodeId::from(name));
+        let log = self.network.nodes.lock().expect("lock").remove(&NodeId::from(name));
         if let Some(log) = log {
             log.shutdown().await;
         }
     }
 
     async fn stop_all(&self) {
-        let all: Vec<NodeId> = self.net.nodes.lock().expect("lock").keys().cloned().collect();
-        for name in all {
+        let running_nodes: Vec<NodeId> = self.network.nodes.lock().expect("lock").keys().cloned().collect();
+        for name in running_nodes {
             self.stop(name.as_str()).await;
         }
     }
@@ -216,15 +216,15 @@ impl LogTestCluster {
     }
 
     fn node(&self, name: &str) -> RaftLog<InMemoryTransport> {
-        self.net.nodes.lock().expect("lock").get(&NodeId::from(name)).cloned().expect("is started")
+        self.network.nodes.lock().expect("lock").get(&NodeId::from(name)).cloned().expect("is started")
     }
 
     fn isolate(&self, name: &str) {
-        self.net.isolated.lock().expect("lock").insert(NodeId::from(name));
+        self.network.isolated.lock().expect("lock").insert(NodeId::from(name));
     }
 
-    fn heal(&self) {
-        self.net.isolated.lock().expect("lock").clear();
+    fn reconnect_all(&self) {
+        self.network.isolated.lock().expect("lock").clear();
     }
 
     fn state(&self, name: &str) -> Arc<State> {
@@ -239,12 +239,12 @@ impl LogTestCluster {
     /// one with the highest term.
     async fn leader(&self) -> NodeId {
         let mut leader = None;
-        eventually("a leader", || {
-            let nodes = self.net.nodes.lock().expect("lock").clone();
-            let isolated = self.net.isolated.lock().expect("lock").clone();
+        wait_until("a leader", || {
+            let nodes = self.network.nodes.lock().expect("lock").clone();
+            let isolated_nodes = self.network.isolated.lock().expect("lock").clone();
             leader = nodes
                 .iter()
-                .filter(|(name, _)| !isolated.contains(*name))
+                .filter(|(name, _)| !isolated_nodes.contains(*name))
                 .map(|(name, log)| (log.leadership(), name.clone()))
                 .filter(|(leadership, _)| leadership.is_self)
                 .max_by_key(|(leadership, _)| leadership.term);
@@ -256,7 +256,7 @@ impl LogTestCluster {
 
     /// Waits until all these members have the same state.
     async fn wait_for_same_state(&self, members: &[&str]) {
-        eventually("agreement", || {
+        wait_until("agreement", || {
             let states: Vec<_> = members.iter().map(|name| self.state(name)).collect();
             states.windows(2).all(|pair| pair[0] == pair[1])
         })

@@ -4,7 +4,7 @@ use super::super::snapshot::SNAPSHOT_FILE;
 use super::super::types::{SerdeBytes, SnapshotMeta};
 use super::super::{LogError, RaftLog, SingleNodeRecovery, read_recovery_generation, store};
 use super::disk::fill_log;
-use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, eventually, identity, marker_command, node};
+use super::{InMemoryTransport, LogTestCluster, TEST_CONFIG, identity, marker_command, node, wait_until};
 use crate::state_machine;
 use hafen_model::NodeId;
 use hafen_state::State;
@@ -23,16 +23,16 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
         n1.propose(marker_command(&format!("r{round}"))).await.expect("commits");
     }
     let metrics = n1.inner.raft.metrics();
-    eventually("a purge", || metrics.borrow().purged.is_some()).await;
+    wait_until("a purge", || metrics.borrow().purged.is_some()).await;
     cluster.stop("n1").await;
     drop(n1);
     let (path, moved_path) = (cluster.path("n1").join(SNAPSHOT_FILE), cluster.path("n1").join("aside"));
     std::fs::rename(&path, &moved_path).expect("renames");
-    let refused = SingleNodeRecovery::prepare(&cluster.path("n1"), &identity("n1"), node("n1")).err();
-    assert!(matches!(refused, Some(LogError::Corrupt { .. })), "{refused:?}");
-    assert_eq!(refused, cluster.try_start("n1").await.err(), "as a start would say");
+    let recovery_error = SingleNodeRecovery::prepare(&cluster.path("n1"), &identity("n1"), node("n1")).err();
+    assert!(matches!(recovery_error, Some(LogError::Corrupt { .. })), "{recovery_error:?}");
+    assert_eq!(recovery_error, cluster.try_start("n1").await.err(), "as a start would say");
     // The failed start may hold the lock of the log for a moment, so retry.
-    eventually("its generation, unchanged", || read_recovery_generation(&cluster.path("n1")) == Ok(Some(1))).await;
+    wait_until("its generation, unchanged", || read_recovery_generation(&cluster.path("n1")) == Ok(Some(1))).await;
     std::fs::rename(&moved_path, &path).expect("renames");
     let recovery = SingleNodeRecovery::prepare(&cluster.path("n1"), &identity("n1"), node("n1")).expect("can go on");
     assert_eq!(recovery.commit().expect("goes on").generation, 2);
@@ -43,18 +43,18 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
 async fn recovery_continues_from_a_snapshot_that_is_ahead_of_the_log() {
     let dir = tempfile::tempdir().expect("temp dir");
     fill_log(dir.path(), 5).await;
-    let published = state_machine::StatePublisher::new();
-    let mut machine =
-        state_machine::LogStateMachine::open(dir.path(), published, store::HaltSignal::new()).expect("opens");
+    let publisher = state_machine::StatePublisher::new();
+    let mut log_state_machine =
+        state_machine::LogStateMachine::open(dir.path(), publisher, store::HaltSignal::new()).expect("opens");
     let meta = SnapshotMeta { last_log_id: Some(log_id(3, 0, 9)), ..SnapshotMeta::default() };
     let body = SerdeBytes(codec::encode(&State::default()).into());
-    machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
-    drop(machine);
+    log_state_machine.install_snapshot(&meta, Box::new(body)).await.expect("installs");
+    drop(log_state_machine);
     let recovery = SingleNodeRecovery::prepare(dir.path(), &identity("n1"), node("n1")).expect("can go on");
-    let recovered = recovery.commit().expect("goes on");
+    let recovered_identity = recovery.commit().expect("goes on");
     for text in ["first", "after another start"] {
-        let transport = InMemoryTransport { from: NodeId::from("n1"), net: Arc::default() };
-        let log = RaftLog::start(TEST_CONFIG, dir.path(), recovered.clone(), transport).await.expect("starts");
+        let transport = InMemoryTransport { from: NodeId::from("n1"), network: Arc::default() };
+        let log = RaftLog::start(TEST_CONFIG, dir.path(), recovered_identity.clone(), transport).await.expect("starts");
         let applied = log.propose(marker_command(text)).await.expect("commits alone");
         assert!(applied.index.0 > 10, "{applied:?}");
         assert_eq!(log.leadership().voters, vec![NodeId::from("n1")]);

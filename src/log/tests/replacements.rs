@@ -3,7 +3,7 @@
 use super::super::network::{RpcKind, SnapshotRequest};
 use super::super::types::{SerdeBytes, SnapshotMeta, Vote};
 use super::super::{RaftRequestError, raft_id};
-use super::{FaultRng, LogConfig, LogTestCluster, TEST_CONFIG, WAIT_TIMEOUT, eventually, marker_command, names, node};
+use super::{FaultRng, LogConfig, LogTestCluster, TEST_CONFIG, WAIT_TIMEOUT, marker_command, names, node, wait_until};
 use crate::floors::AckedLogPositions;
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::port::Log as _;
@@ -38,11 +38,11 @@ impl LogTestCluster {
         &self,
         step: impl AsyncFn(super::RaftLog<super::InMemoryTransport>) -> Result<T, E>,
     ) -> T {
-        let start = Instant::now();
+        let started_at = Instant::now();
         loop {
             match step(self.node(self.leader().await.as_str())).await {
                 Ok(result) => return result,
-                Err(error) => assert!(start.elapsed() < WAIT_TIMEOUT, "{error:?}"),
+                Err(error) => assert!(started_at.elapsed() < WAIT_TIMEOUT, "{error:?}"),
             }
             tokio::time::sleep(TEST_CONFIG.heartbeat_interval).await;
         }
@@ -71,14 +71,14 @@ impl LogTestCluster {
 
     /// Starts a new machine that gets only the first part of the log, and waits until it has that part.
     async fn join_with_partial_log(&self, name: &str) {
-        self.net.stalled_at.lock().expect("lock").insert(name.into(), 1);
+        self.network.stall_indexes.lock().expect("lock").insert(name.into(), 1);
         self.start(name).await;
         self.add_learner(name).await;
-        eventually("the first entries", || self.view(name).leadership.last_log_index > 0).await;
+        wait_until("the first entries", || self.view(name).leadership.last_log_index > 0).await;
     }
 
     fn end_stalls(&self) {
-        self.net.stalled_at.lock().expect("lock").clear();
+        self.network.stall_indexes.lock().expect("lock").clear();
     }
 
     fn assert_running(&self, members: &[&str]) {
@@ -102,12 +102,12 @@ impl LogTestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_first_node_does_not_stand_in_an_old_membership() {
+async fn a_replacement_of_the_first_node_does_not_stand_for_election_in_an_old_membership() {
     let cluster = LogTestCluster::grown_from_single_voter(&THREE_NODES).await;
     cluster.destroy("n1").await;
     cluster.join_with_partial_log("n1").await;
-    for restarts in [false, true] {
-        if restarts {
+    for is_restarted in [false, true] {
+        if is_restarted {
             cluster.stop("n1").await;
             cluster.start("n1").await;
         }
@@ -121,8 +121,8 @@ async fn a_new_first_node_does_not_stand_in_an_old_membership() {
     cluster.wait_for_same_state(&THREE_NODES).await;
     // Now it stands like any other voter.
     let leader = cluster.leader().await;
-    let third = if leader.as_str() == "n2" { "n3" } else { "n2" };
-    cluster.node(third).allow_elections(super::super::Candidacy::Forbidden);
+    let third_voter = if leader.as_str() == "n2" { "n3" } else { "n2" };
+    cluster.node(third_voter).allow_elections(super::super::Candidacy::Forbidden);
     cluster.stop(leader.as_str()).await;
     assert_eq!(cluster.leader().await.as_str(), "n1");
     cluster.stop_all().await;
@@ -131,7 +131,7 @@ async fn a_new_first_node_does_not_stand_in_an_old_membership() {
 hafen_model::found_by!(
     planted_stands_before_join,
     StandsBeforeJoin,
-    a_new_first_node_does_not_stand_in_an_old_membership
+    a_replacement_of_the_first_node_does_not_stand_for_election_in_an_old_membership
 );
 
 /// A machine with a release that does not wait for its own join still forks the log.
@@ -141,12 +141,12 @@ async fn a_forked_leader_halts_no_healthy_node() {
     cluster.destroy("n1").await;
     cluster.join_indexes.lock().expect("lock").clear();
     cluster.join_with_partial_log("n1").await;
-    eventually("the fork", || cluster.view("n1").leadership.is_self).await;
-    let forked = cluster.node("n1");
+    wait_until("the fork", || cluster.view("n1").leadership.is_self).await;
+    let forked_leader = cluster.node("n1");
     for name in ["n2", "n3"] {
-        forked.add_learner(node(name)).await.expect("commits alone");
+        forked_leader.add_learner(node(name)).await.expect("commits alone");
     }
-    forked.propose(marker_command("forked")).await.expect("commits alone");
+    forked_leader.propose(marker_command("forked")).await.expect("commits alone");
     tokio::time::sleep(TEST_CONFIG.election_max * 2).await;
     cluster.assert_running(&["n2", "n3"]);
     cluster.stop("n1").await;
@@ -160,13 +160,16 @@ async fn a_forked_leader_halts_no_healthy_node() {
 async fn damaged_proposals_and_snapshots_halt_no_node() {
     let cluster = LogTestCluster::with_voters(&THREE_NODES, TEST_CONFIG).await;
     let leader = cluster.node(cluster.leader().await.as_str());
-    let damaged = SerdeBytes(vec![1, 0xff, 0xff].into());
-    let proposal =
-        leader.inner.framing.frame(&AckedLogPositions::new(), &(damaged.clone(), 1_000_u64)).expect("encodes");
+    let damaged_bytes = SerdeBytes(vec![1, 0xff, 0xff].into());
+    let proposal = leader
+        .inner
+        .request_codec
+        .frame(&AckedLogPositions::new(), &(damaged_bytes.clone(), 1_000_u64))
+        .expect("encodes");
     leader.handle(RpcKind::Forward, proposal).await.expect("is answered");
     let meta = SnapshotMeta { last_log_id: Some(openraft::testing::log_id(50, 0, 500)), ..SnapshotMeta::default() };
-    let request = SnapshotRequest { vote: Vote::new_committed(50, 7), meta, state: damaged };
-    let snapshot = leader.inner.framing.frame(&AckedLogPositions::new(), &request).expect("encodes");
+    let request = SnapshotRequest { vote: Vote::new_committed(50, 7), meta, state: damaged_bytes };
+    let snapshot = leader.inner.request_codec.frame(&AckedLogPositions::new(), &request).expect("encodes");
     assert!(matches!(leader.handle(RpcKind::Snapshot, snapshot).await, Err(RaftRequestError::Malformed(_))));
     cluster.commit("after").await;
     cluster.wait_for_same_state(&THREE_NODES).await;
@@ -193,7 +196,7 @@ async fn a_voter_that_missed_replacements_neither_halts_nor_leads_the_new_machin
         cluster.start(name).await;
     }
     let term = cluster.view("n3").leadership.term;
-    eventually("elections", || cluster.view("n5").leadership.term > term + 1).await;
+    wait_until("elections", || cluster.view("n5").leadership.term > term + 1).await;
     assert!(!cluster.view("n5").leadership.is_self);
     cluster.assert_running(&FIVE_NODES);
     cluster.stop_all().await;
@@ -203,7 +206,7 @@ async fn a_voter_that_missed_replacements_neither_halts_nor_leads_the_new_machin
 async fn a_leader_finishes_a_joint_membership() {
     let cluster = LogTestCluster::with_voters(&THREE_NODES, TEST_CONFIG).await;
     cluster.interrupt_change(ChangeMembers::RemoveVoters([raft_id(&"n3".into())].into())).await;
-    eventually("two voters", || cluster.view("n2").leadership.voters.len() == 2).await;
+    wait_until("two voters", || cluster.view("n2").leadership.voters.len() == 2).await;
     assert!(!cluster.is_joint("n2"));
     cluster.stop_all().await;
 }
@@ -212,10 +215,10 @@ async fn random_step(cluster: &LogTestCluster, members: &mut Vec<&'static str>, 
     let name = members[rng.roll(members.len())];
     match rng.roll(5) {
         0 if members.len() < FIVE_NODES.len() => {
-            let new = FIVE_NODES[members.len()];
-            members.push(new);
-            cluster.start(new).await;
-            cluster.add_learner(new).await;
+            let new_member = FIVE_NODES[members.len()];
+            members.push(new_member);
+            cluster.start(new_member).await;
+            cluster.add_learner(new_member).await;
         }
         0 | 1 => {
             let name = if rng.roll(2) == 0 { "n1" } else { name };
@@ -255,12 +258,12 @@ async fn random_joins_replacements_and_crashes_keep_one_log() {
         random_step(&cluster, &mut members, &mut rng).await;
         cluster.commit(&format!("step {step}")).await;
         cluster.wait_for_same_state(&members).await;
-        eventually("the end of all changes", || members.iter().all(|name| !cluster.is_joint(name))).await;
+        wait_until("the end of all changes", || members.iter().all(|name| !cluster.is_joint(name))).await;
         cluster.set_voters(&members).await;
         cluster.wait_for_same_state(&members).await;
         cluster.assert_running(&members);
     }
-    let steps = cluster.state("n1").tokens.values().filter(|token| token.by.starts_with("step")).count();
-    assert_eq!(steps, STEPS, "an acknowledged entry is lost");
+    let committed_step_count = cluster.state("n1").tokens.values().filter(|token| token.by.starts_with("step")).count();
+    assert_eq!(committed_step_count, STEPS, "an acknowledged entry is lost");
     cluster.stop_all().await;
 }

@@ -2,7 +2,7 @@
 
 use super::super::network::RpcKind;
 use super::super::{Candidacy, LogError, MembershipError, raft_id};
-use super::{LogTestCluster, TEST_CONFIG, eventually, marker_command, names, node};
+use super::{LogTestCluster, TEST_CONFIG, marker_command, names, node, wait_until};
 use hafen_state::port::{Log as _, ProposeError};
 use std::path::Path;
 
@@ -30,14 +30,14 @@ async fn three_voters() -> (LogTestCluster, String, String) {
 /// Starts the node, and waits until it has found out that its disk went back. Returns the reason.
 async fn assert_halts_as_reverted(cluster: &LogTestCluster, name: &str) -> String {
     cluster.start(name).await;
-    let halted = cluster.node(name).watch_halt();
-    eventually("its halt", || halted.borrow().is_some()).await;
-    let reason = halted.borrow().clone();
+    let halt_receiver = cluster.node(name).watch_halt();
+    wait_until("its halt", || halt_receiver.borrow().is_some()).await;
+    let reason = halt_receiver.borrow().clone();
     let Some(LogError::Reverted { .. }) = &reason else { panic!("{reason:?}") };
     cluster.stop(name).await;
-    let again = cluster.try_start(name).await.expect("can be read");
-    assert_eq!(*again.watch_halt().borrow(), reason, "and does nothing else");
-    again.shutdown().await;
+    let restarted_log = cluster.try_start(name).await.expect("can be read");
+    assert_eq!(*restarted_log.watch_halt().borrow(), reason, "and does nothing else");
+    restarted_log.shutdown().await;
     reason.expect("is there").to_string()
 }
 
@@ -45,14 +45,14 @@ async fn assert_halts_as_reverted(cluster: &LogTestCluster, name: &str) -> Strin
 async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
     let (cluster, leader, follower) = three_voters().await;
     cluster.stop(&follower).await;
-    let backup = cluster.path("copy");
-    copy_dir(&cluster.path(&follower), &backup);
+    let backup_dir = cluster.path("copy");
+    copy_dir(&cluster.path(&follower), &backup_dir);
     cluster.start(&follower).await;
     // Only the leader knows that the follower has this entry, from the follower's answers.
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
     cluster.stop(&follower).await;
-    copy_dir(&backup, &cluster.path(&follower));
+    copy_dir(&backup_dir, &cluster.path(&follower));
     let message = assert_halts_as_reverted(&cluster, &follower).await;
     assert!(message.contains("gone back in time") && message.contains("join this node under a new name"), "{message}");
     cluster.node(&leader).propose(marker_command("third")).await.expect("the other two go on");
@@ -61,17 +61,17 @@ async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_leader_with_a_restored_disk_halts_too() {
-    let (cluster, leader, other) = three_voters().await;
+    let (cluster, leader, follower) = three_voters().await;
     cluster.stop(&leader).await;
-    let backup = cluster.path("copy");
-    copy_dir(&cluster.path(&leader), &backup);
+    let backup_dir = cluster.path("copy");
+    copy_dir(&cluster.path(&leader), &backup_dir);
     cluster.start(&leader).await;
-    cluster.node(&other).propose(marker_command("second")).await.expect("commits");
+    cluster.node(&follower).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
     cluster.stop(&leader).await;
-    copy_dir(&backup, &cluster.path(&leader));
+    copy_dir(&backup_dir, &cluster.path(&leader));
     assert_halts_as_reverted(&cluster, &leader).await;
-    cluster.node(&other).propose(marker_command("third")).await.expect("the other two go on");
+    cluster.node(&follower).propose(marker_command("third")).await.expect("the other two go on");
     cluster.stop_all().await;
 }
 
@@ -79,22 +79,23 @@ async fn an_old_leader_with_a_restored_disk_halts_too() {
 async fn floors_survive_a_restart_of_the_other_voters() {
     let (cluster, leader, follower) = three_voters().await;
     cluster.stop(&follower).await;
-    let backup = cluster.path("copy");
-    copy_dir(&cluster.path(&follower), &backup);
+    let backup_dir = cluster.path("copy");
+    copy_dir(&cluster.path(&follower), &backup_dir);
     cluster.start(&follower).await;
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
     // One other node that knows the floor is enough, so the previous leader stays off.
-    let witness = THREE_NODES.into_iter().find(|name| *name != follower && *name != leader).expect("three");
-    let floor_known_by = |name: &str| cluster.node(name).inner.admission.floors.get(raft_id(&follower.as_str().into()));
-    eventually("word of it at the third", || floor_known_by(witness) == floor_known_by(&leader)).await;
+    let third_voter = THREE_NODES.into_iter().find(|name| *name != follower && *name != leader).expect("three");
+    let floor_known_by =
+        |name: &str| cluster.node(name).inner.participation_gate.floors.get(raft_id(&follower.as_str().into()));
+    wait_until("word of it at the third", || floor_known_by(third_voter) == floor_known_by(&leader)).await;
     cluster.stop_all().await;
-    copy_dir(&backup, &cluster.path(&follower));
-    cluster.start(witness).await;
+    copy_dir(&backup_dir, &cluster.path(&follower));
+    cluster.start(third_voter).await;
     assert_halts_as_reverted(&cluster, &follower).await;
-    assert!(!cluster.view(witness).leadership.is_self, "nobody voted for it");
+    assert!(!cluster.view(third_voter).leadership.is_self, "nobody voted for it");
     cluster.start(&leader).await;
-    cluster.node(witness).propose(marker_command("third")).await.expect("the other two go on");
+    cluster.node(third_voter).propose(marker_command("third")).await.expect("the other two go on");
     cluster.stop_all().await;
 }
 
@@ -141,7 +142,7 @@ async fn a_voter_that_starts_without_its_peers_does_not_stand_for_election() {
     let term = cluster.view("n1").leadership.term;
     cluster.stop_all().await;
     cluster.start("n1").await;
-    eventually("its old term", || cluster.view("n1").leadership.term == term).await;
+    wait_until("its old term", || cluster.view("n1").leadership.term == term).await;
     tokio::time::sleep(TEST_CONFIG.election_max * 4).await;
     assert_eq!(cluster.view("n1").leadership.term, term, "its term would only rise");
     cluster.stop_all().await;
@@ -160,10 +161,10 @@ async fn stop_all_leader_last(cluster: &LogTestCluster, leader: &str) {
 /// numbers, so it would take different entries for equal.
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_detect_a_leader_of_the_same_term_that_lost_its_last_entries() {
-    let (cluster, leader, other) = three_voters().await;
+    let (cluster, leader, follower) = three_voters().await;
     stop_all_leader_last(&cluster, &leader).await;
-    let backup = cluster.path("copy");
-    copy_dir(&cluster.path(&leader), &backup);
+    let backup_dir = cluster.path("copy");
+    copy_dir(&cluster.path(&leader), &backup_dir);
     for name in THREE_NODES {
         cluster.start(name).await;
         if name != leader {
@@ -173,42 +174,45 @@ async fn followers_detect_a_leader_of_the_same_term_that_lost_its_last_entries()
     assert_eq!(cluster.leader().await.as_str(), leader, "leads again, without an election");
     // The next entry counts as committed, because both followers store it. But the leader never learns that, since
     // their answers are lost.
-    *cluster.net.drops_append_responses.lock().expect("lock") = true;
-    let (before, leader_log) = (cluster.view(&other).leadership.last_log_index, cluster.node(&leader));
-    let proposed = tokio::spawn(async move { leader_log.propose(marker_command("the tail")).await });
-    let last = |name| cluster.view(name).leadership.last_log_index;
-    eventually("the tail at the others", || THREE_NODES.into_iter().all(|name| last(name) > before)).await;
+    *cluster.network.drops_append_responses.lock().expect("lock") = true;
+    let (last_index_before, leader_log) = (cluster.view(&follower).leadership.last_log_index, cluster.node(&leader));
+    let proposal_task = tokio::spawn(async move { leader_log.propose(marker_command("the tail")).await });
+    let last_index_of = |name| cluster.view(name).leadership.last_log_index;
+    wait_until("the tail at the others", || {
+        THREE_NODES.into_iter().all(|name| last_index_of(name) > last_index_before)
+    })
+    .await;
     stop_all_leader_last(&cluster, &leader).await;
-    proposed.abort();
-    *cluster.net.drops_append_responses.lock().expect("lock") = false;
-    copy_dir(&backup, &cluster.path(&leader));
+    proposal_task.abort();
+    *cluster.network.drops_append_responses.lock().expect("lock") = false;
+    copy_dir(&backup_dir, &cluster.path(&leader));
     for name in THREE_NODES.into_iter().filter(|name| *name != leader) {
         cluster.start(name).await;
     }
     assert_halts_as_reverted(&cluster, &leader).await;
-    cluster.node(&other).propose(marker_command("after")).await.expect("the other two go on");
-    assert!(cluster.state(&other).tokens.values().any(|token| token.by == "the tail"), "and with the tail");
+    cluster.node(&follower).propose(marker_command("after")).await.expect("the other two go on");
+    assert!(cluster.state(&follower).tokens.values().any(|token| token.by == "the tail"), "and with the tail");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_leader_neither_leads_nor_replicates_before_admission() {
-    let (cluster, leader, other) = three_voters().await;
+    let (cluster, leader, follower) = three_voters().await;
     stop_all_leader_last(&cluster, &leader).await;
-    cluster.net.sent_requests.lock().expect("lock").clear();
+    cluster.network.sent_requests.lock().expect("lock").clear();
     cluster.start(&leader).await;
     let log = cluster.node(&leader);
     let metrics = log.inner.raft.metrics();
-    eventually("its old place", || metrics.borrow().current_leader == Some(metrics.borrow().id)).await;
-    let (term, last) = (metrics.borrow().current_term, metrics.borrow().last_log_index);
+    wait_until("its old place", || metrics.borrow().current_leader == Some(metrics.borrow().id)).await;
+    let (term, last_index) = (metrics.borrow().current_term, metrics.borrow().last_log_index);
     tokio::time::sleep(TEST_CONFIG.election_max * 2).await;
     assert_eq!(log.leadership().leader, None);
     assert_eq!(log.propose_as_leader(term, marker_command("x")).await, Err(ProposeError::NoLeader));
-    assert_eq!(log.remove(&other.as_str().into()).await, Err(MembershipError::NotLeader { leader: None }));
+    assert_eq!(log.remove(&follower.as_str().into()).await, Err(MembershipError::NotLeader { leader: None }));
     assert!(!log.confirm_leadership().await);
-    assert_eq!(metrics.borrow().last_log_index, last);
-    let sent = cluster.net.sent_requests.lock().expect("lock").clone();
-    assert_eq!(sent, [(leader.as_str().into(), RpcKind::AckedPositionQuery)].into(), "it only asks");
+    assert_eq!(metrics.borrow().last_log_index, last_index);
+    let sent_requests = cluster.network.sent_requests.lock().expect("lock").clone();
+    assert_eq!(sent_requests, [(leader.as_str().into(), RpcKind::AckedPositionQuery)].into(), "it only asks");
     for name in THREE_NODES.into_iter().filter(|name| *name != leader) {
         cluster.start(name).await;
     }

@@ -122,11 +122,11 @@ impl State {
 
     /// The pending clone notification about an operation, as long as the operation is not over.
     pub fn clone_notification_for(&self, operation: ActionKind, key: &ClaimKey) -> Option<(Epoch, &CloneNotification)> {
-        for (notification_id, notice) in &self.notices {
-            if notice.operation == operation
-                && matches!(notice.members.get(key), Some(NotifiedOperationProgress::Pending(_)))
+        for (notification_id, notification) in &self.notices {
+            if notification.operation == operation
+                && matches!(notification.members.get(key), Some(NotifiedOperationProgress::Pending(_)))
             {
-                return Some((*notification_id, notice));
+                return Some((*notification_id, notification));
             }
         }
         None
@@ -139,7 +139,7 @@ impl State {
             return Ok(());
         }
         match self.clone_notification_for(operation, key) {
-            Some((_, notice)) if notice.stage == CloneNotificationStage::Before => {
+            Some((_, notification)) if notification.stage == CloneNotificationStage::Before => {
                 Err(Refusal::not_allowed(format!("the other copies are still being notified of the {operation}")))
             }
             None if self.has_notify(&key.instance.resource) => {
@@ -152,46 +152,47 @@ impl State {
     pub(crate) fn apply_notification_request(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        announcement: &CloneNotificationRequest,
+        request: &CloneNotificationRequest,
     ) -> Result<(), Refusal> {
-        let CloneNotificationRequest { node, incarnation, resource, operation, keys, planned } = announcement;
+        let CloneNotificationRequest { node, incarnation, resource, operation, keys, planned: planned_operations } =
+            request;
         self.check_online(node, incarnation)?;
         if self.feature_level < CLONE_NOTIFY_FEATURE_LEVEL {
             return Err(Refusal::NotAllowed { reason: "not every node knows notices yet".into() });
         }
-        if keys.len() > MAX_OPERATIONS_PER_NOTIFICATION || planned.len() > MAX_OPERATIONS_PER_NOTIFICATION {
+        if keys.len() > MAX_OPERATIONS_PER_NOTIFICATION || planned_operations.len() > MAX_OPERATIONS_PER_NOTIFICATION {
             return Err(Refusal::TooLarge { subject: format!("the announcement for {resource}") });
         }
         let is_announceable =
             matches!(operation, ActionKind::Start | ActionKind::Stop | ActionKind::Promote | ActionKind::Demote);
-        let mut members = BTreeMap::new();
+        let mut operations = BTreeMap::new();
         for key in keys {
             if key.instance.resource == *resource && self.may_request_notification(*operation, key) {
                 let epoch = self.claims.get(key).map(|claim| claim.epoch);
-                members.insert(key.clone(), NotifiedOperationProgress::Pending(epoch));
+                operations.insert(key.clone(), NotifiedOperationProgress::Pending(epoch));
             }
         }
-        if !is_announceable || !members.keys().any(|key| &key.node == node) || !self.has_notify(resource) {
+        if !is_announceable || !operations.keys().any(|key| &key.node == node) || !self.has_notify(resource) {
             return Err(Refusal::NothingToDo);
         }
-        if members.keys().any(|key| self.has_conflicting_operation(*operation, key)) {
+        if operations.keys().any(|key| self.has_conflicting_operation(*operation, key)) {
             return Err(Refusal::NotAllowed {
                 reason: format!("the {operation} waits for another copy of {resource}"),
             });
         }
         let notification_id = self.next_epoch();
-        let member_names: Vec<String> = members.keys().map(ToString::to_string).collect();
+        let member_names: Vec<String> = operations.keys().map(ToString::to_string).collect();
         let awaited_answers = self.notification_recipients(resource);
         let text = format!("{operation} of {} announced to {} copies", member_names.join(", "), awaited_answers.len());
-        let notice = CloneNotification {
+        let notification = CloneNotification {
             resource: resource.clone(),
             operation: *operation,
             stage: CloneNotificationStage::Before,
-            members,
+            members: operations,
             awaited_answers,
-            replica_lists: self.notification_lists(resource, planned),
+            replica_lists: self.notification_lists(resource, planned_operations),
         };
-        self.notices.insert(notification_id, notice);
+        self.notices.insert(notification_id, notification);
         ctx.emit_event(EventKind::Announced, None, None, text);
         Ok(())
     }
@@ -219,27 +220,27 @@ impl State {
             if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || !self.has_notify(resource) {
                 continue;
             }
-            let mut planned = Vec::new();
+            let mut planned_operations = Vec::new();
             if self.claims.get(key).is_some_and(|claim| claim.role == Role::Promoted) {
-                planned.push((ActionKind::Demote, key.clone()));
+                planned_operations.push((ActionKind::Demote, key.clone()));
             }
-            planned.push((ActionKind::Stop, key.clone()));
-            for &(operation, _) in &planned {
+            planned_operations.push((ActionKind::Stop, key.clone()));
+            for &(operation, _) in &planned_operations {
                 // If a notification about this stop is already pending, it reaches the other replicas when the claim
                 // ends. No second one is needed.
                 if operation == ActionKind::Stop && self.clone_notification_for(operation, key).is_some() {
                     continue;
                 }
-                let notice = CloneNotification {
+                let notification = CloneNotification {
                     resource: resource.clone(),
                     operation,
                     stage: CloneNotificationStage::After,
                     members: [(key.clone(), NotifiedOperationProgress::Done)].into(),
                     awaited_answers: self.notification_recipients(resource),
-                    replica_lists: self.notification_lists(resource, &planned),
+                    replica_lists: self.notification_lists(resource, &planned_operations),
                 };
                 let notification_id = self.next_epoch();
-                self.notices.insert(notification_id, notice);
+                self.notices.insert(notification_id, notification);
             }
         }
     }
@@ -247,11 +248,11 @@ impl State {
     pub(crate) fn apply_notification_result(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        answer: &CloneNotificationResult,
+        result: &CloneNotificationResult,
     ) -> Result<(), Refusal> {
-        let CloneNotificationResult { notice, stage, key, epoch, incarnation, status, text } = answer;
+        let CloneNotificationResult { notice: notification_id, stage, key, epoch, incarnation, status, text } = result;
         self.check_claim_holder(key, *epoch, incarnation)?;
-        let pending_notification = self.notices.get_mut(notice).ok_or(Refusal::NothingToDo)?;
+        let pending_notification = self.notices.get_mut(notification_id).ok_or(Refusal::NothingToDo)?;
         if pending_notification.stage != *stage || pending_notification.awaited_answers.get(key) != Some(epoch) {
             return Err(Refusal::NothingToDo);
         }
@@ -280,11 +281,11 @@ impl State {
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
         self.check_current_daemon_run(&key.node, incarnation)?;
-        let notice = self.notices.get_mut(&notification_id).ok_or(Refusal::NothingToDo)?;
-        if !matches!(notice.members.get(key), Some(NotifiedOperationProgress::Pending(_))) {
+        let notification = self.notices.get_mut(&notification_id).ok_or(Refusal::NothingToDo)?;
+        if !matches!(notification.members.get(key), Some(NotifiedOperationProgress::Pending(_))) {
             return Err(Refusal::NothingToDo);
         }
-        notice.members.remove(key);
+        notification.members.remove(key);
         Ok(())
     }
 
@@ -295,20 +296,20 @@ impl State {
             return;
         }
         let mut notices = std::mem::take(&mut self.notices);
-        notices.retain(|_, notice| self.update_clone_notification(notice));
+        notices.retain(|_, notification| self.update_clone_notification(notification));
         self.notices = notices;
     }
 
     /// Updates one clone notification from the current claims. Returns false if the notification is finished and can be
     /// deleted.
-    fn update_clone_notification(&self, notice: &mut CloneNotification) -> bool {
-        let operation = notice.operation;
+    fn update_clone_notification(&self, notification: &mut CloneNotification) -> bool {
+        let operation = notification.operation;
         // No replica is notified during a maintenance, so a start or promotion must be announced again afterwards.
         let is_start_or_promote = matches!(operation, ActionKind::Start | ActionKind::Promote);
         let is_awaiting_answers = is_start_or_promote
-            && notice.stage == CloneNotificationStage::Before
+            && notification.stage == CloneNotificationStage::Before
             && self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL;
-        notice.members.retain(|key, member_progress| {
+        notification.members.retain(|key, member_progress| {
             let NotifiedOperationProgress::Pending(epoch) = *member_progress else { return true };
             if (is_awaiting_answers && self.is_claim_unmanaged(key)) || self.has_conflicting_operation(operation, key) {
                 return false;
@@ -317,23 +318,23 @@ impl State {
             *member_progress = progress;
             true
         });
-        notice.awaited_answers.retain(|key, epoch| self.can_be_notified(key, *epoch));
-        if notice.members.is_empty() {
+        notification.awaited_answers.retain(|key, epoch| self.can_be_notified(key, *epoch));
+        if notification.members.is_empty() {
             return false;
         }
         let is_done =
-            notice.members.values().all(|member_progress| *member_progress == NotifiedOperationProgress::Done);
-        match notice.stage {
+            notification.members.values().all(|member_progress| *member_progress == NotifiedOperationProgress::Done);
+        match notification.stage {
             CloneNotificationStage::Before | CloneNotificationStage::Doing if is_done => {
-                notice.stage = CloneNotificationStage::After;
-                notice.awaited_answers = self.notification_recipients(&notice.resource);
+                notification.stage = CloneNotificationStage::After;
+                notification.awaited_answers = self.notification_recipients(&notification.resource);
             }
-            CloneNotificationStage::Before if notice.awaited_answers.is_empty() => {
-                notice.stage = CloneNotificationStage::Doing
+            CloneNotificationStage::Before if notification.awaited_answers.is_empty() => {
+                notification.stage = CloneNotificationStage::Doing
             }
             CloneNotificationStage::Before | CloneNotificationStage::Doing | CloneNotificationStage::After => {}
         }
-        notice.stage != CloneNotificationStage::After || !notice.awaited_answers.is_empty()
+        notification.stage != CloneNotificationStage::After || !notification.awaited_answers.is_empty()
     }
 
     /// Whether an operation that has not begun must wait for another replica. A start waits for a promotion in
@@ -365,12 +366,12 @@ impl State {
         epoch: Option<Epoch>,
     ) -> Option<NotifiedOperationProgress> {
         let claim = self.claims.get(key).filter(|claim| epoch.is_none_or(|epoch| claim.epoch == epoch));
-        let pending = Some(NotifiedOperationProgress::Pending(claim.map(|claim| claim.epoch)));
+        let pending_progress = Some(NotifiedOperationProgress::Pending(claim.map(|claim| claim.epoch)));
         let Some(claim) = claim else {
             return match operation {
                 // The claim is gone, so the instance does not run there any more, whatever ended it.
                 ActionKind::Stop => Some(NotifiedOperationProgress::Done),
-                ActionKind::Start if epoch.is_none() && self.is_online(&key.node) => pending,
+                ActionKind::Start if epoch.is_none() && self.is_online(&key.node) => pending_progress,
                 _ => None,
             };
         };
@@ -378,12 +379,12 @@ impl State {
             return None;
         }
         match (operation, claim.phase) {
-            (ActionKind::Stop, _) => pending,
+            (ActionKind::Stop, _) => pending_progress,
             (_, Phase::Stopping) => None,
-            (ActionKind::Start, Phase::Starting) => pending,
+            (ActionKind::Start, Phase::Starting) => pending_progress,
             (ActionKind::Start, _) => Some(NotifiedOperationProgress::Done),
             (ActionKind::Promote, Phase::Promoting) | (ActionKind::Demote, Phase::Demoting | Phase::Promoting) => {
-                pending
+                pending_progress
             }
             (ActionKind::Promote, Phase::Running) if claim.failure.is_some() => None,
             (ActionKind::Promote, Phase::Running) if claim.role == Role::Promoted => {
@@ -392,7 +393,7 @@ impl State {
             (ActionKind::Demote, Phase::Running) if claim.role != Role::Promoted => {
                 Some(NotifiedOperationProgress::Done)
             }
-            (ActionKind::Promote | ActionKind::Demote, Phase::Running | Phase::Reloading) => pending,
+            (ActionKind::Promote | ActionKind::Demote, Phase::Running | Phase::Reloading) => pending_progress,
             (_, _) => None,
         }
     }
@@ -414,9 +415,13 @@ impl State {
     }
 
     /// The lists of replicas and nodes that agents receive with a notification.
-    fn notification_lists(&self, resource: &ResourceId, planned: &[(ActionKind, ClaimKey)]) -> NotifyReplicaLists {
+    fn notification_lists(
+        &self,
+        resource: &ResourceId,
+        planned_operations: &[(ActionKind, ClaimKey)],
+    ) -> NotifyReplicaLists {
         let mut lists = NotifyReplicaLists::default();
-        for (operation, key) in planned {
+        for (operation, key) in planned_operations {
             // The proposer's plan may be old, so leave out operations that are already done.
             let epoch = self.claims.get(key).map(|claim| claim.epoch);
             let is_pending =

@@ -40,9 +40,9 @@ impl State {
             self.claims.remove(key);
             return Ok(());
         }
-        let record =
+        let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
-        record.record_operation(report, ctx.at_ms);
+        history.record_operation(report, ctx.at_ms);
         match failure_kind {
             None => self.record_success(ctx, report),
             Some(kind) => self.record_failure(ctx, report, kind),
@@ -119,18 +119,18 @@ impl State {
     fn record_unexecuted_operation(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) {
         let key = &report.key;
         let now_ms = self.now_ms;
-        let text = failure_text(report, FailureKind::NotRun);
-        ctx.emit_claim_event(EventKind::Failed, key, text.clone());
-        let record =
+        let failure_message = failure_text(report, FailureKind::NotRun);
+        ctx.emit_claim_event(EventKind::Failed, key, failure_message.clone());
+        let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
-        record.record_operation(report, ctx.at_ms);
-        record.last_failure.clone_from(&text);
-        record.last_failure_ms = now_ms;
+        history.record_operation(report, ctx.at_ms);
+        history.last_failure.clone_from(&failure_message);
+        history.last_failure_ms = now_ms;
         let Some(claim) = self.claims.get_mut(key) else { return };
-        let failure = ClaimFailure::new(report.action, FailureKind::NotRun, ctx.at_ms, text);
+        let failure = ClaimFailure::new(report.action, FailureKind::NotRun, ctx.at_ms, failure_message);
         match report.action {
             ActionKind::Start => {
-                record.record_unexecuted_start(now_ms);
+                history.record_unexecuted_start(now_ms);
                 // If the claim has not changed since it was granted, nothing has run, so it is simply removed.
                 // Otherwise the daemon may have begun the start before it restarted, and the instance must be stopped.
                 if claim.granted_at == claim.changed_at {
@@ -173,18 +173,18 @@ impl State {
         let definition = self.definitions.get(&claim.definition);
         let on_fail =
             definition.map_or(OnFail::Restart, |definition| on_fail_policy(definition, report.action, claim.role));
-        let text = failure_text(report, kind);
-        ctx.emit_claim_event(EventKind::Failed, key, text.clone());
+        let failure_message = failure_text(report, kind);
+        ctx.emit_claim_event(EventKind::Failed, key, failure_message.clone());
 
-        let record =
+        let history =
             self.history.entry(key.clone()).or_insert_with(|| OperationHistory::new(report.action, report.status));
-        record.fail_count = record.fail_count.saturating_add(1);
-        record.last_failure_ms = now_ms;
-        record.last_failure = text.clone();
+        history.fail_count = history.fail_count.saturating_add(1);
+        history.last_failure_ms = now_ms;
+        history.last_failure = failure_message.clone();
         if matches!(report.action, ActionKind::Start | ActionKind::MigrateFrom) && on_fail != OnFail::Ignore {
-            record.ban_after_failed_start(now_ms);
+            history.ban_after_failed_start(now_ms);
         }
-        let mut failure = ClaimFailure::new(report.action, kind, ctx.at_ms, text);
+        let mut failure = ClaimFailure::new(report.action, kind, ctx.at_ms, failure_message);
         if report.action == ActionKind::Stop {
             // A node is never fenced for an instance that was merely found running there.
             failure.fence = on_fail == OnFail::Fence && !claim.found_by_probe;
@@ -214,11 +214,11 @@ impl State {
             },
             OnFail::Restart => {}
             OnFail::Block => failure.blocked = true,
-            OnFail::Stop => record.stopped = true,
-            OnFail::Demote => record.demoted = true,
-            OnFail::Standby => record.standby = true,
+            OnFail::Stop => history.stopped = true,
+            OnFail::Demote => history.demoted = true,
+            OnFail::Standby => history.standby = true,
             OnFail::Fence => failure.fence = !claim.found_by_probe,
-            OnFail::Move => record.moved = true,
+            OnFail::Move => history.moved = true,
         }
         claim.failure = Some(failure.clone());
         claim.changed_at = ctx.index;
@@ -289,8 +289,8 @@ fn failure_kind_of(report: &OperationReport, claim: &Claim) -> Option<FailureKin
 /// The one-line description of a failed action, as the state stores it.
 fn failure_text(report: &OperationReport, kind: FailureKind) -> String {
     let outcome = format!("{}: {}", describe_failure(kind), report.text);
-    let text = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
-    truncate(&text, MAX_AGENT_OUTPUT_CHARS)
+    let failure_message = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
+    truncate(&failure_message, MAX_AGENT_OUTPUT_CHARS)
 }
 
 /// The `onFail` policy that the manifest sets for this action and role.

@@ -43,7 +43,7 @@ impl State {
         actor: &str,
     ) -> Result<(), Refusal> {
         self.check_has_promote_if(resource, node)?;
-        if !self.primaries.get_mut(resource).is_some_and(|primary| primary.diverged.remove(node)) {
+        if !self.primaries.get_mut(resource).is_some_and(|primary_record| primary_record.diverged.remove(node)) {
             return Err(Refusal::NothingToDo);
         }
         let text = format!("{actor} lets {resource} on {node} rejoin, and gives up the writes that only {node} has");
@@ -76,10 +76,10 @@ impl State {
             let is_promoted =
                 self.claim_on(&resource, surviving_node).is_some_and(|claim| claim.role == Role::Promoted);
             let is_still_primary = is_promoted && self.are_claims_valid_after_recover(surviving_node);
-            let Some(primary) = self.primaries.get_mut(&resource) else { continue };
-            let node = primary.node.take_if(|node| is_still_primary && node == surviving_node);
-            primary.forget_current_replicas();
-            primary.node = node;
+            let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
+            let node = primary_record.node.take_if(|node| is_still_primary && node == surviving_node);
+            primary_record.forget_current_replicas();
+            primary_record.node = node;
         }
         self.outdate_drbd_disks_after_recover(ctx, surviving_node);
     }
@@ -89,6 +89,7 @@ impl State {
     /// a new boot before it recovers. But an expired watchdog lease or `assumeOff` can end claims without a reboot, so
     /// with either setting the claims are uncertain.
     pub(crate) fn are_claims_valid_after_recover(&self, surviving_node: &NodeId) -> bool {
-        !self.is_leased(surviving_node) && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
+        !self.uses_watchdog_fencing(surviving_node)
+            && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
     }
 }

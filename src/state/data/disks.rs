@@ -218,7 +218,7 @@ pub enum OperatorDiskDecision {
     Destroy,
 }
 
-fn refuse<T>(reason: String) -> Result<T, Refusal> {
+fn not_allowed_error<T>(reason: String) -> Result<T, Refusal> {
     Err(Refusal::NotAllowed { reason })
 }
 
@@ -243,7 +243,7 @@ impl DiskRecord {
 
     /// Whether data has been written at the disk's location. Until then, a commit may change the location.
     pub(crate) fn holds_data(&self) -> bool {
-        self.created || self.replicas.values().any(|copy| copy.state != DiskReplicaState::Down)
+        self.created || self.replicas.values().any(|replica| replica.state != DiskReplicaState::Down)
     }
 
     /// The record that the disk replica on the DRBD peer of `node` is behind, if there is one.
@@ -311,24 +311,24 @@ impl DiskRecord {
 
 impl State {
     pub fn disks_of<'a>(&'a self, guest: &'a ResourceId) -> impl Iterator<Item = (&'a DiskId, &'a DiskRecord)> {
-        self.disks.iter().filter(move |(_, record)| record.guest == *guest)
+        self.disks.iter().filter(move |(_, disk_record)| disk_record.guest == *guest)
     }
 
     /// Whether a guest with a claim was started with this disk.
     pub fn is_disk_in_use(&self, disk: &DiskId) -> bool {
-        self.disks.get(disk).is_some_and(|record| {
-            self.has_claims(&record.guest)
-                && self.started_guests.get(&record.guest).is_some_and(|guest| guest.disks.contains_key(disk))
+        self.disks.get(disk).is_some_and(|disk_record| {
+            self.has_claims(&disk_record.guest)
+                && self.started_guests.get(&disk_record.guest).is_some_and(|guest| guest.disks.contains_key(disk))
         })
     }
 
     /// Whether a node is online, and has reported in its current boot that its disk replica can be used.
-    pub fn has_usable_disk_replica(&self, record: &DiskRecord, node: &NodeId) -> bool {
+    pub fn has_usable_disk_replica(&self, disk_record: &DiskRecord, node: &NodeId) -> bool {
         let Some(member) = self.nodes.get(node) else { return false };
-        let Some(replica) = record.replicas.get(node) else { return false };
+        let Some(replica) = disk_record.replicas.get(node) else { return false };
         member.membership == Membership::Online
             && member.incarnation.boot == replica.boot
-            && record.unusable_reason(node).is_none()
+            && disk_record.unusable_reason(node).is_none()
     }
 
     /// Creates a record for each new disk in the spec, and marks the disks that the spec no longer has as orphaned.
@@ -341,38 +341,41 @@ impl State {
                 }
             }
         }
-        self.disks.retain(|id, record| match spec_disks.get(id) {
-            Some((_, location)) => **location == record.location || record.holds_data(),
-            None => record.size.is_some(),
+        self.disks.retain(|id, disk_record| match spec_disks.get(id) {
+            Some((_, location)) => **location == disk_record.location || disk_record.holds_data(),
+            None => disk_record.size.is_some(),
         });
-        let used_ports: BTreeSet<u16> = self.disks.values().map(|record| record.port).collect();
+        let used_ports: BTreeSet<u16> = self.disks.values().map(|disk_record| disk_record.port).collect();
         let mut free_ports = (spec.guests.network.first_port..=u16::MAX).filter(|port| !used_ports.contains(port));
         for (id, (guest, location)) in &spec_disks {
-            let in_use = self.is_disk_in_use(id);
-            let record = self.disks.entry((*id).clone()).or_insert_with(|| {
+            let is_in_use = self.is_disk_in_use(id);
+            let disk_record = self.disks.entry((*id).clone()).or_insert_with(|| {
                 let port = if location.is_drbd_pair() { free_ports.next().unwrap_or(0) } else { 0 };
                 DiskRecord::new(guest, location, port)
             });
-            record.orphaned_since_ms = None;
-            if !in_use {
-                record.guest.clone_from(guest);
+            disk_record.orphaned_since_ms = None;
+            if !is_in_use {
+                disk_record.guest.clone_from(guest);
             }
         }
-        for (id, record) in &mut self.disks {
-            if !spec_disks.contains_key(id) && record.orphaned_since_ms.is_none() {
-                record.orphaned_since_ms = Some(ctx.at_ms);
-                ctx.emit_event(EventKind::Disk, None, None, format!("the disk {id} is kept {}", record.location));
+        for (id, disk_record) in &mut self.disks {
+            if !spec_disks.contains_key(id) && disk_record.orphaned_since_ms.is_none() {
+                disk_record.orphaned_since_ms = Some(ctx.at_ms);
+                ctx.emit_event(EventKind::Disk, None, None, format!("the disk {id} is kept {}", disk_record.location));
             }
         }
     }
 
     /// Marks the disk replicas on this node to be recreated, because the node may have been restored from a backup.
     pub(crate) fn mark_disk_replicas_for_recreation(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
-        for record in self.disks.values_mut().filter(|record| record.created && record.location.peer_of(node).is_some())
+        for disk_record in self
+            .disks
+            .values_mut()
+            .filter(|disk_record| disk_record.created && disk_record.location.peer_of(node).is_some())
         {
-            record.mark_replica_possibly_outdated(ctx, node, self.feature_level).must_be_recreated = true;
-            record.replicas.remove(node);
-            record.changed_at = ctx.index;
+            disk_record.mark_replica_possibly_outdated(ctx, node, self.feature_level).must_be_recreated = true;
+            disk_record.replicas.remove(node);
+            disk_record.changed_at = ctx.index;
         }
     }
 
@@ -381,16 +384,18 @@ impl State {
     /// are exempt.
     pub(crate) fn outdate_drbd_disks_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         let mut disks = std::mem::take(&mut self.disks);
-        for record in disks.values_mut().filter(|record| record.created && record.location.is_drbd_pair()) {
+        for disk_record in
+            disks.values_mut().filter(|disk_record| disk_record.created && disk_record.location.is_drbd_pair())
+        {
             let runs_on_survivor =
-                self.claim_on(&record.guest, surviving_node).is_some() && !self.is_migrating(&record.guest);
+                self.claim_on(&disk_record.guest, surviving_node).is_some() && !self.is_migrating(&disk_record.guest);
             if runs_on_survivor && self.are_claims_valid_after_recover(surviving_node) {
                 continue;
             }
-            for node in record.location.nodes().to_vec() {
-                record.mark_replica_outdated(ctx, &node).peer_may_be_outdated = true;
+            for node in disk_record.location.nodes().to_vec() {
+                disk_record.mark_replica_outdated(ctx, &node).peer_may_be_outdated = true;
             }
-            record.changed_at = ctx.index;
+            disk_record.changed_at = ctx.index;
         }
         self.disks = disks;
     }
@@ -401,28 +406,28 @@ impl State {
         command: &DiskCommand,
     ) -> Result<(), Refusal> {
         let (DiskCommand::Report { disk, .. } | DiskCommand::Decision { disk, .. }) = command;
-        let Some(mut record) = self.disks.get(disk).cloned() else {
-            return refuse(format!("there is no disk `{disk}`"));
+        let Some(mut disk_record) = self.disks.get(disk).cloned() else {
+            return not_allowed_error(format!("there is no disk `{disk}`"));
         };
-        let guest = InstanceId::plain(record.guest.clone());
+        let guest = InstanceId::plain(disk_record.guest.clone());
         match command {
             DiskCommand::Report { node, boot, report, .. } => {
                 self.check_boot_is_live(node, boot)?;
-                self.check_disk_report(disk, &record, node, report)?;
-                if let Some(text) = self.apply_disk_report(ctx, disk, &mut record, node, boot, report) {
+                self.check_disk_report(disk, &disk_record, node, report)?;
+                if let Some(text) = self.apply_disk_report(ctx, disk, &mut disk_record, node, boot, report) {
                     ctx.emit_event(EventKind::Disk, Some(node), Some(&guest), text);
                 }
             }
             DiskCommand::Decision { by, decision, .. } => {
-                let text = self.apply_disk_decision(ctx, disk, &mut record, decision)?;
+                let text = self.apply_disk_decision(ctx, disk, &mut disk_record, decision)?;
                 ctx.emit_event(EventKind::Disk, None, Some(&guest), format!("{by}: {text}"));
             }
         }
-        record.changed_at = ctx.index;
-        let is_gone = record.destroy_pending_on.is_empty()
+        disk_record.changed_at = ctx.index;
+        let is_fully_destroyed = disk_record.destroy_pending_on.is_empty()
             && matches!(command, DiskCommand::Report { report: DiskReport::Destroyed, .. });
-        self.disks.insert(disk.clone(), record);
-        if is_gone && let Some(spec) = self.spec().cloned() {
+        self.disks.insert(disk.clone(), disk_record);
+        if is_fully_destroyed && let Some(spec) = self.spec().cloned() {
             self.disks.remove(disk);
             self.reconcile_disks(ctx, &spec);
         }
@@ -433,46 +438,54 @@ impl State {
     fn check_disk_report(
         &self,
         disk: &DiskId,
-        record: &DiskRecord,
+        disk_record: &DiskRecord,
         reporter: &NodeId,
         report: &DiskReport,
     ) -> Result<(), Refusal> {
         match report {
             DiskReport::Created(_) | DiskReport::ReplicaState { .. } => {}
             DiskReport::Creating { .. } => {
-                if record.created {
-                    return refuse(format!("{disk} is made already"));
+                if disk_record.created {
+                    return not_allowed_error(format!("{disk} is made already"));
                 }
-                self.check_node_writes_guest_disks(&record.guest, reporter)?;
+                self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
             }
             DiskReport::Behind(node) => {
-                if record.location.peer_of(node).is_none() {
+                if disk_record.location.peer_of(node).is_none() {
                     return Err(Refusal::NothingToDo);
                 }
                 if node != reporter {
-                    if record.outdated_replicas.contains_key(reporter) {
-                        return refuse(format!("the copy of {disk} on {reporter} is behind"));
+                    if disk_record.outdated_replicas.contains_key(reporter) {
+                        return not_allowed_error(format!("the copy of {disk} on {reporter} is behind"));
                     }
-                    self.check_node_writes_guest_disks(&record.guest, reporter)?;
+                    self.check_node_writes_guest_disks(&disk_record.guest, reporter)?;
                 }
             }
             DiskReport::CaughtUp { node, noted_at } => {
-                let is_current = record.outdated_replicas.get(node).is_some_and(|outdated_mark| {
+                let names_current_mark = disk_record.outdated_replicas.get(node).is_some_and(|outdated_mark| {
                     !outdated_mark.must_be_recreated && outdated_mark.noted_at == *noted_at
                 });
-                if node == reporter || !is_current {
+                if node == reporter || !names_current_mark {
                     return Err(Refusal::StaleObservation);
                 }
             }
             DiskReport::RecreatingReplica { noted_at } => {
-                record.check_marked_for_recreation(reporter, *noted_at)?;
-                if !record.location.peer_of(reporter).is_some_and(|peer| self.has_usable_disk_replica(record, peer)) {
-                    return refuse("this copy may have gone back in time, and waits for the other one".into());
+                disk_record.check_marked_for_recreation(reporter, *noted_at)?;
+                if !disk_record
+                    .location
+                    .peer_of(reporter)
+                    .is_some_and(|peer| self.has_usable_disk_replica(disk_record, peer))
+                {
+                    return not_allowed_error(
+                        "this copy may have gone back in time, and waits for the other one".into(),
+                    );
                 }
             }
-            DiskReport::ReplicaRecreated { noted_at } => record.check_marked_for_recreation(reporter, *noted_at)?,
+            DiskReport::ReplicaRecreated { noted_at } => {
+                disk_record.check_marked_for_recreation(reporter, *noted_at)?
+            }
             DiskReport::Destroying | DiskReport::Destroyed | DiskReport::InUse(_) => {
-                if !record.destroy_pending_on.contains(reporter) {
+                if !disk_record.destroy_pending_on.contains(reporter) {
                     return Err(Refusal::NothingToDo);
                 }
             }
@@ -485,35 +498,35 @@ impl State {
         &self,
         ctx: &ApplyContext<'_>,
         disk: &DiskId,
-        record: &mut DiskRecord,
+        disk_record: &mut DiskRecord,
         reporter: &NodeId,
         boot: &BootId,
         report: &DiskReport,
     ) -> Option<String> {
         match report {
             DiskReport::Creating { size, percent } => {
-                record.size = Some(*size);
-                record.filled_percent = *percent;
+                disk_record.size = Some(*size);
+                disk_record.filled_percent = *percent;
                 // The node fills the disk from its image, so it found no existing data to adopt. Withdraw the
                 // permission, so that a partly filled disk is not adopted later.
                 if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
-                    record.adopted = false;
+                    disk_record.adopted = false;
                 }
                 None
             }
-            DiskReport::Created(size) if record.created => {
-                record.size = record.size.max(Some(*size));
-                Some(format!("the disk {disk} has grown: {size} {}", record.location))
+            DiskReport::Created(size) if disk_record.created => {
+                disk_record.size = disk_record.size.max(Some(*size));
+                Some(format!("the disk {disk} has grown: {size} {}", disk_record.location))
             }
             DiskReport::Created(size) => {
-                record.created = true;
-                record.size = Some(*size);
-                Some(format!("the disk {disk} is made: {size} {}", record.location))
+                disk_record.created = true;
+                disk_record.size = Some(*size);
+                Some(format!("the disk {disk} is made: {size} {}", disk_record.location))
             }
             DiskReport::ReplicaState { state, error } => {
                 let error = truncate(error, MAX_ERROR_CHARS);
                 let replica = DiskReplicaRecord { boot: boot.clone(), state: *state, error: error.clone() };
-                let previous_replica = record.replicas.insert(reporter.clone(), replica);
+                let previous_replica = disk_record.replicas.insert(reporter.clone(), replica);
                 if error.is_empty() || previous_replica.is_some_and(|previous_replica| previous_replica.error == error)
                 {
                     return None;
@@ -521,35 +534,35 @@ impl State {
                 Some(format!("the disk {disk} on {reporter}: {error}"))
             }
             DiskReport::Behind(node) => {
-                let was_behind = record.outdated_replicas.contains_key(node);
-                if self.check_node_writes_guest_disks(&record.guest, reporter).is_ok() {
-                    record.mark_replica_outdated(ctx, node);
+                let was_behind = disk_record.outdated_replicas.contains_key(node);
+                if self.check_node_writes_guest_disks(&disk_record.guest, reporter).is_ok() {
+                    disk_record.mark_replica_outdated(ctx, node);
                 } else {
-                    record.mark_replica_possibly_outdated(ctx, node, self.feature_level);
+                    disk_record.mark_replica_possibly_outdated(ctx, node, self.feature_level);
                 }
                 if was_behind { None } else { Some(format!("the copy of {disk} on {node} is behind")) }
             }
             DiskReport::CaughtUp { node, .. } => {
-                record.outdated_replicas.remove(node);
+                disk_record.outdated_replicas.remove(node);
                 Some(format!("the copy of {disk} on {node} has caught up"))
             }
             DiskReport::RecreatingReplica { .. } | DiskReport::Destroying => None,
             DiskReport::ReplicaRecreated { .. } => {
-                record.mark_replica_outdated(ctx, reporter).must_be_recreated = false;
+                disk_record.mark_replica_outdated(ctx, reporter).must_be_recreated = false;
                 Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
             }
             DiskReport::InUse(reason) => {
                 // The DRBD peer may have destroyed its disk replica already.
-                if let Some(peer) = record.location.peer_of(reporter).cloned()
-                    && !record.destroy_pending_on.contains(&peer)
+                if let Some(peer) = disk_record.location.peer_of(reporter).cloned()
+                    && !disk_record.destroy_pending_on.contains(&peer)
                 {
-                    record.mark_replica_possibly_outdated(ctx, &peer, self.feature_level);
+                    disk_record.mark_replica_possibly_outdated(ctx, &peer, self.feature_level);
                 }
-                record.destroy_pending_on.clear();
+                disk_record.destroy_pending_on.clear();
                 Some(format!("the disk {disk} is not destroyed: {reason}"))
             }
             DiskReport::Destroyed => {
-                record.destroy_pending_on.remove(reporter);
+                disk_record.destroy_pending_on.remove(reporter);
                 Some(format!("the disk {disk} is destroyed on {reporter}"))
             }
         }
@@ -560,46 +573,50 @@ impl State {
         &self,
         ctx: &ApplyContext<'_>,
         disk: &DiskId,
-        record: &mut DiskRecord,
+        disk_record: &mut DiskRecord,
         decision: &OperatorDiskDecision,
     ) -> Result<String, Refusal> {
-        let guest = record.guest.clone();
-        let location = record.location.clone();
+        let guest = disk_record.guest.clone();
+        let location = disk_record.location.clone();
         if *decision != OperatorDiskDecision::Adopt && self.is_disk_in_use(disk) {
-            return refuse(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
+            return not_allowed_error(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
         }
         match decision {
             OperatorDiskDecision::Adopt => {
-                record.adopted = true;
+                disk_record.adopted = true;
                 Ok(format!("what lies {location} is adopted as the disk {disk}"))
             }
             OperatorDiskDecision::Accept(node) => {
                 let Some(peer) = location.peer_of(node) else {
-                    return refuse(format!("{disk} lies {location}, so {node} has no copy to choose"));
+                    return not_allowed_error(format!("{disk} lies {location}, so {node} has no copy to choose"));
                 };
-                if record.replicas.get(node).is_some_and(|copy| copy.state == DiskReplicaState::Partial) {
-                    return refuse(format!("the copy of {disk} on {node} is a mixture of old and new blocks"));
+                if disk_record.replicas.get(node).is_some_and(|replica| replica.state == DiskReplicaState::Partial) {
+                    return not_allowed_error(format!(
+                        "the copy of {disk} on {node} is a mixture of old and new blocks"
+                    ));
                 }
-                if self.has_usable_disk_replica(record, peer) {
-                    return refuse(format!("the copy of {disk} on {peer} is there, and has all writes"));
+                if self.has_usable_disk_replica(disk_record, peer) {
+                    return not_allowed_error(format!("the copy of {disk} on {peer} is there, and has all writes"));
                 }
-                record.outdated_replicas.remove(node);
-                record.mark_replica_outdated(ctx, peer);
+                disk_record.outdated_replicas.remove(node);
+                disk_record.mark_replica_outdated(ctx, peer);
                 Ok(format!("the copy of {disk} on {node} counts; writes that only {peer} has are lost"))
             }
-            OperatorDiskDecision::Destroy if record.orphaned_since_ms.is_none() => {
-                refuse(format!("{disk} is a disk of {guest}; remove it from that document first"))
+            OperatorDiskDecision::Destroy if disk_record.orphaned_since_ms.is_none() => {
+                not_allowed_error(format!("{disk} is a disk of {guest}; remove it from that document first"))
             }
             OperatorDiskDecision::Destroy => {
                 let path = location.source_path(disk);
                 if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL
                     && let Some(using_resource) = self.resource_using_path(&path)
                 {
-                    return refuse(format!("{using_resource} uses {path}; remove it from that document first"));
+                    return not_allowed_error(format!(
+                        "{using_resource} uses {path}; remove it from that document first"
+                    ));
                 }
-                record.destroy_pending_on = self.nodes_to_destroy_disk(record);
-                if record.destroy_pending_on.is_empty() {
-                    return refuse(format!("no node is there that reaches {disk} {location}"));
+                disk_record.destroy_pending_on = self.nodes_to_destroy_disk(disk_record);
+                if disk_record.destroy_pending_on.is_empty() {
+                    return not_allowed_error(format!("no node is there that reaches {disk} {location}"));
                 }
                 Ok(format!("the disk {disk} {location} is to be destroyed"))
             }
@@ -643,13 +660,23 @@ impl State {
 
     /// The nodes that must destroy a disk: each node that stores a replica of it. For a disk on shared storage it is
     /// only one node. A second node could act late and destroy a new disk with the same name.
-    fn nodes_to_destroy_disk(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
-        if !record.location.nodes().is_empty() {
-            return record.location.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();
+    fn nodes_to_destroy_disk(&self, disk_record: &DiskRecord) -> BTreeSet<NodeId> {
+        if !disk_record.location.nodes().is_empty() {
+            return disk_record
+                .location
+                .nodes()
+                .iter()
+                .filter(|node| self.nodes.contains_key(*node))
+                .cloned()
+                .collect();
         }
-        let hosts = self.spec().into_iter().flat_map(|spec| spec.resource_nodes());
-        let first_online =
-            record.destroy_pending_on.iter().chain(&record.last_node).chain(hosts).find(|node| self.is_online(node));
-        first_online.into_iter().cloned().collect()
+        let resource_nodes = self.spec().into_iter().flat_map(|spec| spec.resource_nodes());
+        let first_online_node = disk_record
+            .destroy_pending_on
+            .iter()
+            .chain(&disk_record.last_node)
+            .chain(resource_nodes)
+            .find(|node| self.is_online(node));
+        first_online_node.into_iter().cloned().collect()
     }
 }

@@ -140,8 +140,8 @@ impl State {
         });
         if has_changed && !matches!(file_report.status, FileStatus::Ready | FileStatus::Deferred | FileStatus::OnTrial)
         {
-            let unsettled = OutOfDateFileSet { file_set, node, status: Some(&file_report.status), in_use: true };
-            ctx.emit_event(EventKind::Files, Some(node), None, unsettled.to_string());
+            let out_of_date_set = OutOfDateFileSet { file_set, node, status: Some(&file_report.status), in_use: true };
+            ctx.emit_event(EventKind::Files, Some(node), None, out_of_date_set.to_string());
         }
         if !file_report.note.is_empty()
             && previous_report.is_none_or(|previous_report| previous_report.note != file_report.note)
@@ -164,7 +164,7 @@ impl State {
     /// Stores the report of a node, or deletes its record if the files are removed.
     pub fn store_file_report(&mut self, file_set: &FileSetId, node: &NodeId, report: FileReport, since: LogIndex) {
         let records_by_node = self.file_reports.entry(file_set.clone()).or_default();
-        let service = records_by_node.get(node).and_then(|record| record.service.clone());
+        let service = records_by_node.get(node).and_then(|stored_report| stored_report.service.clone());
         match report.status {
             FileStatus::Removed => records_by_node.remove(node),
             _ => {
@@ -183,10 +183,12 @@ impl State {
         is_selected: impl Fn(&FileSetId, &NodeId) -> bool,
     ) {
         for (file_set, records_by_node) in &mut self.file_reports {
-            for (node, record) in records_by_node {
-                if record.invalidated_by != Some(FileReportInvalidation::Abandoned) && is_selected(file_set, node) {
-                    record.since = self.index;
-                    record.invalidated_by = Some(cause);
+            for (node, stored_report) in records_by_node {
+                if stored_report.invalidated_by != Some(FileReportInvalidation::Abandoned)
+                    && is_selected(file_set, node)
+                {
+                    stored_report.since = self.index;
+                    stored_report.invalidated_by = Some(cause);
                 }
             }
         }
@@ -217,33 +219,33 @@ impl State {
     }
 
     /// The status of a file set of this spec on a node. None: the node has yet to report.
-    pub fn file_status(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
-        let epoch = self.claim_using_files(id, node).map(|(_, claim)| claim.epoch);
-        let record = self.file_report_record(id, node);
-        if let Some(file_set) = spec.files.sets.get(id)
+    pub fn file_status(&self, spec: &Spec, file_set_id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
+        let epoch = self.claim_using_files(file_set_id, node).map(|(_, claim)| claim.epoch);
+        let stored_report = self.file_report_record(file_set_id, node);
+        if let Some(file_set) = spec.files.sets.get(file_set_id)
             && file_set.eligible_nodes.contains_key(node)
         {
-            return record?.status_for(file_set.stamp, epoch);
+            return stored_report?.status_for(file_set.stamp, epoch);
         }
         // The spec does not want the files on this node.
-        let Some(record) = record else { return Some(&FileStatus::Removed) };
+        let Some(stored_report) = stored_report else { return Some(&FileStatus::Removed) };
         if epoch.is_none() {
-            return record.status_for(Digest::default(), None);
+            return stored_report.status_for(Digest::default(), None);
         }
         // The service needs the files for its stop, so they are removed only after that.
-        if record.report.epoch == epoch { Some(&FileStatus::Outdated) } else { Some(&FileStatus::Deferred) }
+        if stored_report.report.epoch == epoch { Some(&FileStatus::Outdated) } else { Some(&FileStatus::Deferred) }
     }
 
     /// The last status that a node reported for this spec's version of the file set. Unlike [`State::file_status`], it
     /// ignores under which claim the report was made.
-    pub fn last_file_status(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
-        let report = &self.file_report_record(id, node)?.report;
-        (report.stamp == spec.files.sets.get(id)?.stamp).then_some(&report.status)
+    pub fn last_file_status(&self, spec: &Spec, file_set_id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
+        let report = &self.file_report_record(file_set_id, node)?.report;
+        (report.stamp == spec.files.sets.get(file_set_id)?.stamp).then_some(&report.status)
     }
 
     /// Why a node cannot use a file set, if it has reported an error.
-    pub fn file_error(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&str> {
-        match self.last_file_status(spec, id, node)? {
+    pub fn file_error(&self, spec: &Spec, file_set_id: &FileSetId, node: &NodeId) -> Option<&str> {
+        match self.last_file_status(spec, file_set_id, node)? {
             FileStatus::Unfit(reason) => Some(reason),
             _ => None,
         }
@@ -253,15 +255,15 @@ impl State {
     pub(crate) fn resource_using_files<'a>(
         &'a self,
         spec: &'a Spec,
-        id: &'a FileSetId,
+        file_set_id: &'a FileSetId,
         node: &NodeId,
     ) -> Option<&'a ResourceId> {
-        if let Some(resource) = id.resource() {
+        if let Some(resource) = file_set_id.resource() {
             return Some(resource);
         }
-        match spec.files.sets.get(id) {
+        match spec.files.sets.get(file_set_id) {
             Some(file_set) => file_set.service.as_ref(),
-            None => self.file_report_record(id, node)?.service.as_ref(),
+            None => self.file_report_record(file_set_id, node)?.service.as_ref(),
         }
     }
 
@@ -270,9 +272,11 @@ impl State {
         let Some(current_spec) = self.spec_if_feature_level(crate::STRICT_CHECKS_FEATURE_LEVEL).cloned() else {
             return;
         };
-        for (id, file_set) in current_spec.files.sets.iter().filter(|(id, _)| !next_spec.files.sets.contains_key(id)) {
-            for record in self.file_reports.get_mut(id).into_iter().flat_map(BTreeMap::values_mut) {
-                record.service.clone_from(&file_set.service);
+        for (file_set_id, file_set) in
+            current_spec.files.sets.iter().filter(|(file_set_id, _)| !next_spec.files.sets.contains_key(file_set_id))
+        {
+            for stored_report in self.file_reports.get_mut(file_set_id).into_iter().flat_map(BTreeMap::values_mut) {
+                stored_report.service.clone_from(&file_set.service);
             }
         }
     }
@@ -280,29 +284,30 @@ impl State {
     /// The node whose instance may load changed files now. Instances load them one at a time, and the promoted one is
     /// last. If one instance fails with the new files, no further instance loads them.
     pub fn next_node_to_reload_files(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
-        let id = FileSetId::from(resource);
-        let records = self.file_reports.get(&id)?;
+        let file_set_id = FileSetId::from(resource);
+        let records_by_node = self.file_reports.get(&file_set_id)?;
         let mut placements = Vec::new();
         for (instance, assignment) in self.assignment.range(InstanceId::plain(resource.clone())..) {
             if instance.resource != *resource {
                 break;
             }
-            if !self.are_files_unmanaged(spec, &id, &assignment.to.node) {
+            if !self.are_files_unmanaged(spec, &file_set_id, &assignment.to.node) {
                 placements.push(&assignment.to);
             }
         }
         let next_placement = placements
             .iter()
-            .filter(|placement| self.file_status(spec, &id, &placement.node) == Some(&FileStatus::Outdated))
+            .filter(|placement| self.file_status(spec, &file_set_id, &placement.node) == Some(&FileStatus::Outdated))
             .min_by_key(|placement| (placement.role == Role::Promoted, &placement.node))?;
-        let has_refused =
-            records.keys().any(|node| matches!(self.file_status(spec, &id, node), Some(FileStatus::Refused(_))));
-        if has_refused || self.has_start_failed_since_commit(spec, resource, &id) {
+        let has_refused = records_by_node
+            .keys()
+            .any(|node| matches!(self.file_status(spec, &file_set_id, node), Some(FileStatus::Refused(_))));
+        if has_refused || self.has_start_failed_since_commit(spec, resource, &file_set_id) {
             return None;
         }
         for placement in &placements {
             if placement.node != next_placement.node
-                && !self.allows_next_file_update(spec, resource, &id, &placement.node)
+                && !self.allows_next_file_update(spec, resource, &file_set_id, &placement.node)
             {
                 return None;
             }
@@ -311,32 +316,38 @@ impl State {
     }
 
     /// Whether an instance of a clone failed to start since the target was accepted, and has not recovered.
-    fn has_start_failed_since_commit(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId) -> bool {
+    fn has_start_failed_since_commit(&self, spec: &Spec, resource: &ResourceId, file_set_id: &FileSetId) -> bool {
         let accepted_ms = self.target.as_ref().map_or(0, |target| target.accepted_ms);
         let first_key = ClaimKey { instance: InstanceId::numbered(resource.clone(), 0), node: NodeId::default() };
         let mut history = self.history.range(first_key..).take_while(|(key, _)| key.instance.resource == *resource);
-        history.any(|(key, record)| {
-            record.start_failed
-                && record.at_ms >= accepted_ms
-                && !self.allows_next_file_update(spec, resource, id, &key.node)
+        history.any(|(key, instance_history)| {
+            instance_history.start_failed
+                && instance_history.at_ms >= accepted_ms
+                && !self.allows_next_file_update(spec, resource, file_set_id, &key.node)
         })
     }
 
     /// Whether the instance on this node lets the next instance load changed files. Normally it must be healthy, and
     /// must have finished the trial period of its own new files.
-    fn allows_next_file_update(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId, node: &NodeId) -> bool {
+    fn allows_next_file_update(
+        &self,
+        spec: &Spec,
+        resource: &ResourceId,
+        file_set_id: &FileSetId,
+        node: &NodeId,
+    ) -> bool {
         // A replica that still has to run its `rejoin` command must not block the update. That command may succeed only
         // after the primary has loaded the new files.
         if spec.files.of_resource(resource).is_some_and(|file_set| self.needs_rejoin(file_set, resource, node)) {
             return true;
         }
-        self.claim_using_files(id, node).is_some_and(|(_, claim)| claim.is_running_and_idle())
-            && self.file_status(spec, id, node).is_some_and(|status| *status != FileStatus::OnTrial)
+        self.claim_using_files(file_set_id, node).is_some_and(|(_, claim)| claim.is_running_and_idle())
+            && self.file_status(spec, file_set_id, node).is_some_and(|status| *status != FileStatus::OnTrial)
     }
 
     /// Whether a maintenance forbids changes to a file set on a node.
-    pub fn are_files_unmanaged(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> bool {
-        match self.resource_using_files(spec, id, node) {
+    pub fn are_files_unmanaged(&self, spec: &Spec, file_set_id: &FileSetId, node: &NodeId) -> bool {
+        match self.resource_using_files(spec, file_set_id, node) {
             Some(service) => self.is_unmanaged_in_spec(spec, service, node),
             None => self
                 .maintenance_overrides()
@@ -347,21 +358,21 @@ impl State {
     /// The file sets that differ from the target, on nodes that could change them.
     pub fn out_of_date_file_sets(&self) -> Vec<OutOfDateFileSet<'_>> {
         let Some(spec) = self.spec() else { return Vec::new() };
-        let mut unsettled = Vec::new();
-        for (id, file_set) in &spec.files.sets {
+        let mut out_of_date_sets = Vec::new();
+        for (file_set_id, file_set) in &spec.files.sets {
             for node in file_set.eligible_nodes.keys() {
-                unsettled.extend(self.out_of_date_file_set_on(spec, id, node));
+                out_of_date_sets.extend(self.out_of_date_file_set_on(spec, file_set_id, node));
             }
         }
         // These files are still on a node where the target does not want them.
-        for (id, records_by_node) in &self.file_reports {
+        for (file_set_id, records_by_node) in &self.file_reports {
             for node in records_by_node.keys() {
-                if spec.files.sets.get(id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(node)) {
-                    unsettled.extend(self.out_of_date_file_set_on(spec, id, node));
+                if spec.files.sets.get(file_set_id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(node)) {
+                    out_of_date_sets.extend(self.out_of_date_file_set_on(spec, file_set_id, node));
                 }
             }
         }
-        unsettled
+        out_of_date_sets
     }
 
     /// How one file set differs from the target on one node. None if it is up to date, or if the node cannot change it

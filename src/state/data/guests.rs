@@ -62,9 +62,9 @@ impl State {
     /// Whether this node has an outdated replica of one of the guest's disks.
     fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
         let Some(guest) = self.effective_guest_settings(name) else { return false };
-        guest
-            .replicated_disks()
-            .any(|disk| self.disks.get(disk).is_some_and(|record| record.outdated_replicas.contains_key(node)))
+        guest.replicated_disks().any(|disk| {
+            self.disks.get(disk).is_some_and(|disk_record| disk_record.outdated_replicas.contains_key(node))
+        })
     }
 
     /// Whether a guest is migrating to a node whose disk replica has missed writes. The guest must not resume there.
@@ -92,8 +92,8 @@ impl State {
     pub(crate) fn check_guest_disks_usable(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let name = &key.instance.resource;
         let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
-        if let Some(busy) = self.disk_busy_reason(spec, name) {
-            return Err(Refusal::not_allowed(busy));
+        if let Some(busy_reason) = self.disk_busy_reason(spec, name) {
+            return Err(Refusal::not_allowed(busy_reason));
         }
         if self.has_stale_disk_on(name, &key.node) {
             return Err(Refusal::NotAllowed { reason: format!("a copy of {name} on {} is behind", key.node) });
@@ -110,7 +110,7 @@ impl State {
             }
         }
         for disk in guest.disks.keys() {
-            if self.disks.get(disk).is_some_and(|record| !record.destroy_pending_on.is_empty()) {
+            if self.disks.get(disk).is_some_and(|disk_record| !disk_record.destroy_pending_on.is_empty()) {
                 return Some(DiskBusyReason::BeingDestroyed(disk));
             }
         }
@@ -131,9 +131,9 @@ impl State {
         let name = &key.instance.resource;
         let Some(guest) = self.guest_in_target_spec(name) else { return };
         for disk in guest.disks.keys() {
-            if let Some(record) = self.disks.get_mut(disk) {
-                record.guest = name.clone();
-                record.last_node = Some(key.node.clone());
+            if let Some(disk_record) = self.disks.get_mut(disk) {
+                disk_record.guest = name.clone();
+                disk_record.last_node = Some(key.node.clone());
             }
         }
         self.started_guests.insert(name.clone(), guest);
@@ -171,11 +171,11 @@ impl State {
             }
         }
         for (id, disk) in next_spec.guests.all.values().flat_map(|guest| &guest.disks) {
-            if let Some(record) = self.disks.get(id)
-                && record.location != disk.location
-                && (record.holds_data() || self.is_disk_in_use(id))
+            if let Some(disk_record) = self.disks.get(id)
+                && disk_record.location != disk.location
+                && (disk_record.holds_data() || self.is_disk_in_use(id))
             {
-                return Some(GuestChangeError::DiskMoved { disk: id, location: &record.location });
+                return Some(GuestChangeError::DiskMoved { disk: id, location: &disk_record.location });
             }
         }
         None

@@ -86,7 +86,7 @@ impl PrimaryRecord {
         self.maybe_out_of_sync_since
             .iter()
             .filter(|(node, _)| self.in_sync.contains(*node))
-            .map(|(node, doubted_at)| (node, *doubted_at))
+            .map(|(node, marked_at)| (node, *marked_at))
     }
 
     /// Forgets what is known about the data on this node.
@@ -166,12 +166,13 @@ impl PromoteIfTiming {
 impl State {
     /// Whether `rejoin` must run before the replica on this node starts.
     pub fn needs_rejoin(&self, file_set: &FileSet, resource: &ResourceId, node: &NodeId) -> bool {
-        file_set.rejoin.is_some() && self.primaries.get(resource).is_some_and(|primary| !primary.joined.contains(node))
+        file_set.rejoin.is_some()
+            && self.primaries.get(resource).is_some_and(|primary_record| !primary_record.joined.contains(node))
     }
 
     /// Whether the replica on this node must stay stopped, because it may have writes that the primary lacks.
     pub fn has_replica_diverged(&self, spec: &Spec, resource: &ResourceId, node: &NodeId) -> bool {
-        self.primaries.get(resource).is_some_and(|primary| primary.diverged.contains(node))
+        self.primaries.get(resource).is_some_and(|primary_record| primary_record.diverged.contains(node))
             && spec.files.has_promote_if(resource)
     }
 
@@ -182,7 +183,7 @@ impl State {
         resource: &ResourceId,
         node: &NodeId,
     ) -> Option<ReplicaBehindReason> {
-        let primary = self.primaries.get(resource)?;
+        let primary_record = self.primaries.get(resource)?;
         let file_set = spec.files.of_resource(resource)?;
         if self.has_replica_diverged(spec, resource, node) {
             return Some(ReplicaBehindReason::Diverged);
@@ -192,14 +193,14 @@ impl State {
         }
         // Without `promoteIf` nothing more is known about the replica.
         file_set.promote_if.as_ref()?;
-        if primary.is_newest_data_unknown() {
+        if primary_record.is_newest_data_unknown() {
             return Some(ReplicaBehindReason::NewestDataUnknown);
         }
-        if !primary.is_current(node) {
+        if !primary_record.is_current(node) {
             return Some(ReplicaBehindReason::NotCaughtUp);
         }
         let may_be_out_of_sync =
-            primary.possibly_out_of_sync_replicas().any(|(unsynced_node, _)| unsynced_node == node);
+            primary_record.possibly_out_of_sync_replicas().any(|(unsynced_node, _)| unsynced_node == node);
         if may_be_out_of_sync && self.healthy_primary(resource).is_some() {
             return Some(ReplicaBehindReason::SyncCheckJustFailed);
         }
@@ -222,9 +223,9 @@ impl State {
     pub fn oldest_unconfirmed_sync_failure(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
         let oldest_failure_index =
-            self.primaries.get(resource)?.possibly_out_of_sync_replicas().map(|(_, doubted_at)| doubted_at).min()?;
-        let (serving_key, _) = self.healthy_primary(resource)?;
-        if serving_key == key { Some(oldest_failure_index) } else { None }
+            self.primaries.get(resource)?.possibly_out_of_sync_replicas().map(|(_, marked_at)| marked_at).min()?;
+        let (primary_key, _) = self.healthy_primary(resource)?;
+        if primary_key == key { Some(oldest_failure_index) } else { None }
     }
 
     /// Updates the record of a primary after a successful start, promotion or demotion.
@@ -237,10 +238,12 @@ impl State {
         let granted_at = self.claims.get(key).map(|claim| claim.granted_at);
         match (action, self.primaries.get_mut(resource)) {
             (ActionKind::Promote, _) => self.record_promotion(spec, resource, node),
-            (ActionKind::Demote, Some(primary)) => primary.demoted |= primary.node.as_ref() == Some(node),
-            (ActionKind::Start, Some(primary)) if granted_at >= Some(primary.since) => {
-                primary.joined.insert(node.clone());
-                primary.diverged.remove(node);
+            (ActionKind::Demote, Some(primary_record)) => {
+                primary_record.demoted |= primary_record.node.as_ref() == Some(node)
+            }
+            (ActionKind::Start, Some(primary_record)) if granted_at >= Some(primary_record.since) => {
+                primary_record.joined.insert(node.clone());
+                primary_record.diverged.remove(node);
             }
             _ => {}
         }
@@ -327,25 +330,25 @@ impl State {
         let is_strict = self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL;
         let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
         let last_check_ms = self.oldest_possible_sync_check_ms(resource, self.proposal_time_ms(ctx));
-        let primary = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
+        let primary_record = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
         if is_strict && !is_in_sync {
             if !planted(Planted::DoubtIgnored) {
-                primary.maybe_out_of_sync_since.entry(node.clone()).or_insert(ctx.index);
+                primary_record.maybe_out_of_sync_since.entry(node.clone()).or_insert(ctx.index);
             }
             return Ok(());
         }
         if is_strict {
             if !has_promote_if
-                || primary.maybe_out_of_sync_since.get(node).is_some_and(|doubted_at| began < *doubted_at)
+                || primary_record.maybe_out_of_sync_since.get(node).is_some_and(|marked_at| began < *marked_at)
             {
                 return Err(Refusal::StaleObservation);
             }
-            primary.maybe_out_of_sync_since.remove(node);
-            primary.current_until_ms.insert(node.clone(), last_check_ms);
+            primary_record.maybe_out_of_sync_since.remove(node);
+            primary_record.current_until_ms.insert(node.clone(), last_check_ms);
         }
         if !is_in_sync {
-            mark_out_of_sync(ctx, primary, resource, node);
-        } else if primary.in_sync.insert(node.clone()) {
+            mark_out_of_sync(ctx, primary_record, resource, node);
+        } else if primary_record.in_sync.insert(node.clone()) {
             let text = format!("{resource} on {node} has caught up, and may be promoted");
             ctx.emit_event(EventKind::InSync, Some(node), None, text);
         }
@@ -364,12 +367,12 @@ impl State {
         if !was_primary_alive {
             return;
         }
-        let Some(primary) = self.primaries.get_mut(resource) else { return };
+        let Some(primary_record) = self.primaries.get_mut(resource) else { return };
         let out_of_sync_nodes =
-            primary.possibly_out_of_sync_replicas().filter(|(_, doubted_at)| *doubted_at <= report.began);
+            primary_record.possibly_out_of_sync_replicas().filter(|(_, marked_at)| *marked_at <= report.began);
         let out_of_sync_nodes: Vec<NodeId> = out_of_sync_nodes.map(|(node, _)| node.clone()).collect();
         for node in &out_of_sync_nodes {
-            mark_out_of_sync(ctx, primary, resource, node);
+            mark_out_of_sync(ctx, primary_record, resource, node);
         }
     }
 
@@ -381,23 +384,25 @@ impl State {
         }
         // Each element is a resource, the node of the replica, and whether the primary may be accepting writes.
         let mut unchecked_replicas = Vec::new();
-        for (resource, primary) in &self.primaries {
+        for (resource, primary_record) in &self.primaries {
             let is_failed_primary_left_running = self.has_failed_unstopped_primary(resource);
-            let primary_serves = is_failed_primary_left_running || self.healthy_primary(resource).is_some();
+            let may_primary_accept_writes = is_failed_primary_left_running || self.healthy_primary(resource).is_some();
             let claimed_nodes = self.claims_of(resource).map(|(key, _)| &key.node);
-            for node in claimed_nodes.chain(&primary.in_sync).filter(|node| primary.node.as_ref() != Some(*node)) {
+            for node in
+                claimed_nodes.chain(&primary_record.in_sync).filter(|node| primary_record.node.as_ref() != Some(*node))
+            {
                 let is_offline = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
                 let is_running = self.claim_on(resource, node).is_some_and(Claim::is_running);
-                if is_offline || is_failed_primary_left_running || (primary_serves && !is_running) {
-                    unchecked_replicas.push((resource.clone(), node.clone(), primary_serves));
+                if is_offline || is_failed_primary_left_running || (may_primary_accept_writes && !is_running) {
+                    unchecked_replicas.push((resource.clone(), node.clone(), may_primary_accept_writes));
                 }
             }
         }
-        for (resource, node, primary_serves) in unchecked_replicas {
-            let Some(primary) = self.primaries.get_mut(&resource) else { continue };
-            primary.maybe_out_of_sync_since.insert(node.clone(), ctx.index);
-            if primary_serves {
-                mark_out_of_sync(ctx, primary, &resource, &node);
+        for (resource, node, may_primary_accept_writes) in unchecked_replicas {
+            let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
+            primary_record.maybe_out_of_sync_since.insert(node.clone(), ctx.index);
+            if may_primary_accept_writes {
+                mark_out_of_sync(ctx, primary_record, &resource, &node);
             }
         }
     }
@@ -405,7 +410,9 @@ impl State {
     /// Whether a primary has failed, and hafen neither stops it nor fences its node. Such a primary may accept writes
     /// again at any time, and nobody runs `promoteIf` meanwhile.
     fn has_failed_unstopped_primary(&self, resource: &ResourceId) -> bool {
-        let Some(node) = self.primaries.get(resource).and_then(|primary| primary.node.as_ref()) else { return false };
+        let Some(node) = self.primaries.get(resource).and_then(|primary_record| primary_record.node.as_ref()) else {
+            return false;
+        };
         if !self.is_online(node) {
             return false;
         }
@@ -429,14 +436,14 @@ impl State {
         if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
             return;
         }
-        let served_resources: Vec<ResourceId> =
+        let resources_with_healthy_primary: Vec<ResourceId> =
             self.primaries.keys().filter(|resource| self.healthy_primary(resource).is_some()).cloned().collect();
-        for resource in served_resources {
+        for resource in resources_with_healthy_primary {
             let last_check_ms = self.oldest_possible_sync_check_ms(&resource, self.now_ms);
-            let Some(primary) = self.primaries.get_mut(&resource) else { continue };
-            for node in primary.node.iter().chain(&primary.in_sync) {
-                if !primary.maybe_out_of_sync_since.contains_key(node) {
-                    primary.current_until_ms.insert(node.clone(), last_check_ms);
+            let Some(primary_record) = self.primaries.get_mut(&resource) else { continue };
+            for node in primary_record.node.iter().chain(&primary_record.in_sync) {
+                if !primary_record.maybe_out_of_sync_since.contains_key(node) {
+                    primary_record.current_until_ms.insert(node.clone(), last_check_ms);
                 }
             }
         }
@@ -459,26 +466,31 @@ impl State {
             });
             return;
         }
-        for (resource, primary) in &mut self.primaries {
+        for (resource, primary_record) in &mut self.primaries {
             if !spec.files.has_promote_if(resource) && !planted(Planted::OldRecordReturns) {
-                primary.in_sync.clear();
+                primary_record.in_sync.clear();
             }
             let Some(digest) = self.current_definitions.get(resource) else {
-                primary.left_git = true;
+                primary_record.left_git = true;
                 continue;
             };
-            primary.definition = Some(*digest);
+            primary_record.definition = Some(*digest);
             // A resource that is no longer promotable accepts writes wherever it runs, so any node may have the newest
             // data.
             if spec.clone_of(resource).is_none_or(|(_, clone)| clone.promotable.is_none()) {
-                primary.forget_current_replicas();
+                primary_record.forget_current_replicas();
             }
         }
     }
 }
 
-fn mark_out_of_sync(ctx: &mut ApplyContext<'_>, primary: &mut PrimaryRecord, resource: &ResourceId, node: &NodeId) {
-    if primary.in_sync.remove(node) {
+fn mark_out_of_sync(
+    ctx: &mut ApplyContext<'_>,
+    primary_record: &mut PrimaryRecord,
+    resource: &ResourceId,
+    node: &NodeId,
+) {
+    if primary_record.in_sync.remove(node) {
         let text = format!("{resource} on {node} is behind, and is not promoted");
         ctx.emit_event(EventKind::InSync, Some(node), None, text);
     }
@@ -492,29 +504,29 @@ fn inherit_primary_record(
     spec: &Spec,
     resource: &ResourceId,
 ) {
-    let was_current = new_record.node.as_ref().is_some_and(|node| old_record.is_current(node));
+    let had_all_writes = new_record.node.as_ref().is_some_and(|node| old_record.is_current(node));
     let is_newest_data_unknown = old_record.is_newest_data_unknown();
     let mut earlier_primaries = old_record.earlier_primaries;
     earlier_primaries.retain(|node| !old_record.joined.contains(node));
     earlier_primaries.extend(old_record.node.clone());
-    let mut diverged = old_record.diverged;
-    if !was_current && !planted(Planted::RejoinAfterLoss) {
+    let mut diverged_nodes = old_record.diverged;
+    if !had_all_writes && !planted(Planted::RejoinAfterLoss) {
         if is_newest_data_unknown && let Some(file_set) = spec.files.of_resource(resource) {
-            diverged.extend(file_set.eligible_nodes.keys().cloned());
+            diverged_nodes.extend(file_set.eligible_nodes.keys().cloned());
         }
         // If the last primary is lost for good, an earlier one may have the best copy that is left.
-        diverged.extend(earlier_primaries.iter().cloned().chain(old_record.in_sync));
+        diverged_nodes.extend(earlier_primaries.iter().cloned().chain(old_record.in_sync));
     }
-    diverged.retain(|node| new_record.node.as_ref() != Some(node));
+    diverged_nodes.retain(|node| new_record.node.as_ref() != Some(node));
     if spec.files.has_promote_if(resource) {
-        new_record.joined.retain(|node| !diverged.contains(node));
+        new_record.joined.retain(|node| !diverged_nodes.contains(node));
     } else {
         // Without `promoteIf`, no replica is known to be in sync. Assume that a replica which follows the new primary
         // has not diverged.
-        diverged.retain(|node| !new_record.joined.contains(node));
+        diverged_nodes.retain(|node| !new_record.joined.contains(node));
     }
-    earlier_primaries.retain(|node| !new_record.joined.contains(node) && !diverged.contains(node));
-    new_record.diverged = diverged;
+    earlier_primaries.retain(|node| !new_record.joined.contains(node) && !diverged_nodes.contains(node));
+    new_record.diverged = diverged_nodes;
     new_record.earlier_primaries = earlier_primaries;
     new_record.current_until_ms = old_record.current_until_ms;
     new_record.definition = new_record.definition.or(old_record.definition);

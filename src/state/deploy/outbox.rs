@@ -74,10 +74,10 @@ pub struct StatusDeliveryFailure {
 impl CommitStatusOutbox {
     /// The statuses that are still to be sent, oldest first.
     pub fn unsent(&self) -> Vec<(&Revision, &CommitStatusEntry)> {
-        let mut unsent: Vec<_> =
+        let mut unsent_statuses: Vec<_> =
             self.statuses.iter().filter(|(_, status)| status.delivery == StatusDeliveryState::Unsent).collect();
-        unsent.sort_by_key(|(_, status)| status.number);
-        unsent
+        unsent_statuses.sort_by_key(|(_, status)| status.number);
+        unsent_statuses
     }
 }
 
@@ -116,8 +116,10 @@ impl State {
         current_revision: &Revision,
     ) {
         let Some(status) = self.outbox.statuses.get(previous_revision) else { return };
-        if let Some(held) = self.rollout.rolled_back.iter().find(|held| held.revision == *previous_revision) {
-            let text = format!("back to {}: {}", current_revision.short(), held.reason);
+        if let Some(rolled_back_commit) =
+            self.rollout.rolled_back.iter().find(|rolled_back_commit| rolled_back_commit.revision == *previous_revision)
+        {
+            let text = format!("back to {}: {}", current_revision.short(), rolled_back_commit.reason);
             self.set_commit_status(ctx, previous_revision, CommitState::Failure, &text);
         } else if status.state == CommitState::Pending {
             let text = format!("{} came before the cluster was healthy", current_revision.short());
@@ -159,7 +161,7 @@ impl State {
             StatusDelivery::Failing(reason) => {
                 let reason = truncate_text(reason);
                 match &mut self.outbox.failing {
-                    Some(failing) => failing.reason = reason,
+                    Some(delivery_failure) => delivery_failure.reason = reason,
                     None => {
                         let text = format!("statuses of commits cannot be told to {provider}: {reason}");
                         ctx.emit_event(EventKind::Report, None, None, text);
@@ -213,9 +215,9 @@ impl State {
     fn drop_oldest_status(&mut self, ctx: &mut ApplyContext<'_>) {
         let target = self.target.as_ref().map(|target| &target.revision);
         let other_statuses = self.outbox.statuses.iter().filter(|(revision, _)| Some(*revision) != target);
-        let oldest =
+        let oldest_status =
             other_statuses.min_by_key(|(_, status)| (status.delivery == StatusDeliveryState::Unsent, status.number));
-        let Some(revision) = oldest.map(|(revision, _)| revision.clone()) else { return };
+        let Some(revision) = oldest_status.map(|(revision, _)| revision.clone()) else { return };
         let dropped_status = self.outbox.statuses.remove(&revision);
         if let Some(status) = dropped_status.filter(|status| status.delivery == StatusDeliveryState::Unsent) {
             let text =

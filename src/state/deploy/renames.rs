@@ -18,16 +18,16 @@ pub type Renames = BTreeMap<ResourceId, ResourceId>;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RenameError {
     #[error(
-        "{old} {record}, and it is not certain whether {new} is the same service; rename {old} in a commit that \
+        "{old_name} {critical_state}, and it is not certain whether {new_name} is the same service; rename {old_name} in a commit that \
          changes nothing else, or remove it in a commit of its own"
     )]
-    Uncertain { old: ResourceId, new: ResourceId, record: RenameCriticalState },
+    Uncertain { old_name: ResourceId, new_name: ResourceId, critical_state: RenameCriticalState },
     #[error(
-        "{old} is replicated and in maintenance, so it cannot be renamed to {new}; end the maintenance, then push again"
+        "{old_name} is replicated and in maintenance, so it cannot be renamed to {new_name}; end the maintenance, then push again"
     )]
-    InMaintenance { old: ResourceId, new: ResourceId },
-    #[error("{old} is being promoted, so it cannot be renamed to {new} now; `hafen wait`, then push again")]
-    BeingPromoted { old: ResourceId, new: ResourceId },
+    InMaintenance { old_name: ResourceId, new_name: ResourceId },
+    #[error("{old_name} is being promoted, so it cannot be renamed to {new_name} now; `hafen wait`, then push again")]
+    BeingPromoted { old_name: ResourceId, new_name: ResourceId },
 }
 
 /// The kinds of records about a service that a rename must not lose.
@@ -46,30 +46,32 @@ impl State {
     pub fn detect_renames(&self, next_spec: &Spec) -> Result<Renames, RenameError> {
         let mut renames = Renames::new();
         let Some(spec) = self.spec_if_feature_level(STRICT_CHECKS_FEATURE_LEVEL) else { return Ok(renames) };
-        for (old, record) in self.resources_with_state_to_rename(spec) {
-            let Some(resource) = self.last_definition(spec, &old) else { continue };
+        for (old_name, critical_state) in self.resources_with_state_to_rename(spec) {
+            let Some(resource) = self.last_definition(spec, &old_name) else { continue };
             if next_spec
                 .resources
-                .get(&old)
+                .get(&old_name)
                 .is_some_and(|next_resource| next_spec.is_same_service(resource, next_resource))
             {
                 continue;
             }
-            let candidates = rename_candidates(spec, next_spec, &old, resource);
-            if let [new] = candidates[..]
-                && !spec.resources.contains_key(new)
-                && !next_spec.resources.contains_key(&old)
-                && !renames.values().any(|taken_name| taken_name == new)
+            let candidates = rename_candidates(spec, next_spec, &old_name, resource);
+            if let [new_name] = candidates[..]
+                && !spec.resources.contains_key(new_name)
+                && !next_spec.resources.contains_key(&old_name)
+                && !renames.values().any(|taken_name| taken_name == new_name)
             {
-                self.check_renamable(&old, new)?;
-                renames.insert(old, new.clone());
+                self.check_renamable(&old_name, new_name)?;
+                renames.insert(old_name, new_name.clone());
                 continue;
             }
-            let Some(record) = record else { continue };
-            if let Some(new) =
-                candidates.first().copied().or_else(|| possibly_renamed_resource(spec, next_spec, &old, record))
+            let Some(critical_state) = critical_state else { continue };
+            if let Some(new_name) = candidates
+                .first()
+                .copied()
+                .or_else(|| possibly_renamed_resource(spec, next_spec, &old_name, critical_state))
             {
-                return Err(RenameError::Uncertain { old, new: new.clone(), record });
+                return Err(RenameError::Uncertain { old_name, new_name: new_name.clone(), critical_state });
             }
         }
         Ok(renames)
@@ -78,29 +80,29 @@ impl State {
     /// The resources that have failures, overrides or a recorded primary, which a rename would have to move. The value
     /// is set if one of these records must not be lost, and gives its kind.
     fn resources_with_state_to_rename(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<RenameCriticalState>> {
-        let mut records = BTreeMap::new();
+        let mut critical_states = BTreeMap::new();
         for name in self.failed_resources().chain(&self.halted) {
-            records.insert(name.clone(), None);
+            critical_states.insert(name.clone(), None);
         }
         for override_ in self.overrides.values() {
             let OverrideScope::Resource(name) = &override_.scope else { continue };
-            let record = match override_.kind {
+            let critical_state = match override_.kind {
                 OverrideKind::Maintenance => Some(RenameCriticalState::Maintenance),
                 OverrideKind::Stop => Some(RenameCriticalState::Stop),
                 _ => None,
             };
             for member in spec.primitives_of(name) {
-                let existing_record = records.entry(member.clone()).or_default();
-                *existing_record = existing_record.or(record);
+                let known_state = critical_states.entry(member.clone()).or_default();
+                *known_state = known_state.or(critical_state);
             }
         }
         for name in self.primaries.keys() {
-            let existing_record = records.entry(name.clone()).or_default();
+            let known_state = critical_states.entry(name.clone()).or_default();
             if spec.files.has_promote_if(name) {
-                *existing_record = Some(RenameCriticalState::Replication);
+                *known_state = Some(RenameCriticalState::Replication);
             }
         }
-        records
+        critical_states
     }
 
     /// The definition of a resource in the target. For a replicated resource that was removed from git, its last
@@ -115,16 +117,16 @@ impl State {
 
     /// Refuses to rename a replicated resource while a replica may still be promoted under the old name. The record of
     /// the primary would miss that promotion after it has moved to the new name.
-    fn check_renamable(&self, old: &ResourceId, new: &ResourceId) -> Result<(), RenameError> {
-        if !self.primaries.contains_key(old) {
+    fn check_renamable(&self, old_name: &ResourceId, new_name: &ResourceId) -> Result<(), RenameError> {
+        if !self.primaries.contains_key(old_name) {
             return Ok(());
         }
-        for (key, claim) in self.claims_of(old) {
-            if self.is_unmanaged_on(old, &key.node) {
-                return Err(RenameError::InMaintenance { old: old.clone(), new: new.clone() });
+        for (key, claim) in self.claims_of(old_name) {
+            if self.is_unmanaged_on(old_name, &key.node) {
+                return Err(RenameError::InMaintenance { old_name: old_name.clone(), new_name: new_name.clone() });
             }
             if claim.may_be_promoted() && claim.role != Role::Promoted {
-                return Err(RenameError::BeingPromoted { old: old.clone(), new: new.clone() });
+                return Err(RenameError::BeingPromoted { old_name: old_name.clone(), new_name: new_name.clone() });
             }
         }
         Ok(())
@@ -157,22 +159,22 @@ impl State {
     }
 
     fn rename_primary_record(&mut self, old_name: &ResourceId, new_name: &ResourceId) {
-        let Some(mut primary) = self.primaries.remove(old_name) else { return };
+        let Some(mut primary_record) = self.primaries.remove(old_name) else { return };
         // The old primary accepts writes until it has stopped, and nobody runs `promoteIf` under the old name. So the
         // other replicas can no longer count as in sync.
         if self.claims_of(old_name).any(|(_, claim)| claim.role == Role::Promoted && claim.failure.is_none()) {
-            primary.in_sync.clear();
+            primary_record.in_sync.clear();
         }
-        self.primaries.insert(new_name.clone(), primary);
+        self.primaries.insert(new_name.clone(), primary_record);
     }
 
     fn rename_history(&mut self, old_name: &ResourceId, new_name: &ResourceId) {
         let keys: Vec<ClaimKey> =
             self.history.keys().filter(|key| key.instance.resource == *old_name).cloned().collect();
         for key in keys {
-            let Some(record) = self.history.remove(&key) else { continue };
+            let Some(history) = self.history.remove(&key) else { continue };
             let instance = InstanceId { resource: new_name.clone(), number: key.instance.number };
-            self.history.insert(ClaimKey { instance, node: key.node }, record);
+            self.history.insert(ClaimKey { instance, node: key.node }, history);
         }
     }
 
@@ -183,8 +185,8 @@ impl State {
             let OverrideScope::Resource(name) = &override_.scope else { continue };
             let members = spec.primitives_of(name).into_iter().map(|member| renames.get(member).unwrap_or(member));
             let members: BTreeSet<&ResourceId> = members.collect();
-            let successor = name_in_next_spec(spec, next_spec, name, &members);
-            let covered_members = successor.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
+            let next_scope_name = name_in_next_spec(spec, next_spec, name, &members);
+            let covered_members = next_scope_name.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
             let mut uncovered_members = Vec::new();
             for member in members.iter().filter(|member| !covered_members.contains(*member)) {
                 let stays_in_maintenance = override_.kind == OverrideKind::Maintenance && self.has_claims(member);
@@ -192,7 +194,7 @@ impl State {
                     uncovered_members.push((*member).clone());
                 }
             }
-            match successor {
+            match next_scope_name {
                 Some(name) => {
                     self.overrides
                         .insert(id, Override { scope: OverrideScope::Resource(name.clone()), ..override_.clone() });
@@ -226,11 +228,11 @@ impl State {
     }
 
     /// The new name, in this spec, of a renamed service that still has a claim under its `old` name.
-    pub fn renamed_to<'s>(&self, spec: &'s Spec, old: &ResourceId) -> Option<&'s ResourceId> {
-        if spec.resources.contains_key(old) {
+    pub fn renamed_to<'s>(&self, spec: &'s Spec, old_name: &ResourceId) -> Option<&'s ResourceId> {
+        if spec.resources.contains_key(old_name) {
             return None;
         }
-        let (_, claim) = self.claims_of(old).next()?;
+        let (_, claim) = self.claims_of(old_name).next()?;
         let claimed_definition = &self.definitions.get(&claim.definition)?.resource;
         for (name, resource) in &spec.resources {
             if spec.is_same_service(claimed_definition, resource) && !self.has_claims(name) {
@@ -246,12 +248,12 @@ impl State {
 fn rename_candidates<'n>(
     spec: &Spec,
     next_spec: &'n Spec,
-    old: &ResourceId,
+    old_name: &ResourceId,
     resource: &Resource,
 ) -> Vec<&'n ResourceId> {
     let mut same_service_names = Vec::new();
     let mut equal_param_names = Vec::new();
-    for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| *name != old) {
+    for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| *name != old_name) {
         let existed_before =
             spec.resources.get(name).is_some_and(|old_resource| next_spec.is_same_service(old_resource, new_resource));
         if !existed_before && next_spec.is_same_service(resource, new_resource) {
@@ -268,16 +270,16 @@ fn rename_candidates<'n>(
 fn possibly_renamed_resource<'n>(
     spec: &Spec,
     next_spec: &'n Spec,
-    old: &ResourceId,
-    record: RenameCriticalState,
+    old_name: &ResourceId,
+    critical_state: RenameCriticalState,
 ) -> Option<&'n ResourceId> {
-    if next_spec.resources.contains_key(old) {
+    if next_spec.resources.contains_key(old_name) {
         return None;
     }
-    let agent = &spec.resources.get(old)?.agent;
+    let agent = &spec.resources.get(old_name)?.agent;
     for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
         let is_similar = new_resource.agent == *agent
-            || (record == RenameCriticalState::Replication && next_spec.files.has_promote_if(name));
+            || (critical_state == RenameCriticalState::Replication && next_spec.files.has_promote_if(name));
         let mut removed_resources = spec.resources.iter().filter(|(name, _)| !next_spec.resources.contains_key(*name));
         if is_similar
             && !removed_resources.any(|(_, removed_resource)| next_spec.is_same_service(removed_resource, new_resource))

@@ -105,7 +105,9 @@ impl Rollout {
     /// taken effect and is not on trial.
     pub fn excused(&self) -> Option<&BTreeSet<ResourceId>> {
         match &self.trial {
-            Trial::On { excused, .. } | Trial::Failed { excused, .. } => Some(excused),
+            Trial::On { excused: excused_resources, .. } | Trial::Failed { excused: excused_resources, .. } => {
+                Some(excused_resources)
+            }
             Trial::Off | Trial::Passed { .. } => self.excused_until_effective.as_ref(),
         }
     }
@@ -133,17 +135,18 @@ impl Rollout {
             return None;
         }
         let semantic_digest = semantic_digest(spec);
-        self.rolled_back.iter().rev().find(|held| held.semantic_digest == semantic_digest)
+        self.rolled_back.iter().rev().find(|rolled_back_commit| rolled_back_commit.semantic_digest == semantic_digest)
     }
 
     /// Remembers a rolled-back commit. Replaces earlier records of the same commit or of equivalent manifests.
-    fn hold(&mut self, held: RolledBackRevision) {
+    fn remember_rolled_back(&mut self, rolled_back_commit: RolledBackRevision) {
         if self.rolled_back.len() >= MAX_ROLLED_BACK_REVISIONS {
             self.rolled_back.remove(0);
         }
-        self.rolled_back
-            .retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
-        self.rolled_back.push(held);
+        self.rolled_back.retain(|other| {
+            other.revision != rolled_back_commit.revision && other.semantic_digest != rolled_back_commit.semantic_digest
+        });
+        self.rolled_back.push(rolled_back_commit);
     }
 
     /// Whether the current target may serve as the destination of a later rollback.
@@ -186,9 +189,9 @@ impl State {
                 unhealthy_names.insert(name.clone());
             }
         }
-        for files in self.out_of_date_file_sets() {
-            if files.is_behind() && !files.is_under_way() {
-                unhealthy_names.insert(files.file_set.name().into());
+        for out_of_date_set in self.out_of_date_file_sets() {
+            if out_of_date_set.is_behind() && !out_of_date_set.is_under_way() {
+                unhealthy_names.insert(out_of_date_set.file_set.name().into());
             }
         }
         unhealthy_names
@@ -322,7 +325,7 @@ impl State {
         revision: &Revision,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let OverdueTrial { excused, is_rollback } = self.check_trial_overdue(leader, revision)?;
+        let OverdueTrial { excused: excused_resources, is_rollback } = self.check_trial_overdue(leader, revision)?;
         if is_rollback {
             let text = format!("the cluster returned to {}, which is not healthy either: {reason}", revision.short());
             self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
@@ -332,7 +335,7 @@ impl State {
         let Some(last_good) = self.last_good_spec() else {
             let text = format!("{} is not confirmed, and nothing was good before: {reason}", revision.short());
             self.raise_alarm_with_cause(ctx, AlarmCause::Target, text);
-            self.rollout.trial = Trial::Failed { reason: reason.to_owned(), excused };
+            self.rollout.trial = Trial::Failed { reason: reason.to_owned(), excused: excused_resources };
             return Ok(());
         };
         if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
@@ -350,14 +353,14 @@ impl State {
         reason: &str,
         refusal: &str,
     ) -> Result<(), Refusal> {
-        let excused = self.check_trial_overdue(leader, revision)?.excused;
+        let excused_resources = self.check_trial_overdue(leader, revision)?.excused;
         let reason = format!("{reason}; the automatic rollback is refused: {refusal}");
         self.raise_alarm_with_cause(
             ctx,
             AlarmCause::Target,
             format!("{} is not confirmed: {reason}", revision.short()),
         );
-        self.rollout.trial = Trial::Failed { reason, excused };
+        self.rollout.trial = Trial::Failed { reason, excused: excused_resources };
         Ok(())
     }
 
@@ -365,13 +368,13 @@ impl State {
     fn check_trial_overdue(&self, leader: &Incarnation, revision: &Revision) -> Result<OverdueTrial, Refusal> {
         self.check_leader(leader)?;
         self.check_revision_is_target(revision)?;
-        let Trial::On { until_ms, excused, is_rollback, .. } = &self.rollout.trial else {
+        let Trial::On { until_ms, excused: excused_resources, is_rollback, .. } = &self.rollout.trial else {
             return Err(Refusal::NothingToDo);
         };
         if *until_ms > self.now_ms || self.rollout.deadline_pending {
             return Err(Refusal::NotAllowed { reason: format!("{} has time left", revision.short()) });
         }
-        Ok(OverdueTrial { excused: excused.clone(), is_rollback: *is_rollback })
+        Ok(OverdueTrial { excused: excused_resources.clone(), is_rollback: *is_rollback })
     }
 
     /// Rolls the cluster back to the last good target at an operator's request.
@@ -396,7 +399,7 @@ impl State {
         let spec = self.last_good_spec().cloned().ok_or_else(no_rollback_target_refusal)?;
         let semantic_digest = semantic_digest(self.spec().ok_or_else(no_rollback_target_refusal)?);
         let git_tip = self.git_tip().cloned();
-        self.rollout.hold(RolledBackRevision {
+        self.rollout.remember_rolled_back(RolledBackRevision {
             revision: bad_revision.clone(),
             semantic_digest,
             at_ms: ctx.at_ms,
@@ -427,9 +430,9 @@ impl State {
         revision: &Revision,
         actor: &str,
     ) -> Result<(), Refusal> {
-        let held_count = self.rollout.rolled_back.len();
-        self.rollout.rolled_back.retain(|held| held.revision != *revision);
-        if self.rollout.rolled_back.len() == held_count {
+        let rolled_back_count = self.rollout.rolled_back.len();
+        self.rollout.rolled_back.retain(|rolled_back_commit| rolled_back_commit.revision != *revision);
+        if self.rollout.rolled_back.len() == rolled_back_count {
             return Err(Refusal::NothingToDo);
         }
         ctx.emit_event(EventKind::Target, None, None, format!("{} may be tried again ({actor})", revision.short()));

@@ -34,27 +34,31 @@ impl State {
         digest: Digest,
         actor: &str,
     ) -> Result<(), Refusal> {
-        let current = self.target.as_ref().map(|target| &target.revision);
-        if current == Some(revision) {
+        let current_revision = self.target.as_ref().map(|target| &target.revision);
+        if current_revision == Some(revision) {
             // The commit is already the target: somebody reset `main` to it after a rollback.
             self.rollout.git_tip = None;
             return Ok(());
         }
-        if current != parent {
-            return Err(Refusal::TargetMoved { current: current.cloned() });
+        if current_revision != parent {
+            return Err(Refusal::TargetMoved { current: current_revision.cloned() });
         }
         if let Some(reason) = self.deploy_suspension_reason() {
             return Err(Refusal::NotAllowed { reason });
         }
         let spec = self.uploaded_spec(digest)?;
-        if let Some(held) = self.rollout.matching_rolled_back_revision(&spec) {
-            return Err(Refusal::RolledBack { revision: held.revision.clone(), reason: held.reason.clone() });
+        if let Some(rolled_back_commit) = self.rollout.matching_rolled_back_revision(&spec) {
+            return Err(Refusal::RolledBack {
+                revision: rolled_back_commit.revision.clone(),
+                reason: rolled_back_commit.reason.clone(),
+            });
         }
         self.check_acceptable_as_target(&spec)?;
         self.uploads.remove(&digest);
         let previous_revision = self.target.as_ref().map(|target| target.revision.clone());
-        let accepted = AcceptedTarget { revision: revision.clone(), digest, by: actor.to_owned(), is_rollback: false };
-        self.switch_target(ctx, accepted, spec);
+        let accepted_target =
+            AcceptedTarget { revision: revision.clone(), digest, by: actor.to_owned(), is_rollback: false };
+        self.switch_target(ctx, accepted_target, spec);
         ctx.emit_event(EventKind::Target, None, None, compat::new_target_event_text(revision, actor));
         self.update_commit_statuses(ctx, previous_revision.as_ref());
         Ok(())
@@ -77,8 +81,13 @@ impl State {
     }
 
     /// Makes a spec the target.
-    pub(crate) fn switch_target(&mut self, ctx: &mut ApplyContext<'_>, accepted: AcceptedTarget, spec: Arc<Spec>) {
-        let AcceptedTarget { revision, digest, by, is_rollback } = accepted;
+    pub(crate) fn switch_target(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        accepted_target: AcceptedTarget,
+        spec: Arc<Spec>,
+    ) {
+        let AcceptedTarget { revision, digest, by, is_rollback } = accepted_target;
         self.reprobe_newly_managed(&spec);
         self.apply_renames(&spec);
         self.record_owners_of_removed_files(&spec);
@@ -116,8 +125,8 @@ impl State {
             self.claims.remove(&key);
             // The resource keeps running unmanaged, and people may promote any of its replicas. So forget which replica
             // has the newest data.
-            if is_strict && let Some(primary) = self.primaries.get_mut(&key.instance.resource) {
-                primary.forget_current_replicas();
+            if is_strict && let Some(primary_record) = self.primaries.get_mut(&key.instance.resource) {
+                primary_record.forget_current_replicas();
             }
             let mut used_file_sets = BTreeSet::new();
             for id in self.file_reports.keys() {
@@ -253,7 +262,7 @@ impl State {
         let needed_specs: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
         self.specs.retain(|digest, _| needed_specs.contains(digest));
         let claim_digests = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
-        let primary_digests = self.primaries.values().filter_map(|primary| primary.definition);
+        let primary_digests = self.primaries.values().filter_map(|primary_record| primary_record.definition);
         let used_digests: BTreeSet<Digest> =
             claim_digests.chain(primary_digests).chain(self.current_definitions.values().copied()).collect();
         self.definitions.retain(|digest, _| used_digests.contains(digest));

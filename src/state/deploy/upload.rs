@@ -36,37 +36,40 @@ const MAX_UPLOADS: usize = 4;
 const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 /// Serialises a spec for sending: its digest and its compressed chunks.
 pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
-    let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
+    let mut spec_bytes = postcard::to_stdvec(spec).expect("plain data always serialises");
     // Agent metadata and newer fields are appended after the encoded spec, where older hafen versions ignore them.
     let sections = JsonSections::from_spec(spec);
     if !spec.agents.is_empty() || !sections.is_empty() {
-        uncompressed = postcard::to_extend(&spec.agents, uncompressed).expect("plain data always serialises");
+        spec_bytes = postcard::to_extend(&spec.agents, spec_bytes).expect("plain data always serialises");
     }
     if !sections.is_empty() {
-        uncompressed = postcard::to_extend(&sections, uncompressed).expect("plain data always serialises");
+        spec_bytes = postcard::to_extend(&sections, spec_bytes).expect("plain data always serialises");
     }
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::default());
-    encoder.write_all(&uncompressed).expect("writing to memory cannot fail");
-    let compressed = encoder.finish().expect("writing to memory cannot fail");
-    (Digest::of(&uncompressed), compressed.chunks(SPEC_CHUNK_BYTES).map(<[u8]>::to_vec).collect())
+    encoder.write_all(&spec_bytes).expect("writing to memory cannot fail");
+    let compressed_bytes = encoder.finish().expect("writing to memory cannot fail");
+    (Digest::of(&spec_bytes), compressed_bytes.chunks(SPEC_CHUNK_BYTES).map(<[u8]>::to_vec).collect())
 }
 
 /// Reads the spec of a complete upload.
 fn spec_from_chunks(digest: Digest, upload: &SpecUpload) -> Result<Spec, Refusal> {
-    let compressed: Vec<u8> = upload.chunks.values().flatten().copied().collect();
-    let mut uncompressed = Vec::new();
-    DeflateDecoder::new(compressed.as_slice()).take(MAX_SPEC_BYTES).read_to_end(&mut uncompressed).map_err(bad_spec)?;
-    if Digest::of(&uncompressed) != digest {
+    let compressed_bytes: Vec<u8> = upload.chunks.values().flatten().copied().collect();
+    let mut spec_bytes = Vec::new();
+    DeflateDecoder::new(compressed_bytes.as_slice())
+        .take(MAX_SPEC_BYTES)
+        .read_to_end(&mut spec_bytes)
+        .map_err(bad_spec)?;
+    if Digest::of(&spec_bytes) != digest {
         return Err(bad_spec("its digest differs"));
     }
-    let (mut spec, rest): (Spec, _) = postcard::take_from_bytes(&uncompressed).map_err(bad_spec)?;
-    if rest.is_empty() {
+    let (mut spec, remaining_bytes): (Spec, _) = postcard::take_from_bytes(&spec_bytes).map_err(bad_spec)?;
+    if remaining_bytes.is_empty() {
         return Ok(spec);
     }
-    let (agents, rest) = postcard::take_from_bytes(rest).map_err(bad_spec)?;
+    let (agents, remaining_bytes) = postcard::take_from_bytes(remaining_bytes).map_err(bad_spec)?;
     spec.agents = agents;
-    if !rest.is_empty() {
-        let sections: JsonSections = postcard::from_bytes(rest).map_err(bad_spec)?;
+    if !remaining_bytes.is_empty() {
+        let sections: JsonSections = postcard::from_bytes(remaining_bytes).map_err(bad_spec)?;
         sections.restore_into_spec(&mut spec).map_err(bad_spec)?;
     }
     Ok(spec)
@@ -82,17 +85,21 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         digest: Digest,
         chunk_number: u32,
-        total: u32,
+        chunk_count: u32,
         bytes: &[u8],
     ) -> Result<(), Refusal> {
-        if total == 0 || total > MAX_SPEC_CHUNKS || chunk_number >= total || bytes.len() > SPEC_CHUNK_BYTES {
-            return Err(Refusal::TooLarge { subject: format!("chunk {chunk_number} of {total} of a spec") });
+        if chunk_count == 0
+            || chunk_count > MAX_SPEC_CHUNKS
+            || chunk_number >= chunk_count
+            || bytes.len() > SPEC_CHUNK_BYTES
+        {
+            return Err(Refusal::TooLarge { subject: format!("chunk {chunk_number} of {chunk_count} of a spec") });
         }
         if self.specs.contains_key(&digest) {
             return Ok(());
         }
         if let Some(upload) = self.uploads.get(&digest) {
-            if upload.total != total {
+            if upload.total != chunk_count {
                 return Err(bad_spec("its chunks disagree about their number"));
             }
         } else if self.uploads.len() >= MAX_UPLOADS
@@ -101,7 +108,7 @@ impl State {
             self.uploads.remove(&oldest_digest);
         }
         let upload = self.uploads.entry(digest).or_insert_with(|| SpecUpload {
-            total,
+            total: chunk_count,
             chunks: Default::default(),
             last_chunk_at: ctx.index,
         });

@@ -36,13 +36,13 @@ pub enum StoredTokenRole {
 const MAX_TOKENS: usize = 1_000;
 
 impl State {
-    pub(crate) fn apply_store_token(&mut self, id: u64, token: &StoredToken) -> Result<(), Refusal> {
+    pub(crate) fn apply_store_token(&mut self, token_id: u64, token: &StoredToken) -> Result<(), Refusal> {
         let now_ms = self.now_ms;
         if self.tokens.values().filter(|stored_token| stored_token.expires_ms > now_ms).count() >= MAX_TOKENS {
             return Err(Refusal::TooLarge { subject: "the number of valid tokens".into() });
         }
         self.tokens.retain(|_, stored_token| stored_token.expires_ms > now_ms);
-        self.tokens.insert(id, token.clone());
+        self.tokens.insert(token_id, token.clone());
         Ok(())
     }
 
@@ -50,18 +50,18 @@ impl State {
     pub(crate) fn apply_admit_node(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        id: u64,
+        token_id: u64,
         name: &NodeId,
         addresses: &[std::net::IpAddr],
         port: u16,
     ) -> Result<(), Refusal> {
-        let Some(token) = self.tokens.get_mut(&id).filter(|token| token.role == StoredTokenRole::Node) else {
+        let Some(token) = self.tokens.get_mut(&token_id).filter(|token| token.role == StoredTokenRole::Node) else {
             return Err(Refusal::NotAllowed { reason: "the token is unknown".into() });
         };
-        let admitted = AdmittedNode { addresses: addresses.to_vec(), port };
+        let admitted_node = AdmittedNode { addresses: addresses.to_vec(), port };
         match &token.used_by {
             // The node is already admitted. It repeats its request because the first reply was lost.
-            Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted) => return Ok(()),
+            Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted_node) => return Ok(()),
             // An earlier join of the same machine did not finish.
             Some(used_by)
                 if used_by == name
@@ -76,7 +76,7 @@ impl State {
             return Err(Refusal::NotAllowed { reason });
         }
         token.used_by = Some(name.clone());
-        self.admitted.insert(name.clone(), admitted);
+        self.admitted.insert(name.clone(), admitted_node);
         ctx.emit_event(EventKind::Joined, Some(name), None, format!("{name} was admitted"));
         Ok(())
     }

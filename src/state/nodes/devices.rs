@@ -226,9 +226,9 @@ impl State {
         self.verified_fencing_levels.retain(|key, _| !(&key.node == node_name && key.level == level));
         let reason = truncate(reason, MAX_REASON_CHARS);
         let text = format!("{actor} vouches for level {} of the fencing of {node_name}: {reason}", level + 1);
-        let trust = FencingLevelVerification { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
+        let verification = FencingLevelVerification { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
         self.verified_fencing_levels
-            .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
+            .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, verification);
         ctx.emit_event(EventKind::FenceCheck, Some(node_name), None, text);
         Ok(())
     }
@@ -252,13 +252,13 @@ impl State {
             else {
                 continue;
             };
-            let trust = FencingLevelVerification {
+            let verification = FencingLevelVerification {
                 by: "a fencing that worked".into(),
                 reason: String::new(),
                 at_ms: ctx.at_ms,
             };
             self.verified_fencing_levels
-                .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, trust);
+                .insert(FencingLevelVerificationKey { node: node_name.clone(), level, digest }, verification);
         }
     }
 

@@ -40,20 +40,20 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        self.check_current_boot(name, boot)?;
-        let node = self.known_node_mut(name)?;
+        self.check_current_boot(node_name, boot)?;
+        let node = self.known_node_mut(node_name)?;
         match node.membership {
             Membership::Online | Membership::Joining => {}
             Membership::Suspect => return Err(Refusal::NothingToDo),
-            Membership::Fenced | Membership::Left => return Err(Refusal::NotOnline { node: name.clone() }),
+            Membership::Fenced | Membership::Left => return Err(Refusal::NotOnline { node: node_name.clone() }),
         }
         node.mark_suspect(boot, ctx.at_ms, reason);
-        ctx.emit_event(EventKind::Suspected, Some(name), None, format!("{name} is suspect: {reason}"));
+        ctx.emit_event(EventKind::Suspected, Some(node_name), None, format!("{node_name} is suspect: {reason}"));
         Ok(())
     }
 
@@ -62,19 +62,19 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
         suspicion_number: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        if let Some((attempt, _)) = self.open_fence_attempt(name)
+        if let Some((attempt, _)) = self.open_fence_attempt(node_name)
             && !planted(Planted::ClearedInFence)
         {
             return Err(Refusal::AttemptOpen { attempt });
         }
-        let node = self.known_node_mut(name)?;
+        let node = self.known_node_mut(node_name)?;
         if node.fenced_boots.contains(boot) {
-            return Err(Refusal::FencedBoot { node: name.clone(), boot: boot.clone() });
+            return Err(Refusal::FencedBoot { node: node_name.clone(), boot: boot.clone() });
         }
         match &node.suspicion {
             Some(suspicion) if suspicion.number == suspicion_number && suspicion.boot == *boot => {}
@@ -83,7 +83,7 @@ impl State {
         node.membership = Membership::Online;
         node.suspicion = None;
         node.since_ms = ctx.at_ms;
-        ctx.emit_event(EventKind::Cleared, Some(name), None, format!("{name} is heard again"));
+        ctx.emit_event(EventKind::Cleared, Some(node_name), None, format!("{node_name} is heard again"));
         Ok(())
     }
 
@@ -94,16 +94,16 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.check_current_boot(name, boot)?;
+        let node = self.check_current_boot(node_name, boot)?;
         match node.membership {
             Membership::Online | Membership::Joining | Membership::Suspect | Membership::Left => {}
             Membership::Fenced => return Err(Refusal::NothingToDo),
         }
-        self.mark_boot_ended(ctx, name, boot, &BootEndEvidence::Rebooted);
+        self.mark_boot_ended(ctx, node_name, boot, &BootEndEvidence::Rebooted);
         Ok(())
     }
 
@@ -111,18 +111,18 @@ impl State {
     pub(crate) fn apply_confirm_off(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let node = self.check_current_boot(name, boot)?;
+        let node = self.check_current_boot(node_name, boot)?;
         match node.membership {
             Membership::Suspect => {}
             Membership::Online | Membership::Joining => {
                 return Err(Refusal::NotAllowed {
                     reason: format!(
-                        "{name} does not count as lost yet; repeat this when `hafen status` shows it as Suspect"
+                        "{node_name} does not count as lost yet; repeat this when `hafen status` shows it as Suspect"
                     ),
                 });
             }
@@ -131,8 +131,13 @@ impl State {
         if reason.trim().is_empty() || actor.trim().is_empty() {
             return Err(Refusal::NotAllowed { reason: "a name and a reason are needed".into() });
         }
-        self.cancel_fence_attempts_against(name, "an operator confirmed it off meanwhile");
-        self.mark_boot_ended(ctx, name, boot, &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") });
+        self.cancel_fence_attempts_against(node_name, "an operator confirmed it off meanwhile");
+        self.mark_boot_ended(
+            ctx,
+            node_name,
+            boot,
+            &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") },
+        );
         Ok(())
     }
 
@@ -155,7 +160,7 @@ impl State {
             return Err(Refusal::NotAllowed { reason: format!("{surviving_node} itself goes on: it is not off") });
         }
         self.generation = generation;
-        self.admitted.retain(|name, _| name == surviving_node);
+        self.admitted.retain(|node_name, _| node_name == surviving_node);
         // Drop any request to fence the surviving node. The operator wants it to continue, and no other node is left
         // that could fence it.
         if self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
@@ -165,16 +170,16 @@ impl State {
         ctx.emit_event(EventKind::Override, Some(surviving_node), None, text.clone());
         self.raise_alarm(ctx, text);
         self.reset_replica_sync_after_recover(ctx, surviving_node);
-        for name in nodes_off {
-            let Some(node) = self.nodes.get(name) else { continue };
-            if self.is_node_name_vacant(name) {
+        for node_name in nodes_off {
+            let Some(node) = self.nodes.get(node_name) else { continue };
+            if self.is_node_name_vacant(node_name) {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            self.cancel_fence_attempts_against(name, "an operator stated that it is off");
+            self.cancel_fence_attempts_against(node_name, "an operator stated that it is off");
             self.mark_boot_ended(
                 ctx,
-                name,
+                node_name,
                 &boot,
                 &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") },
             );
@@ -189,11 +194,11 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        let node = self.known_node_mut(name)?;
+        let node = self.known_node_mut(node_name)?;
         let is_proven_off = node.fenced_boots.contains(boot) && node.incarnation.boot == *boot;
         if !is_proven_off || node.membership != Membership::Fenced {
             return Err(Refusal::NothingToDo);
@@ -202,21 +207,23 @@ impl State {
         let is_first_contradiction = node.contradicted_boots.insert(boot.clone());
         let mut devices = Vec::new();
         let mut contradicted_levels = Vec::new();
-        for attempt in self.attempts_that_reported_off(name, boot) {
+        for attempt in self.attempts_that_reported_off(node_name, boot) {
             devices.extend_from_slice(&attempt.devices);
             contradicted_levels.push(attempt.level);
         }
-        self.mark_devices_false_off(ctx, leader, &devices, &false_power_off_message(name, boot));
-        self.verified_fencing_levels.retain(|key, _| !(&key.node == name && contradicted_levels.contains(&key.level)));
+        self.mark_devices_false_off(ctx, leader, &devices, &false_power_off_message(node_name, boot));
+        self.verified_fencing_levels
+            .retain(|key, _| !(&key.node == node_name && contradicted_levels.contains(&key.level)));
         let explanation = match contradicted_levels.last() {
             Some(level) => format!("level {} of its fencing lied and is not trusted any more", level + 1),
             None => "whoever confirmed that erred".to_owned(),
         };
-        let text = format!("{name} was proven off, but its boot {boot} is heard: {explanation}; reboot {name}");
+        let text =
+            format!("{node_name} was proven off, but its boot {boot} is heard: {explanation}; reboot {node_name}");
         if is_first_contradiction {
-            self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: name.clone(), boot: boot.clone() }, text);
+            self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: node_name.clone(), boot: boot.clone() }, text);
         } else {
-            ctx.emit_event(EventKind::Suspected, Some(name), None, text);
+            ctx.emit_event(EventKind::Suspected, Some(node_name), None, text);
         }
         Ok(())
     }
@@ -227,47 +234,47 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
         reason: &str,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        self.check_boot_is_live(name, boot)?;
-        if self.has_disk_rolled_back(name, boot) {
+        self.check_boot_is_live(node_name, boot)?;
+        if self.has_disk_rolled_back(node_name, boot) {
             return Err(Refusal::NothingToDo);
         }
-        let node = self.known_node_mut(name)?;
+        let node = self.known_node_mut(node_name)?;
         if node.membership != Membership::Suspect {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
-        self.probes.retain(|key, _| &key.node != name);
+        self.probes.retain(|key, _| &key.node != node_name);
         self.disk_rollbacks
-            .insert(name.clone(), BootWithDiskRollback { boot: boot.clone(), reason: reason.to_owned() });
-        let cause = AlarmCause::Boot { node: name.clone(), boot: boot.clone() };
-        self.raise_alarm_with_cause(ctx, cause, format!("{name} must be fenced: {reason}"));
+            .insert(node_name.clone(), BootWithDiskRollback { boot: boot.clone(), reason: reason.to_owned() });
+        let cause = AlarmCause::Boot { node: node_name.clone(), boot: boot.clone() };
+        self.raise_alarm_with_cause(ctx, cause, format!("{node_name} must be fenced: {reason}"));
         Ok(())
     }
 
-    pub(crate) fn has_disk_rolled_back(&self, name: &NodeId, boot: &BootId) -> bool {
-        self.disk_rollbacks.get(name).is_some_and(|condemned| condemned.boot == *boot)
+    pub(crate) fn has_disk_rolled_back(&self, node_name: &NodeId, boot: &BootId) -> bool {
+        self.disk_rollbacks.get(node_name).is_some_and(|disk_rollback| disk_rollback.boot == *boot)
     }
 
     /// Ends the claims of a boot that is proven to be over. The boot can never join the cluster again.
     pub(crate) fn mark_boot_ended(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        name: &NodeId,
+        node_name: &NodeId,
         boot: &BootId,
         evidence: &BootEndEvidence,
     ) {
-        let ended_count = self.end_claims_of_boot(name, boot);
-        self.probes.retain(|key, _| &key.node != name);
-        self.history.retain(|key, _| &key.node != name);
-        let current_daemon = self.check_current_boot(name, boot).ok().map(|node| node.incarnation.clone());
+        let ended_claim_count = self.end_claims_of_boot(node_name, boot);
+        self.probes.retain(|key, _| &key.node != node_name);
+        self.history.retain(|key, _| &key.node != node_name);
+        let current_daemon = self.check_current_boot(node_name, boot).ok().map(|node| node.incarnation.clone());
         if let Some(executor) = &current_daemon {
             self.end_fence_attempts_run_by(ctx, executor);
         }
-        if let Some(node) = self.nodes.get_mut(name) {
+        if let Some(node) = self.nodes.get_mut(node_name) {
             node.fenced_boots.insert(boot.clone());
             if current_daemon.is_some() {
                 node.restarting = false;
@@ -276,30 +283,30 @@ impl State {
                 node.since_ms = ctx.at_ms;
                 node.attributes.clear();
                 node.watchdog = None;
-                self.forget_unusable_devices(name);
+                self.forget_unusable_devices(node_name);
             }
         }
-        if self.has_disk_rolled_back(name, boot) {
-            self.disk_rollbacks.remove(name);
+        if self.has_disk_rolled_back(node_name, boot) {
+            self.disk_rollbacks.remove(node_name);
         }
         // A request to fence is meant for one boot only. This boot is over, so the request must not hit the next one.
-        self.remove_node_overrides(name, OverrideKind::is_fence);
-        self.clear_shutdown_override(name);
+        self.remove_node_overrides(node_name, OverrideKind::is_fence);
+        self.clear_shutdown_override(node_name);
         self.prune_unreferenced_records();
-        let text = format!("{name} boot {boot} is over: {evidence}; {ended_count} claims ended");
-        ctx.emit_event(EventKind::Evidence, Some(name), None, text);
+        let text = format!("{node_name} boot {boot} is over: {evidence}; {ended_claim_count} claims ended");
+        ctx.emit_event(EventKind::Evidence, Some(node_name), None, text);
     }
 
     /// Removes the claims of a boot that is over, and returns their number.
-    fn end_claims_of_boot(&mut self, name: &NodeId, boot: &BootId) -> usize {
+    fn end_claims_of_boot(&mut self, node_name: &NodeId, boot: &BootId) -> usize {
         let mut ended_claims = Vec::new();
-        for (key, claim) in self.claims_on(name) {
+        for (key, claim) in self.claims_on(node_name) {
             if claim.incarnation.boot == *boot && !planted(Planted::BurntKeepsClaims) {
                 ended_claims.push(key.clone());
             }
         }
         self.notify_replicas_of_lost_claims(&ended_claims);
-        self.record_fencing_for_failed_stop(name);
+        self.record_fencing_for_failed_stop(node_name);
         for key in &ended_claims {
             let Some(claim) = self.claims.remove(key) else { continue };
             if claim.phase.is_migrating() {

@@ -28,7 +28,7 @@ impl State {
     pub(crate) fn apply_fence_start(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) -> Result<(), Refusal> {
         let Command::FenceStart {
             leader,
-            node: name,
+            node: node_name,
             boot,
             level,
             devices,
@@ -42,30 +42,32 @@ impl State {
             return Err(Refusal::NothingToDo);
         };
         self.check_leader(leader)?;
-        let node = self.check_current_boot(name, boot)?;
-        let fence_request = self.fence_request_reason(name);
+        let node = self.check_current_boot(node_name, boot)?;
+        let fence_request = self.fence_request_reason(node_name);
         match node.membership {
             Membership::Suspect => {}
             Membership::Online | Membership::Joining if fence_request.is_some() => {}
             Membership::Online | Membership::Joining | Membership::Fenced | Membership::Left => {
-                return Err(Refusal::NotAllowed { reason: format!("{name} is not suspect") });
+                return Err(Refusal::NotAllowed { reason: format!("{node_name} is not suspect") });
             }
         }
         self.check_fence_executor_online(executor, executor_incarnation)?;
-        if executor == name {
+        if executor == node_name {
             return Err(Refusal::NotOnline { node: executor.clone() });
         }
         let levels = node.document.as_ref().map(|document| &document.node.fencing);
         if levels.and_then(|levels| levels.get(*level as usize)) != Some(devices) || devices.is_empty() {
-            return Err(Refusal::NotAllowed { reason: format!("level {level} of {name} has other devices by now") });
+            return Err(Refusal::NotAllowed {
+                reason: format!("level {level} of {node_name} has other devices by now"),
+            });
         }
-        self.end_stale_fence_attempt(ctx, name)?;
+        self.end_stale_fence_attempt(ctx, node_name)?;
         self.last_attempt.0 += 1;
         let attempt_id = self.last_attempt;
         self.attempts.insert(
             attempt_id,
             FenceAttempt {
-                node: name.clone(),
+                node: node_name.clone(),
                 boot: boot.clone(),
                 level: *level,
                 devices: devices.clone(),
@@ -80,22 +82,22 @@ impl State {
                 switch_on: PowerOnAfterFenceState::NotWanted,
             },
         );
-        if let Some(node) = self.nodes.get_mut(name)
+        if let Some(node) = self.nodes.get_mut(node_name)
             && node.membership != Membership::Suspect
         {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
         self.prune_attempts();
         let device_names: Vec<_> = devices.iter().map(|device| device.as_str()).collect();
-        let text = format!("fencing {name} with {} from {executor}: {reason}", device_names.join(", "));
-        ctx.emit_event(EventKind::FenceStarted, Some(name), None, text);
+        let text = format!("fencing {node_name} with {} from {executor}: {reason}", device_names.join(", "));
+        ctx.emit_event(EventKind::FenceStarted, Some(node_name), None, text);
         Ok(())
     }
 
     /// Ends the open attempt against a node, so that another one can start. Refuses that while the open attempt may
     /// still report a result.
-    fn end_stale_fence_attempt(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
-        let Some((attempt_id, attempt)) = self.open_fence_attempt(name) else { return Ok(()) };
+    fn end_stale_fence_attempt(&mut self, ctx: &mut ApplyContext<'_>, node_name: &NodeId) -> Result<(), Refusal> {
+        let Some((attempt_id, attempt)) = self.open_fence_attempt(node_name) else { return Ok(()) };
         let reason = if self.check_fence_executor_online(&attempt.executor_node, &attempt.executor).is_err() {
             FENCE_EXECUTOR_LOST_REASON
         } else if self.now_ms >= attempt.deadline_ms {
@@ -108,10 +110,10 @@ impl State {
     }
 
     /// Refuses a daemon that cannot run a fence agent, because it is gone or its node is not online.
-    fn check_fence_executor_online(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
-        let node = self.known_node(name)?;
+    fn check_fence_executor_online(&self, node_name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
+        let node = self.known_node(node_name)?;
         if node.membership != Membership::Online || node.incarnation != *incarnation {
-            return Err(Refusal::NotOnline { node: name.clone() });
+            return Err(Refusal::NotOnline { node: node_name.clone() });
         }
         Ok(())
     }
@@ -132,9 +134,9 @@ impl State {
         if let Some(override_) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) {
             return Some(format!("{} asked for it: {}", override_.by, override_.reason));
         }
-        let condemned = self.disk_rollbacks.get(node)?;
+        let disk_rollback = self.disk_rollbacks.get(node)?;
         let current_boot = &self.nodes.get(node)?.incarnation.boot;
-        if condemned.boot == *current_boot { Some(condemned.reason.clone()) } else { None }
+        if disk_rollback.boot == *current_boot { Some(disk_rollback.reason.clone()) } else { None }
     }
 
     /// Removes all requests to fence a node, from overrides and from failures. A node that plans on its own, without
@@ -208,9 +210,9 @@ impl State {
     }
 
     /// Counts a successful fencing of this node. Returns `maxFences` if the node has now exceeded it and must stay off.
-    fn record_fencing_and_check_limit(&mut self, name: &NodeId) -> Option<u32> {
+    fn record_fencing_and_check_limit(&mut self, node_name: &NodeId) -> Option<u32> {
         let now_ms = self.now_ms;
-        let node = self.nodes.get_mut(name)?;
+        let node = self.nodes.get_mut(node_name)?;
         node.fence_times_ms.retain(|fenced_at_ms| FencingPolicy::is_recent_fence(*fenced_at_ms, now_ms));
         node.fence_times_ms.push(now_ms);
         let recent_fences = node.recent_fences(now_ms);
@@ -220,9 +222,9 @@ impl State {
 
     /// Closes the open attempts against a node that other evidence has proven off, because their results no longer
     /// matter.
-    pub(super) fn cancel_fence_attempts_against(&mut self, name: &NodeId, reason: &str) {
+    pub(super) fn cancel_fence_attempts_against(&mut self, node_name: &NodeId, reason: &str) {
         for attempt in self.attempts.values_mut() {
-            if attempt.is_open_against(name) {
+            if attempt.is_open_against(node_name) {
                 attempt.outcome = Some(FenceOutcome::Unknown(reason.to_owned()));
             }
         }
@@ -233,9 +235,9 @@ impl State {
     pub(crate) fn end_overdue_fence_attempts(&mut self, ctx: &mut ApplyContext<'_>) {
         let now_ms = self.now_ms;
         if planted(Planted::OverdueIsOff) {
-            let overdue =
+            let overdue_attempt =
                 self.attempts.iter().find(|(_, attempt)| attempt.outcome.is_none() && now_ms >= attempt.deadline_ms);
-            if let Some((id, attempt)) = overdue.map(|(id, attempt)| (*id, attempt.clone())) {
+            if let Some((id, attempt)) = overdue_attempt.map(|(id, attempt)| (*id, attempt.clone())) {
                 self.end_attempt(ctx, id, FenceOutcome::Off);
                 self.mark_boot_ended(ctx, &attempt.node, &attempt.boot, &BootEndEvidence::FenceConfirmed);
             }
@@ -277,17 +279,17 @@ impl State {
                 format!("fencing {} (level {}): outcome unknown, {reason}", attempt.node, attempt.level + 1),
             ),
         };
-        let name = attempt.node.clone();
+        let node_name = attempt.node.clone();
         let has_failed = outcome != FenceOutcome::Off;
         attempt.outcome = Some(outcome);
         attempt.ended_ms = self.now_ms;
         if has_failed {
             // A fencing test is a single attempt. It failed, so the node stays on, and nothing must fence it again.
-            self.remove_node_overrides(&name, |kind| matches!(kind, OverrideKind::TestFence { .. }));
+            self.remove_node_overrides(&node_name, |kind| matches!(kind, OverrideKind::TestFence { .. }));
         }
-        ctx.emit_event(kind, Some(&name), None, text);
+        ctx.emit_event(kind, Some(&node_name), None, text);
         // The node may have rebooted and joined during the attempt. It becomes online only now.
-        if let Some(node) = self.nodes.get_mut(&name)
+        if let Some(node) = self.nodes.get_mut(&node_name)
             && node.membership == Membership::Joining
             && !node.fenced_boots.contains(&node.incarnation.boot)
         {

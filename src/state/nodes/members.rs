@@ -29,41 +29,41 @@ impl State {
     pub(crate) fn apply_join(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        name: &NodeId,
+        node_name: &NodeId,
         incarnation: &Incarnation,
         join_info: &NodeJoinInfo,
     ) -> Result<(), Refusal> {
         if join_info.feature_level < self.feature_level {
-            let reason = format!("{name} runs hafen {}, which is too old for this cluster", join_info.version);
+            let reason = format!("{node_name} runs hafen {}, which is too old for this cluster", join_info.version);
             return Err(Refusal::NotAllowed { reason });
         }
-        if self.is_remote(name) {
-            let reason = format!("{name} is a remote node: it is reached over a resource, and never joins");
+        if self.is_remote(node_name) {
+            let reason = format!("{node_name} is a remote node: it is reached over a resource, and never joins");
             return Err(Refusal::NotAllowed { reason });
         }
         // A removed node needs a new token to come back. Its list of fenced boots was deleted with it, so nothing else
         // would keep a fenced boot out.
-        if !self.admitted.contains_key(name) && !self.nodes.is_empty() {
-            return Err(Refusal::NotAllowed { reason: format!("{name} is not admitted; it needs a new token") });
+        if !self.admitted.contains_key(node_name) && !self.nodes.is_empty() {
+            return Err(Refusal::NotAllowed { reason: format!("{node_name} is not admitted; it needs a new token") });
         }
-        if let Some(node) = self.nodes.get(name) {
+        if let Some(node) = self.nodes.get(node_name) {
             if node.has_boot_ended(&incarnation.boot) && !planted(Planted::OldBootAccepted) {
-                return Err(Refusal::FencedBoot { node: name.clone(), boot: incarnation.boot.clone() });
+                return Err(Refusal::FencedBoot { node: node_name.clone(), boot: incarnation.boot.clone() });
             }
             // The command was proposed twice, because the first reply was lost.
             if node.incarnation == *incarnation && node.membership != Membership::Left {
                 return Ok(());
             }
-            self.check_node_may_rejoin(name, node, incarnation)?;
-            self.clean_up_previous_daemon_run(ctx, name, incarnation);
+            self.check_node_may_rejoin(node_name, node, incarnation)?;
+            self.clean_up_previous_daemon_run(ctx, node_name, incarnation);
         }
-        let has_open_attempt = self.open_fence_attempt(name).is_some();
+        let has_open_attempt = self.open_fence_attempt(node_name).is_some();
         let membership = if has_open_attempt { Membership::Joining } else { Membership::Online };
         let spec = self.spec().cloned();
-        if !self.nodes.contains_key(name) {
-            self.store_node_numbers(name);
+        if !self.nodes.contains_key(node_name) {
+            self.store_node_numbers(node_name);
         }
-        let node = self.nodes.entry(name.clone()).or_insert_with(|| NodeState::new(incarnation));
+        let node = self.nodes.entry(node_name.clone()).or_insert_with(|| NodeState::new(incarnation));
         node.membership = membership;
         node.incarnation = incarnation.clone();
         node.joined_at = ctx.index;
@@ -77,48 +77,58 @@ impl State {
         node.restarting = false;
         node.listed = false;
         if let Some(spec) = &spec {
-            node.update_node_manifest(spec, name);
+            node.update_node_manifest(spec, node_name);
         }
-        let admitted = AdmittedNode { addresses: join_info.addresses.clone(), port: join_info.port };
-        self.admitted.insert(name.clone(), admitted);
+        let admitted_node = AdmittedNode { addresses: join_info.addresses.clone(), port: join_info.port };
+        self.admitted.insert(node_name.clone(), admitted_node);
         if planted(Planted::JoinDropsClaims) {
-            self.claims.retain(|key, _| &key.node != name);
+            self.claims.retain(|key, _| &key.node != node_name);
         }
         // A restarted daemon takes over the claims of its node. While no daemon ran, somebody may have started or
         // stopped services by hand. So the old daemon's results are discarded, and the new one checks all services
         // again.
         for (key, claim) in &mut self.claims {
-            if &key.node == name {
+            if &key.node == node_name {
                 claim.incarnation = incarnation.clone();
                 claim.changed_at = ctx.index;
             }
         }
-        self.probes.retain(|key, _| &key.node != name);
-        self.clear_shutdown_override(name);
-        let text = format!("{name} joined (boot {}, daemon start {})", incarnation.boot, incarnation.counter);
-        ctx.emit_event(EventKind::Joined, Some(name), None, text);
+        self.probes.retain(|key, _| &key.node != node_name);
+        self.clear_shutdown_override(node_name);
+        let text = format!("{node_name} joined (boot {}, daemon start {})", incarnation.boot, incarnation.counter);
+        ctx.emit_event(EventKind::Joined, Some(node_name), None, text);
         Ok(())
     }
 
     /// Refuses a join of a known node, unless it comes from a later daemon start in the same boot, or the node's old
     /// boot is over.
-    fn check_node_may_rejoin(&self, name: &NodeId, node: &NodeState, incarnation: &Incarnation) -> Result<(), Refusal> {
+    fn check_node_may_rejoin(
+        &self,
+        node_name: &NodeId,
+        node: &NodeState,
+        incarnation: &Incarnation,
+    ) -> Result<(), Refusal> {
         if node.incarnation.boot == incarnation.boot {
             if incarnation.counter <= node.incarnation.counter {
-                return Err(Refusal::StaleIncarnation { node: name.clone() });
+                return Err(Refusal::StaleIncarnation { node: node_name.clone() });
             }
             return Ok(());
         }
-        if !self.is_node_name_vacant(name) {
-            return Err(Refusal::PreviousBootNotEnded { node: name.clone(), boot: node.incarnation.boot.clone() });
+        if !self.is_node_name_vacant(node_name) {
+            return Err(Refusal::PreviousBootNotEnded { node: node_name.clone(), boot: node.incarnation.boot.clone() });
         }
         Ok(())
     }
 
     /// Cleans up when a known node joins again. Ends the fencing attempts that its previous daemon ran. If the node has
     /// rebooted, also closes the records of its previous boot.
-    fn clean_up_previous_daemon_run(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId, incarnation: &Incarnation) {
-        let Some(node) = self.nodes.get(name) else { return };
+    fn clean_up_previous_daemon_run(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        node_name: &NodeId,
+        incarnation: &Incarnation,
+    ) {
+        let Some(node) = self.nodes.get(node_name) else { return };
         let previous_incarnation = node.incarnation.clone();
         let had_left = node.membership == Membership::Left;
         self.end_fence_attempts_run_by(ctx, &previous_incarnation);
@@ -128,28 +138,28 @@ impl State {
             return;
         }
         if had_left {
-            self.mark_boot_ended(ctx, name, &previous_incarnation.boot, &BootEndEvidence::Rebooted);
+            self.mark_boot_ended(ctx, node_name, &previous_incarnation.boot, &BootEndEvidence::Rebooted);
         }
-        self.mark_fencing_levels_verified(ctx, name, &previous_incarnation.boot);
+        self.mark_fencing_levels_verified(ctx, node_name, &previous_incarnation.boot);
     }
 
     pub(crate) fn apply_leave(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        name: &NodeId,
+        node_name: &NodeId,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        self.check_current_daemon_run(name, incarnation)?;
-        self.check_no_claims_on(name)?;
-        if let Some(node) = self.nodes.get_mut(name) {
+        self.check_current_daemon_run(node_name, incarnation)?;
+        self.check_no_claims_on(node_name)?;
+        if let Some(node) = self.nodes.get_mut(node_name) {
             node.membership = Membership::Left;
             node.suspicion = None;
             node.restarting = false;
             node.since_ms = ctx.at_ms;
             node.watchdog = None;
         }
-        self.forget_unusable_devices(name);
-        ctx.emit_event(EventKind::Left, Some(name), None, format!("{name} left"));
+        self.forget_unusable_devices(node_name);
+        ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} left"));
         Ok(())
     }
 
@@ -158,33 +168,33 @@ impl State {
     pub(crate) fn apply_daemon_restarting(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        name: &NodeId,
+        node_name: &NodeId,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        self.check_current_daemon_run(name, incarnation)?;
-        let node = self.known_node_mut(name)?;
+        self.check_current_daemon_run(node_name, incarnation)?;
+        let node = self.known_node_mut(node_name)?;
         if node.restarting {
             return Err(Refusal::NothingToDo);
         }
         node.restarting = true;
-        ctx.emit_event(EventKind::Override, Some(name), None, format!("the daemon of {name} restarts"));
+        ctx.emit_event(EventKind::Override, Some(node_name), None, format!("the daemon of {node_name} restarts"));
         Ok(())
     }
 
     /// Refuses a command that names an earlier boot of a node, or a boot that is proven off.
-    pub(crate) fn check_boot_is_live(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
-        let node = self.check_current_boot(name, boot)?;
+    pub(crate) fn check_boot_is_live(&self, node_name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
+        let node = self.check_current_boot(node_name, boot)?;
         if node.fenced_boots.contains(boot) {
-            return Err(Refusal::FencedBoot { node: name.clone(), boot: boot.clone() });
+            return Err(Refusal::FencedBoot { node: node_name.clone(), boot: boot.clone() });
         }
         Ok(node)
     }
 
     /// Refuses a command that names an earlier boot of a node.
-    pub(crate) fn check_current_boot(&self, name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
-        let node = self.known_node(name)?;
+    pub(crate) fn check_current_boot(&self, node_name: &NodeId, boot: &BootId) -> Result<&NodeState, Refusal> {
+        let node = self.known_node(node_name)?;
         if node.incarnation.boot != *boot {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
+            return Err(Refusal::StaleIncarnation { node: node_name.clone() });
         }
         Ok(node)
     }
@@ -192,69 +202,69 @@ impl State {
     /// Refuses a command from an earlier daemon of a node, or from a boot that is proven off.
     pub(crate) fn check_current_daemon_run(
         &self,
-        name: &NodeId,
+        node_name: &NodeId,
         incarnation: &Incarnation,
     ) -> Result<&NodeState, Refusal> {
-        if self.known_node(name)?.incarnation != *incarnation {
-            return Err(Refusal::StaleIncarnation { node: name.clone() });
+        if self.known_node(node_name)?.incarnation != *incarnation {
+            return Err(Refusal::StaleIncarnation { node: node_name.clone() });
         }
-        self.check_boot_is_live(name, &incarnation.boot)
+        self.check_boot_is_live(node_name, &incarnation.boot)
     }
 
     /// Refuses a command unless it comes from the current daemon of a node, and the node is online.
-    pub(crate) fn check_online(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
-        match self.check_current_daemon_run(name, incarnation)?.membership {
+    pub(crate) fn check_online(&self, node_name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
+        match self.check_current_daemon_run(node_name, incarnation)?.membership {
             Membership::Online => Ok(()),
             Membership::Joining | Membership::Suspect | Membership::Fenced | Membership::Left => {
-                Err(Refusal::NotOnline { node: name.clone() })
+                Err(Refusal::NotOnline { node: node_name.clone() })
             }
         }
     }
 
     /// The state of a node that a command names. Refuses an unknown node.
-    pub(crate) fn known_node(&self, name: &NodeId) -> Result<&NodeState, Refusal> {
-        self.nodes.get(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })
+    pub(crate) fn known_node(&self, node_name: &NodeId) -> Result<&NodeState, Refusal> {
+        self.nodes.get(node_name).ok_or_else(|| Refusal::UnknownNode { node: node_name.clone() })
     }
 
-    pub(crate) fn known_node_mut(&mut self, name: &NodeId) -> Result<&mut NodeState, Refusal> {
-        self.nodes.get_mut(name).ok_or_else(|| Refusal::UnknownNode { node: name.clone() })
+    pub(crate) fn known_node_mut(&mut self, node_name: &NodeId) -> Result<&mut NodeState, Refusal> {
+        self.nodes.get_mut(node_name).ok_or_else(|| Refusal::UnknownNode { node: node_name.clone() })
     }
 
-    fn check_no_claims_on(&self, name: &NodeId) -> Result<(), Refusal> {
-        if let Some((key, _)) = self.claims_on(name).next() {
-            return Err(Refusal::not_allowed(format!("{name} still holds the claim on {key}")));
+    fn check_no_claims_on(&self, node_name: &NodeId) -> Result<(), Refusal> {
+        if let Some((key, _)) = self.claims_on(node_name).next() {
+            return Err(Refusal::not_allowed(format!("{node_name} still holds the claim on {key}")));
         }
         Ok(())
     }
 
-    pub(crate) fn apply_remove_node(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
-        let node = self.known_node(name)?;
+    pub(crate) fn apply_remove_node(&mut self, ctx: &mut ApplyContext<'_>, node_name: &NodeId) -> Result<(), Refusal> {
+        let node = self.known_node(node_name)?;
         if node.listed {
-            return Err(Refusal::NotAllowed { reason: format!("{name} still has a Node document") });
+            return Err(Refusal::NotAllowed { reason: format!("{node_name} still has a Node document") });
         }
-        self.check_no_claims_on(name)?;
-        if let Some((attempt, _)) = self.open_fence_attempt(name) {
+        self.check_no_claims_on(node_name)?;
+        if let Some((attempt, _)) = self.open_fence_attempt(node_name) {
             return Err(Refusal::AttemptOpen { attempt });
         }
         match node.membership {
             Membership::Left | Membership::Fenced => {}
             Membership::Joining | Membership::Online | Membership::Suspect => {
-                return Err(Refusal::NotAllowed { reason: format!("{name} has not left and is not proven off") });
+                return Err(Refusal::NotAllowed { reason: format!("{node_name} has not left and is not proven off") });
             }
         }
-        self.store_node_numbers(name);
-        self.nodes.remove(name);
-        self.admitted.remove(name);
-        self.previously_distrusted.extend(self.distrusted_devices.remove(name).unwrap_or_default().into_keys());
-        self.history.retain(|key, _| &key.node != name);
-        self.probes.retain(|key, _| &key.node != name);
-        ctx.emit_event(EventKind::Left, Some(name), None, format!("{name} was forgotten"));
+        self.store_node_numbers(node_name);
+        self.nodes.remove(node_name);
+        self.admitted.remove(node_name);
+        self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
+        self.history.retain(|key, _| &key.node != node_name);
+        self.probes.retain(|key, _| &key.node != node_name);
+        ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was forgotten"));
         Ok(())
     }
 
     /// Removes the override that a node set when it began to shut down.
-    pub(super) fn clear_shutdown_override(&mut self, name: &NodeId) {
-        self.remove_node_overrides(name, |kind| *kind == OverrideKind::Shutdown);
+    pub(super) fn clear_shutdown_override(&mut self, node_name: &NodeId) {
+        self.remove_node_overrides(node_name, |kind| *kind == OverrideKind::Shutdown);
     }
 
     /// Raises the feature level of the cluster, once every member supports the new one.
@@ -265,9 +275,9 @@ impl State {
         if new_level > FEATURE_LEVEL {
             return Err(Refusal::NotAllowed { reason: format!("feature level {new_level} is not known here") });
         }
-        if let Some((name, _)) = self.nodes.iter().find(|(_, node)| node.feature_level < new_level) {
+        if let Some((node_name, _)) = self.nodes.iter().find(|(_, node)| node.feature_level < new_level) {
             return Err(Refusal::NotAllowed {
-                reason: format!("{name} does not support feature level {new_level} yet"),
+                reason: format!("{node_name} does not support feature level {new_level} yet"),
             });
         }
         self.feature_level = new_level;

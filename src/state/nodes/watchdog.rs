@@ -54,7 +54,7 @@ impl State {
     /// How long the leader must wait after the node's last acknowledged heartbeat until the node's boot counts as over.
     /// Fails if waiting proves nothing for this node.
     pub fn watchdog_lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, WatchdogEvidenceError> {
-        if self.watchdog_of(name).is_none() {
+        if self.watchdog_device_of(name).is_none() {
             return Err(WatchdogEvidenceError::NoWatchdogFencingLevel { node: name.clone() });
         }
         let voter_count = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
@@ -94,7 +94,7 @@ impl State {
 
     /// The watchdog device of the first fencing level of this node that has only watchdogs. The levels come from the
     /// node's stored `Node` manifest, or from the target if none is stored.
-    pub fn watchdog_of(&self, name: &NodeId) -> Option<DeviceId> {
+    pub fn watchdog_device_of(&self, name: &NodeId) -> Option<DeviceId> {
         let spec = self.spec()?;
         if !spec.cluster.fencing.enabled {
             return None;
@@ -113,8 +113,8 @@ impl State {
     }
 
     /// Whether this node uses watchdog fencing, so that an expired lease may prove it off.
-    pub fn is_leased(&self, name: &NodeId) -> bool {
-        self.watchdog_of(name).is_some() || self.nodes.get(name).is_some_and(|node| node.watchdog.is_some())
+    pub fn uses_watchdog_fencing(&self, name: &NodeId) -> bool {
+        self.watchdog_device_of(name).is_some() || self.nodes.get(name).is_some_and(|node| node.watchdog.is_some())
     }
 
     /// Whether fencing this node can succeed at all. If the node has only a watchdog and that is not armed, no attempt

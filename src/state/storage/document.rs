@@ -312,7 +312,7 @@ impl StateDocument {
             leader: state.leader.as_ref().map(|leader| leader.node.clone()),
             claims: state.claims.iter().map(|(key, claim)| ClaimEntry::from_claim(state, key, claim)).collect(),
             assignment: state.assignment.iter().map(AssignmentEntry::from_assignment).collect(),
-            history: state.history.iter().map(HistoryEntry::from_record).collect(),
+            history: state.history.iter().map(HistoryEntry::from_history).collect(),
             probes: state.probes.iter().map(|(key, probe)| ProbeEntry::from_probe(state, key, probe)).collect(),
             overrides: state
                 .overrides
@@ -369,7 +369,7 @@ impl StateDocument {
             let AssignmentEntry { instance, to, index, since_ms } = entry.clone();
             state.assignment.insert(instance, Assignment { to, index, since_ms });
         }
-        state.history = self.history.iter().map(HistoryEntry::to_record).collect();
+        state.history = self.history.iter().map(HistoryEntry::to_history).collect();
         for entry in &self.probes {
             entry.insert_into(&mut state);
         }
@@ -487,12 +487,12 @@ impl ClaimEntry {
 
     fn insert_into(&self, state: &mut State) {
         let entry = self.clone();
-        let current = state.current_definitions.get(&entry.instance.resource).copied();
+        let current_digest = state.current_definitions.get(&entry.instance.resource).copied();
         let definition = match entry.definition {
             Some(definition) => state.store_definition(definition),
             // Use the definition from the manifests. If they lack the resource, the default digest stands for an
             // unknown definition.
-            None => current.unwrap_or_default(),
+            None => current_digest.unwrap_or_default(),
         };
         let claim = Claim {
             incarnation: entry.incarnation.unwrap_or_else(|| state.current_incarnation(&entry.node)),
@@ -524,30 +524,30 @@ impl AssignmentEntry {
 }
 
 impl HistoryEntry {
-    fn from_record((key, record): (&ClaimKey, &OperationHistory)) -> Self {
-        let record = record.clone();
+    fn from_history((key, history): (&ClaimKey, &OperationHistory)) -> Self {
+        let history = history.clone();
         Self {
             instance: key.instance.clone(),
             node: key.node.clone(),
-            last_action: record.last_action,
-            last_status: record.last_status,
-            at_ms: record.at_ms,
-            duration_ms: record.duration_ms,
-            fail_count: record.fail_count,
-            last_failure_ms: record.last_failure_ms,
-            last_failure: record.last_failure,
-            start_failed: record.start_failed,
-            retry_ms: record.retry_ms,
-            moved: record.moved,
-            stopped: record.stopped,
-            demoted: record.demoted,
-            standby: record.standby,
+            last_action: history.last_action,
+            last_status: history.last_status,
+            at_ms: history.at_ms,
+            duration_ms: history.duration_ms,
+            fail_count: history.fail_count,
+            last_failure_ms: history.last_failure_ms,
+            last_failure: history.last_failure,
+            start_failed: history.start_failed,
+            retry_ms: history.retry_ms,
+            moved: history.moved,
+            stopped: history.stopped,
+            demoted: history.demoted,
+            standby: history.standby,
         }
     }
 
-    fn to_record(&self) -> (ClaimKey, OperationHistory) {
+    fn to_history(&self) -> (ClaimKey, OperationHistory) {
         let entry = self.clone();
-        let record = OperationHistory {
+        let history = OperationHistory {
             last_action: entry.last_action,
             last_status: entry.last_status,
             at_ms: entry.at_ms,
@@ -562,7 +562,7 @@ impl HistoryEntry {
             demoted: entry.demoted,
             standby: entry.standby,
         };
-        (ClaimKey { instance: entry.instance, node: entry.node }, record)
+        (ClaimKey { instance: entry.instance, node: entry.node }, history)
     }
 }
 

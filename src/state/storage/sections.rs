@@ -129,7 +129,7 @@ impl JsonSections {
     }
 
     /// Stores a value as a section, unless it is the default.
-    fn put<T: Serialize + Default + PartialEq>(&mut self, name: &str, level: u32, value: &T) {
+    fn insert_unless_default<T: Serialize + Default + PartialEq>(&mut self, name: &str, level: u32, value: &T) {
         if *value != T::default() {
             let json = serde_json::to_vec(value).expect("plain data always serialises");
             self.0.insert(name.to_owned(), Section { level, json });
@@ -167,12 +167,12 @@ impl JsonSections {
             reprobe_since: state.reprobe_since.clone(),
             once_distrusted: state.previously_distrusted.clone(),
         };
-        sections.put("evidence", STORAGE_FORMAT_3_FEATURE_LEVEL, &evidence);
+        sections.insert_unless_default("evidence", STORAGE_FORMAT_3_FEATURE_LEVEL, &evidence);
         let agents = AgentAttributesSection {
             attributes: state.cluster_attributes.clone(),
             node_numbers: state.node_numbers.clone(),
         };
-        sections.put("agents", STORAGE_FORMAT_3_FEATURE_LEVEL, &agents);
+        sections.insert_unless_default("agents", STORAGE_FORMAT_3_FEATURE_LEVEL, &agents);
         let mut alarms = AlarmsSection::default();
         for (index, alarm) in state.alarms.iter().enumerate() {
             if let Some(cause) = &alarm.cause {
@@ -182,40 +182,41 @@ impl JsonSections {
                 alarms.acknowledged.insert(index, actor.clone());
             }
         }
-        sections.put("alarms", STORAGE_FORMAT_3_FEATURE_LEVEL, &alarms);
+        sections.insert_unless_default("alarms", STORAGE_FORMAT_3_FEATURE_LEVEL, &alarms);
         // From feature level 4 on, the sections `files` and `guests` have fields that an older hafen version would
         // drop. So they require that level too.
-        let records_level = state.feature_level.clamp(STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL);
-        sections.put(
+        let files_and_guests_level =
+            state.feature_level.clamp(STORAGE_FORMAT_3_FEATURE_LEVEL, STRICT_CHECKS_FEATURE_LEVEL);
+        sections.insert_unless_default(
             "files",
-            records_level,
+            files_and_guests_level,
             &FilesSection { file_reports: state.file_reports.clone(), primaries: state.primaries.clone() },
         );
-        sections.put("sessions", STORAGE_FORMAT_3_FEATURE_LEVEL, &state.sessions);
-        sections.put(
+        sections.insert_unless_default("sessions", STORAGE_FORMAT_3_FEATURE_LEVEL, &state.sessions);
+        sections.insert_unless_default(
             "guests",
-            records_level,
+            files_and_guests_level,
             &GuestsSection { disks: state.disks.clone(), started: state.started_guests.clone() },
         );
         let Rollout { excused_until_effective, deadline_pending, found_running, .. } = state.rollout.clone();
-        sections.put(
+        sections.insert_unless_default(
             "rollout",
             STRICT_CHECKS_FEATURE_LEVEL,
             &RolloutSection { excused_until_effective, deadline_pending, found_running },
         );
-        sections.put(
+        sections.insert_unless_default(
             "maintenance",
             STRICT_CHECKS_FEATURE_LEVEL,
             &MaintenanceSection { awaited_monitors: state.awaited_monitors.clone() },
         );
-        sections.put(
+        sections.insert_unless_default(
             "fencing",
             STRICT_CHECKS_FEATURE_LEVEL,
             &FencingSection { fenced_for_stop: state.fenced_for_stop.clone() },
         );
         let specs = state.specs.iter().map(|(digest, spec)| (*digest, Self::from_spec(spec)));
         let specs = SpecsSection { sections: specs.filter(|(_, sections)| !sections.is_empty()).collect() };
-        sections.put("specs", STORAGE_FORMAT_3_FEATURE_LEVEL, &specs);
+        sections.insert_unless_default("specs", STORAGE_FORMAT_3_FEATURE_LEVEL, &specs);
         sections
     }
 
@@ -258,10 +259,18 @@ impl JsonSections {
     /// The sections of a spec: its fields that format 1 does not have.
     pub fn from_spec(spec: &Spec) -> Self {
         let mut sections = Self::default();
-        sections.put("cluster", STORAGE_FORMAT_3_FEATURE_LEVEL, &ClusterSection { scoring: spec.cluster.scoring });
-        sections.put("monitors", STORAGE_FORMAT_3_FEATURE_LEVEL, &MonitorsSection { depths: spec.depths.clone() });
-        sections.put("files", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.files);
-        sections.put("guests", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.guests);
+        sections.insert_unless_default(
+            "cluster",
+            STORAGE_FORMAT_3_FEATURE_LEVEL,
+            &ClusterSection { scoring: spec.cluster.scoring },
+        );
+        sections.insert_unless_default(
+            "monitors",
+            STORAGE_FORMAT_3_FEATURE_LEVEL,
+            &MonitorsSection { depths: spec.depths.clone() },
+        );
+        sections.insert_unless_default("files", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.files);
+        sections.insert_unless_default("guests", STORAGE_FORMAT_3_FEATURE_LEVEL, &spec.guests);
         sections
     }
 
@@ -323,20 +332,20 @@ mod tests {
         let file_report =
             format!(r#"{{"fit":{{"stamp":{digest},"epoch":3,"is":"Ready","note":""}},"since":4,"voided":null}}"#);
         let primary = r#"{"node":"n2","since":5,"demoted":false,"in_sync":["n1"],"joined":[]}"#;
-        let place = r#"{"Volume":{"group":"vg0","nodes":["n1","n2"]}}"#;
+        let location_json = r#"{"Volume":{"group":"vg0","nodes":["n1","n2"]}}"#;
         let disk = format!(
-            r#"{{"guest":"vm","place":{place},"port":7900,"size":8,"made":true,"filled":0,"adopted":false,"kept_since_ms":null,"doomed":[],"last_node":"n1","behind":{{"n2":{{"note":7,"since_ms":1,"doubted":false}}}},"copies":{{"n1":{{"boot":"b","is":"Current","trouble":""}}}},"changed_at":7}}"#
+            r#"{{"guest":"vm","place":{location_json},"port":7900,"size":8,"made":true,"filled":0,"adopted":false,"kept_since_ms":null,"doomed":[],"last_node":"n1","behind":{{"n2":{{"note":7,"since_ms":1,"doubted":false}}}},"copies":{{"n1":{{"boot":"b","is":"Current","trouble":""}}}},"changed_at":7}}"#
         );
         let guest = format!(
-            r#"{{"uuid":"u","memory":64,"cpus":1,"disks":{{"root":{{"place":{place},"size":8,"image":{{"from":"/i","sha256":"5b"}}}}}},"bridges":[],"cdroms":[],"cloud_init":false,"tpm":null,"own_domain":false,"shutdown_timeout":{{"secs":9,"nanos":0}},"domain":{digest}}}"#
+            r#"{{"uuid":"u","memory":64,"cpus":1,"disks":{{"root":{{"place":{location_json},"size":8,"image":{{"from":"/i","sha256":"5b"}}}}}},"bridges":[],"cdroms":[],"cloud_init":false,"tpm":null,"own_domain":false,"shutdown_timeout":{{"secs":9,"nanos":0}},"domain":{digest}}}"#
         );
-        let stored = [
+        let stored_sections = [
             ("guests", format!(r#"{{"disks":{{"root":{disk}}},"started":{{"vm":{guest}}}}}"#)),
             ("sessions", format!(r#"{{"all":{{{digest}:{session}}}}}"#)),
             ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{file_report}}}}},"primaries":{{"db":{primary}}}}}"#)),
         ];
         let section = |(name, json): (&str, String)| (name.to_owned(), Section { level: 3, json: json.into() });
-        let (sections, mut state) = (JsonSections(stored.map(section).into()), State::default());
+        let (sections, mut state) = (JsonSections(stored_sections.map(section).into()), State::default());
         sections.clone().restore_into_state(&mut state).unwrap();
         assert!(state.sessions.get(&Digest::default(), 8).is_some_and(|session| session.may_act));
         assert_eq!(JsonSections::from_state(&state), sections);
@@ -347,21 +356,23 @@ mod tests {
         let mut spec = crate::testing::TestCluster::new(&["n1"]).spec;
         assert!(JsonSections::from_spec(&spec).is_empty(), "older programs can read a spec without newer settings");
         spec.cluster.scoring = Scoring::Pacemaker;
-        let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-        spec.depths.insert("db".into(), MonitorDepths { monitor: Some(0), monitor_promoted: None, deep: Some(deep) });
-        let mut decoded: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
-        JsonSections::from_spec(&spec).restore_into_spec(&mut decoded).unwrap();
-        assert_eq!(decoded, spec);
+        let deep_monitor =
+            DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
+        spec.depths
+            .insert("db".into(), MonitorDepths { monitor: Some(0), monitor_promoted: None, deep: Some(deep_monitor) });
+        let mut decoded_spec: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
+        JsonSections::from_spec(&spec).restore_into_spec(&mut decoded_spec).unwrap();
+        assert_eq!(decoded_spec, spec);
         clear_unsupported_fields(&mut spec, STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
         assert!(JsonSections::from_spec(&spec).is_empty());
     }
 
     #[test]
     fn a_section_with_an_unknown_name_is_rejected() {
-        let unknown = JsonSections(
+        let unknown_section = JsonSections(
             [("other".to_owned(), Section { level: STORAGE_FORMAT_3_FEATURE_LEVEL, json: b"{}".to_vec() })].into(),
         );
-        assert!(matches!(unknown.restore_into_state(&mut State::default()), Err(SnapshotError::Damaged(_))));
+        assert!(matches!(unknown_section.restore_into_state(&mut State::default()), Err(SnapshotError::Damaged(_))));
         assert!(JsonSections::from_state(&State::default()).is_empty());
     }
 }

@@ -97,23 +97,23 @@ fn min_format_for_claims_and_history(state: &State) -> u8 {
             }
         }
     }
-    for record in state.history.values() {
-        format = format.max(record.last_action.min_storage_format()).max(record.last_status.min_storage_format());
+    for history in state.history.values() {
+        format = format.max(history.last_action.min_storage_format()).max(history.last_status.min_storage_format());
     }
     format
 }
 
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     let (format, body) = split_format_byte(bytes)?;
-    let (mut state, rest): (State, _) = decode_prefix(body)?;
+    let (mut state, remaining_bytes): (State, _) = decode_prefix(body)?;
     if hafen_model::planted::planted(hafen_model::planted::Planted::SnapshotForgets) {
         state.history.clear();
     }
     if format == 1 {
-        check_fully_read(rest)?;
+        check_fully_read(remaining_bytes)?;
         return Ok(state);
     }
-    let (format2_fields, rest): (Format2Fields, _) = decode_prefix(rest)?;
+    let (format2_fields, remaining_bytes): (Format2Fields, _) = decode_prefix(remaining_bytes)?;
     state.notices = format2_fields.notices;
     state.reloads = format2_fields.reloads;
     state.halted = format2_fields.halted;
@@ -127,12 +127,12 @@ pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
         }
     }
     if format == 2 {
-        check_fully_read(rest)?;
+        check_fully_read(remaining_bytes)?;
         return Ok(state);
     }
-    let (sections, rest): (JsonSections, _) = decode_prefix(rest)?;
+    let (sections, remaining_bytes): (JsonSections, _) = decode_prefix(remaining_bytes)?;
     sections.restore_into_state(&mut state)?;
-    check_fully_read(rest)?;
+    check_fully_read(remaining_bytes)?;
     Ok(state)
 }
 
@@ -142,8 +142,8 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, SnapshotError> {
     let (_, body) = split_format_byte(bytes)?;
-    let (entry, rest) = decode_prefix(body)?;
-    check_fully_read(rest)?;
+    let (entry, remaining_bytes) = decode_prefix(body)?;
+    check_fully_read(remaining_bytes)?;
     Ok(entry)
 }
 
@@ -168,6 +168,6 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Snapsh
     postcard::take_from_bytes(bytes).map_err(|error| SnapshotError::Damaged(error.to_string()))
 }
 
-fn check_fully_read(rest: &[u8]) -> Result<(), SnapshotError> {
-    if rest.is_empty() { Ok(()) } else { Err(SnapshotError::Damaged("bytes are left over".into())) }
+fn check_fully_read(remaining_bytes: &[u8]) -> Result<(), SnapshotError> {
+    if remaining_bytes.is_empty() { Ok(()) } else { Err(SnapshotError::Damaged("bytes are left over".into())) }
 }

@@ -12,23 +12,24 @@ fn set_primary_command(node: &str) -> Command {
 
 #[test]
 fn an_attribute_of_the_cluster_outlives_its_writer_which_cannot_change_it_any_more() {
-    let mut case = StateFixture::new();
-    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
-    assert!(matches!(case.try_apply(set_primary_command("n3")), Err(Refusal::NotAllowed { .. })));
-    case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
-    case.apply_ok(set_primary_command("n3"));
-    case.suspect("n3");
-    let attempt = case.fence("n3", "n1");
-    case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
-    assert_eq!(case.state.cluster_attributes["primary"], "n3");
-    case.apply_ok(set_primary_command("n2"));
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL - 1;
+    assert!(matches!(fixture.try_apply(set_primary_command("n3")), Err(Refusal::NotAllowed { .. })));
+    fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+    fixture.apply_ok(set_primary_command("n3"));
+    fixture.suspect("n3");
+    let attempt = fixture.fence("n3", "n1");
+    fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
+    assert_eq!(fixture.state.cluster_attributes["primary"], "n3");
+    fixture.apply_ok(set_primary_command("n2"));
     let (node, boot) = ("n3".into(), Some(incarnation("n3", 1, 1).boot));
     assert!(
-        case.try_apply(Command::SetAttribute { node, boot, name: "master-db".into(), value: Some("1".into()) })
+        fixture
+            .try_apply(Command::SetAttribute { node, boot, name: "master-db".into(), value: Some("1".into()) })
             .is_err()
     );
-    assert!(matches!(case.try_apply(set_primary_command("n3")), Err(Refusal::FencedBoot { .. })));
-    assert_eq!(decode(&encode(&case.state)).unwrap().cluster_attributes["primary"], "n2");
+    assert!(matches!(fixture.try_apply(set_primary_command("n3")), Err(Refusal::FencedBoot { .. })));
+    assert_eq!(decode(&encode(&fixture.state)).unwrap().cluster_attributes["primary"], "n2");
 }
 
 proptest! {
@@ -36,21 +37,21 @@ proptest! {
 
     #[test]
     fn a_node_keeps_its_number_whoever_comes_and_goes(names in prop::collection::vec("[abyz]", 1..10)) {
-        let mut case = StateFixture::new();
-        case.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
+        let mut fixture = StateFixture::new();
+        fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
         let mut numbers: BTreeMap<NodeId, u32> = ["n1", "n2", "n3"].map(NodeId::new).into_iter().zip(1..).collect();
         for name in names {
             let node = NodeId::new(name.as_str());
-            if case.state.nodes.contains_key(&node) {
-                case.apply_ok(Command::Leave { node: node.clone(), incarnation: incarnation(&name, 1, 1) });
-                case.apply_ok(Command::RemoveNode { node });
+            if fixture.state.nodes.contains_key(&node) {
+                fixture.apply_ok(Command::Leave { node: node.clone(), incarnation: incarnation(&name, 1, 1) });
+                fixture.apply_ok(Command::RemoveNode { node });
             } else {
-                case.state.admitted.insert(node, AdmittedNode { addresses: Vec::new(), port: 7443 });
-                case.apply_ok(StateFixture::latest_join_command(&name, 1, 1));
+                fixture.state.admitted.insert(node, AdmittedNode { addresses: Vec::new(), port: 7443 });
+                fixture.apply_ok(StateFixture::latest_join_command(&name, 1, 1));
             }
-            case.state = decode(&encode(&case.state)).unwrap();
-            for node in case.state.nodes.keys() {
-                let number = case.state.node_number(node).unwrap();
+            fixture.state = decode(&encode(&fixture.state)).unwrap();
+            for node in fixture.state.nodes.keys() {
+                let number = fixture.state.node_number(node).unwrap();
                 prop_assert_eq!(*numbers.entry(node.clone()).or_insert(number), number);
             }
         }

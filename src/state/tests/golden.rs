@@ -4,29 +4,29 @@ use super::*;
 use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
 
 fn format1_sample() -> (Entry, State) {
-    let mut case = StateFixture::new();
-    case.run("db@n1");
-    case.run("drbd:0@n2");
-    case.add_assignment("drbd:0@n2", Role::Promoted);
-    case.advance("drbd:0@n2", Phase::Promoting).unwrap();
-    case.monitor("db@n1", MonitorResult::Failed).unwrap();
-    case.suspect("n3");
-    let attempt = case.fence("n3", "n1");
-    case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
+    let mut fixture = StateFixture::new();
+    fixture.run("db@n1");
+    fixture.run("drbd:0@n2");
+    fixture.add_assignment("drbd:0@n2", Role::Promoted);
+    fixture.advance("drbd:0@n2", Phase::Promoting).unwrap();
+    fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+    fixture.suspect("n3");
+    let attempt = fixture.fence("n3", "n1");
+    fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     let scope = OverrideScope::Resource("db".into());
     let (by, reason) = ("ann".to_owned(), "a test".to_owned());
     let kind = OverrideKind::Move { to: "n2".into() };
-    case.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: Some(5) });
+    fixture.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: Some(5) });
     let commands = vec![
-        case.claim_command("db@n1"),
-        case.release_command("db@n1"),
-        case.report_command("db@n1", ActionKind::Monitor, 7, Some(MonitorResult::Stopped)),
-        case.probe_command("db", "n2", MonitorResult::NotInstalled),
-        case.fence_command("n3", "n1"),
-        case.suspect_command("n2"),
+        fixture.claim_command("db@n1"),
+        fixture.release_command("db@n1"),
+        fixture.report_command("db@n1", ActionKind::Monitor, 7, Some(MonitorResult::Stopped)),
+        fixture.probe_command("db", "n2", MonitorResult::NotInstalled),
+        fixture.fence_command("n3", "n1"),
+        fixture.suspect_command("n2"),
         StateFixture::join_command("n3", 2, 1),
     ];
-    (Entry { at_ms: 77, commands }, case.state)
+    (Entry { at_ms: 77, commands }, fixture.state)
 }
 
 fn to_hex(bytes: &[u8]) -> String {
@@ -39,17 +39,17 @@ fn from_hex(line: &str) -> Vec<u8> {
 
 /// An entry and a state that use what format 2 added.
 fn format2_sample() -> (Entry, State) {
-    let mut case = super::notices::notifying_cluster();
-    case.apply_ok(case.announce_command(ActionKind::Stop, &["drbd:1@n2", "drbd:0@n1"]));
-    let agent = case.world.resource_mut("db").agent.clone();
+    let mut fixture = super::notices::notifying_cluster();
+    fixture.apply_ok(fixture.announce_command(ActionKind::Stop, &["drbd:1@n2", "drbd:0@n1"]));
+    let agent = fixture.manifests.resource_mut("db").agent.clone();
     let reload = Some(ReloadSupport { legacy: true, params: ["size".to_owned()].into() });
-    let traits = AgentTraits { unique: [("state".to_owned(), ["state".to_owned()].into())].into(), reload };
-    case.world.spec.agents.insert(agent, traits);
-    case.push("3");
-    case.run("db@n1");
-    case.change_param("4", "size");
-    case.advance("db@n1", Phase::Reloading).unwrap();
-    case.state.halted.insert("web".into());
+    let agent_traits = AgentTraits { unique: [("state".to_owned(), ["state".to_owned()].into())].into(), reload };
+    fixture.manifests.spec.agents.insert(agent, agent_traits);
+    fixture.push("3");
+    fixture.run("db@n1");
+    fixture.change_param("4", "size");
+    fixture.advance("db@n1", Phase::Reloading).unwrap();
+    fixture.state.halted.insert("web".into());
     let status = CommitStatusEntry {
         number: 7,
         state: CommitState::Success,
@@ -57,14 +57,15 @@ fn format2_sample() -> (Entry, State) {
         since_ms: 5,
         delivery: StatusDeliveryState::GivenUp,
     };
-    let failing = Some(StatusDeliveryFailure { since_ms: 6, reason: "no route".into() });
-    case.state.outbox = CommitStatusOutbox { last_number: 9, statuses: [("4".into(), status)].into(), failing };
-    let notice = *case.state.notices.keys().next().unwrap();
+    let delivery_failure = Some(StatusDeliveryFailure { since_ms: 6, reason: "no route".into() });
+    fixture.state.outbox =
+        CommitStatusOutbox { last_number: 9, statuses: [("4".into(), status)].into(), failing: delivery_failure };
+    let notice = *fixture.state.notices.keys().next().unwrap();
     let incarnation = incarnation("n1", 1, 1);
     let commands = vec![
-        case.announce_command(ActionKind::Promote, &["drbd:1@n2"]),
-        case.notified_command("drbd:1@n2", ExecStatus::TimedOut),
-        case.report_command("db@n1", ActionKind::Reload, 1, None),
+        fixture.announce_command(ActionKind::Promote, &["drbd:1@n2"]),
+        fixture.notified_command("drbd:1@n2", ExecStatus::TimedOut),
+        fixture.report_command("db@n1", ActionKind::Reload, 1, None),
         Command::WithdrawNotification { notice, key: claim_key("drbd:0@n1"), incarnation: incarnation.clone() },
         Command::QueueCommitStatus {
             leader: incarnation.clone(),
@@ -79,21 +80,21 @@ fn format2_sample() -> (Entry, State) {
             delivery: StatusDelivery::GivenUp("not known there".into()),
         },
     ];
-    (Entry { at_ms: 78, commands }, case.state)
+    (Entry { at_ms: 78, commands }, fixture.state)
 }
 
 const CHANGED_TYPE_HINT: &str =
     "a stored type changed: undo that, and put the new field into state/storage/sections.rs";
 
-fn check_stored_format(format: u8, (entry, state): (Entry, State), stored: &str) {
+fn check_stored_format(format: u8, (entry, state): (Entry, State), stored_hex: &str) {
     // Released versions stored these bytes, so no tool may rewrite them. A new format starts with an empty file.
     assert!(
-        !stored.is_empty(),
+        !stored_hex.is_empty(),
         "put this into format{format}.hex:\n{}\n{}",
         to_hex(&encode_entry(&entry)),
         to_hex(&encode(&state))
     );
-    let mut lines = stored.lines();
+    let mut lines = stored_hex.lines();
     let (stored_entry, stored_state) = (from_hex(lines.next().unwrap()), from_hex(lines.next().unwrap()));
     // Format 4 adds only commands and sections.
     assert_eq!((stored_entry[0], stored_state[0]), (format, format.min(3)));
@@ -105,11 +106,11 @@ fn check_stored_format(format: u8, (entry, state): (Entry, State), stored: &str)
 /// An entry and a state that use what format 3 added.
 fn format3_sample() -> (Entry, State) {
     let (mut entry, state) = format2_sample();
-    let mut case = StateFixture { state, world: TestCluster::new(&["n1", "n2", "n3"]) };
-    let leader = case.leader();
-    let boot = |case: &StateFixture, node: &str| case.state.nodes[node].incarnation.boot.clone();
+    let mut fixture = StateFixture { state, manifests: TestCluster::new(&["n1", "n2", "n3"]) };
+    let leader = fixture.leader();
+    let boot_of = |fixture: &StateFixture, node: &str| fixture.state.nodes[node].incarnation.boot.clone();
     let (node, device): (NodeId, DeviceId) = ("n1".into(), "pdu-n2".into());
-    let incarnation = case.state.nodes["n1"].incarnation.clone();
+    let incarnation = fixture.state.nodes["n1"].incarnation.clone();
     let commands = vec![
         Command::ReportDeviceVerdict {
             node: node.clone(),
@@ -119,7 +120,7 @@ fn format3_sample() -> (Entry, State) {
         },
         Command::FenceBoot {
             node: "n2".into(),
-            boot: boot(&case, "n2"),
+            boot: boot_of(&fixture, "n2"),
             test_level: Some(0),
             by: "ann".into(),
             reason: "a test".into(),
@@ -128,35 +129,35 @@ fn format3_sample() -> (Entry, State) {
         Command::MarkDiskRolledBack {
             leader,
             node: "n2".into(),
-            boot: boot(&case, "n2"),
+            boot: boot_of(&fixture, "n2"),
             reason: "its disk is old".into(),
         },
     ];
-    commands.iter().for_each(|command| case.apply_ok(command.clone()));
-    let not_run = case.notified_command("drbd:1@n2", ExecStatus::NotRun);
+    commands.iter().for_each(|command| fixture.apply_ok(command.clone()));
+    let not_run_command = fixture.notified_command("drbd:1@n2", ExecStatus::NotRun);
     let verdict = FenceDeviceCheckVerdict::Unusable("no answer".into());
     entry.commands = commands;
-    entry.commands.extend([not_run, Command::ReportDeviceVerdict { node, incarnation, device, verdict }]);
-    (entry, case.state)
+    entry.commands.extend([not_run_command, Command::ReportDeviceVerdict { node, incarnation, device, verdict }]);
+    (entry, fixture.state)
 }
 
 /// An entry and a state that use what feature level 4 added.
 fn format4_sample() -> (Entry, State) {
-    let mut case = super::replicas::replicated_cluster();
-    case.report_in_sync(false);
-    case.monitor_primary();
-    case.fence_off("n1");
-    case.apply_ok(super::replicas::accept_loss_command());
-    case.state.fenced_for_stop.insert("db".into(), "n1".into());
-    case.state.rollout.found_running.insert("web".into());
-    let (leader, revision) = (case.leader(), Revision::from("2"));
+    let mut fixture = super::replicas::replicated_cluster();
+    fixture.report_in_sync(false);
+    fixture.monitor_primary();
+    fixture.fence_off("n1");
+    fixture.apply_ok(super::replicas::accept_loss_command());
+    fixture.state.fenced_for_stop.insert("db".into(), "n1".into());
+    fixture.state.rollout.found_running.insert("web".into());
+    let (leader, revision) = (fixture.leader(), Revision::from("2"));
     let commands = vec![
         super::replicas::accept_loss_command(),
         Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() },
         Command::TargetTookEffect { leader: leader.clone(), revision: revision.clone() },
         Command::RollbackRefused { leader, revision, reason: "db is down".into(), refusal: "it stops web".into() },
     ];
-    (Entry { at_ms: 79, commands }, case.state)
+    (Entry { at_ms: 79, commands }, fixture.state)
 }
 
 #[test]
@@ -172,10 +173,10 @@ fn an_unknown_format_and_damaged_bytes_are_errors() {
     let (_, state) = format2_sample();
     let valid_bytes = encode(&state);
     assert_eq!(decode(&[]), Err(SnapshotError::Damaged("empty".into())));
-    let mut newer = valid_bytes.clone();
-    newer[0] = FORMAT + 1;
-    assert_eq!(decode(&newer), Err(SnapshotError::UnknownFormat { found: FORMAT + 1 }));
+    let mut newer_format_bytes = valid_bytes.clone();
+    newer_format_bytes[0] = FORMAT + 1;
+    assert_eq!(decode(&newer_format_bytes), Err(SnapshotError::UnknownFormat { found: FORMAT + 1 }));
     assert!(matches!(decode(&valid_bytes[..valid_bytes.len() - 1]), Err(SnapshotError::Damaged(_))));
-    let longer = [valid_bytes.as_slice(), &[0]].concat();
-    assert!(matches!(decode(&longer), Err(SnapshotError::Damaged(_))));
+    let bytes_with_trailer = [valid_bytes.as_slice(), &[0]].concat();
+    assert!(matches!(decode(&bytes_with_trailer), Err(SnapshotError::Damaged(_))));
 }

@@ -22,117 +22,129 @@ fn remove_guest(spec: &mut Spec, name: &str) {
     spec.guests.all.remove(name);
 }
 
-fn probe_stopped(case: &mut StateFixture, guest: &str) {
-    ["n1", "n2", "n3"].iter().for_each(|node| case.apply_ok(case.probe_command(guest, node, MonitorResult::Stopped)));
+fn probe_stopped(fixture: &mut StateFixture, guest: &str) {
+    ["n1", "n2", "n3"]
+        .iter()
+        .for_each(|node| fixture.apply_ok(fixture.probe_command(guest, node, MonitorResult::Stopped)));
 }
 
 /// `vm` runs on n1, with the pair `root`.
 pub(super) fn running_guest_cluster() -> StateFixture {
-    let mut case = StateFixture::new();
-    case.state.feature_level = FEATURE_LEVEL;
-    define_guest(&mut case.world.spec, "vm", mirrored_volume("vg0"));
-    case.push("2");
-    probe_stopped(&mut case, "vm");
-    case.run("vm@n1");
-    case
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    define_guest(&mut fixture.manifests.spec, "vm", mirrored_volume("vg0"));
+    fixture.push("2");
+    probe_stopped(&mut fixture, "vm");
+    fixture.run("vm@n1");
+    fixture
 }
 
-pub(super) fn report_disk(case: &mut StateFixture, node: &str, report: DiskReport) -> Result<(), Refusal> {
-    let boot = case.state.nodes[node].incarnation.boot.clone();
-    case.try_apply(Command::Disk(DiskCommand::Report { disk: "root".into(), node: node.into(), boot, report }))
+pub(super) fn report_disk(fixture: &mut StateFixture, node: &str, report: DiskReport) -> Result<(), Refusal> {
+    let boot = fixture.state.nodes[node].incarnation.boot.clone();
+    fixture.try_apply(Command::Disk(DiskCommand::Report { disk: "root".into(), node: node.into(), boot, report }))
 }
 
-fn decide_disk(case: &mut StateFixture, decision: OperatorDiskDecision) -> Result<(), Refusal> {
-    case.try_apply(Command::Disk(DiskCommand::Decision { disk: "root".into(), by: "ann".into(), decision }))
+fn decide_disk(fixture: &mut StateFixture, decision: OperatorDiskDecision) -> Result<(), Refusal> {
+    fixture.try_apply(Command::Disk(DiskCommand::Decision { disk: "root".into(), by: "ann".into(), decision }))
 }
 
 #[test]
 fn only_the_node_of_the_guest_marks_a_replica_as_behind_or_caught_up() {
-    let mut case = running_guest_cluster();
-    assert!(report_disk(&mut case, "n2", DiskReport::Behind("n1".into())).is_err());
-    report_disk(&mut case, "n1", DiskReport::Behind("n2".into())).unwrap();
-    let caught_up = |case: &StateFixture| DiskReport::CaughtUp {
+    let mut fixture = running_guest_cluster();
+    assert!(report_disk(&mut fixture, "n2", DiskReport::Behind("n1".into())).is_err());
+    report_disk(&mut fixture, "n1", DiskReport::Behind("n2".into())).unwrap();
+    let caught_up_report = |fixture: &StateFixture| DiskReport::CaughtUp {
         node: "n2".into(),
-        noted_at: case.state.disks["root"].outdated_replicas["n2"].noted_at,
+        noted_at: fixture.state.disks["root"].outdated_replicas["n2"].noted_at,
     };
-    let old = caught_up(&case);
-    report_disk(&mut case, "n1", DiskReport::Behind("n2".into())).unwrap();
-    let new = caught_up(&case);
-    assert!(report_disk(&mut case, "n1", old).is_err() && report_disk(&mut case, "n2", new.clone()).is_err());
-    case.stop("vm@n1");
-    case.add_assignment("vm@n2", Role::Started);
-    assert!(case.claim("vm@n2").is_err());
-    report_disk(&mut case, "n1", new).unwrap();
-    case.claim("vm@n2").unwrap();
+    let report_for_old_mark = caught_up_report(&fixture);
+    report_disk(&mut fixture, "n1", DiskReport::Behind("n2".into())).unwrap();
+    let report_for_new_mark = caught_up_report(&fixture);
+    assert!(
+        report_disk(&mut fixture, "n1", report_for_old_mark).is_err()
+            && report_disk(&mut fixture, "n2", report_for_new_mark.clone()).is_err()
+    );
+    fixture.stop("vm@n1");
+    fixture.add_assignment("vm@n2", Role::Started);
+    assert!(fixture.claim("vm@n2").is_err());
+    report_disk(&mut fixture, "n1", report_for_new_mark).unwrap();
+    fixture.claim("vm@n2").unwrap();
 }
 
 #[test]
 fn a_partly_synced_replica_is_never_accepted() {
-    let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
-    case.stop("vm@n1");
-    for (replica_state, accepted) in [(DiskReplicaState::Partial, false), (DiskReplicaState::Unsure, true)] {
-        report_disk(&mut case, "n2", DiskReport::ReplicaState { state: replica_state, error: String::new() }).unwrap();
-        assert_eq!(decide_disk(&mut case, OperatorDiskDecision::Accept("n2".into())).is_ok(), accepted);
+    let mut fixture = running_guest_cluster();
+    report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+    fixture.stop("vm@n1");
+    for (replica_state, is_accepted) in [(DiskReplicaState::Partial, false), (DiskReplicaState::Unsure, true)] {
+        report_disk(&mut fixture, "n2", DiskReport::ReplicaState { state: replica_state, error: String::new() })
+            .unwrap();
+        assert_eq!(decide_disk(&mut fixture, OperatorDiskDecision::Accept("n2".into())).is_ok(), is_accepted);
     }
     assert_eq!(
-        ["n1", "n2"].map(|node| case.state.disks["root"].unusable_reason(&node.into())),
+        ["n1", "n2"].map(|node| fixture.state.disks["root"].unusable_reason(&node.into())),
         [Some(DiskUnusableReason::Behind), None]
     );
 }
 
 #[test]
 fn a_disk_is_filled_once_and_outlives_its_document() {
-    let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
-    assert!(report_disk(&mut case, "n1", DiskReport::Creating { size: SizeMib(8), percent: 0 }).is_err());
-    remove_guest(&mut case.world.spec, "vm");
-    define_guest(&mut case.world.spec, "renamed", mirrored_volume("vg0"));
-    case.push("3");
-    probe_stopped(&mut case, "renamed");
-    case.add_assignment("renamed@n2", Role::Started);
-    assert_eq!(case.claim("renamed@n2").unwrap_err().to_string(), "vm still uses a disk of renamed");
-    remove_guest(&mut case.world.spec, "renamed");
-    case.push("4");
+    let mut fixture = running_guest_cluster();
+    report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+    assert!(report_disk(&mut fixture, "n1", DiskReport::Creating { size: SizeMib(8), percent: 0 }).is_err());
+    remove_guest(&mut fixture.manifests.spec, "vm");
+    define_guest(&mut fixture.manifests.spec, "renamed", mirrored_volume("vg0"));
+    fixture.push("3");
+    probe_stopped(&mut fixture, "renamed");
+    fixture.add_assignment("renamed@n2", Role::Started);
+    assert_eq!(fixture.claim("renamed@n2").unwrap_err().to_string(), "vm still uses a disk of renamed");
+    remove_guest(&mut fixture.manifests.spec, "renamed");
+    fixture.push("4");
     assert!(
-        decide_disk(&mut case, OperatorDiskDecision::Destroy).is_err()
-            && report_disk(&mut case, "n1", DiskReport::Destroying).is_err()
+        decide_disk(&mut fixture, OperatorDiskDecision::Destroy).is_err()
+            && report_disk(&mut fixture, "n1", DiskReport::Destroying).is_err()
     );
-    case.stop("vm@n1");
-    decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap();
+    fixture.stop("vm@n1");
+    decide_disk(&mut fixture, OperatorDiskDecision::Destroy).unwrap();
     for node in ["n1", "n2"] {
-        assert!(case.state.disks["root"].created);
-        report_disk(&mut case, node, DiskReport::Destroyed).unwrap();
+        assert!(fixture.state.disks["root"].created);
+        report_disk(&mut fixture, node, DiskReport::Destroyed).unwrap();
     }
-    assert!(case.state.disks.is_empty());
+    assert!(fixture.state.disks.is_empty());
 }
 
 #[test]
 fn a_commit_changes_the_location_of_a_disk_only_until_it_is_created() {
-    let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Creating { size: SizeMib(1 << 30), percent: 0 }).unwrap();
-    case.stop("vm@n1");
-    define_guest(&mut case.world.spec, "vm", mirrored_volume("vg1"));
-    case.push("3");
-    assert_eq!((&case.state.disks["root"].location, case.state.disks["root"].size), (&mirrored_volume("vg1"), None));
-    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
-    define_guest(&mut case.world.spec, "vm", mirrored_volume("vg2"));
-    assert!(matches!(case.state.guest_change_error(&case.world.spec), Some(GuestChangeError::DiskMoved { .. })));
+    let mut fixture = running_guest_cluster();
+    report_disk(&mut fixture, "n1", DiskReport::Creating { size: SizeMib(1 << 30), percent: 0 }).unwrap();
+    fixture.stop("vm@n1");
+    define_guest(&mut fixture.manifests.spec, "vm", mirrored_volume("vg1"));
+    fixture.push("3");
+    assert_eq!(
+        (&fixture.state.disks["root"].location, fixture.state.disks["root"].size),
+        (&mirrored_volume("vg1"), None)
+    );
+    report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+    define_guest(&mut fixture.manifests.spec, "vm", mirrored_volume("vg2"));
+    assert!(matches!(
+        fixture.state.guest_change_error(&fixture.manifests.spec),
+        Some(GuestChangeError::DiskMoved { .. })
+    ));
 }
 
 #[test]
 fn a_commit_that_would_restart_a_guest_is_refused() {
-    let case = running_guest_cluster();
+    let fixture = running_guest_cluster();
     let refusal_for = |change: &dyn Fn(&mut Spec)| {
-        let mut spec = case.world.spec.clone();
+        let mut spec = fixture.manifests.spec.clone();
         change(&mut spec);
-        case.state.guest_change_error(&spec).map(|error| error.to_string()).unwrap_or_default()
+        fixture.state.guest_change_error(&spec).map(|error| error.to_string()).unwrap_or_default()
     };
     assert_eq!(refusal_for(&|spec| remove_guest(spec, "vm")), "");
     assert!(refusal_for(&|spec| spec.resources.get_mut("vm").unwrap().params.clear()).contains("write `uuid: vm`"));
     assert!(refusal_for(&|spec| define_guest(spec, "db", mirrored_volume("vg0"))).is_empty());
-    let elsewhere = DiskLocation::Volume { group: "vg0".into(), nodes: vec!["n3".into()] };
-    assert!(refusal_for(&|spec| define_guest(spec, "vm", elsewhere.clone())).contains("move or stop it first"));
+    let volume_on_n3 = DiskLocation::Volume { group: "vg0".into(), nodes: vec!["n3".into()] };
+    assert!(refusal_for(&|spec| define_guest(spec, "vm", volume_on_n3.clone())).contains("move or stop it first"));
     let replace = |spec: &mut Spec| {
         remove_guest(spec, "vm");
         spec.resources.insert("vm".into(), spec.resources["db"].clone());
@@ -141,41 +153,45 @@ fn a_commit_that_would_restart_a_guest_is_refused() {
 }
 
 #[test]
-fn doubting_one_copy_never_proves_the_other_one_current() {
-    let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+fn after_recover_neither_disk_replica_counts_as_current() {
+    let mut fixture = running_guest_cluster();
+    report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     // What n1 wrote while n2 was off is not in the log of n2.
-    let (off, by) = (vec!["n1".into(), "n3".into()], "ann".into());
-    case.apply_ok(Command::Recover { node: "n2".into(), generation: 1, nodes_off: off, by, reason: "a fire".into() });
-    case.add_assignment("vm@n2", Role::Started);
-    assert!(case.claim("vm@n2").is_err());
-    assert!(!case.state.disks["root"].is_peer_replica_outdated(&"n2".into()), "n1 must not be overwritten");
-    decide_disk(&mut case, OperatorDiskDecision::Accept("n2".into())).unwrap();
-    assert_eq!(case.state.disks["root"].unusable_reason(&"n2".into()), None);
+    let (nodes_off, by) = (vec!["n1".into(), "n3".into()], "ann".into());
+    fixture.apply_ok(Command::Recover { node: "n2".into(), generation: 1, nodes_off, by, reason: "a fire".into() });
+    fixture.add_assignment("vm@n2", Role::Started);
+    assert!(fixture.claim("vm@n2").is_err());
+    assert!(!fixture.state.disks["root"].is_peer_replica_outdated(&"n2".into()), "n1 must not be overwritten");
+    decide_disk(&mut fixture, OperatorDiskDecision::Accept("n2".into())).unwrap();
+    assert_eq!(fixture.state.disks["root"].unusable_reason(&"n2".into()), None);
 }
 
 #[test]
 fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
-    let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
-    case.stop("vm@n1");
-    remove_guest(&mut case.world.spec, "vm");
-    case.world.resource_mut("db").params.insert("device".into(), mirrored_volume("vg0").source_path(&"root".into()));
-    case.push("3");
+    let mut fixture = running_guest_cluster();
+    report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+    fixture.stop("vm@n1");
+    remove_guest(&mut fixture.manifests.spec, "vm");
+    fixture
+        .manifests
+        .resource_mut("db")
+        .params
+        .insert("device".into(), mirrored_volume("vg0").source_path(&"root".into()));
+    fixture.push("3");
     assert!(
-        decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap_err().to_string().starts_with("db uses /dev/")
+        decide_disk(&mut fixture, OperatorDiskDecision::Destroy).unwrap_err().to_string().starts_with("db uses /dev/")
     );
 }
 
 #[test]
 fn destroying_a_disk_is_cancelled_if_it_is_in_use() {
-    let mut case = running_guest_cluster();
-    report_disk(&mut case, "n1", DiskReport::Created(SizeMib(8))).unwrap();
-    case.stop("vm@n1");
-    remove_guest(&mut case.world.spec, "vm");
-    case.push("3");
-    decide_disk(&mut case, OperatorDiskDecision::Destroy).unwrap();
-    report_disk(&mut case, "n1", DiskReport::InUse("a backup reads it".into())).unwrap();
-    assert!(case.state.disks["root"].created);
-    assert_eq!(report_disk(&mut case, "n2", DiskReport::Destroying), Err(Refusal::NothingToDo));
+    let mut fixture = running_guest_cluster();
+    report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
+    fixture.stop("vm@n1");
+    remove_guest(&mut fixture.manifests.spec, "vm");
+    fixture.push("3");
+    decide_disk(&mut fixture, OperatorDiskDecision::Destroy).unwrap();
+    report_disk(&mut fixture, "n1", DiskReport::InUse("a backup reads it".into())).unwrap();
+    assert!(fixture.state.disks["root"].created);
+    assert_eq!(report_disk(&mut fixture, "n2", DiskReport::Destroying), Err(Refusal::NothingToDo));
 }

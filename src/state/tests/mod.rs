@@ -29,7 +29,8 @@ use hafen_model::*;
 /// of `drbd` (two copies, one promoted).
 pub struct StateFixture {
     pub state: State,
-    pub world: TestCluster,
+    /// Holds the spec that the next `push` makes the target. Its own state is not used.
+    pub manifests: TestCluster,
 }
 
 pub fn incarnation(node: &str, boot: u64, counter: u64) -> Incarnation {
@@ -42,34 +43,34 @@ pub fn join_info() -> NodeJoinInfo {
 
 impl StateFixture {
     pub fn new() -> Self {
-        let mut world = TestCluster::new(&["n1", "n2", "n3"]);
-        world.add_resources(&["db", "drbd", "web"]);
-        let clone = world.add_clone("ms", "drbd");
+        let mut manifests = TestCluster::new(&["n1", "n2", "n3"]);
+        manifests.add_resources(&["db", "drbd", "web"]);
+        let clone = manifests.add_clone("ms", "drbd");
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
-        let mut case = Self { state: State { feature_level: 1, ..State::default() }, world };
+        let mut fixture = Self { state: State { feature_level: 1, ..State::default() }, manifests };
         for node in ["n1", "n2", "n3"] {
-            let admitted = AdmittedNode { addresses: Vec::new(), port: 7443 };
-            case.state.admitted.insert(node.into(), admitted);
-            case.apply_ok(Self::join_command(node, 1, 1));
+            let admitted_node = AdmittedNode { addresses: Vec::new(), port: 7443 };
+            fixture.state.admitted.insert(node.into(), admitted_node);
+            fixture.apply_ok(Self::join_command(node, 1, 1));
         }
-        case.apply_ok(Command::LeaderStart { node: "n1".into(), incarnation: incarnation("n1", 1, 1), term: 1 });
-        case.apply_ok(Command::Tick { leader: incarnation("n1", 1, 1), elapsed_ms: 0, wall_ms: 1_000_000 });
-        case.push("1");
-        case.probe_all();
-        case
+        fixture.apply_ok(Command::LeaderStart { node: "n1".into(), incarnation: incarnation("n1", 1, 1), term: 1 });
+        fixture.apply_ok(Command::Tick { leader: incarnation("n1", 1, 1), elapsed_ms: 0, wall_ms: 1_000_000 });
+        fixture.push("1");
+        fixture.probe_all();
+        fixture
     }
 
     /// Applies one command as an entry of its own. Checks that a refused command changes nothing but the index.
     pub fn try_apply(&mut self, command: Command) -> Result<(), Refusal> {
-        let before = self.state.clone();
+        let state_before = self.state.clone();
         let index = LogIndex(self.state.index.0 + 1);
-        let (answers, _) = self.state.apply(index, &Entry { at_ms: index.0 * 10, commands: vec![command] });
-        let answer = answers.into_iter().next().unwrap();
-        if answer.is_err() {
-            assert_eq!(State { index, ..before }, self.state, "refused, and yet it changed something");
+        let (results, _) = self.state.apply(index, &Entry { at_ms: index.0 * 10, commands: vec![command] });
+        let result = results.into_iter().next().unwrap();
+        if result.is_err() {
+            assert_eq!(State { index, ..state_before }, self.state, "refused, and yet it changed something");
         }
-        answer
+        result
     }
 
     /// The events of a command.
@@ -106,7 +107,7 @@ impl StateFixture {
     }
 
     pub fn push(&mut self, revision: &str) {
-        let (digest, chunks) = spec_to_chunks(&self.world.spec);
+        let (digest, chunks) = spec_to_chunks(&self.manifests.spec);
         let total = chunks.len() as u32;
         for (number, bytes) in chunks.into_iter().enumerate() {
             self.apply_ok(Command::SpecChunk { digest, number: number as u32, total, bytes });
@@ -159,7 +160,7 @@ impl StateFixture {
 
     pub fn claim_command(&self, key_text: &str) -> Command {
         let key = claim_key(key_text);
-        let assignment = self.state.assignment.get(&key.instance).map_or(LogIndex(0), |assigned| assigned.index);
+        let assignment = self.state.assignment.get(&key.instance).map_or(LogIndex(0), |assignment| assignment.index);
         let incarnation = self.state.nodes[&key.node].incarnation.clone();
         Command::Claim { key, incarnation, assignment }
     }
@@ -177,7 +178,7 @@ impl StateFixture {
         &self,
         key_text: &str,
         action: ActionKind,
-        code: i32,
+        exit_code: i32,
         reading: Option<MonitorResult>,
     ) -> Command {
         let claim = self.claim_at(key_text);
@@ -186,7 +187,7 @@ impl StateFixture {
             epoch: claim.epoch,
             incarnation: claim.incarnation.clone(),
             action,
-            status: ExecStatus::Exited(code),
+            status: ExecStatus::Exited(exit_code),
             reading,
             began: self.state.index,
             duration_ms: 5,
@@ -194,8 +195,8 @@ impl StateFixture {
         })
     }
 
-    pub fn report(&mut self, key_text: &str, action: ActionKind, code: i32) -> Result<(), Refusal> {
-        let command = self.report_command(key_text, action, code, None);
+    pub fn report(&mut self, key_text: &str, action: ActionKind, exit_code: i32) -> Result<(), Refusal> {
+        let command = self.report_command(key_text, action, exit_code, None);
         self.try_apply(command)
     }
 

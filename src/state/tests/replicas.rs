@@ -13,19 +13,19 @@ fn give_promote_if(spec: &mut Spec, resource: &str) {
 
 /// `drbd` has a `promoteIf`. It is promoted on n1, and in sync on n2.
 pub(super) fn replicated_cluster() -> StateFixture {
-    let mut case = StateFixture::new();
-    case.state.feature_level = FEATURE_LEVEL;
-    case.run("drbd:0@n1");
-    case.run("drbd:1@n2");
-    case.add_assignment("drbd:0@n1", Role::Promoted);
-    case.advance("drbd:0@n1", Phase::Promoting).unwrap();
-    case.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
-    give_promote_if(&mut case.world.spec, "drbd");
-    case.push("2");
-    case.monitor_primary();
-    case.report_in_sync(true);
-    assert!(case.may_promote("drbd", "n2"));
-    case
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("drbd:0@n1");
+    fixture.run("drbd:1@n2");
+    fixture.add_assignment("drbd:0@n1", Role::Promoted);
+    fixture.advance("drbd:0@n1", Phase::Promoting).unwrap();
+    fixture.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
+    give_promote_if(&mut fixture.manifests.spec, "drbd");
+    fixture.push("2");
+    fixture.monitor_primary();
+    fixture.report_in_sync(true);
+    assert!(fixture.may_promote("drbd", "n2"));
+    fixture
 }
 
 impl StateFixture {
@@ -52,12 +52,12 @@ impl StateFixture {
         self.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     }
 
-    fn rename(&mut self, old: &str, new: &str) {
-        let spec = &mut self.world.spec;
-        let resource = spec.resources.remove(old).unwrap();
-        spec.resources.insert(new.into(), resource);
-        for clone in spec.clones.values_mut().filter(|clone| clone.resource.as_str() == old) {
-            clone.resource = new.into();
+    fn rename(&mut self, old_name: &str, new_name: &str) {
+        let spec = &mut self.manifests.spec;
+        let resource = spec.resources.remove(old_name).unwrap();
+        spec.resources.insert(new_name.into(), resource);
+        for clone in spec.clones.values_mut().filter(|clone| clone.resource.as_str() == old_name) {
+            clone.resource = new_name.into();
         }
     }
 
@@ -74,25 +74,25 @@ pub(super) fn accept_loss_command() -> Command {
 #[test]
 fn a_failed_promote_if_counts_only_if_the_primary_outlives_it() {
     for primary_survives in [false, true] {
-        let mut case = replicated_cluster();
-        case.report_in_sync(false);
-        assert!(!case.may_promote("drbd", "n2"), "not while the primary may serve");
+        let mut fixture = replicated_cluster();
+        fixture.report_in_sync(false);
+        assert!(!fixture.may_promote("drbd", "n2"), "not while the primary may serve");
         if primary_survives {
-            case.monitor_primary();
+            fixture.monitor_primary();
         }
-        case.fence_off("n1");
-        assert_eq!(case.may_promote("drbd", "n2"), !primary_survives);
+        fixture.fence_off("n1");
+        assert_eq!(fixture.may_promote("drbd", "n2"), !primary_survives);
     }
 }
 
 #[test]
 fn a_replica_is_not_in_sync_after_a_time_without_promote_if() {
-    let mut case = replicated_cluster();
-    let files = std::mem::take(&mut case.world.spec.files);
-    case.push("3");
-    case.world.spec.files = files;
-    case.push("4");
-    assert!(!case.may_promote("drbd", "n2"));
+    let mut fixture = replicated_cluster();
+    let file_sets = std::mem::take(&mut fixture.manifests.spec.files);
+    fixture.push("3");
+    fixture.manifests.spec.files = file_sets;
+    fixture.push("4");
+    assert!(!fixture.may_promote("drbd", "n2"));
 }
 
 hafen_model::found_by!(
@@ -103,109 +103,112 @@ hafen_model::found_by!(
 
 #[test]
 fn a_suspect_replica_is_behind_until_it_is_asked_again() {
-    let mut case = replicated_cluster();
-    let began = case.state.index;
-    case.suspect("n2");
-    assert!(!case.may_promote("drbd", "n2"));
-    let stale_in_sync = Command::InSync { resource: "drbd".into(), node: "n2".into(), began, in_sync: true };
-    assert_eq!(case.try_apply(stale_in_sync), Err(Refusal::StaleObservation));
+    let mut fixture = replicated_cluster();
+    let check_began_at = fixture.state.index;
+    fixture.suspect("n2");
+    assert!(!fixture.may_promote("drbd", "n2"));
+    let stale_in_sync =
+        Command::InSync { resource: "drbd".into(), node: "n2".into(), began: check_began_at, in_sync: true };
+    assert_eq!(fixture.try_apply(stale_in_sync), Err(Refusal::StaleObservation));
 }
 
 #[test]
 fn data_loss_is_accepted_only_once_the_primary_is_off_which_then_counts_as_diverged() {
-    let mut case = replicated_cluster();
-    case.report_in_sync(false);
-    case.monitor_primary();
-    assert!(matches!(case.try_apply(accept_loss_command()), Err(Refusal::NotAllowed { .. })));
-    case.fence_off("n1");
-    case.apply_ok(accept_loss_command());
-    assert_eq!(case.try_apply(accept_loss_command()), Err(Refusal::NothingToDo));
-    let has_replica_diverged =
-        |case: &StateFixture| case.state.has_replica_diverged(&case.world.spec, &"drbd".into(), &"n1".into());
-    assert!(case.may_promote("drbd", "n2") && has_replica_diverged(&case));
-    case.apply_ok(Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() });
-    assert!(!has_replica_diverged(&case) && !case.may_promote("drbd", "n1"));
+    let mut fixture = replicated_cluster();
+    fixture.report_in_sync(false);
+    fixture.monitor_primary();
+    assert!(matches!(fixture.try_apply(accept_loss_command()), Err(Refusal::NotAllowed { .. })));
+    fixture.fence_off("n1");
+    fixture.apply_ok(accept_loss_command());
+    assert_eq!(fixture.try_apply(accept_loss_command()), Err(Refusal::NothingToDo));
+    let has_replica_diverged = |fixture: &StateFixture| {
+        fixture.state.has_replica_diverged(&fixture.manifests.spec, &"drbd".into(), &"n1".into())
+    };
+    assert!(fixture.may_promote("drbd", "n2") && has_replica_diverged(&fixture));
+    fixture.apply_ok(Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() });
+    assert!(!has_replica_diverged(&fixture) && !fixture.may_promote("drbd", "n1"));
 }
 
 #[test]
 fn an_accepted_loss_keeps_the_data_of_an_earlier_primary_that_has_not_rejoined() {
     for has_rejoined in [false, true] {
-        let mut case = replicated_cluster();
-        let spec = case.world.spec.clone();
-        case.fence_off("n1");
-        case.state.record_promotion(&spec, &"drbd".into(), &"n2".into());
-        let has_diverged =
-            |case: &StateFixture, node: &str| case.state.has_replica_diverged(&spec, &"drbd".into(), &node.into());
-        assert!(!has_diverged(&case, "n1"), "n2 was in sync");
+        let mut fixture = replicated_cluster();
+        let spec = fixture.manifests.spec.clone();
+        fixture.fence_off("n1");
+        fixture.state.record_promotion(&spec, &"drbd".into(), &"n2".into());
+        let has_diverged = |fixture: &StateFixture, node: &str| {
+            fixture.state.has_replica_diverged(&spec, &"drbd".into(), &node.into())
+        };
+        assert!(!has_diverged(&fixture, "n1"), "n2 was in sync");
         if has_rejoined {
-            case.state.primaries.get_mut("drbd").unwrap().joined.insert("n1".into());
+            fixture.state.primaries.get_mut("drbd").unwrap().joined.insert("n1".into());
         }
-        case.state.record_promotion(&spec, &"drbd".into(), &"n3".into());
-        assert!(has_diverged(&case, "n2"));
-        assert_eq!(has_diverged(&case, "n1"), !has_rejoined);
+        fixture.state.record_promotion(&spec, &"drbd".into(), &"n3".into());
+        assert!(has_diverged(&fixture, "n2"));
+        assert_eq!(has_diverged(&fixture, "n1"), !has_rejoined);
     }
 }
 
 #[test]
-fn the_record_follows_a_rename_unless_the_parameters_change_too() {
-    let mut case = replicated_cluster();
-    case.rename("drbd", "disk");
-    give_promote_if(&mut case.world.spec, "disk");
-    let mut other = case.world.spec.clone();
-    other.resources.get_mut("disk").unwrap().params = [("other".into(), "1".into())].into();
+fn the_primary_record_follows_a_rename_unless_the_parameters_change_too() {
+    let mut fixture = replicated_cluster();
+    fixture.rename("drbd", "disk");
+    give_promote_if(&mut fixture.manifests.spec, "disk");
+    let mut spec_with_other_params = fixture.manifests.spec.clone();
+    spec_with_other_params.resources.get_mut("disk").unwrap().params = [("other".into(), "1".into())].into();
     assert!(matches!(
-        case.state.detect_renames(&other),
-        Err(RenameError::Uncertain { record: RenameCriticalState::Replication, .. })
+        fixture.state.detect_renames(&spec_with_other_params),
+        Err(RenameError::Uncertain { critical_state: RenameCriticalState::Replication, .. })
     ));
-    case.push("3");
-    assert!(case.may_promote("disk", "n1") && !case.may_promote("disk", "n2"));
+    fixture.push("3");
+    assert!(fixture.may_promote("disk", "n1") && !fixture.may_promote("disk", "n2"));
 }
 
 #[test]
 fn a_replicated_service_is_not_renamed_in_maintenance() {
-    let mut case = replicated_cluster();
-    case.begin_maintenance("ms");
-    case.rename("drbd", "disk");
-    assert!(matches!(case.state.detect_renames(&case.world.spec), Err(RenameError::InMaintenance { .. })));
+    let mut fixture = replicated_cluster();
+    fixture.begin_maintenance("ms");
+    fixture.rename("drbd", "disk");
+    assert!(matches!(fixture.state.detect_renames(&fixture.manifests.spec), Err(RenameError::InMaintenance { .. })));
 }
 
 #[test]
 fn a_maintenance_follows_its_group_and_a_member_that_leaves_it() {
-    let mut case = StateFixture::new();
-    case.state.feature_level = FEATURE_LEVEL;
-    case.world.add_group("shop", &["db", "web"]);
-    case.push("2");
-    case.begin_maintenance("shop");
-    case.world.spec.groups.clear();
-    case.rename("web", "front");
-    case.world.add_group("store", &["db"]);
-    case.push("3");
-    let scopes: Vec<&OverrideScope> = case.state.overrides.values().map(|override_| &override_.scope).collect();
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.manifests.add_group("shop", &["db", "web"]);
+    fixture.push("2");
+    fixture.begin_maintenance("shop");
+    fixture.manifests.spec.groups.clear();
+    fixture.rename("web", "front");
+    fixture.manifests.add_group("store", &["db"]);
+    fixture.push("3");
+    let scopes: Vec<&OverrideScope> = fixture.state.overrides.values().map(|override_| &override_.scope).collect();
     assert_eq!(scopes, [&OverrideScope::Resource("store".into()), &OverrideScope::Resource("front".into())]);
 }
 
 #[test]
 fn a_failed_primary_in_maintenance_puts_its_replicas_out_of_sync() {
-    let mut case = replicated_cluster();
-    case.begin_maintenance("ms");
-    case.monitor("drbd:0@n1", MonitorResult::Stopped).unwrap();
-    case.fence_off("n1");
-    assert!(!case.may_promote("drbd", "n2"));
+    let mut fixture = replicated_cluster();
+    fixture.begin_maintenance("ms");
+    fixture.monitor("drbd:0@n1", MonitorResult::Stopped).unwrap();
+    fixture.fence_off("n1");
+    assert!(!fixture.may_promote("drbd", "n2"));
 }
 
 #[test]
 fn a_primary_that_is_found_after_a_time_outside_git_counts() {
-    let mut case = replicated_cluster();
-    let spec = case.world.spec.clone();
-    case.world.spec.resources.remove("drbd");
-    (case.world.spec.clones, case.world.spec.files) = Default::default();
-    case.push("3");
-    case.state.claims.clear();
-    case.world.spec = spec;
-    case.push("4");
-    case.apply_ok(case.probe_command("drbd", "n2", MonitorResult::RunningPromoted));
+    let mut fixture = replicated_cluster();
+    let spec = fixture.manifests.spec.clone();
+    fixture.manifests.spec.resources.remove("drbd");
+    (fixture.manifests.spec.clones, fixture.manifests.spec.files) = Default::default();
+    fixture.push("3");
+    fixture.state.claims.clear();
+    fixture.manifests.spec = spec;
+    fixture.push("4");
+    fixture.apply_ok(fixture.probe_command("drbd", "n2", MonitorResult::RunningPromoted));
     assert!(
-        case.may_promote("drbd", "n2")
-            && case.state.has_replica_diverged(&case.world.spec, &"drbd".into(), &"n1".into())
+        fixture.may_promote("drbd", "n2")
+            && fixture.state.has_replica_diverged(&fixture.manifests.spec, &"drbd".into(), &"n1".into())
     );
 }

@@ -19,8 +19,8 @@ fn join_info() -> NodeJoinInfo {
 
 fn apply(state: &mut State, command: Command) -> Result<(), Refusal> {
     let index = LogIndex(state.index.0 + 1);
-    let (mut answers, _) = state.apply(index, &Entry { at_ms: 0, commands: vec![command] });
-    answers.remove(0)
+    let (mut results, _) = state.apply(index, &Entry { at_ms: 0, commands: vec![command] });
+    results.remove(0)
 }
 
 fn join(state: &mut State, node: &str, boot: &str, counter: u64) -> Result<(), Refusal> {
@@ -35,8 +35,8 @@ fn two_nodes() -> State {
     let mut state = State::default();
     join(&mut state, "n1", "a", 1).unwrap();
     join(&mut state, "n2", "b", 1).unwrap();
-    let start = Command::LeaderStart { node: NodeId::new("n1"), incarnation: incarnation("a", 1), term: 1 };
-    apply(&mut state, start).unwrap();
+    let leader_start = Command::LeaderStart { node: NodeId::new("n1"), incarnation: incarnation("a", 1), term: 1 };
+    apply(&mut state, leader_start).unwrap();
     state
 }
 
@@ -45,8 +45,8 @@ fn with_n2_confirmed_off() -> State {
     let mut state = two_nodes();
     let (node, boot) = (NodeId::new("n2"), BootId::new("b"));
     let leader = incarnation("a", 1);
-    let suspect = Command::Suspect { leader, node: node.clone(), boot: boot.clone(), reason: "silent".into() };
-    apply(&mut state, suspect).unwrap();
+    let suspect_command = Command::Suspect { leader, node: node.clone(), boot: boot.clone(), reason: "silent".into() };
+    apply(&mut state, suspect_command).unwrap();
     apply(&mut state, Command::ConfirmOff { node, boot, by: "me".into(), reason: "I saw it".into() }).unwrap();
     state
 }
@@ -57,7 +57,7 @@ fn report_reboot(state: &mut State) {
     apply(state, command).unwrap();
 }
 
-fn contradict(state: &mut State) -> Result<(), Refusal> {
+fn report_fenced_boot_alive(state: &mut State) -> Result<(), Refusal> {
     let command =
         Command::FencedBootAlive { leader: incarnation("a", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
     apply(state, command)
@@ -67,15 +67,16 @@ fn contradict(state: &mut State) -> Result<(), Refusal> {
 fn a_restart_is_announced_by_its_own_daemon_and_over_with_the_next_one() {
     let mut state = two_nodes();
     let node = NodeId::new("n2");
-    let restarting = |counter| Command::Restarting { node: node.clone(), incarnation: incarnation("b", counter) };
-    assert!(apply(&mut state, restarting(2)).is_err());
-    apply(&mut state, restarting(1)).unwrap();
+    let restarting_command =
+        |counter| Command::Restarting { node: node.clone(), incarnation: incarnation("b", counter) };
+    assert!(apply(&mut state, restarting_command(2)).is_err());
+    apply(&mut state, restarting_command(1)).unwrap();
     assert!(state.nodes[&node].restarting);
-    assert_eq!(apply(&mut state, restarting(1)), Err(Refusal::NothingToDo));
+    assert_eq!(apply(&mut state, restarting_command(1)), Err(Refusal::NothingToDo));
     join(&mut state, "n2", "b", 2).unwrap();
     assert!(!state.nodes[&node].restarting);
     // A late command of the old daemon.
-    assert!(apply(&mut state, restarting(1)).is_err());
+    assert!(apply(&mut state, restarting_command(1)).is_err());
     assert!(!state.nodes[&node].restarting);
 }
 
@@ -94,27 +95,31 @@ fn a_fenced_boot_that_is_heard_again_becomes_suspect() {
     let mut state = with_n2_confirmed_off();
     let node = NodeId::new("n2");
     assert_eq!(state.nodes[&node].membership, Membership::Fenced);
-    contradict(&mut state).unwrap();
+    report_fenced_boot_alive(&mut state).unwrap();
     assert_eq!(state.nodes[&node].membership, Membership::Suspect);
     assert_eq!(state.alarms.len(), 1, "{:?}", state.alarms);
-    assert_eq!(contradict(&mut state), Err(Refusal::NothingToDo));
+    assert_eq!(report_fenced_boot_alive(&mut state), Err(Refusal::NothingToDo));
     // The boot is heard, but its suspicion cannot be cleared and it cannot join.
-    let number = state.nodes[&node].last_suspicion;
-    let clear =
-        Command::ClearSuspicion { leader: incarnation("a", 1), node: node.clone(), boot: BootId::new("b"), number };
-    assert!(matches!(apply(&mut state, clear), Err(Refusal::FencedBoot { .. })));
+    let suspicion_number = state.nodes[&node].last_suspicion;
+    let clear_command = Command::ClearSuspicion {
+        leader: incarnation("a", 1),
+        node: node.clone(),
+        boot: BootId::new("b"),
+        number: suspicion_number,
+    };
+    assert!(matches!(apply(&mut state, clear_command), Err(Refusal::FencedBoot { .. })));
     assert!(matches!(join(&mut state, "n2", "b", 2), Err(Refusal::FencedBoot { .. })));
     assert!(matches!(join(&mut state, "n2", "c", 1), Err(Refusal::PreviousBootNotEnded { .. })), "it lives");
     report_reboot(&mut state);
     join(&mut state, "n2", "c", 1).unwrap();
     assert_eq!(state.nodes[&node].membership, Membership::Online);
-    assert_eq!(contradict(&mut state), Err(Refusal::NothingToDo));
+    assert_eq!(report_fenced_boot_alive(&mut state), Err(Refusal::NothingToDo));
 }
 
 #[test]
 fn a_second_contradiction_of_the_same_boot_raises_no_second_alarm() {
     let mut state = with_n2_confirmed_off();
-    contradict(&mut state).unwrap();
+    report_fenced_boot_alive(&mut state).unwrap();
     let confirm_off = Command::ConfirmOff {
         node: NodeId::new("n2"),
         boot: BootId::new("b"),
@@ -122,12 +127,12 @@ fn a_second_contradiction_of_the_same_boot_raises_no_second_alarm() {
         reason: "now really".into(),
     };
     apply(&mut state, confirm_off).unwrap();
-    contradict(&mut state).unwrap();
+    report_fenced_boot_alive(&mut state).unwrap();
     assert_eq!(state.alarms.len(), 1, "{:?}", state.alarms);
 }
 
 #[test]
-fn the_level_that_lied_is_trusted_no_more() {
+fn a_level_that_wrongly_reported_off_is_no_longer_verified() {
     let mut state = with_n2_confirmed_off();
     let node = NodeId::new("n2");
     let attempt = FenceAttempt {
@@ -146,15 +151,15 @@ fn the_level_that_lied_is_trusted_no_more() {
         switch_on: PowerOnAfterFenceState::NotWanted,
     };
     state.attempts.insert(AttemptId(1), attempt);
-    let key = |level| FencingLevelVerificationKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
+    let level_key = |level| FencingLevelVerificationKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
     for level in [0, 1] {
         state
             .verified_fencing_levels
-            .insert(key(level), FencingLevelVerification { by: "me".into(), reason: String::new(), at_ms: 0 });
+            .insert(level_key(level), FencingLevelVerification { by: "me".into(), reason: String::new(), at_ms: 0 });
     }
-    contradict(&mut state).unwrap();
-    assert!(!state.verified_fencing_levels.contains_key(&key(0)));
-    assert!(state.verified_fencing_levels.contains_key(&key(1)), "the other level said nothing wrong");
+    report_fenced_boot_alive(&mut state).unwrap();
+    assert!(!state.verified_fencing_levels.contains_key(&level_key(0)));
+    assert!(state.verified_fencing_levels.contains_key(&level_key(1)), "the other level said nothing wrong");
 }
 
 #[test]

@@ -5,117 +5,124 @@ use crate::deploy::target::SPEC_CHUNK_BYTES;
 
 #[test]
 fn a_target_names_the_parent_it_was_checked_against() {
-    let mut case = StateFixture::new();
-    let spec = case.state.target.as_ref().unwrap().spec;
+    let mut fixture = StateFixture::new();
+    let spec = fixture.state.target.as_ref().unwrap().spec;
     let set_target = |revision: &str, parent: Option<&str>| Command::SetTarget {
         revision: revision.into(),
         parent: parent.map(Revision::from),
         spec,
         by: "ann".into(),
     };
-    assert!(matches!(case.try_apply(set_target("2", None)), Err(Refusal::TargetMoved { .. })));
-    assert!(matches!(case.try_apply(set_target("2", Some("0"))), Err(Refusal::TargetMoved { .. })));
-    case.apply_ok(set_target("1", Some("0")));
-    case.apply_ok(set_target("2", Some("1")));
-    assert_eq!(case.state.last_good.as_ref().unwrap().revision.as_str(), "1");
+    assert!(matches!(fixture.try_apply(set_target("2", None)), Err(Refusal::TargetMoved { .. })));
+    assert!(matches!(fixture.try_apply(set_target("2", Some("0"))), Err(Refusal::TargetMoved { .. })));
+    fixture.apply_ok(set_target("1", Some("0")));
+    fixture.apply_ok(set_target("2", Some("1")));
+    assert_eq!(fixture.state.last_good.as_ref().unwrap().revision.as_str(), "1");
 }
 
 #[test]
 fn a_spec_must_be_complete_and_be_what_its_digest_says() {
-    let mut case = StateFixture::new();
-    case.world.resource_mut("db").priority = 7;
+    let mut fixture = StateFixture::new();
+    fixture.manifests.resource_mut("db").priority = 7;
     // Fields that are easy to forget must reach the nodes too, because they plan with this spec.
-    case.world.resource_mut("db").rank = 9;
-    case.world.spec.clones.get_mut("ms").unwrap().min_running = Some(1);
-    let (digest, chunks) = spec_to_chunks(&case.world.spec);
+    fixture.manifests.resource_mut("db").rank = 9;
+    fixture.manifests.spec.clones.get_mut("ms").unwrap().min_running = Some(1);
+    let (digest, chunks) = spec_to_chunks(&fixture.manifests.spec);
     let bytes = chunks.concat();
     let (first_half, second_half) = bytes.split_at(bytes.len() / 2);
-    let chunk = |number, total, bytes: &[u8]| Command::SpecChunk { digest, number, total, bytes: bytes.to_vec() };
+    let chunk_command =
+        |number, total, bytes: &[u8]| Command::SpecChunk { digest, number, total, bytes: bytes.to_vec() };
     let set_target =
         Command::SetTarget { revision: "2".into(), parent: Some("1".into()), spec: digest, by: "ann".into() };
-    assert_eq!(case.try_apply(set_target.clone()), Err(Refusal::IncompleteSpec { digest }));
-    case.apply_ok(chunk(1, 2, second_half));
-    assert_eq!(case.try_apply(set_target.clone()), Err(Refusal::IncompleteSpec { digest }));
-    assert!(matches!(case.try_apply(chunk(0, 3, first_half)), Err(Refusal::BadSpec { .. })));
-    case.apply_ok(chunk(0, 2, b"rubbish"));
-    assert!(matches!(case.try_apply(set_target.clone()), Err(Refusal::BadSpec { .. })));
-    case.apply_ok(chunk(0, 2, first_half));
-    case.apply_ok(set_target);
-    assert_eq!(**case.state.spec().unwrap(), case.world.spec);
-    assert!(case.state.uploads.is_empty());
+    assert_eq!(fixture.try_apply(set_target.clone()), Err(Refusal::IncompleteSpec { digest }));
+    fixture.apply_ok(chunk_command(1, 2, second_half));
+    assert_eq!(fixture.try_apply(set_target.clone()), Err(Refusal::IncompleteSpec { digest }));
+    assert!(matches!(fixture.try_apply(chunk_command(0, 3, first_half)), Err(Refusal::BadSpec { .. })));
+    fixture.apply_ok(chunk_command(0, 2, b"rubbish"));
+    assert!(matches!(fixture.try_apply(set_target.clone()), Err(Refusal::BadSpec { .. })));
+    fixture.apply_ok(chunk_command(0, 2, first_half));
+    fixture.apply_ok(set_target);
+    assert_eq!(**fixture.state.spec().unwrap(), fixture.manifests.spec);
+    assert!(fixture.state.uploads.is_empty());
 }
 
 #[test]
 fn chunks_and_uploads_are_bounded() {
-    let mut case = StateFixture::new();
-    let chunk =
+    let mut fixture = StateFixture::new();
+    let chunk_command =
         |digest: Digest, number, total, size| Command::SpecChunk { digest, number, total, bytes: vec![0; size] };
     let digest = Digest::of(b"x");
     for (number, total, size) in [(0, 0, 1), (1, 1, 1), (0, 257, 1), (0, 1, SPEC_CHUNK_BYTES + 1)] {
-        assert!(matches!(case.try_apply(chunk(digest, number, total, size)), Err(Refusal::TooLarge { .. })));
+        assert!(matches!(fixture.try_apply(chunk_command(digest, number, total, size)), Err(Refusal::TooLarge { .. })));
     }
     for upload in 0..9_u8 {
-        case.apply_ok(chunk(Digest::of(&[upload]), 0, 2, 10));
+        fixture.apply_ok(chunk_command(Digest::of(&[upload]), 0, 2, 10));
     }
-    assert_eq!(case.state.uploads.len(), 4);
-    assert!(case.state.uploads.contains_key(&Digest::of(&[8])), "the newest stays");
+    assert_eq!(fixture.state.uploads.len(), 4);
+    assert!(fixture.state.uploads.contains_key(&Digest::of(&[8])), "the newest stays");
 }
 
 #[test]
 fn an_assignment_planned_before_a_node_joined_is_refused() {
-    let mut case = StateFixture::new();
-    case.run("db@n1");
-    let (leader, seen_index) = (case.leader(), case.state.index);
-    let unassign = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
-    case.suspect("n1");
-    case.apply_ok(StateFixture::join_command("n1", 1, 2));
-    let stale = Command::AssignIfCurrent { leader: leader.clone(), seen_index, changes: unassign.clone() };
-    assert_eq!(case.try_apply(stale), Err(Refusal::StaleObservation));
-    assert!(case.state.assignment.contains_key(&claim_key("db@n1").instance), "it stays where it runs");
-    let seen_index = case.state.index;
-    case.apply_ok(Command::AssignIfCurrent { leader, seen_index, changes: unassign });
-    assert!(case.state.assignment.is_empty());
+    let mut fixture = StateFixture::new();
+    fixture.run("db@n1");
+    let (leader, seen_index) = (fixture.leader(), fixture.state.index);
+    let unassign_db = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
+    fixture.suspect("n1");
+    fixture.apply_ok(StateFixture::join_command("n1", 1, 2));
+    let outdated_assign = Command::AssignIfCurrent { leader: leader.clone(), seen_index, changes: unassign_db.clone() };
+    assert_eq!(fixture.try_apply(outdated_assign), Err(Refusal::StaleObservation));
+    assert!(fixture.state.assignment.contains_key(&claim_key("db@n1").instance), "it stays where it runs");
+    let seen_index = fixture.state.index;
+    fixture.apply_ok(Command::AssignIfCurrent { leader, seen_index, changes: unassign_db });
+    assert!(fixture.state.assignment.is_empty());
 }
 
 #[test]
 fn only_the_newest_leader_assigns() {
-    let mut case = StateFixture::new();
-    let assign = Command::Assign { leader: incarnation("n2", 1, 1), changes: Vec::new() };
-    assert_eq!(case.try_apply(assign), Err(Refusal::NotLeader));
+    let mut fixture = StateFixture::new();
+    let assign_command = Command::Assign { leader: incarnation("n2", 1, 1), changes: Vec::new() };
+    assert_eq!(fixture.try_apply(assign_command), Err(Refusal::NotLeader));
 }
 
 #[test]
 fn settings_count_at_once_and_parameters_after_a_restart() {
-    let mut case = StateFixture::new();
-    case.state.feature_level = FEATURE_LEVEL;
-    case.run("db@n1");
-    let db = case.world.resource_mut("db");
-    db.operations
-        .insert(OpName::Stop, OperationSettings { on_fail: OnFail::Block, ..db.operations[&OpName::Stop].clone() });
-    case.push("2");
-    let pinned = |case: &StateFixture| case.state.definitions[&case.claim_at("db@n1").definition].resource.clone();
-    assert_eq!(pinned(&case).operations[&OpName::Stop].on_fail, OnFail::Block);
-    let db = case.world.resource_mut("db");
-    db.params.insert("state".into(), "/elsewhere".into());
-    db.priority = 9;
-    case.push("3");
-    assert_eq!((pinned(&case).params["state"].as_str(), pinned(&case).priority), ("/run/db", 0));
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("db@n1");
+    let db_resource = fixture.manifests.resource_mut("db");
+    db_resource.operations.insert(
+        OpName::Stop,
+        OperationSettings { on_fail: OnFail::Block, ..db_resource.operations[&OpName::Stop].clone() },
+    );
+    fixture.push("2");
+    let claimed_resource =
+        |fixture: &StateFixture| fixture.state.definitions[&fixture.claim_at("db@n1").definition].resource.clone();
+    assert_eq!(claimed_resource(&fixture).operations[&OpName::Stop].on_fail, OnFail::Block);
+    let db_resource = fixture.manifests.resource_mut("db");
+    db_resource.params.insert("state".into(), "/elsewhere".into());
+    db_resource.priority = 9;
+    fixture.push("3");
+    assert_eq!(
+        (claimed_resource(&fixture).params["state"].as_str(), claimed_resource(&fixture).priority),
+        ("/run/db", 0)
+    );
 }
 
 #[test]
 fn an_unmanaged_resource_that_leaves_git_goes_on_running() {
-    let mut case = StateFixture::new();
-    case.state.feature_level = FEATURE_LEVEL;
-    case.run("db@n1");
-    case.run("web@n2");
-    case.world.resource_mut("db").managed = false;
-    case.push("2");
-    case.world.spec.resources.retain(|name, _| name.as_str() != "db" && name.as_str() != "web");
-    case.push("3");
-    assert!(!case.state.claims.contains_key(&claim_key("db@n1")), "nobody stops it");
-    assert!(case.state.claims.contains_key(&claim_key("web@n2")), "it is stopped under its claim");
-    case.world.add_resources(&["db"]);
-    case.push("4");
-    case.add_assignment("db@n3", Role::Started);
-    assert!(matches!(case.claim("db@n3"), Err(Refusal::NotProbed { .. })), "it may still run somewhere");
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = FEATURE_LEVEL;
+    fixture.run("db@n1");
+    fixture.run("web@n2");
+    fixture.manifests.resource_mut("db").managed = false;
+    fixture.push("2");
+    fixture.manifests.spec.resources.retain(|name, _| name.as_str() != "db" && name.as_str() != "web");
+    fixture.push("3");
+    assert!(!fixture.state.claims.contains_key(&claim_key("db@n1")), "nobody stops it");
+    assert!(fixture.state.claims.contains_key(&claim_key("web@n2")), "it is stopped under its claim");
+    fixture.manifests.add_resources(&["db"]);
+    fixture.push("4");
+    fixture.add_assignment("db@n3", Role::Started);
+    assert!(matches!(fixture.claim("db@n3"), Err(Refusal::NotProbed { .. })), "it may still run somewhere");
 }

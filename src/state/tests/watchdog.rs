@@ -12,19 +12,19 @@ fn watchdog_report() -> WatchdogReport {
 impl StateFixture {
     /// Every node is fenced by its watchdog. `n3` runs `db` and has armed its watchdog.
     fn with_watchdogs() -> Self {
-        let mut case = Self::new();
-        case.world.spec.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
-        case.push("2");
-        case.run("db@n3");
-        case.apply_ok(Self::watchdog_command(Some(watchdog_report())));
-        case
+        let mut fixture = Self::new();
+        fixture.manifests.spec.devices.values_mut().for_each(|device| device.agent = "watchdog".into());
+        fixture.push("2");
+        fixture.run("db@n3");
+        fixture.apply_ok(Self::watchdog_command(Some(watchdog_report())));
+        fixture
     }
 
     fn watchdog_command(report: Option<WatchdogReport>) -> Command {
         Command::Watchdog { node: "n3".into(), incarnation: incarnation("n3", 1, 1), report }
     }
 
-    fn elapsed_command(&self, waited_ms: u64) -> Command {
+    fn watchdog_elapsed_command(&self, waited_ms: u64) -> Command {
         let node = &self.state.nodes["n3"];
         Command::WatchdogElapsed {
             leader: self.leader(),
@@ -47,144 +47,152 @@ impl StateFixture {
 
 #[test]
 fn an_expired_lease_ends_the_claims_of_the_boot_and_fences_it() {
-    let mut case = StateFixture::with_watchdogs();
-    case.suspect("n3");
-    case.apply_ok(case.elapsed_command(12_000));
-    assert!(case.state.claims.is_empty());
-    let node = &case.state.nodes["n3"];
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.suspect("n3");
+    fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
+    assert!(fixture.state.claims.is_empty());
+    let node = &fixture.state.nodes["n3"];
     let boot = incarnation("n3", 1, 1).boot;
     assert_eq!((node.membership, &node.lease_expired_boot), (Membership::Fenced, &Some(boot.clone())));
-    assert!(matches!(case.try_apply(case.elapsed_command(12_000)), Err(Refusal::FencedBoot { .. })));
-    assert!(matches!(case.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::FencedBoot { .. })));
-    case.apply_ok(StateFixture::join_command("n3", 2, 1));
-    assert_eq!(case.state.nodes["n3"].watchdog, None, "another boot arms its own");
+    assert!(matches!(fixture.try_apply(fixture.watchdog_elapsed_command(12_000)), Err(Refusal::FencedBoot { .. })));
+    assert!(matches!(fixture.try_apply(StateFixture::join_command("n3", 1, 2)), Err(Refusal::FencedBoot { .. })));
+    fixture.apply_ok(StateFixture::join_command("n3", 2, 1));
+    assert_eq!(fixture.state.nodes["n3"].watchdog, None, "another boot arms its own");
 }
 
 #[test]
 fn an_elapsed_lease_is_refused_if_the_node_was_heard_meanwhile() {
-    let mut case = StateFixture::with_watchdogs();
-    case.assert_refused(case.elapsed_command(12_000), "heard meanwhile");
-    case.suspect("n3");
-    let stale = case.elapsed_command(12_000);
-    let clear = Command::ClearSuspicion {
-        leader: case.leader(),
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.assert_refused(fixture.watchdog_elapsed_command(12_000), "heard meanwhile");
+    fixture.suspect("n3");
+    let elapsed_in_first_suspicion = fixture.watchdog_elapsed_command(12_000);
+    let clear_command = Command::ClearSuspicion {
+        leader: fixture.leader(),
         node: "n3".into(),
         boot: incarnation("n3", 1, 1).boot,
-        number: case.state.nodes["n3"].last_suspicion,
+        number: fixture.state.nodes["n3"].last_suspicion,
     };
-    case.apply_ok(clear);
-    case.suspect("n3");
-    case.assert_refused(stale, "heard meanwhile");
-    case.apply_ok(case.elapsed_command(12_000));
+    fixture.apply_ok(clear_command);
+    fixture.suspect("n3");
+    fixture.assert_refused(elapsed_in_first_suspicion, "heard meanwhile");
+    fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 }
 
 #[test]
 fn only_the_newest_leader_may_report_an_elapsed_lease() {
-    let mut case = StateFixture::with_watchdogs();
-    case.suspect("n3");
-    let from_old_leader = case.elapsed_command(12_000);
-    case.apply_ok(Command::LeaderStart { node: "n2".into(), incarnation: incarnation("n2", 1, 1), term: 2 });
-    assert_eq!(case.try_apply(from_old_leader), Err(Refusal::NotLeader));
-    case.apply_ok(case.elapsed_command(12_000));
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.suspect("n3");
+    let from_old_leader = fixture.watchdog_elapsed_command(12_000);
+    fixture.apply_ok(Command::LeaderStart { node: "n2".into(), incarnation: incarnation("n2", 1, 1), term: 2 });
+    assert_eq!(fixture.try_apply(from_old_leader), Err(Refusal::NotLeader));
+    fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 }
 
 #[test]
 fn the_longer_of_the_lease_a_node_runs_with_and_the_one_git_asks_for_counts() {
-    let mut case = StateFixture::with_watchdogs();
+    let mut fixture = StateFixture::with_watchdogs();
     // Git has a shorter lease, but the node has not reported that it uses it.
-    case.world.spec.cluster.watchdog.lease_ttl = Duration::from_millis(11_600);
-    case.push("3");
-    case.suspect("n3");
-    case.assert_refused(case.elapsed_command(11_600), "runs for 12000 ms");
-    case.apply_ok(case.elapsed_command(12_000));
+    fixture.manifests.spec.cluster.watchdog.lease_ttl = Duration::from_millis(11_600);
+    fixture.push("3");
+    fixture.suspect("n3");
+    fixture.assert_refused(fixture.watchdog_elapsed_command(11_600), "runs for 12000 ms");
+    fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 
-    let mut case = StateFixture::with_watchdogs();
-    case.world.spec.cluster.watchdog.lease_ttl = Duration::from_millis(11_600);
-    case.push("3");
-    let timing = case.world.spec.cluster.watchdog;
-    case.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport { timing, ..watchdog_report() })));
-    case.suspect("n3");
-    case.apply_ok(case.elapsed_command(11_600));
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.manifests.spec.cluster.watchdog.lease_ttl = Duration::from_millis(11_600);
+    fixture.push("3");
+    let timing = fixture.manifests.spec.cluster.watchdog;
+    fixture.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport { timing, ..watchdog_report() })));
+    fixture.suspect("n3");
+    fixture.apply_ok(fixture.watchdog_elapsed_command(11_600));
 
-    let mut case = StateFixture::with_watchdogs();
-    case.world.spec.cluster.watchdog.lease_ttl = Duration::from_secs(20);
-    case.push("3");
-    case.suspect("n3");
-    case.assert_refused(case.elapsed_command(19_999), "runs for 20000 ms");
-    case.apply_ok(case.elapsed_command(20_000));
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.manifests.spec.cluster.watchdog.lease_ttl = Duration::from_secs(20);
+    fixture.push("3");
+    fixture.suspect("n3");
+    fixture.assert_refused(fixture.watchdog_elapsed_command(19_999), "runs for 20000 ms");
+    fixture.apply_ok(fixture.watchdog_elapsed_command(20_000));
 }
 
 #[test]
 fn a_watchdog_that_proves_nothing_is_refused_with_the_reason() {
     let suspect = |change: &dyn Fn(&mut StateFixture)| {
-        let mut case = StateFixture::with_watchdogs();
-        change(&mut case);
-        case.suspect("n3");
-        case
+        let mut fixture = StateFixture::with_watchdogs();
+        change(&mut fixture);
+        fixture.suspect("n3");
+        fixture
     };
     let assert_refused_after = |expected_reason: &str, change: &dyn Fn(&mut StateFixture)| {
-        let mut case = suspect(change);
-        case.assert_refused(case.elapsed_command(60_000), expected_reason);
+        let mut fixture = suspect(change);
+        fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), expected_reason);
     };
-    assert_refused_after("not reported an armed watchdog", &|case| case.apply_ok(StateFixture::watchdog_command(None)));
-    assert_refused_after("a timer of a guest", &|case| {
+    assert_refused_after("not reported an armed watchdog", &|fixture| {
+        fixture.apply_ok(StateFixture::watchdog_command(None))
+    });
+    assert_refused_after("a timer of a guest", &|fixture| {
         let watchdog_info = WatchdogInfo { kind: WatchdogKind::SoftwareInGuest, ..watchdog_report().device };
-        let events = case.apply_for_events(StateFixture::watchdog_command(Some(WatchdogReport {
+        let events = fixture.apply_for_events(StateFixture::watchdog_command(Some(WatchdogReport {
             device: watchdog_info,
             ..watchdog_report()
         })));
         let caveat = "it proves nothing: the watchdog of n3 (i6300ESB) is a timer of a guest";
         assert!(events.iter().any(|event| event.text.contains(caveat)), "{events:?}");
     });
-    assert_refused_after("2 x 4s watchdog time-out", &|case| {
+    assert_refused_after("2 x 4s watchdog time-out", &|fixture| {
         let watchdog_info = WatchdogInfo { timeout: Duration::from_secs(4), ..watchdog_report().device };
-        case.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport {
+        fixture.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport {
             device: watchdog_info,
             ..watchdog_report()
         })));
     });
-    assert_refused_after("2 voters are too few", &|case| {
-        case.world.spec.nodes.get_mut("n2").unwrap().role = NodeRole::Agent;
-        case.push("3");
+    assert_refused_after("2 voters are too few", &|fixture| {
+        fixture.manifests.spec.nodes.get_mut("n2").unwrap().role = NodeRole::Agent;
+        fixture.push("3");
     });
-    assert_refused_after("no level of fencing that is its watchdog alone", &|case| {
-        case.world.spec.devices.values_mut().for_each(|device| device.agent = "fence_ipmilan".into());
-        case.push("3");
+    assert_refused_after("no level of fencing that is its watchdog alone", &|fixture| {
+        fixture.manifests.spec.devices.values_mut().for_each(|device| device.agent = "fence_ipmilan".into());
+        fixture.push("3");
     });
-    let mut valid_case = suspect(&|_| {});
-    valid_case.apply_ok(valid_case.elapsed_command(60_000));
+    let mut valid_fixture = suspect(&|_| {});
+    valid_fixture.apply_ok(valid_fixture.watchdog_elapsed_command(60_000));
 }
 
 #[test]
 fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
-    let mut case = StateFixture::with_watchdogs();
-    let disarm = |node: &str| Command::SetOverride {
+    let mut fixture = StateFixture::with_watchdogs();
+    let disarm_command = |node: &str| Command::SetOverride {
         scope: OverrideScope::Node(node.into()),
         kind: OverrideKind::Disarm,
         by: "ann".into(),
         reason: "maintenance".into(),
         expires_ms: None,
     };
-    case.assert_refused(disarm("n3"), "still holds the claim on db@n3");
-    case.stop("db@n3");
-    case.apply_ok(disarm("n3"));
-    assert_eq!(case.state.nodes["n3"].watchdog, None);
+    fixture.assert_refused(disarm_command("n3"), "still holds the claim on db@n3");
+    fixture.stop("db@n3");
+    fixture.apply_ok(disarm_command("n3"));
+    assert_eq!(fixture.state.nodes["n3"].watchdog, None);
     assert_eq!(
-        case.state.watchdog_lease_expiry_wait(&"n3".into()),
+        fixture.state.watchdog_lease_expiry_wait(&"n3".into()),
         Err(WatchdogEvidenceError::Disarmed { node: "n3".into() })
     );
-    case.probe_all();
-    case.add_assignment("db@n3", Role::Started);
-    let claim = case.claim_command("db@n3");
-    assert!(matches!(case.try_apply(claim), Err(Refusal::NotAllowed { reason }) if reason.contains("disarmed")));
+    fixture.probe_all();
+    fixture.add_assignment("db@n3", Role::Started);
+    let claim_command = fixture.claim_command("db@n3");
+    assert!(
+        matches!(fixture.try_apply(claim_command), Err(Refusal::NotAllowed { reason }) if reason.contains("disarmed"))
+    );
 }
 
 #[test]
 fn a_report_of_another_daemon_start_is_refused_and_a_restart_keeps_the_last_one() {
-    let mut case = StateFixture::with_watchdogs();
-    case.apply_ok(StateFixture::join_command("n3", 1, 2));
-    assert_eq!(case.state.nodes["n3"].watchdog, Some(watchdog_report()), "the device was not closed: it still fires");
-    assert!(matches!(case.try_apply(StateFixture::watchdog_command(None)), Err(Refusal::StaleIncarnation { .. })));
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.apply_ok(StateFixture::join_command("n3", 1, 2));
+    assert_eq!(
+        fixture.state.nodes["n3"].watchdog,
+        Some(watchdog_report()),
+        "the device was not closed: it still fires"
+    );
+    assert!(matches!(fixture.try_apply(StateFixture::watchdog_command(None)), Err(Refusal::StaleIncarnation { .. })));
 }
 
 impl StateFixture {
@@ -204,47 +212,47 @@ impl StateFixture {
 }
 
 #[test]
-fn time_proves_nothing_in_maintenance_nor_after_it_until_the_watchdog_is_reported_again() {
+fn an_expired_lease_is_no_evidence_from_a_maintenance_until_the_next_watchdog_report() {
     for scope in [OverrideScope::Cluster, OverrideScope::Node("n3".into()), OverrideScope::Resource("db".into())] {
-        let mut case = StateFixture::with_watchdogs();
-        case.world.spec.resources.retain(|name, _| name.as_str() == "db");
-        case.push("3");
-        case.start_maintenance(scope);
-        let late = case.try_apply(StateFixture::watchdog_command(Some(watchdog_report())));
+        let mut fixture = StateFixture::with_watchdogs();
+        fixture.manifests.spec.resources.retain(|name, _| name.as_str() == "db");
+        fixture.push("3");
+        fixture.start_maintenance(scope);
+        let late = fixture.try_apply(StateFixture::watchdog_command(Some(watchdog_report())));
         assert!(matches!(late, Err(Refusal::NotAllowed { reason }) if reason.contains("in maintenance")));
-        case.suspect("n3");
-        case.assert_refused(case.elapsed_command(60_000), "in maintenance");
-        case.end_maintenance();
-        case.assert_refused(case.elapsed_command(60_000), "not reported an armed watchdog");
-        case.apply_ok(StateFixture::watchdog_command(Some(watchdog_report())));
-        case.apply_ok(case.elapsed_command(60_000));
+        fixture.suspect("n3");
+        fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), "in maintenance");
+        fixture.end_maintenance();
+        fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), "not reported an armed watchdog");
+        fixture.apply_ok(StateFixture::watchdog_command(Some(watchdog_report())));
+        fixture.apply_ok(fixture.watchdog_elapsed_command(60_000));
     }
 }
 
 #[test]
 fn a_node_that_was_lost_before_maintenance_is_proven_off_after_it() {
-    let mut case = StateFixture::with_watchdogs();
-    case.suspect("n3");
-    case.start_maintenance(OverrideScope::Cluster);
-    case.assert_refused(case.elapsed_command(60_000), "in maintenance");
-    case.end_maintenance();
-    case.apply_ok(case.elapsed_command(60_000));
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.suspect("n3");
+    fixture.start_maintenance(OverrideScope::Cluster);
+    fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), "in maintenance");
+    fixture.end_maintenance();
+    fixture.apply_ok(fixture.watchdog_elapsed_command(60_000));
 }
 
 #[test]
 fn maintenance_of_one_service_or_of_another_node_leaves_a_node_its_lease() {
     for scope in [OverrideScope::Resource("db".into()), OverrideScope::Node("n2".into())] {
-        let mut case = StateFixture::with_watchdogs();
-        case.start_maintenance(scope);
-        assert_eq!(case.state.nodes["n3"].watchdog, Some(watchdog_report()));
+        let mut fixture = StateFixture::with_watchdogs();
+        fixture.start_maintenance(scope);
+        assert_eq!(fixture.state.nodes["n3"].watchdog, Some(watchdog_report()));
     }
 }
 
 #[test]
-fn replicas_of_the_last_release_compute_the_same_in_maintenance() {
-    let mut case = StateFixture::with_watchdogs();
-    case.start_maintenance_at_level(OverrideScope::Cluster, crate::STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
-    assert_eq!(case.state.nodes["n3"].watchdog, Some(watchdog_report()));
-    case.suspect("n3");
-    case.apply_ok(case.elapsed_command(12_000));
+fn below_feature_level_3_an_expired_lease_is_evidence_in_maintenance() {
+    let mut fixture = StateFixture::with_watchdogs();
+    fixture.start_maintenance_at_level(OverrideScope::Cluster, crate::STORAGE_FORMAT_3_FEATURE_LEVEL - 1);
+    assert_eq!(fixture.state.nodes["n3"].watchdog, Some(watchdog_report()));
+    fixture.suspect("n3");
+    fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 }

@@ -105,10 +105,11 @@ impl State {
         {
             return false;
         }
-        if let Some(record) = self.history.get(key) {
+        if let Some(history) = self.history.get(key) {
             // If the cluster itself has migrated the instance, it knows where the instance is.
-            let was_sent = record.last_action == ActionKind::MigrateTo && record.last_status == ExecStatus::Exited(0);
-            if record.last_action == ActionKind::Probe || (was_sent && !claim.found_by_probe) {
+            let was_migrated_by_cluster =
+                history.last_action == ActionKind::MigrateTo && history.last_status == ExecStatus::Exited(0);
+            if history.last_action == ActionKind::Probe || (was_migrated_by_cluster && !claim.found_by_probe) {
                 return false;
             }
         }
@@ -138,9 +139,9 @@ impl State {
         let failure = failure.clone();
         // Only the migration has failed, not the instance itself, so the failure does not count for the source node.
         self.decrement_fail_count(key);
-        if let Some(target) = self.failed_migration_destination(key) {
-            self.record_failed_move(&key.instance, &target, &failure.text);
-            self.end_move_overrides(ctx, &key.instance.resource, &target, Some(&key.node));
+        if let Some(destination) = self.failed_migration_destination(key) {
+            self.record_failed_move(&key.instance, &destination, &failure.text);
+            self.end_move_overrides(ctx, &key.instance.resource, &destination, Some(&key.node));
         }
         // The agent was never started, so the instance has not left.
         if kind == FailureKind::NotRun {
@@ -162,7 +163,7 @@ impl State {
         [claimed_node, assigned_node, requested_node]
             .into_iter()
             .flatten()
-            .find(|target| **target != source.node)
+            .find(|destination| **destination != source.node)
             .cloned()
     }
 
@@ -190,8 +191,8 @@ impl State {
             failure.fence = false;
             failure.blocked = false;
         }
-        if let Some(record) = self.history.get_mut(key) {
-            record.ban_after_failed_start(self.now_ms);
+        if let Some(history) = self.history.get_mut(key) {
+            history.ban_after_failed_start(self.now_ms);
         }
     }
 
@@ -268,28 +269,28 @@ impl State {
     }
 
     fn decrement_fail_count(&mut self, key: &ClaimKey) {
-        if let Some(record) = self.history.get_mut(key) {
-            record.fail_count = record.fail_count.saturating_sub(1);
+        if let Some(history) = self.history.get_mut(key) {
+            history.fail_count = history.fail_count.saturating_sub(1);
         }
     }
 
     /// Records that a move to `target` failed, so that this node is not tried again at once. Other nodes may be tried.
-    fn record_failed_move(&mut self, instance: &InstanceId, target: &NodeId, text: &str) {
-        let key = ClaimKey { instance: instance.clone(), node: target.clone() };
-        let record =
+    fn record_failed_move(&mut self, instance: &InstanceId, destination: &NodeId, text: &str) {
+        let key = ClaimKey { instance: instance.clone(), node: destination.clone() };
+        let history =
             self.history.entry(key).or_insert_with(|| OperationHistory::new(ActionKind::MigrateTo, ExecStatus::Failed));
-        record.ban_after_failed_migration(self.now_ms, text);
+        history.ban_after_failed_migration(self.now_ms, text);
     }
 
     /// Lifts the ban of a node on which the instance has just started or arrived. If the node is still banned at that
     /// point, the ban came from a failed move.
     fn clear_migration_ban(&mut self, key: &ClaimKey) {
-        if let Some(record) = self.history.get_mut(key)
-            && record.start_failed
-            && record.retry_ms > self.now_ms
+        if let Some(history) = self.history.get_mut(key)
+            && history.start_failed
+            && history.retry_ms > self.now_ms
         {
-            record.start_failed = false;
-            record.fail_count = 0;
+            history.start_failed = false;
+            history.fail_count = 0;
         }
     }
 
@@ -312,22 +313,22 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         resource: &ResourceId,
-        target: &NodeId,
+        destination: &NodeId,
         source: Option<&NodeId>,
     ) -> bool {
         let Some(spec) = self.spec().cloned() else { return false };
         let count_before = self.overrides.len();
         self.overrides.retain(|_, Override { scope, kind, .. }| {
             let requests_this_move = match kind {
-                OverrideKind::Move { to } => to == target,
+                OverrideKind::Move { to } => to == destination,
                 OverrideKind::Ban { node } => source == Some(node),
                 _ => false,
             };
             if !requests_this_move || !scope_contains_resource(&spec, scope, resource) {
                 return true;
             }
-            let text = format!("{} for {scope} ended: {resource} could not go to {target}", kind.display_name());
-            ctx.emit_event(EventKind::Override, Some(target), Some(&InstanceId::plain(resource.clone())), text);
+            let text = format!("{} for {scope} ended: {resource} could not go to {destination}", kind.display_name());
+            ctx.emit_event(EventKind::Override, Some(destination), Some(&InstanceId::plain(resource.clone())), text);
             false
         });
         self.overrides.len() < count_before

@@ -44,7 +44,7 @@ impl State {
     /// The source's and the destination's claim of a migration that is under way and has not failed.
     pub fn active_migration<'a>(&'a self, instance: &'a InstanceId) -> Option<(&'a ClaimKey, &'a ClaimKey)> {
         let mut source = None;
-        let mut target = None;
+        let mut destination = None;
         for (key, claim) in self.claims_of(&instance.resource) {
             if key.instance != *instance {
                 continue;
@@ -54,13 +54,13 @@ impl State {
             }
             if claim.phase.is_migration_source() && source.is_none() {
                 source = Some(key);
-            } else if claim.phase == Phase::MigratingFrom && target.is_none() {
-                target = Some(key);
+            } else if claim.phase == Phase::MigratingFrom && destination.is_none() {
+                destination = Some(key);
             } else {
                 return None;
             }
         }
-        source.zip(target)
+        source.zip(destination)
     }
 
     /// Whether `migrate_to` has succeeded on the source node, so that the destination node can run `migrate_from`.
@@ -102,7 +102,7 @@ impl State {
         if !source_claim.is_running_and_idle() {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let target_key = ClaimKey { instance: key.instance.clone(), node: destination_node.clone() };
+        let destination_key = ClaimKey { instance: key.instance.clone(), node: destination_node.clone() };
         let current_assignment = match self.assignment.get(&key.instance) {
             Some(current_assignment)
                 if current_assignment.to.node == *destination_node
@@ -111,11 +111,11 @@ impl State {
             {
                 &current_assignment.to
             }
-            _ => return Err(Refusal::NotAssigned { key: target_key }),
+            _ => return Err(Refusal::NotAssigned { key: destination_key }),
         };
         let destination_incarnation = self.known_node(destination_node)?.incarnation.clone();
         self.check_online(destination_node, &destination_incarnation)?;
-        self.check_migratable(key, source_claim, &target_key)?;
+        self.check_migratable(key, source_claim, &destination_key)?;
         if let Some(node) = self.first_unprobed_node(resource) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
@@ -136,18 +136,18 @@ impl State {
             ..source_claim.clone()
         };
         let epoch = self.next_epoch();
-        self.claims.insert(target_key.clone(), Claim { epoch, ..destination_claim });
+        self.claims.insert(destination_key.clone(), Claim { epoch, ..destination_claim });
         if let Some(source_claim) = self.claims.get_mut(key) {
             source_claim.phase = Phase::MigratingTo;
             source_claim.changed_at = ctx.index;
         }
-        let text = format!("{target_key} granted, epoch {epoch}: {} moves there while it runs", key.instance);
+        let text = format!("{destination_key} granted, epoch {epoch}: {} moves there while it runs", key.instance);
         ctx.emit_event(EventKind::Claimed, Some(destination_node), Some(&key.instance), text);
         Ok(())
     }
 
     /// Refuses a live migration that the resource's definition or one of the two nodes does not allow.
-    fn check_migratable(&self, source: &ClaimKey, source_claim: &Claim, target: &ClaimKey) -> Result<(), Refusal> {
+    fn check_migratable(&self, source: &ClaimKey, source_claim: &Claim, destination: &ClaimKey) -> Result<(), Refusal> {
         let resource = &source.instance.resource;
         let Some((_, definition)) = self.current_definition(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
@@ -159,17 +159,17 @@ impl State {
         if !definition.resource.migratable || definition.clone.is_some() || !is_unchanged {
             return Err(Refusal::not_allowed(format!("{} does not migrate as it is", source.instance)));
         }
-        let nodes = [&source.node, &target.node];
+        let nodes = [&source.node, &destination.node];
         // A node that relies on watchdog fencing stops all its services when it loses contact with the cluster. It
         // could not stop an instance that is still arriving, because it does not see that instance yet.
-        if let Some(node) = nodes.iter().find(|node| self.is_leased(node)) {
+        if let Some(node) = nodes.iter().find(|node| self.uses_watchdog_fencing(node)) {
             let reason = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
             return Err(Refusal::NotAllowed { reason });
         }
         if definition.resource.agent.is_guest() && nodes.iter().any(|node| self.is_unmanaged_on(resource, node)) {
             return Err(Refusal::not_allowed(format!("{} is in maintenance", source.instance)));
         }
-        self.check_runnable(target, definition)
+        self.check_runnable(destination, definition)
     }
 
     /// The claims on `key.instance` that nodes other than `key.node` hold.
@@ -181,8 +181,8 @@ impl State {
     }
 
     /// Makes the source node stop the remains of an instance that has arrived and runs on the destination node.
-    pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, target_key: &ClaimKey) {
-        for claim in self.claims_on_other_nodes_mut(target_key) {
+    pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, destination_key: &ClaimKey) {
+        for claim in self.claims_on_other_nodes_mut(destination_key) {
             if claim.phase.is_migration_source() {
                 claim.phase = Phase::Stopping;
                 claim.changed_at = ctx.index;
