@@ -1,5 +1,5 @@
 //! Disks that DRBD replicates between two nodes: which requests hafen sends to DRBD, and when. Such a disk is called a
-//! pair. `state::disks` has the rules for a disk replica that is behind, which means that it has missed writes.
+//! pair. `state::data::disks` has the rules for a disk replica that is behind, which means that it has missed writes.
 
 use crate::disks::ClusterOwnedVolume;
 use crate::{
@@ -145,7 +145,7 @@ impl Work<'_> {
             return Ok(RetryLoopOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: false })));
         }
         self.host.drbd(volume, DrbdRequest::Disconnect)?;
-        // A resync may have begun before the disconnect, so the state is read again.
+        // Read the disk state again: a resync may have begun before the disconnect, and left the replica inconsistent.
         let disk_state = self.require_drbd_status(volume)?.disk_state;
         if let Err(error) = self.check_has_newest_data(volume, peer, disk_state) {
             return Ok(RetryLoopOutcome::Retry(error.into()));

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// The operations on one guest that need the host's libvirt, processes or storage. The daemon and the simulator
 /// implement it.
 pub trait GuestHost {
-    /// Monotonic time.
+    /// The current time of the host's monotonic clock.
     fn now(&self) -> Duration;
     fn sleep(&self, duration: Duration) -> GuestResult;
 
@@ -19,8 +19,8 @@ pub trait GuestHost {
     fn has_process(&self, guest: &Guest) -> GuestResult<bool>;
     /// Sends SIGKILL to the guest's process, and does not wait for its exit.
     fn kill(&self, guest: &Guest) -> GuestResult;
-    /// Whether the guest is marked as unresumed: its process, if there is one, was started paused and has never run. A
-    /// reboot of the host clears the mark.
+    /// Whether the guest has the never-resumed marker. The marker says that its process, if there is one, was started
+    /// paused and has never run. A reboot of the host clears the marker.
     fn has_never_resumed_marker(&self) -> GuestResult<bool>;
     fn set_never_resumed_marker(&self, marked: bool) -> GuestResult;
     /// Checks that libvirt answers and that bridges and devices exist, and provides the CD-ROMs. For an incoming

@@ -191,7 +191,7 @@ impl RaftParticipationGate {
         request_codec: RaftRequestCodec,
         silent_member_timeout: Duration,
     ) {
-        // A halted node never takes part in Raft, so there is nothing to ask.
+        // A halted node never takes part in Raft, so its disk need not be checked.
         if self.store.halt_reason().is_some() {
             return;
         }
@@ -311,8 +311,8 @@ async fn query_acked_position<T: Transport>(
     }
 }
 
-/// Decodes a [`AckedPositionReply`]. Nodes of the previous release omit `had_recent_quorum`. The field is taken as true
-/// for such nodes, which selects the short wait for members that do not answer. That matches the previous release,
+/// Decodes an [`AckedPositionReply`]. Nodes of the previous release omit `had_recent_quorum`. The field is taken as
+/// true for such nodes, which selects the short wait for members that do not answer. That matches the previous release,
 /// which does not wait for those members at all.
 fn decode_acked_position_reply(bytes: &[u8]) -> Option<AckedPositionReply> {
     if let Ok(reply) = postcard::from_bytes(bytes) {

@@ -82,7 +82,7 @@ impl StartupQueryRound {
     }
 
     fn record_if_majority_replied(&mut self, now: Instant) {
-        // This many other voters are a majority together with this node.
+        // The number of other voters that, together with this node, form a majority.
         let required_replies = self.voters.len().div_ceil(2);
         if self.voters.difference(&self.silent_members).count() >= required_replies {
             self.majority_reached_at.get_or_insert(now);
@@ -136,7 +136,7 @@ mod tests {
             "one of three decides nothing, however long it waits"
         );
         assert_eq!(round.awaited_members(), AwaitedMembers::Majority(vec!["n2".into(), "n3".into()]));
-        // The network came up late. The time for the silent members begins with the majority.
+        // The first reply arrives late. The timeout for the remaining members starts only when a majority has replied.
         let majority_replied_at = started_at + SILENT_MEMBER_TIMEOUT * 9;
         round.record_reply(&"n2".into(), false, majority_replied_at);
         assert_eq!(

@@ -5,8 +5,9 @@ use crate::validate::ImplausibleRequest;
 use hafen_model::NodeId;
 use std::path::{Path, PathBuf};
 
-/// The Linux error numbers `ENOSPC` and `EDQUOT`. The next constant has `EROFS`, `EACCES` and `EPERM`.
+/// The Linux error numbers `ENOSPC` and `EDQUOT`.
 const DISK_FULL_ERRNOS: [i32; 2] = [28, 122];
+/// The Linux error numbers `EROFS`, `EACCES` and `EPERM`.
 const READ_ONLY_ERRNOS: [i32; 3] = [30, 13, 1];
 
 /// Why the log cannot be opened, or why it stopped.

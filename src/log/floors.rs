@@ -5,7 +5,7 @@
 //! candidate that lacks committed entries. The disk itself shows no sign of this, because its vote and its log are
 //! equally old and so match each other. But the other voters know what this voter acknowledged.
 //!
-//! A [`AckedLogPosition`] is the log position that a voter has acknowledged, and so the minimum that it must have on
+//! An [`AckedLogPosition`] is the log position that a voter has acknowledged, and so the minimum that it must have on
 //! its disk. This module calls that position the voter's floor. It is computed from the voter's own answers and, for a
 //! leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each
 //! voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its

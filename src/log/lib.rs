@@ -13,23 +13,24 @@
 //! - a machine neither votes nor stands for election before its log has the entry that admitted it (`admission`,
 //!   `elections`);
 //! - a request that contradicts what this node has committed is refused before openraft sees it (`validate`);
-//! - no code triggers an election by hand, and a leader never accepts a follower whose log went back
+//! - no code triggers an election by hand, and a leader never accepts a follower whose log has become shorter
 //!   (`loosen-follower-log-revert` stays off).
 //!
 //! The crate has no sockets (see [`Transport`]). Evidence and claims are in `state`, and `daemon` chooses the voters.
 //!
-//! The disk of a voter can go back in time: it is restored from a backup, emptied, or loses its last writes. The other
-//! voters detect that. The node then stops, and must join under a new name. `floors` and `admission` describe the cases
-//! that nobody notices. A node also stops when it learns of a newer generation, which means that `hafen recover` has
-//! run on another node. In both cases the node records the reason on its disk. After that its log can only be read.
+//! The disk of a voter can lose acknowledged data: it may be restored from a backup, be emptied, or lose its last
+//! writes. The other voters detect that. The node then stops, and must join under a new name. `floors` and `admission`
+//! describe the cases that nobody notices. A node also stops when it learns of a newer generation, which means that
+//! `hafen recover` has run on another node. In both cases the node records the reason on its disk. After that its log
+//! can only be read.
 //!
 //! Modules:
 //! - `raft` is the handle of the log. `propose` and `membership` add proposals and changes of the members to it.
 //! - `store` is openraft's log storage, which runs `log_file` on its own thread.
 //! - `state_machine` has the applied state, and `snapshot` its file.
 //! - `network` sends RPCs over a [`Transport`]. `requests` answers them, after `validate` has checked them.
-//! - `floors` and `admission` detect disks that went back in time, and newer generations. `admission_round` decides how
-//!   long a starting node waits for the others, and `reverted` reports a disk that went back.
+//! - `floors` and `admission` detect disks that lost data, and newer generations. `admission_round` decides how long a
+//!   starting node waits for the others, and `reverted` reports such a disk to the other nodes.
 //! - `elections` decides when this node may stand for election.
 //! - `recover` continues a cluster with one node.
 //! - `types` and `error` have the types for openraft and the errors.

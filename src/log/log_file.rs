@@ -61,8 +61,8 @@ const EXCLUDED_BY_RECOVERY_KEY: &str = "left-behind";
 pub(super) struct LogFile {
     db: Database,
     path: PathBuf,
-    /// The last committed entry, as a hint: with it, a starting node can apply its log without the leader. Written with
-    /// the next transaction.
+    /// The last entry that is known to be committed. A starting node can apply its log up to there without a leader.
+    /// The value is written with the next transaction.
     committed: Option<LogId>,
     is_commit_index_unsaved: bool,
     /// The minimum that each voter must have on its disk. Changes are written with the next transaction.
@@ -617,7 +617,7 @@ mod tests {
         }
     }
 
-    /// The other records of format 1.
+    /// The records of the `meta` table in format 1, as hex strings by their key.
     const FORMAT_1_META: [(&str, &str); 6] = [
         (EXCLUDED_BY_RECOVERY_KEY, "011883e69d6cf6e6bc03"),
         (VOTE_KEY, "01a55f91ec764bde1a03010701"),

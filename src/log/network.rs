@@ -171,7 +171,7 @@ pub(super) fn decode_as_every_request(body: &[u8]) {
     decode::<super::reverted::DiskRollbackReport>(body);
 }
 
-/// A snapshot in a request.
+/// The request with which a leader sends its snapshot to another member.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SnapshotRequest {
     pub(super) vote: Vote,

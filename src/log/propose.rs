@@ -32,7 +32,7 @@ pub(super) struct ForwardedProposal {
     timeout_ms: u64,
 }
 
-/// The leader's answer.
+/// The leader's answer to a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LeaderReply {
     Applied(Applied),

@@ -65,7 +65,7 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    /// For LANs. Tolerates fsyncs of about 10 ms.
+    /// The settings for a local network. They tolerate fsyncs of about 10 ms.
     ///
     /// A lost leader has a successor after at most 1.4 s (620 + 620 + 150 ms). That is before `suspectAfter` of the
     /// default profile has passed, so the election does not delay a take-over. One heartbeat may be lost. The election
@@ -86,7 +86,7 @@ impl LogConfig {
         silent_member_timeout: Duration::from_secs(10),
         joined_at: LogIndex(0),
     };
-    /// For quiet machines with fast disks.
+    /// Shorter timeouts, for lightly loaded machines with fast disks.
     pub const FAST: Self = Self {
         heartbeat_interval: Duration::from_millis(75),
         append_timeout: Duration::from_millis(50),
@@ -397,7 +397,7 @@ impl MetricsWatcher {
     /// for it.
     async fn run(&mut self) {
         self.follow_metrics().await;
-        // After an orderly end the reason is set already, and this call changes nothing.
+        // If Raft was shut down normally, the halt reason is set already, and this call does not replace it.
         self.halt.set(&LogError::Stopped("raft ended without giving a reason".to_owned()));
         // The daemon may run on for a while. In that time it must not believe that it leads or that it has a leader.
         self.view.send_modify(|view| {
@@ -424,7 +424,7 @@ impl MetricsWatcher {
             let metrics = self.metrics.borrow_and_update().clone();
             let view = view_from_metrics(&metrics, *startup_check_receiver.borrow_and_update());
             let voters: std::collections::BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
-            // The set is empty until Raft has read its log.
+            // Raft reports no voters until it has read its log. Ignore that empty set.
             if !voters.is_empty() {
                 self.participation_gate.floors.set_voters(voters);
             }

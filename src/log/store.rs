@@ -295,7 +295,7 @@ impl RaftLogStore {
     }
 
     fn lock_log_cache(&self) -> MutexGuard<'_, LogCache> {
-        // The few updates of the summary do not panic halfway. If one did, the node is about to stop anyway.
+        // The few updates of the cache do not panic halfway. If one did, the node is about to stop anyway.
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

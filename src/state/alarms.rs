@@ -21,8 +21,8 @@ pub struct Alarm {
     pub raised_at: LogIndex,
     pub at_ms: u64,
     pub text: String,
-    /// What the alarm is about, so that it can end by itself. None: only an acknowledgement ends it. Stored since
-    /// format 3.
+    /// The node or target that the alarm is about. The alarm ends by itself when this cause is over. None: only an
+    /// acknowledgement ends it. Stored since format 3.
     #[serde(skip)]
     pub cause: Option<AlarmCause>,
     /// Who acknowledged the alarm. Stored since format 3.

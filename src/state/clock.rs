@@ -1,4 +1,4 @@
-//! The agreed time, which is the cluster's shared clock: how the `Tick` command advances it, and what expires with it.
+//! The cluster's shared clock: how the `Tick` command advances it, and which records expire as it advances.
 
 use crate::apply::ApplyContext;
 use crate::{ClaimKey, FENCING_RETRY_PAUSE_MS, FenceOutcome, Membership, OperationHistory, Refusal, State};

@@ -30,7 +30,7 @@ pub enum Command {
         total: u32,
         bytes: Vec<u8>,
     },
-    /// The cluster must follow this commit. `parent` is the target against which the commit was checked.
+    /// Makes a commit the target. `parent` is the target against which the commit was checked.
     SetTarget {
         revision: Revision,
         parent: Option<Revision>,
@@ -66,7 +66,7 @@ pub enum Command {
         node: NodeId,
         incarnation: Incarnation,
     },
-    /// Forget a node that has no `Node` document and no claims.
+    /// Removes a node that has no `Node` document and no claims.
     #[serde(rename = "Drop")]
     RemoveNode {
         node: NodeId,
@@ -119,6 +119,7 @@ pub enum Command {
     Report(OperationReport),
     /// The result of probing a resource on a node that has no claim on it.
     Probe(ProbeReport),
+    /// Begins an attempt to fence one boot of a node. The node `executor` runs the fence agents.
     FenceStart {
         leader: Incarnation,
         node: NodeId,
@@ -132,6 +133,7 @@ pub enum Command {
         timeout_ms: u64,
         reason: String,
     },
+    /// The outcome of a fencing attempt, reported by the node that ran the fence agents.
     FenceResult {
         attempt: AttemptId,
         executor: Incarnation,
@@ -161,7 +163,7 @@ pub enum Command {
         by: String,
         reason: String,
     },
-    /// An operator vouches for a fencing level: the person knows that it works.
+    /// An operator states that a fencing level works, so that it need not be tested.
     #[serde(rename = "Trust")]
     VouchForFencingLevel {
         node: NodeId,
@@ -198,7 +200,7 @@ pub enum Command {
     RaiseLevel {
         level: u32,
     },
-    /// A new token. Only the hash of its secret is stored.
+    /// Stores a new join token or API token. Only the hash of its secret is stored.
     PutToken {
         id: u64,
         token: StoredToken,
@@ -252,8 +254,8 @@ pub enum Command {
         by: String,
         reason: String,
     },
-    /// A node is about to perform an operation on a replica of a clone with `notify`. This variant and all variants
-    /// below it need at least storage format 2 and feature level 2.
+    /// A node is about to perform an operation on a replica of a clone with `notify`, and asks that all replicas are
+    /// notified first. This variant and all variants below it need at least storage format 2 and feature level 2.
     #[serde(rename = "Announce")]
     RequestNotification(CloneNotificationRequest),
     /// The agent of one replica has run its `notify` action for a pending clone notification.
@@ -598,7 +600,7 @@ pub struct OperationReport {
     /// The index of the last log entry that the node had applied when the operation began.
     pub began: LogIndex,
     pub duration_ms: u64,
-    /// One line for people. It never contains a secret.
+    /// A one-line message for operators. It never contains a secret.
     pub text: String,
 }
 

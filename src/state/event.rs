@@ -1,4 +1,4 @@
-//! Events: what happened, for people. `hafen events`, `status` and the logs show them.
+//! Events: messages that tell operators what happened in the cluster. `hafen events`, `status` and the logs show them.
 
 use hafen_model::{InstanceId, LogIndex, NodeId, Reason};
 use serde::{Deserialize, Serialize};

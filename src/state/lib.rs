@@ -20,7 +20,7 @@
 //! - `claims` decides who may run an instance, `nodes` tracks membership and fencing, `deploy` tracks the target, and
 //!   `data` tracks replicas, disks and files.
 //! - `overrides`, `maintenance`, `clock`, `alarms`, `durations` and `sessions` have one topic each.
-//! - `event` has the events for people.
+//! - `event` has the events that operators see.
 //! - `storage` turns states into bytes, and into documents for plans that are made outside the cluster.
 //! - `query` answers questions that several modules ask.
 //! - `node_local` has the types of what only one node knows, and `port` is the interface to consensus.
@@ -130,9 +130,9 @@ pub struct State {
     pub generation: u64,
     /// The index of the last applied entry.
     pub index: LogIndex,
-    /// The cluster's shared clock, called the agreed time, in ms since 1970. The `Tick` command advances it, and it
-    /// never goes back. Expiry times and rules with dates are compared with it, so a date takes effect with the next
-    /// `Tick`. Evidence that a boot is off never depends on it.
+    /// The cluster's shared clock, in ms since 1970. The `Tick` command advances it, and it never goes back. Expiry
+    /// times and rules with dates are compared with it, so a date takes effect with the next `Tick`. Evidence that a
+    /// boot is off never depends on it.
     pub now_ms: u64,
     /// The last epoch that was issued. An epoch is a unique, increasing number that identifies a claim or a clone
     /// notification.

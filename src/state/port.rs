@@ -1,7 +1,7 @@
 //! The interface to consensus: an ordered log with snapshots and a leader.
 //!
-//! `log` implements it with embedded openraft. Another implementation would only need the traits and types of this
-//! file.
+//! `log` implements it with embedded openraft. Another implementation would only have to provide the [`Log`] trait of
+//! this file.
 
 use super::{Command, Event, Refusal, State};
 use hafen_model::{LogIndex, NodeId};

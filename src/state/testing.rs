@@ -19,7 +19,7 @@ pub struct TestCluster {
     pub state: State,
 }
 
-/// Shows only what differs between the tests, so that the output of a failed property is readable.
+/// Shows only the fields that tests vary, so that the output of a failed property is readable.
 impl std::fmt::Debug for TestCluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         for (name, node) in &self.state.nodes {

@@ -124,7 +124,7 @@ async fn a_node_that_was_away_catches_up_by_snapshot_and_the_log_stays_small() {
     let caught_up_log = cluster.node(absent_follower);
     assert!(caught_up_log.inner.raft.metrics().borrow().snapshot.is_some(), "by snapshot");
     let last_applied = caught_up_log.propose(marker_command("back")).await.expect("commits");
-    // The state that came by snapshot must survive a restart.
+    // The state that the node received in a snapshot must survive a restart.
     cluster.stop(absent_follower).await;
     drop(caught_up_log);
     cluster.start(absent_follower).await;

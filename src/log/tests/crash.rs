@@ -156,7 +156,7 @@ impl StorageBackend for MemoryBackend {
 }
 
 fn open_as(dir: &Path, backend: &MemoryBackend, identity: &LogIdentity) -> Result<(LogFile, LoadedLog), LogError> {
-    // `Disk` looks in the directory to find out whether the log file exists.
+    // `LogFile` looks in the directory to find out whether the log exists, so write a placeholder file there.
     let placeholder_bytes = if backend.bytes().is_empty() { Vec::new() } else { vec![1] };
     std::fs::write(dir.join(LOG_FILE), placeholder_bytes).expect("writes");
     LogFile::open_with(dir, identity, |builder, _| builder.create_with_backend(backend.clone()))
@@ -174,7 +174,7 @@ fn recovered_identity() -> LogIdentity {
 /// All acknowledged content of a log.
 #[derive(Debug, Clone, PartialEq, Default)]
 struct LogContent {
-    /// The log must not be used again. The other fields are then empty.
+    /// True if the log must not be used again. The other fields are then empty.
     is_halted_permanently: bool,
     generation: u64,
     vote: Option<Vote>,
@@ -257,12 +257,13 @@ fn reverted_error() -> LogError {
     LogError::Reverted { path: "log".into(), what: "it lost its tail".into() }
 }
 
-/// The same steps, followed by the record that the log went back in time.
+/// [`WRITE_STEPS`], followed by a step that records that the log has lost data and must not be used again.
 fn write_steps_then_halt() -> Vec<WriteStep> {
     WRITE_STEPS.into_iter().chain([(|log_file| log_file.halt_permanently(&reverted_error())) as WriteStep]).collect()
 }
 
-/// Runs these steps. Returns all writes, and after each step the number of writes so far and the content of the log.
+/// Runs the steps of [`write_steps_then_halt`]. Returns all writes, and after each step the number of writes so far and
+/// the content of the log.
 fn record_writes(dir: &Path) -> (Vec<DiskOp>, Vec<(usize, LogContent)>) {
     let backend = MemoryBackend::default();
     let (mut log_file, _) = open(dir, &backend).expect("opens");
@@ -381,8 +382,8 @@ fn a_read_that_fails_is_an_error_and_never_a_shorter_log() {
     assert!(refused_count > 10, "{refused_count}");
 }
 
-/// The positions to test in a file: the whole header, and a part of the rest. The step is odd, so it divides no page
-/// size.
+/// The positions to test in a file: the whole header, and a sample of the rest. The distance between samples is odd, so
+/// that they fall on different offsets within pages.
 fn test_offsets(len: usize) -> impl Iterator<Item = usize> {
     (0..len.min(512)).chain((512..len).step_by((len / 350).max(1) | 1))
 }
@@ -412,7 +413,8 @@ fn a_flipped_byte_is_found_or_changes_nothing() {
             Ok(actual_content) => assert_eq!(actual_content, expected_content, "byte {offset}"),
             Err(_) => detected_count += 1,
         }
-        // In a file that was not closed, a damaged last transaction can look like one that the crash tore.
+        // In a file that was not closed, a damaged last transaction can look like one that a crash interrupted. redb
+        // then returns to the previous transaction.
         let mut corrupted_image = unclosed_image.clone();
         corrupted_image[offset] ^= bit;
         match content_of_image(dir.path(), corrupted_image) {

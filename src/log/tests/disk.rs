@@ -68,7 +68,7 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
     let current_inode = || path.metadata().expect("is there").ino();
     let (inode_before, bytes) = (current_inode(), std::fs::read(&path).expect("reads"));
     let old_file = std::fs::File::open(&path).expect("opens");
-    // An unfinished copy, as a power loss during a start leaves it.
+    // Simulate the unfinished copy that a power loss during a start leaves behind.
     std::fs::write(dir.path().join(TEMP_LOG_COPY_FILE), "half of a lo").expect("writes");
     fill_log(dir.path(), 4).await;
     assert_ne!(current_inode(), inode_before);

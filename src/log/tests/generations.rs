@@ -55,7 +55,7 @@ async fn a_majority_that_returns_learns_of_a_newer_generation_before_it_elects_a
         .iter()
         .any(|(from, kind)| *kind == RpcKind::Vote && from.as_str() != "n3");
     assert!(!has_requested_votes, "nobody stood");
-    // The nodes still know it after a restart, and report it to other nodes that cannot reach the survivor.
+    // After a restart, the nodes still know that they were left behind, even if they cannot reach the recovered node.
     cluster.stop("n1").await;
     cluster.stop("n2").await;
     cluster.isolate("n3");

@@ -46,7 +46,7 @@ fn names(names: &[&str]) -> BTreeSet<NodeId> {
     names.iter().map(|name| NodeId::from(*name)).collect()
 }
 
-/// A command that leaves a visible trace in the state: a token with this text.
+/// A command that stores a token with this text, so that a test can see in the state whether it was applied.
 fn marker_command(text: &str) -> Vec<Command> {
     let digest = hafen_model::Digest::of(text.as_bytes());
     let [a, b, c, d, e, f, g, h, ..] = digest.0;

@@ -38,7 +38,7 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
     assert_eq!(recovery.commit().expect("goes on").generation, 2);
 }
 
-/// The state of a node that died after it had installed a snapshot from its leader and before it purged its log.
+/// Simulates a node that died after it had installed a snapshot from its leader and before it purged its log.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_continues_from_a_snapshot_that_is_ahead_of_the_log() {
     let dir = tempfile::tempdir().expect("temp dir");

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const THREE_NODES: [&str; 3] = ["n1", "n2", "n3"];
 const FIVE_NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
-/// openraft sends 300 entries in one request, so a new machine gets this many in two steps.
+/// openraft sends 300 entries in one request, so a new machine needs two requests to receive this many entries.
 const SINGLE_VOTER_ENTRIES: usize = 320;
 
 impl LogTestCluster {
@@ -87,7 +87,7 @@ impl LogTestCluster {
         }
     }
 
-    /// Begins to change the voters on the leader, and leaves out the second step.
+    /// Begins a change of the voters on the leader, and abandons it in Raft's joint configuration.
     async fn interrupt_change(&self, change: ChangeMembers<u64, super::RaftNode>) {
         let leader = self.node(self.leader().await.as_str());
         let change = std::pin::pin!(leader.inner.raft.change_membership(change, true));
@@ -119,7 +119,7 @@ async fn a_replacement_of_the_first_node_does_not_stand_for_election_in_an_old_m
     cluster.end_stalls();
     cluster.set_voters(&THREE_NODES).await;
     cluster.wait_for_same_state(&THREE_NODES).await;
-    // Now it stands like any other voter.
+    // The new n1 has caught up, so it now stands for election like any other voter.
     let leader = cluster.leader().await;
     let third_voter = if leader.as_str() == "n2" { "n3" } else { "n2" };
     cluster.node(third_voter).allow_elections(super::super::Candidacy::Forbidden);
@@ -134,7 +134,8 @@ hafen_model::found_by!(
     a_replacement_of_the_first_node_does_not_stand_for_election_in_an_old_membership
 );
 
-/// A machine with a release that does not wait for its own join still forks the log.
+/// A replacement machine with an older hafen version does not wait for the entry that admitted it. It elects itself in
+/// an old membership, and so forks the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forked_leader_halts_no_healthy_node() {
     let cluster = LogTestCluster::grown_from_single_voter(&THREE_NODES).await;
@@ -177,7 +178,8 @@ async fn damaged_proposals_and_snapshots_halt_no_node() {
     cluster.stop_all().await;
 }
 
-/// n5 is off while two machines are replaced. Their votes and its own would be a majority of the members that it knows.
+/// n5 is off while two machines are replaced. In the outdated membership that n5 knows, the votes of the two new
+/// machines and its own would be a majority.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_missed_replacements_neither_halts_nor_leads_the_new_machines() {
     let cluster = LogTestCluster::with_voters(&FIVE_NODES, TEST_CONFIG).await;

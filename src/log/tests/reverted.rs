@@ -1,4 +1,4 @@
-//! Tests of disks that went back in time: restored from a copy, emptied, or without their last writes.
+//! Tests of disks that lost acknowledged data: restored from a copy, emptied, or without their last writes.
 
 use super::super::network::RpcKind;
 use super::super::{Candidacy, LogError, MembershipError, raft_id};
@@ -27,7 +27,7 @@ async fn three_voters() -> (LogTestCluster, String, String) {
     (cluster, leader, follower)
 }
 
-/// Starts the node, and waits until it has found out that its disk went back. Returns the reason.
+/// Starts the node, and waits until it has found out that its disk lost data. Returns the reason.
 async fn assert_halts_as_reverted(cluster: &LogTestCluster, name: &str) -> String {
     cluster.start(name).await;
     let halt_receiver = cluster.node(name).watch_halt();
@@ -84,7 +84,8 @@ async fn floors_survive_a_restart_of_the_other_voters() {
     cluster.start(&follower).await;
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
-    // One other node that knows the floor is enough, so the previous leader stays off.
+    // One other node that knows what the follower acknowledged is enough to detect the loss. To show that, the previous
+    // leader stays off.
     let third_voter = THREE_NODES.into_iter().find(|name| *name != follower && *name != leader).expect("three");
     let floor_known_by =
         |name: &str| cluster.node(name).inner.participation_gate.floors.get(raft_id(&follower.as_str().into()));
@@ -157,8 +158,8 @@ async fn stop_all_leader_last(cluster: &LogTestCluster, leader: &str) {
     cluster.stop(leader).await;
 }
 
-/// The leader would write new entries with the same term and index as the lost ones. Raft compares only these two
-/// numbers, so it would take different entries for equal.
+/// If the loss went unnoticed, the leader would write new entries with the same term and index as the lost ones. Raft
+/// compares only these two numbers, so it would take different entries for equal.
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_detect_a_leader_of_the_same_term_that_lost_its_last_entries() {
     let (cluster, leader, follower) = three_voters().await;

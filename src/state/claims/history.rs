@@ -19,9 +19,10 @@ pub struct OperationHistory {
     pub fail_count: u32,
     pub last_failure_ms: u64,
     pub last_failure: String,
-    /// A start failed, so the node is banned until the failure expires. If no other node is left, the ban ends at
-    /// `retry_ms`.
+    /// True if a start failed on this node. The instance is then banned from the node until the failure expires. If no
+    /// other node is left, the ban ends at `retry_ms`.
     pub start_failed: bool,
+    /// When a failed start may be tried again on this node, by the cluster's shared clock.
     pub retry_ms: u64,
     /// `onFail: Move`: the node is banned, however low `fail_count` is.
     pub moved: bool,

@@ -38,7 +38,7 @@ impl ClaimLimits {
     }
 }
 
-/// A count of claims together with the limit that applies to it. Refusals and alarms show it through `Display`.
+/// A count of claims together with the limit that applies to it. Its `Display` text appears in refusals and alarms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClaimLimitUsage<'a> {
     Total { count: u32, max: u32 },

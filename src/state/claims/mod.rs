@@ -309,7 +309,7 @@ impl State {
         self.check_pre_notification_done(ActionKind::Promote, key)
     }
 
-    /// Ends a claim whose instance has stopped. The release also counts as a probe that saw it stopped.
+    /// Ends a claim whose instance has stopped. Also stores a probe result that says that the instance is stopped.
     pub(super) fn apply_release(
         &mut self,
         ctx: &mut ApplyContext<'_>,

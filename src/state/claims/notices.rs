@@ -1,8 +1,8 @@
 //! Clone notifications, called notices here: which replicas of a clone with `notify: true` must be notified of an
 //! operation, and which have answered.
 //!
-//! A node announces an operation (`RequestNotification`), and every active replica answers (`Notified`). Then the operation runs,
-//! every active replica answers again, and the notice is deleted. After every accepted command,
+//! A node announces an operation (`Command::RequestNotification`), and every active replica answers (`Notified`). Then
+//! the operation runs, every active replica answers again, and the notice is deleted. After every accepted command,
 //! [`State::update_clone_notifications`] compares the notices with the claims. So nothing else has to tell this module
 //! when a claim changes or ends.
 //!
@@ -91,7 +91,7 @@ pub struct CloneNotificationResult {
     pub epoch: Epoch,
     pub incarnation: Incarnation,
     pub status: ExecStatus,
-    /// One line for people. It never contains a secret.
+    /// A one-line message for operators. It never contains a secret.
     pub text: String,
 }
 
@@ -206,7 +206,7 @@ impl State {
         let Some(claim) = self.claims.get(key) else {
             return operation == ActionKind::Start && self.is_assigned(key);
         };
-        // An operation that is already under way was announced before.
+        // A promotion that has already begun was announced before it began, and must not be announced twice.
         let is_under_way = operation == ActionKind::Promote && claim.phase == Phase::Promoting;
         operation != ActionKind::Start && !is_under_way
     }
@@ -291,7 +291,7 @@ impl State {
 
     /// Updates the pending clone notifications from the current claims. Called after every accepted command.
     pub(crate) fn update_clone_notifications(&mut self) {
-        // Usually no notification is pending.
+        // Return early in the common case, because this function runs after every command.
         if self.notices.is_empty() {
             return;
         }
@@ -369,7 +369,7 @@ impl State {
         let pending_progress = Some(NotifiedOperationProgress::Pending(claim.map(|claim| claim.epoch)));
         let Some(claim) = claim else {
             return match operation {
-                // The claim is gone, so the instance does not run there any more, whatever ended it.
+                // A stop is done once the claim is gone, whether the node released the claim or was fenced.
                 ActionKind::Stop => Some(NotifiedOperationProgress::Done),
                 ActionKind::Start if epoch.is_none() && self.is_online(&key.node) => pending_progress,
                 _ => None,

@@ -29,7 +29,8 @@ impl State {
         if report.action == ActionKind::MigrateTo && self.is_migrating_to_stale_disk(&key.instance.resource) {
             failure_kind.get_or_insert(FailureKind::Failed);
         }
-        // A migration that could not be run counts as a failed migration, so it skips this branch.
+        // An operation that could not be run is normally not a failure. A migration is the exception: it counts as
+        // failed.
         let is_migration = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
         if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunFails) {
             self.record_unexecuted_operation(ctx, report);
@@ -265,7 +266,8 @@ fn failure_kind_of(report: &OperationReport, claim: &Claim) -> Option<FailureKin
     };
     match report.action {
         ActionKind::Monitor | ActionKind::Probe => match report.reading? {
-            // The claim says promoted, but the instance is not: somebody else demoted it.
+            // The claim has the promoted role, but the monitor finds the instance unpromoted. Somebody has demoted it
+            // by hand.
             MonitorResult::Running if claim.role == Role::Promoted && claim.phase == Phase::Running => {
                 Some(FailureKind::Failed)
             }

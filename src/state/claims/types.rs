@@ -27,8 +27,8 @@ impl std::fmt::Display for ClaimKey {
     }
 }
 
-/// The right and the duty of a node to run an instance. The claim stores the definition that the instance was started
-/// with, so a stop uses the same parameters as the start.
+/// The permission of a node to run an instance. The node is responsible for the instance until the claim ends. The
+/// claim stores the definition that the instance was started with, so a stop uses the same parameters as the start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The boot and the daemon start of the node that holds the claim.
@@ -77,7 +77,7 @@ pub struct ClaimFailure {
     pub action: ActionKind,
     pub kind: FailureKind,
     pub at_ms: u64,
-    /// One line for people. It never contains a secret.
+    /// A one-line message for operators. It never contains a secret.
     pub text: String,
     /// Nothing happens to this claim until an operator cleans it up. The reason is `onFail: Block`, or a failed stop
     /// where fencing is not allowed.

@@ -1,12 +1,12 @@
 //! The disks of guests: which exist, which no guest uses any more, and which replica of a DRBD pair is behind.
 //!
 //! Invariants:
-//! - a disk is filled from its image only until it is created, and its record ends only after an operator has
-//!   destroyed it;
+//! - the initial image is written to a disk only until the disk counts as created, and its record ends only after an
+//!   operator has destroyed it;
 //! - before a node acknowledges a write that the other disk replica lacks, that replica is marked as behind. A node
 //!   whose own replica is behind cannot mark the other one, so one replica always has all acknowledged writes;
-//! - only the node with the current replica removes such a mark, because its DRBD is the first to notice a lost link.
-//!   Its command names the log entry that set the mark.
+//! - only the node with the current replica removes the mark "behind" from the other replica, because DRBD on that node
+//!   is the first to notice a lost link. The command for that names the log entry that set the mark.
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Membership, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
@@ -86,7 +86,7 @@ pub enum DiskReplicaState {
     Current,
     /// The disk replica is consistent, but DRBD has not compared it with the peer's replica.
     Unsure,
-    /// A mixture of old and new blocks, until a sync ends.
+    /// The disk replica has a mixture of old and new blocks. It is unusable until DRBD has finished a resync.
     Partial,
     /// DRBD has not attached the disk replica, or the disk is not replicated.
     Down,
@@ -160,9 +160,9 @@ impl DiskCommand {
     }
 }
 
-/// A node's report about a disk. A node sends `Creating`, `RecreatingReplica` and `Destroying` before it overwrites or deletes data, and
-/// continues only if the report is accepted. This is needed because the node's own copy of the cluster state may be
-/// outdated.
+/// A node's report about a disk. A node sends `Creating`, `RecreatingReplica` and `Destroying` before it overwrites or
+/// deletes data, and continues only if the report is accepted. This is needed because the node's own copy of the
+/// cluster state may be outdated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
     /// The node is creating the disk, and has written `percent` of its initial image.
@@ -184,6 +184,7 @@ pub enum DiskReport {
     },
     /// The disk replica on the given node may lack writes.
     Behind(NodeId),
+    /// The disk replica on `node` is in sync again. `noted_at` is the index of the log entry that marked it as behind.
     CaughtUp {
         node: NodeId,
         #[serde(rename = "note")]
@@ -212,6 +213,7 @@ pub enum DiskReport {
 /// An operator's decision about a disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OperatorDiskDecision {
+    /// Use the data that already exists at the disk's location.
     Adopt,
     /// Use the disk replica on this node, although the peer's replica may be newer.
     Accept(NodeId),
@@ -508,7 +510,7 @@ impl State {
                 disk_record.size = Some(*size);
                 disk_record.filled_percent = *percent;
                 // The node fills the disk from its image, so it found no existing data to adopt. Withdraw the
-                // permission, so that a partly filled disk is not adopted later.
+                // permission to adopt data, so that a partly filled disk is not adopted later.
                 if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL {
                     disk_record.adopted = false;
                 }
@@ -552,7 +554,7 @@ impl State {
                 Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
             }
             DiskReport::InUse(reason) => {
-                // The DRBD peer may have destroyed its disk replica already.
+                // If the DRBD peer has destroyed its disk replica already, mark that replica as behind.
                 if let Some(peer) = disk_record.location.peer_of(reporter).cloned()
                     && !disk_record.destroy_pending_on.contains(&peer)
                 {

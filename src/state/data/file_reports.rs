@@ -1,7 +1,7 @@
 //! What nodes report about their file sets, and which instance of a service loads changed files next.
 //!
 //! The log never holds the content of a rendered file. A report is valid only for one version of the file set
-//! (identified by a digest, `stamp`) and for one claim.
+//! (identified by its digest) and for one claim.
 
 use crate::apply::ApplyContext;
 use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, OverrideScope, Phase, Refusal, State};
@@ -56,8 +56,7 @@ pub struct FileReportRecord {
 }
 
 impl FileReportRecord {
-    /// The reported status, if the report is still valid and matches the file set's digest (`stamp`) and the claim's
-    /// epoch.
+    /// The reported status, if the report is still valid and matches the file set's digest and the claim's epoch.
     fn status_for(&self, stamp: Digest, epoch: Option<Epoch>) -> Option<&FileStatus> {
         let is_current = self.invalidated_by.is_none() && self.report.stamp == stamp && self.report.epoch == epoch;
         is_current.then_some(&self.report.status)
@@ -227,12 +226,13 @@ impl State {
         {
             return stored_report?.status_for(file_set.stamp, epoch);
         }
-        // The spec does not want the files on this node.
+        // From here on, the file set is not meant to be on this node: the spec lacks the set, or the node is not
+        // eligible.
         let Some(stored_report) = stored_report else { return Some(&FileStatus::Removed) };
         if epoch.is_none() {
             return stored_report.status_for(Digest::default(), None);
         }
-        // The service needs the files for its stop, so they are removed only after that.
+        // The service still runs here and needs the files to stop. They are removed after it has stopped.
         if stored_report.report.epoch == epoch { Some(&FileStatus::Outdated) } else { Some(&FileStatus::Deferred) }
     }
 
@@ -364,7 +364,7 @@ impl State {
                 out_of_date_sets.extend(self.out_of_date_file_set_on(spec, file_set_id, node));
             }
         }
-        // These files are still on a node where the target does not want them.
+        // Add the file sets that are still on a node from which the target has removed them.
         for (file_set_id, records_by_node) in &self.file_reports {
             for node in records_by_node.keys() {
                 if spec.files.sets.get(file_set_id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(node)) {

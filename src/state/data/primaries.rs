@@ -8,8 +8,8 @@
 //! - a node that may have writes which the primary lacks runs no `rejoin` before an operator allows it.
 //!
 //! `promoteIf` also fails when the primary has just died, which is exactly when its last success is needed. So a
-//! failure at first only marks the replica as possibly out of sync (a doubt). The replica counts as out of sync once a
-//! later monitor shows that the primary was still running.
+//! failure at first only marks the replica as possibly out of sync. The replica counts as out of sync once a later
+//! monitor shows that the primary was still running.
 
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, OperationReport, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
@@ -33,7 +33,7 @@ pub struct PrimaryRecord {
     pub node: Option<NodeId>,
     /// The index of the log entry that recorded the promotion.
     pub since: LogIndex,
-    /// The primary was demoted cleanly, so the other replicas have received its writes.
+    /// True if the primary was demoted successfully. In that case the other replicas have received its writes.
     pub demoted: bool,
     /// The nodes whose `promoteIf` has succeeded since the promotion.
     pub in_sync: BTreeSet<NodeId>,
@@ -54,8 +54,8 @@ pub struct PrimaryRecord {
     /// again under another name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub definition: Option<Digest>,
-    /// The resource was removed from git at some time since the promotion, so people may have promoted another replica
-    /// by hand.
+    /// True if the resource was removed from git at some time since the promotion. In that time, operators may have
+    /// promoted another replica by hand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub left_git: bool,
     /// The nodes that were the primary before, and had not rejoined when the current primary was promoted. Nodes
@@ -138,7 +138,7 @@ impl std::fmt::Display for ReplicaBehindReason {
 /// The timing of the `promoteIf` of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PromoteIfTiming {
-    /// The pause after a success.
+    /// The pause between a successful `promoteIf` and the next one.
     pub interval: Duration,
     /// If the command has not ended after this time, it counts as failed.
     pub overdue_after: Duration,
@@ -191,7 +191,7 @@ impl State {
         if self.needs_rejoin(file_set, resource, node) {
             return Some(ReplicaBehindReason::NeedsRejoin);
         }
-        // Without `promoteIf` nothing more is known about the replica.
+        // The remaining checks need `promoteIf`. If the resource has none, the replica may be promoted.
         file_set.promote_if.as_ref()?;
         if primary_record.is_newest_data_unknown() {
             return Some(ReplicaBehindReason::NewestDataUnknown);
@@ -289,7 +289,8 @@ impl State {
         let Some(old_record) = self.primaries.get(resource) else {
             return self.record_promotion(&spec, resource, &node);
         };
-        // A primary that somebody stopped or demoted in a maintenance keeps its claim, with a failure.
+        // Ignore promoted claims with a failure: a primary that somebody stopped or demoted during a maintenance keeps
+        // such a claim.
         let is_sole_primary = self
             .claims_of(resource)
             .all(|(key, claim)| key.node == node || claim.role != Role::Promoted || claim.failure.is_some());

@@ -44,7 +44,7 @@ pub struct CommitStatusOutbox {
 pub struct CommitStatusEntry {
     pub number: u64,
     pub state: CommitState,
-    /// One line for people. It never contains a secret.
+    /// A one-line message for operators. It never contains a secret.
     pub text: String,
     /// When the commit became the target or was refused, by the cluster's shared clock.
     pub since_ms: u64,
@@ -94,8 +94,8 @@ impl State {
             return;
         }
         if self.git_hosting_config().is_none() {
-            // Empty the outbox, but keep its sequence number. A status may still be in flight, and its result must not
-            // be mistaken for the result of a later status.
+            // Delete all stored statuses, but keep the last sequence number. A status may still be in flight, and its
+            // result must not be mistaken for the result of a later status.
             self.outbox = CommitStatusOutbox { last_number: self.outbox.last_number, ..CommitStatusOutbox::default() };
             return;
         }
@@ -136,7 +136,7 @@ impl State {
         text: &str,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
-        // The manifests may have removed `report` since the leader proposed this.
+        // A commit may have removed the setting `source.report` since the leader proposed this command.
         if self.git_hosting_config().is_some() && self.feature_level >= COMMIT_STATUS_FEATURE_LEVEL {
             self.set_commit_status(ctx, revision, state, text);
         }

@@ -227,7 +227,7 @@ impl State {
         }
     }
 
-    /// The new name, in this spec, of a renamed service that still has a claim under its `old` name.
+    /// The new name, in this spec, of a renamed service that still has a claim under `old_name`.
     pub fn renamed_to<'s>(&self, spec: &'s Spec, old_name: &ResourceId) -> Option<&'s ResourceId> {
         if spec.resources.contains_key(old_name) {
             return None;
@@ -243,8 +243,8 @@ impl State {
     }
 }
 
-/// The candidates for the new name of the resource `old` in the next spec. If some candidates have exactly the same
-/// parameters, only those are returned.
+/// The candidates for the new name of the resource `old_name` in the next spec. If some candidates have exactly the
+/// same parameters, only those are returned.
 fn rename_candidates<'n>(
     spec: &Spec,
     next_spec: &'n Spec,
@@ -266,7 +266,7 @@ fn rename_candidates<'n>(
     if equal_param_names.is_empty() { same_service_names } else { equal_param_names }
 }
 
-/// A new resource in the next spec that may be the removed resource `old`, renamed and with other parameters.
+/// A new resource in the next spec that may be the removed resource `old_name`, renamed and with other parameters.
 fn possibly_renamed_resource<'n>(
     spec: &Spec,
     next_spec: &'n Spec,

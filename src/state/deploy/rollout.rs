@@ -2,13 +2,14 @@
 //!
 //! If `Cluster.spec.confirmation` is set, a new target is on trial. The leader confirms it when everything is healthy
 //! ([`Command::Confirm`](crate::Command)), or an operator confirms it. If the deadline passes first, the cluster rolls
-//! back to the last good target. The bad commit is then held: the same manifests are refused until an operator releases
-//! them. The `main` branch in git is not changed, because that would rewrite people's history.
+//! back to the last good target. The manifests of the bad commit are then refused until an operator allows them again.
+//! The `main` branch in git is not changed, because that would rewrite people's history.
 //!
 //! The commands of this module update [`Rollout`], and a rollback also replaces the target.
 //!
 //! Invariants:
-//! - the cluster rolls back only to a target that was good. Its spec is in the state, so no git is needed;
+//! - the cluster rolls back only to a target that was good. The spec of that target is stored in the state, so a
+//!   rollback does not read git;
 //! - one rollback never causes another;
 //! - the cluster never rolls back to a target that was on trial and was not confirmed, or that never took effect.
 //!
@@ -32,14 +33,16 @@ const MAX_ROLLED_BACK_REVISIONS: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Rollout {
     pub trial: Trial,
-    /// The commits that were rolled back, oldest first. Their manifests are refused until an operator releases them.
+    /// The commits that were rolled back, oldest first. Their manifests are refused until an operator allows them
+    /// again.
     #[serde(rename = "held")]
     pub rolled_back: Vec<RolledBackRevision>,
     /// The commit to which `main` in git points, if it is not the target.
     #[serde(rename = "tip")]
     pub git_tip: Option<Revision>,
     /// `Some` until the target has taken effect. It lists the resources that were unhealthy before the commit, so that
-    /// the target is not blamed for them. This field and those below are stored separately, by `storage::sections`.
+    /// they do not count as failures of the target. This field and those below are stored separately, by
+    /// `storage::sections`.
     #[serde(skip)]
     pub excused_until_effective: Option<BTreeSet<ResourceId>>,
     /// True while the deadline of the trial still has to be set. The next `Tick` sets it, because a `Tick` brings the
@@ -87,7 +90,7 @@ struct OverdueTrial {
     is_rollback: bool,
 }
 
-/// A commit that was rolled back. Its manifests are refused until an operator releases them.
+/// A commit that was rolled back. Its manifests are refused until an operator allows them again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBackRevision {
     pub revision: Revision,
@@ -179,7 +182,7 @@ impl State {
         self.rollout.git_tip.as_ref().or(self.target.as_ref().map(|target| &target.revision))
     }
 
-    /// Resources that should run, but do not. The next target is not blamed for them.
+    /// Resources that should run, but do not. They do not count as failures in the trial of the next target.
     fn unhealthy_resources(&self) -> BTreeSet<ResourceId> {
         let Some(spec) = self.spec() else { return BTreeSet::new() };
         let mut unhealthy_names = BTreeSet::new();

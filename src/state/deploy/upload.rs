@@ -25,7 +25,7 @@ pub struct SpecUpload {
     pub last_chunk_at: LogIndex,
 }
 
-/// The maximum size of one chunk of a compressed spec. It keeps entries small.
+/// The maximum size of one chunk of a compressed spec. The limit keeps log entries small.
 pub const SPEC_CHUNK_BYTES: usize = 64 * 1024;
 /// The maximum number of chunks of one spec. It allows 16 MiB of compressed data, a hundred times the manifests of a
 /// large cluster.

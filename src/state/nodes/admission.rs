@@ -62,7 +62,7 @@ impl State {
         match &token.used_by {
             // The node is already admitted. It repeats its request because the first reply was lost.
             Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted_node) => return Ok(()),
-            // An earlier join of the same machine did not finish.
+            // The same node used this token for a join that did not finish. It may try again.
             Some(used_by)
                 if used_by == name
                     && !self.admitted.contains_key(name)

@@ -20,7 +20,7 @@ pub const FENCING_RETRY_PAUSE_MS: u64 = 10_000;
 /// cluster for ever.
 const MAX_FENCE_ATTEMPT_MS: u64 = 30 * 60_000;
 
-/// The stored reasons for an unknown outcome of an attempt.
+/// The reason that is stored if the daemon that ran the fence agents is gone before it reports a result.
 const FENCE_EXECUTOR_LOST_REASON: &str = "its executor was lost";
 const FENCE_DEADLINE_PASSED_REASON: &str = "its deadline passed";
 
@@ -284,7 +284,7 @@ impl State {
         attempt.outcome = Some(outcome);
         attempt.ended_ms = self.now_ms;
         if has_failed {
-            // A fencing test is a single attempt. It failed, so the node stays on, and nothing must fence it again.
+            // Remove the request for a fencing test after its first failed attempt, so that the test is not repeated.
             self.remove_node_overrides(&node_name, |kind| matches!(kind, OverrideKind::TestFence { .. }));
         }
         ctx.emit_event(kind, Some(&node_name), None, text);

@@ -163,8 +163,8 @@ impl State {
         Ok(())
     }
 
-    /// A planned restart of a daemon. The node keeps its claims, and the leader waits longer before it suspects the
-    /// node.
+    /// Records that the daemon of a node is about to restart. The node keeps its claims, and the leader waits longer
+    /// before it suspects the node.
     pub(crate) fn apply_daemon_restarting(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -262,7 +262,7 @@ impl State {
         Ok(())
     }
 
-    /// Removes the override that a node set when it began to shut down.
+    /// Removes the `Shutdown` override, which a node sets for itself when it begins to shut down.
     pub(super) fn clear_shutdown_override(&mut self, node_name: &NodeId) {
         self.remove_node_overrides(node_name, |kind| *kind == OverrideKind::Shutdown);
     }

@@ -37,8 +37,8 @@ pub struct NodeState {
     /// The node's daemon announced that it restarts. False again after its next `Join`.
     pub restarting: bool,
     pub suspicion: Option<Suspicion>,
-    /// The sequence number of the last suspicion of this node. A `ClearSuspicion` command names this number, so a late command
-    /// cannot end a newer suspicion.
+    /// The sequence number of the last suspicion of this node. A `ClearSuspicion` command names this number, so a late
+    /// command cannot end a newer suspicion.
     pub last_suspicion: u64,
     /// The node's newest `Node` manifest, with its fencing devices. It stays here after it was removed from git, so
     /// that the node can still be fenced.

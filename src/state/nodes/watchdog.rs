@@ -5,8 +5,9 @@
 //! this module decides whether the node's boot is proven off, and gives the reason if it is not.
 //!
 //! Invariants:
-//! - a report counts only for the boot that made it;
-//! - a boot without a report, or whose lease is too short for its watchdog, is never proven off this way;
+//! - a node's report of its armed watchdog counts only for the boot that sent it;
+//! - a boot that has not reported an armed watchdog, or whose lease is too short for its watchdog, is never proven off
+//!   this way;
 //! - the leader's statement names one suspicion. If the node's heartbeats resumed in between, there is a new suspicion,
 //!   and the statement is refused;
 //! - an expired lease is no evidence during a maintenance, nor afterwards until the node has reported its watchdog
@@ -152,9 +153,9 @@ impl State {
             && !planted(Planted::MaintenanceElapses)
     }
 
-    /// Deletes the watchdog reports of nodes that enter maintenance. These nodes must report their watchdog again
-    /// afterwards. A suspect node keeps its report: it may never learn of the maintenance, so its lease still expires
-    /// as usual.
+    /// Forgets the armed watchdogs that nodes in maintenance have reported. These nodes must report their watchdog
+    /// again afterwards. A suspect node keeps its report: it may never learn of the maintenance, so its lease still
+    /// expires as usual.
     pub(crate) fn clear_watchdog_reports(&mut self) {
         let mut paused_nodes = Vec::new();
         for (name, node) in &self.nodes {

@@ -11,8 +11,8 @@
 //! needs: specs and their uploads, tokens, admitted nodes, details of the leader, which fencing devices are known to
 //! work, alarms, and statuses of commits.
 //!
-//! This module does not read or write files. A state that was read from a document is no evidence, and no cluster
-//! accepts one.
+//! This module does not read or write files. A state that was read from a document is used only for planning, and
+//! cannot be loaded into a running cluster.
 
 use super::export::ExportedTarget;
 use crate::{

@@ -17,8 +17,8 @@ use std::sync::Arc;
 /// The newest format that this program reads. A new field goes into a section (`sections`) and needs no new format.
 ///
 /// - 1 is the first format.
-/// - 2 adds [`Format2Fields`] behind the state, and new commands behind the old ones.
-/// - 3 adds named sections behind format 2 (`sections`), and new variants at the ends of enums.
+/// - 2 adds [`Format2Fields`] after the bytes of the state, and new variants at the end of `Command`.
+/// - 3 adds named sections after the bytes of format 2 (`sections`), and new variants at the ends of enums.
 /// - 4 adds commands. A state needs no new format, because its sections name their feature level.
 ///
 /// Data is written in the lowest format that can hold it. So a cluster with old and new programs keeps working until

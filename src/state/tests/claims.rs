@@ -423,7 +423,7 @@ fn a_rename_is_detected_by_the_unique_parameters_of_the_agent() {
     fixture.manifests.spec.agents.insert(agent, AgentTraits { unique: unique_params, reload: None });
     fixture.push("2");
     fixture.run("db@n1");
-    // The same state file under another resource name, with one more parameter.
+    // Rename the resource and add a parameter. The unique parameter `state` stays the same.
     let mut renamed_resource = fixture.manifests.spec.resources.remove("db").unwrap();
     renamed_resource.params.insert("size".into(), "9".into());
     fixture.manifests.spec.resources.insert("dbx".into(), renamed_resource);
@@ -437,8 +437,7 @@ fn a_rename_is_detected_by_the_unique_parameters_of_the_agent() {
     fixture.claim("dbx@n2").unwrap();
 }
 
-/// The agent has no metadata. Then two resources with a common parameter may be the same service, and two without one
-/// are different.
+/// If an agent has no metadata, two of its resources count as the same service exactly if they have an equal parameter.
 #[test]
 fn without_agent_metadata_a_rename_waits_if_a_parameter_is_shared() {
     for (params, must_wait) in [(["state=/run/db", "size=9"], true), (["state=/run/other", "size=9"], false)] {

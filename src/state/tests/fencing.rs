@@ -1,4 +1,4 @@
-//! The life of a fencing attempt.
+//! Fencing attempts from their start to their result, and the checks of fencing devices.
 
 use super::*;
 
@@ -311,7 +311,7 @@ fn the_reason_for_trusting_a_level_is_stored_and_truncated() {
     assert_eq!(fixture.state.verified_fencing_levels[&key].reason.len(), 300, "bounded");
 }
 
-/// Level 0 proved the boot of n3 off, but the boot is heard again.
+/// A cluster in which fencing level 0 reported n3 as off, but the same boot of n3 sends heartbeats again.
 fn cluster_with_fenced_boot_alive() -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.suspect("n3");
@@ -393,7 +393,7 @@ fn a_device_that_lies_is_not_trusted_again_because_the_node_that_saw_it_is_lost(
     let attempt = fixture.fence("n3", "n1");
     fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert_eq!(fixture.membership("n3"), Membership::Suspect);
-    // Another node reads the device correctly.
+    // The device is trusted again once another node, n1, gets a correct reading from it.
     let Command::ReportDeviceVerdict { device, verdict, .. } =
         device_verdict_command(&fixture, FenceDeviceCheckVerdict::Usable)
     else {

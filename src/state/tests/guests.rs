@@ -28,7 +28,7 @@ fn probe_stopped(fixture: &mut StateFixture, guest: &str) {
         .for_each(|node| fixture.apply_ok(fixture.probe_command(guest, node, MonitorResult::Stopped)));
 }
 
-/// `vm` runs on n1, with the pair `root`.
+/// A cluster in which the guest `vm` runs on n1. DRBD replicates its disk `root` between n1 and n2.
 pub(super) fn running_guest_cluster() -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.state.feature_level = FEATURE_LEVEL;
@@ -156,7 +156,7 @@ fn a_commit_that_would_restart_a_guest_is_refused() {
 fn after_recover_neither_disk_replica_counts_as_current() {
     let mut fixture = running_guest_cluster();
     report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
-    // What n1 wrote while n2 was off is not in the log of n2.
+    // Recover on n2. Its log cannot show whether n1 wrote to the disk while n2 was off.
     let (nodes_off, by) = (vec!["n1".into(), "n3".into()], "ann".into());
     fixture.apply_ok(Command::Recover { node: "n2".into(), generation: 1, nodes_off, by, reason: "a fire".into() });
     fixture.add_assignment("vm@n2", Role::Started);

@@ -296,7 +296,7 @@ fn put_token(fixture: &mut StateFixture, id: u64) {
     fixture.apply_ok(Command::PutToken { id, token });
 }
 
-/// The `Join` of the machine with this number.
+/// A `Join` command from the machine with this number. A machine that replaces another one has a higher number.
 fn join_as_machine(node: &str, boot: u64, machine: u64) -> Command {
     let incarnation = incarnation(node, boot, 1);
     let incarnation = Incarnation { boot: incarnation.boot.with_machine_number(machine), ..incarnation };
@@ -325,7 +325,7 @@ fn a_machine_takes_the_place_of_a_dead_one_which_never_comes_back() {
     fixture.apply_ok(admit_command);
     fixture.apply_ok(join_as_machine("n3", 7, 5));
     assert_eq!(fixture.membership("n3"), Membership::Online);
-    // Even if the new machine is off, the old one does not count.
+    // The replaced machine cannot join again, not even while the new machine is off.
     fixture.suspect("n3");
     let boot = fixture.state.nodes["n3"].incarnation.boot.clone();
     fixture.apply_ok(Command::Rebooted { leader: fixture.leader(), node: "n3".into(), boot });

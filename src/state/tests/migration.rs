@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// `db` leaves n1 and arrives on n2.
+/// A cluster in which `db` is being migrated from n1 to n2.
 fn migrating_cluster() -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.run("db@n1");
@@ -53,7 +53,7 @@ fn only_source_and_target_probe_again_as_long_as_both_are_known() {
     fixture.release("db@n1").unwrap();
     fixture.advance("db@n2", Phase::Stopping).unwrap();
     assert!(probed_nodes(&fixture).contains(&"n3"));
-    // The target's claim ended with the old boot of n2. After that nobody knows which node the instance may have
+    // The destination's claim ended with the old boot of n2. After that nobody knows which node the instance may have
     // reached.
     let mut fixture = migrating_cluster();
     fixture.reboot("n2", 2);
@@ -62,7 +62,7 @@ fn only_source_and_target_probe_again_as_long_as_both_are_known() {
     assert_eq!(probed_nodes(&fixture), Vec::<&str>::new());
 }
 
-/// Like `moving`, but with the newest feature level, and because an operator moves `db` to n2.
+/// Like `migrating_cluster`, but at the newest feature level. An operator's `Move` override has caused the migration.
 fn operator_move_cluster() -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.manifests.resource_mut("db").migratable = true;

@@ -26,7 +26,7 @@ use crate::testing::{TestCluster, claim_key, instance_id};
 use hafen_model::*;
 
 /// Three nodes that have joined and were probed, a leader, and a commit with `db`, `web` and the promotable clone `ms`
-/// of `drbd` (two copies, one promoted).
+/// of `drbd` (two replicas, of which one may be promoted).
 pub struct StateFixture {
     pub state: State,
     /// Holds the spec that the next `push` makes the target. Its own state is not used.
@@ -73,7 +73,7 @@ impl StateFixture {
         result
     }
 
-    /// The events of a command.
+    /// Applies one command, and returns the events that it caused.
     pub fn apply_for_events(&mut self, command: Command) -> Vec<Event> {
         let index = LogIndex(self.state.index.0 + 1);
         self.state.apply(index, &Entry { at_ms: index.0 * 10, commands: vec![command] }).1
@@ -88,7 +88,7 @@ impl StateFixture {
         Command::Join { node: node.into(), incarnation: incarnation(node, boot, counter), join_info: join_info() }
     }
 
-    /// The leader no longer hears the node's old boot, and the node joins with this boot.
+    /// Reboots a node: the leader reports the end of the old boot, and the node joins with the boot number `boot`.
     #[track_caller]
     pub fn reboot(&mut self, node: &str, boot: u64) {
         let old_boot = self.state.nodes[node].incarnation.boot.clone();

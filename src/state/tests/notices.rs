@@ -1,9 +1,9 @@
-//! Notices: which copies are notified of an operation, which are waited for, and when a notice is over.
+//! Clone notifications: which replicas are notified of an operation, which must answer, and when a notification ends.
 
 use super::*;
 use crate::storage::snapshot::encode;
 
-/// Both copies of `drbd` run, and operations on them must be announced.
+/// A cluster in which both replicas of `drbd` run, and the clone has `notify: true`.
 pub fn notifying_cluster() -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.state.feature_level = 1;
@@ -52,8 +52,8 @@ impl StateFixture {
         self.apply_ok(self.notified_command(key_text, ExecStatus::Exited(0)));
     }
 
-    /// The stage of the only notice, and the copies that must still answer, such as `Before drbd:0@n1 drbd:1@n2`. Empty
-    /// if there is no notice.
+    /// The stage of the only notification, and the replicas that must still answer, such as
+    /// `Before drbd:0@n1 drbd:1@n2`. Empty if there is no notification.
     fn notice_summary(&self) -> String {
         assert!(self.state.notices.len() < 2);
         let Some(notice) = self.state.notices.values().next() else { return String::new() };
@@ -185,8 +185,8 @@ fn an_operation_is_announced_once_and_only_for_clones_with_notify() {
     let announce_stop = fixture.announce_command(ActionKind::Stop, &["drbd:1@n2"]);
     fixture.apply_ok(announce_stop.clone());
     assert_eq!(fixture.try_apply(announce_stop), Err(Refusal::NothingToDo));
-    // These cannot be announced: a monitor, an operation on a copy that does not exist, and one on a resource without
-    // `notify`.
+    // These cannot be announced: a monitor, an operation on a replica that does not exist, and one on a resource
+    // without `notify`.
     fixture.run("db@n1");
     for (operation, key_text) in
         [(ActionKind::Monitor, "drbd:0@n1"), (ActionKind::Promote, "drbd:1@n3"), (ActionKind::Stop, "db@n1")]

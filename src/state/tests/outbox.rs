@@ -1,4 +1,4 @@
-//! Statuses of commits that a forge must receive.
+//! Commit statuses that must be sent to the git hosting service.
 
 use super::*;
 use crate::storage::snapshot::{decode, encode};
@@ -61,7 +61,7 @@ fn a_new_target_is_pending_and_the_previous_one_gets_a_final_status() {
     fixture.manifests.resource_mut("db").priority = 2;
     fixture.push("4");
     assert_eq!(status_of(&fixture, "3").state, CommitState::Success, "it was healthy, whatever came then");
-    // A return makes the status of the commit a failure, and the earlier commit is pending again.
+    // After a rollback, the status of the bad commit is a failure, and the earlier commit is pending again.
     let (by, reason) = ("ann".to_owned(), "db does not start".to_owned());
     fixture.apply_ok(Command::Rollback { from: "4".into(), by, reason: reason.clone() });
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Reload: a claim pins the new definition only after the agent has applied the new parameters.
+//! Reload: a claim refers to the new definition only after the agent has applied the new parameters.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn a_claim_gets_the_new_definition_only_after_a_successful_reload() {
     fixture.advance("db@n1", Phase::Reloading).unwrap();
     assert_eq!(fixture.claimed_size_param(), None);
     assert_eq!(fixture.state.reloading_definition(&claim_key("db@n1")).unwrap().resource.params["size"], "3");
-    // Another push arrives during the reload. The claim must pin the definition with which the reload began.
+    // Another push arrives during the reload. The claim must get the definition with which the reload began.
     fixture.change_param("4", "size");
     fixture.report("db@n1", ActionKind::Reload, 0).unwrap();
     assert_eq!(

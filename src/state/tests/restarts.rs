@@ -51,7 +51,7 @@ fn with_n2_confirmed_off() -> State {
     state
 }
 
-/// The leader no longer hears the boot `b` of n2.
+/// Applies the leader's report that n2 has rebooted, which ends its boot `b`.
 fn report_reboot(state: &mut State) {
     let command = Command::Rebooted { leader: incarnation("a", 1), node: NodeId::new("n2"), boot: BootId::new("b") };
     apply(state, command).unwrap();
@@ -75,7 +75,7 @@ fn a_restart_is_announced_by_its_own_daemon_and_over_with_the_next_one() {
     assert_eq!(apply(&mut state, restarting_command(1)), Err(Refusal::NothingToDo));
     join(&mut state, "n2", "b", 2).unwrap();
     assert!(!state.nodes[&node].restarting);
-    // A late command of the old daemon.
+    // A command of the previous daemon that arrives late is refused.
     assert!(apply(&mut state, restarting_command(1)).is_err());
     assert!(!state.nodes[&node].restarting);
 }
@@ -99,7 +99,7 @@ fn a_fenced_boot_that_is_heard_again_becomes_suspect() {
     assert_eq!(state.nodes[&node].membership, Membership::Suspect);
     assert_eq!(state.alarms.len(), 1, "{:?}", state.alarms);
     assert_eq!(report_fenced_boot_alive(&mut state), Err(Refusal::NothingToDo));
-    // The boot is heard, but its suspicion cannot be cleared and it cannot join.
+    // The boot sends heartbeats, but its suspicion cannot be cleared and it cannot join.
     let suspicion_number = state.nodes[&node].last_suspicion;
     let clear_command = Command::ClearSuspicion {
         leader: incarnation("a", 1),

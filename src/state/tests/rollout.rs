@@ -1,4 +1,4 @@
-//! Commits on trial, the return to an earlier commit, and held revisions.
+//! Commits on trial, rollbacks, and the refusal of commits that were rolled back.
 
 use super::*;
 use crate::deploy::rollout::{RolledBackRevision, Trial};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Revision `1` is good; `2`, with another `db`, is on trial.
+/// A cluster in which commit `1` was good, and commit `2`, which changes `db`, is on trial.
 fn cluster_on_trial(by: ConfirmedBy) -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.state.feature_level = FEATURE_LEVEL;
@@ -69,7 +69,7 @@ fn rolled_back_manifests_are_refused_until_their_hold_is_released() {
     let mut fixture = cluster_on_trial(ConfirmedBy::Health);
     fixture.advance_time(DEADLINE);
     fixture.apply_ok(fixture.overdue_command("2"));
-    // Another commit with the same manifests, only on other lines.
+    // Push a commit whose manifests differ from the rolled-back ones only in their line numbers.
     let (kind, name) = (Kind::Resource, "db".to_owned());
     let moved_origin = Origin { file: "db.yaml".into(), line: 9, column: 1 };
     fixture.manifests.spec.origins.insert(DocumentRef { kind, name }, moved_origin);

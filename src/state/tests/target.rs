@@ -1,4 +1,4 @@
-//! Specs in chunks, and the target.
+//! Uploads of specs in chunks, and changes of the target.
 
 use super::*;
 use crate::deploy::target::SPEC_CHUNK_BYTES;
@@ -24,7 +24,7 @@ fn a_target_names_the_parent_it_was_checked_against() {
 fn a_spec_must_be_complete_and_be_what_its_digest_says() {
     let mut fixture = StateFixture::new();
     fixture.manifests.resource_mut("db").priority = 7;
-    // Fields that are easy to forget must reach the nodes too, because they plan with this spec.
+    // Set two rarely used fields, to check that the upload preserves them. The nodes plan with the uploaded spec.
     fixture.manifests.resource_mut("db").rank = 9;
     fixture.manifests.spec.clones.get_mut("ms").unwrap().min_running = Some(1);
     let (digest, chunks) = spec_to_chunks(&fixture.manifests.spec);

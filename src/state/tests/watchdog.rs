@@ -1,4 +1,4 @@
-//! Evidence by time: which watchdogs make a lease prove anything, and what makes the counted time void.
+//! Watchdog fencing: when an expired lease proves that a node is off, and when it does not.
 
 use super::*;
 use std::time::Duration;
@@ -91,7 +91,7 @@ fn only_the_newest_leader_may_report_an_elapsed_lease() {
 #[test]
 fn the_longer_of_the_lease_a_node_runs_with_and_the_one_git_asks_for_counts() {
     let mut fixture = StateFixture::with_watchdogs();
-    // Git has a shorter lease, but the node has not reported that it uses it.
+    // The manifests shorten the lease, but the node has not yet reported that it uses the shorter one.
     fixture.manifests.spec.cluster.watchdog.lease_ttl = Duration::from_millis(11_600);
     fixture.push("3");
     fixture.suspect("n3");

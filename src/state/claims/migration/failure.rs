@@ -12,8 +12,8 @@
 //!   only if the service runs nowhere and nothing else runs on the node;
 //! - the override that asked for a move ends when the move fails.
 //!
-//! Below [`STORAGE_FORMAT_3_FEATURE_LEVEL`] nothing of this happens, because nodes with older versions must compute the
-//! same states.
+//! These rules apply only from [`STORAGE_FORMAT_3_FEATURE_LEVEL`] on, because nodes with older versions must compute
+//! the same states.
 
 use crate::apply::ApplyContext;
 use crate::storage::sections::STORAGE_FORMAT_3_FEATURE_LEVEL;
@@ -143,7 +143,7 @@ impl State {
             self.record_failed_move(&key.instance, &destination, &failure.text);
             self.end_move_overrides(ctx, &key.instance.resource, &destination, Some(&key.node));
         }
-        // The agent was never started, so the instance has not left.
+        // The agent never ran `migrate_to`, so the instance still runs on the source node.
         if kind == FailureKind::NotRun {
             self.resume_on_migration_source(ctx, key);
         }
@@ -215,7 +215,7 @@ impl State {
         let key = &report.key;
         match failure_kind {
             None if !planted(Planted::FailedMoveStops) => self.resume_on_migration_source(ctx, key),
-            // The probe was not run, so the source is probed again.
+            // The probe could not be run. Restore the earlier failure, which makes the source node probe again.
             Some(FailureKind::NotRun) => {
                 self.decrement_fail_count(key);
                 if let Some(claim) = self.claims.get_mut(key) {
