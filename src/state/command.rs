@@ -587,6 +587,18 @@ pub enum RequiredInstanceState {
     NotPromoted,
 }
 
+impl RequiredInstanceState {
+    /// The name of this state in refusals.
+    pub(crate) fn display_name(self) -> &'static str {
+        match self {
+            Self::Running => "Running",
+            Self::Promoted => "Promoted",
+            Self::Gone => "Gone",
+            Self::NotPromoted => "NotPromoted",
+        }
+    }
+}
+
 /// The result of an operation under a claim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationReport {

@@ -165,7 +165,7 @@ impl State {
             if !self.is_satisfied(condition) && !planted(Planted::OrderIgnored) {
                 let node_suffix = condition.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
                 return Err(Refusal::PreconditionNotMet {
-                    precondition: format!("{} {:?}{node_suffix}", condition.instance, condition.phase),
+                    precondition: format!("{} {}{node_suffix}", condition.instance, condition.phase.display_name()),
                 });
             }
         }

@@ -84,7 +84,7 @@ impl State {
             None => InstanceId::plain(report.resource.clone()),
         };
         let key = ClaimKey { instance, node: report.node.clone() };
-        let text = format!("{key} was found {:?} without a claim", report.reading);
+        let text = format!("{key} was found {} without a claim", reading_name(report.reading));
         ctx.emit_claim_event(EventKind::Found, &key, text.clone());
         let mut claim = Claim {
             incarnation: report.incarnation.clone(),
@@ -126,5 +126,18 @@ impl State {
             .map(|number| InstanceId::numbered(report.resource.clone(), number))
             .find(|instance| !claimed_instances.contains(&instance))
             .expect("there is one more number than there are claims")
+    }
+}
+
+/// The name of a probe's result in events and stored failures.
+fn reading_name(reading: MonitorResult) -> &'static str {
+    match reading {
+        MonitorResult::Running => "Running",
+        MonitorResult::RunningPromoted => "RunningPromoted",
+        MonitorResult::Stopped => "Stopped",
+        MonitorResult::NotInstalled => "NotInstalled",
+        MonitorResult::Failed => "Failed",
+        MonitorResult::FailedPromoted => "FailedPromoted",
+        MonitorResult::Unknown => "Unknown",
     }
 }
