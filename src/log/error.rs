@@ -143,6 +143,7 @@ pub enum RaftRequestError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use std::io;
 
     #[test]
@@ -153,5 +154,13 @@ mod tests {
         assert_eq!(error_for(122), LogError::DiskFull { path: path.clone() });
         assert_eq!(error_for(30), LogError::ReadOnly { path: path.clone() });
         assert!(matches!(error_for(5), LogError::Io { .. }));
+    }
+
+    #[test]
+    fn errors_about_lost_data_tell_the_operator_what_to_do() {
+        let corrupt_error = LogError::corrupt(Path::new("/log"), "a detail");
+        expect!["`/log` is damaged (a detail): this copy of the log must not be used again; move the data directory away and join this node under a new name"].assert_eq(&corrupt_error.to_string());
+        let reverted_error = LogError::Reverted { path: "/log".into(), what: "a detail".into() };
+        expect!["the log in `/log` has gone back in time (a detail): the disk was restored from an old copy, emptied or lost what was written; this node must not vote with it; move the data directory away and join this node under a new name"].assert_eq(&reverted_error.to_string());
     }
 }

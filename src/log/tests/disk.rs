@@ -116,7 +116,6 @@ async fn a_flipped_byte_in_an_entry_makes_opening_fail() {
         std::fs::write(&path, &corrupted_bytes).expect("writes");
         let error = open_error(dir.path(), "n1").expect("is refused");
         assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
-        assert!(error.to_string().contains("join this node under a new name"), "{error}");
     }
     std::fs::write(&path, &original_bytes).expect("writes");
     assert_eq!(open_error(dir.path(), "n1"), None);

@@ -3,6 +3,7 @@
 use super::super::network::RpcKind;
 use super::super::{Candidacy, LogError, MembershipError, raft_id};
 use super::{LogTestCluster, TEST_CONFIG, marker_command, names, node, wait_until};
+use crate::floors::LogPosition;
 use hafen_state::port::{Log as _, ProposeError};
 use std::path::Path;
 
@@ -27,18 +28,18 @@ async fn three_voters() -> (LogTestCluster, String, String) {
     (cluster, leader, follower)
 }
 
-/// Starts the node, and waits until it has found out that its disk lost data. Returns the reason.
+/// Starts the node, and waits until it has found out that its disk lost data. Returns the description of the loss.
 async fn assert_halts_as_reverted(cluster: &LogTestCluster, name: &str) -> String {
     cluster.start(name).await;
     let halt_receiver = cluster.node(name).watch_halt();
     wait_until("its halt", || halt_receiver.borrow().is_some()).await;
     let reason = halt_receiver.borrow().clone();
-    let Some(LogError::Reverted { .. }) = &reason else { panic!("{reason:?}") };
+    let Some(LogError::Reverted { what, .. }) = &reason else { panic!("{reason:?}") };
     cluster.stop(name).await;
     let restarted_log = cluster.try_start(name).await.expect("can be read");
     assert_eq!(*restarted_log.watch_halt().borrow(), reason, "and does nothing else");
     restarted_log.shutdown().await;
-    reason.expect("is there").to_string()
+    what.clone()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,8 +54,7 @@ async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
     cluster.wait_for_same_state(&THREE_NODES).await;
     cluster.stop(&follower).await;
     copy_dir(&backup_dir, &cluster.path(&follower));
-    let message = assert_halts_as_reverted(&cluster, &follower).await;
-    assert!(message.contains("gone back in time") && message.contains("join this node under a new name"), "{message}");
+    assert_halts_as_reverted(&cluster, &follower).await;
     cluster.node(&leader).propose(marker_command("third")).await.expect("the other two go on");
     cluster.stop_all().await;
 }
@@ -105,8 +105,9 @@ async fn a_voter_with_an_emptied_disk_halts_when_a_peer_contacts_it() {
     let (cluster, leader, follower) = three_voters().await;
     cluster.stop(&follower).await;
     std::fs::remove_dir_all(cluster.path(&follower)).expect("removes");
-    let message = assert_halts_as_reverted(&cluster, &follower).await;
-    assert!(message.contains("it has term 0, no entry"), "{message}");
+    let description = assert_halts_as_reverted(&cluster, &follower).await;
+    let empty_disk = LogPosition { term: 0, last: None };
+    assert!(description.contains(&empty_disk.to_string()), "{description}");
     cluster.node(&leader).propose(marker_command("second")).await.expect("the other two go on");
     cluster.stop_all().await;
 }

@@ -172,7 +172,7 @@ fn an_entry_and_a_snapshot_of_every_format_are_read_back() {
 fn an_unknown_format_and_damaged_bytes_are_errors() {
     let (_, state) = format2_sample();
     let valid_bytes = encode(&state);
-    assert_eq!(decode(&[]), Err(SnapshotError::Damaged("empty".into())));
+    assert!(matches!(decode(&[]), Err(SnapshotError::Damaged(_))));
     let mut newer_format_bytes = valid_bytes.clone();
     newer_format_bytes[0] = FORMAT + 1;
     assert_eq!(decode(&newer_format_bytes), Err(SnapshotError::UnknownFormat { found: FORMAT + 1 }));

@@ -97,7 +97,8 @@ fn a_disk_is_filled_once_and_outlives_its_document() {
     fixture.push("3");
     probe_stopped(&mut fixture, "renamed");
     fixture.add_assignment("renamed@n2", Role::Started);
-    assert_eq!(fixture.claim("renamed@n2").unwrap_err().to_string(), "vm still uses a disk of renamed");
+    let busy_reason = DiskBusyReason::InUse { user: &"vm".into(), guest: &"renamed".into() };
+    assert_eq!(fixture.claim("renamed@n2"), Err(Refusal::not_allowed(busy_reason)));
     remove_guest(&mut fixture.manifests.spec, "renamed");
     fixture.push("4");
     assert!(
@@ -134,22 +135,30 @@ fn a_commit_changes_the_location_of_a_disk_only_until_it_is_created() {
 
 #[test]
 fn a_commit_that_would_restart_a_guest_is_refused() {
-    let fixture = running_guest_cluster();
-    let refusal_for = |change: &dyn Fn(&mut Spec)| {
-        let mut spec = fixture.manifests.spec.clone();
-        change(&mut spec);
-        fixture.state.guest_change_error(&spec).map(|error| error.to_string()).unwrap_or_default()
-    };
-    assert_eq!(refusal_for(&|spec| remove_guest(spec, "vm")), "");
-    assert!(refusal_for(&|spec| spec.resources.get_mut("vm").unwrap().params.clear()).contains("write `uuid: vm`"));
-    assert!(refusal_for(&|spec| define_guest(spec, "db", mirrored_volume("vg0"))).is_empty());
-    let volume_on_n3 = DiskLocation::Volume { group: "vg0".into(), nodes: vec!["n3".into()] };
-    assert!(refusal_for(&|spec| define_guest(spec, "vm", volume_on_n3.clone())).contains("move or stop it first"));
-    let replace = |spec: &mut Spec| {
-        remove_guest(spec, "vm");
-        spec.resources.insert("vm".into(), spec.resources["db"].clone());
-    };
-    assert!(refusal_for(&replace).contains("would be restarted"));
+    let StateFixture { state, manifests } = running_guest_cluster();
+
+    let mut without_guest = manifests.spec.clone();
+    remove_guest(&mut without_guest, "vm");
+    assert_eq!(state.guest_change_error(&without_guest), None);
+
+    let mut without_uuid = manifests.spec.clone();
+    without_uuid.resources.get_mut("vm").unwrap().params.clear();
+    assert_eq!(
+        state.guest_change_error(&without_uuid),
+        Some(GuestChangeError::UuidChanged { guest: &"vm".into(), uuid: "vm" })
+    );
+
+    let mut with_second_guest = manifests.spec.clone();
+    define_guest(&mut with_second_guest, "db", mirrored_volume("vg0"));
+    assert_eq!(state.guest_change_error(&with_second_guest), None);
+
+    let mut with_disk_on_n3 = manifests.spec.clone();
+    define_guest(&mut with_disk_on_n3, "vm", DiskLocation::Volume { group: "vg0".into(), nodes: vec!["n3".into()] });
+    assert!(matches!(state.guest_change_error(&with_disk_on_n3), Some(GuestChangeError::DiskUnreachable { .. })));
+
+    let mut with_other_agent = without_guest;
+    with_other_agent.resources.insert("vm".into(), manifests.spec.resources["db"].clone());
+    assert!(matches!(state.guest_change_error(&with_other_agent), Some(GuestChangeError::AgentChanged { .. })));
 }
 
 #[test]
@@ -178,8 +187,9 @@ fn a_disk_that_another_resource_uses_by_its_path_is_not_destroyed() {
         .params
         .insert("device".into(), mirrored_volume("vg0").source_path(&"root".into()));
     fixture.push("3");
-    assert!(
-        decide_disk(&mut fixture, OperatorDiskDecision::Destroy).unwrap_err().to_string().starts_with("db uses /dev/")
+    assert_not_allowed(
+        decide_disk(&mut fixture, OperatorDiskDecision::Destroy),
+        expect!["db uses /dev/hafen/root; remove it from that document first"],
     );
 }
 

@@ -23,6 +23,7 @@ mod watchdog;
 use super::deploy::target::spec_to_chunks;
 use super::*;
 use crate::testing::{TestCluster, claim_key, instance_id};
+use expect_test::{Expect, expect};
 use hafen_model::*;
 
 /// Three nodes that have joined and were probed, a leader, and a commit with `db`, `web` and the promotable clone `ms`
@@ -39,6 +40,13 @@ pub fn incarnation(node: &str, boot: u64, counter: u64) -> Incarnation {
 
 pub fn join_info() -> NodeJoinInfo {
     NodeJoinInfo { addresses: Vec::new(), port: 7443, version: "1".into(), feature_level: 1, recipient: None }
+}
+
+/// Checks that a command was refused with `NotAllowed`, and compares the reason with a snapshot.
+#[track_caller]
+pub fn assert_not_allowed(result: Result<(), Refusal>, expected_reason: Expect) {
+    let Err(Refusal::NotAllowed { reason }) = &result else { panic!("{result:?}") };
+    expected_reason.assert_eq(reason);
 }
 
 impl StateFixture {

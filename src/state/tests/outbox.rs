@@ -129,7 +129,8 @@ fn an_outage_of_the_forge_and_its_end_each_cause_one_event() {
     );
     let recovery_events =
         fixture.apply_for_events(status_sent_command(&fixture, "2", status_number, StatusDelivery::Acknowledged));
-    assert!(recovery_events.iter().any(|event| event.text.contains("again")), "{recovery_events:?}");
+    assert_eq!(recovery_events.len(), 1);
+    expect!["statuses of commits are told to GitLab again"].assert_eq(&recovery_events[0].text);
     assert_eq!(fixture.state.outbox.failing, None);
     // If the manifests remove `report`, the waiting statuses are dropped.
     fixture.apply_ok(status_sent_command(&fixture, "2", status_number, failed_delivery("no route")));
@@ -173,7 +174,10 @@ proptest! {
                 status.delivery == StatusDeliveryState::Unsent && !outbox.statuses.contains_key(*revision)
             };
             let dropped_count = outbox_before.statuses.iter().filter(is_dropped_unsent).count();
-            prop_assert_eq!(dropped_count, events.iter().filter(|event| event.text.contains("never told")).count());
+            // Apart from dropped statuses, only the start and the end of an outage cause a `Report` event here.
+            let outage_event_count = usize::from(outbox.failing.is_some() != outbox_before.failing.is_some());
+            let report_event_count = events.iter().filter(|event| event.kind == EventKind::Report).count();
+            prop_assert_eq!(report_event_count, dropped_count + outage_event_count);
             prop_assert_eq!(&decode(&encode(&fixture.state)).unwrap(), &fixture.state);
         }
     }

@@ -214,8 +214,10 @@ fn no_new_target_is_accepted_while_changes_are_suspended() {
     fixture.apply_ok(override_command(OverrideKind::Suspend));
     let spec = fixture.state.target.as_ref().unwrap().spec;
     let set_target = Command::SetTarget { revision: revision("2"), parent: Some(revision("1")), spec, by: "b".into() };
-    let Err(Refusal::NotAllowed { reason }) = fixture.try_apply(set_target) else { panic!("it was taken") };
-    assert_eq!(reason, "ann has suspended changes: audit; `hafen resume` ends that");
+    assert_not_allowed(
+        fixture.try_apply(set_target),
+        expect!["ann has suspended changes: audit; `hafen resume` ends that"],
+    );
 }
 
 #[test]

@@ -36,13 +36,27 @@ impl StateFixture {
     }
 
     #[track_caller]
-    fn assert_refused(&mut self, command: Command, expected_reason: &str) {
-        match self.try_apply(command) {
-            Err(Refusal::NotAllowed { reason }) if reason.contains(expected_reason) => {}
-            other => panic!("{other:?} is not: {expected_reason}"),
-        }
+    fn assert_refused(&mut self, command: Command, expected_reason: Expect) {
+        assert_not_allowed(self.try_apply(command), expected_reason);
         assert_eq!(self.state.claims.len(), 1, "nothing may end a claim by a refusal");
     }
+
+    /// Checks that even a long wait for the suspect n3 is refused as evidence, and returns the reason.
+    #[track_caller]
+    fn refused_evidence_error(&mut self) -> WatchdogEvidenceError {
+        let error = self.state.watchdog_lease_expiry_wait(&"n3".into()).unwrap_err();
+        assert_eq!(self.try_apply(self.watchdog_elapsed_command(60_000)), Err(Refusal::not_allowed(&error)));
+        assert_eq!(self.state.claims.len(), 1, "nothing may end a claim by a refusal");
+        error
+    }
+}
+
+/// Changes a cluster with watchdogs and suspects n3. Returns why the expired lease of n3 is no evidence.
+fn evidence_error_after(change: impl FnOnce(&mut StateFixture)) -> WatchdogEvidenceError {
+    let mut fixture = StateFixture::with_watchdogs();
+    change(&mut fixture);
+    fixture.suspect("n3");
+    fixture.refused_evidence_error()
 }
 
 #[test]
@@ -63,7 +77,7 @@ fn an_expired_lease_ends_the_claims_of_the_boot_and_fences_it() {
 #[test]
 fn an_elapsed_lease_is_refused_if_the_node_was_heard_meanwhile() {
     let mut fixture = StateFixture::with_watchdogs();
-    fixture.assert_refused(fixture.watchdog_elapsed_command(12_000), "heard meanwhile");
+    fixture.assert_refused(fixture.watchdog_elapsed_command(12_000), expect!["n3 was heard meanwhile"]);
     fixture.suspect("n3");
     let elapsed_in_first_suspicion = fixture.watchdog_elapsed_command(12_000);
     let clear_command = Command::ClearSuspicion {
@@ -74,7 +88,7 @@ fn an_elapsed_lease_is_refused_if_the_node_was_heard_meanwhile() {
     };
     fixture.apply_ok(clear_command);
     fixture.suspect("n3");
-    fixture.assert_refused(elapsed_in_first_suspicion, "heard meanwhile");
+    fixture.assert_refused(elapsed_in_first_suspicion, expect!["n3 was heard meanwhile"]);
     fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 }
 
@@ -95,7 +109,10 @@ fn the_longer_of_the_lease_a_node_runs_with_and_the_one_git_asks_for_counts() {
     fixture.manifests.spec.cluster.watchdog.lease_ttl = Duration::from_millis(11_600);
     fixture.push("3");
     fixture.suspect("n3");
-    fixture.assert_refused(fixture.watchdog_elapsed_command(11_600), "runs for 12000 ms");
+    fixture.assert_refused(
+        fixture.watchdog_elapsed_command(11_600),
+        expect!["the lease of n3 runs for 12000 ms, not 11600"],
+    );
     fixture.apply_ok(fixture.watchdog_elapsed_command(12_000));
 
     let mut fixture = StateFixture::with_watchdogs();
@@ -110,51 +127,51 @@ fn the_longer_of_the_lease_a_node_runs_with_and_the_one_git_asks_for_counts() {
     fixture.manifests.spec.cluster.watchdog.lease_ttl = Duration::from_secs(20);
     fixture.push("3");
     fixture.suspect("n3");
-    fixture.assert_refused(fixture.watchdog_elapsed_command(19_999), "runs for 20000 ms");
+    fixture.assert_refused(
+        fixture.watchdog_elapsed_command(19_999),
+        expect!["the lease of n3 runs for 20000 ms, not 19999"],
+    );
     fixture.apply_ok(fixture.watchdog_elapsed_command(20_000));
 }
 
 #[test]
 fn a_watchdog_that_proves_nothing_is_refused_with_the_reason() {
-    let suspect = |change: &dyn Fn(&mut StateFixture)| {
-        let mut fixture = StateFixture::with_watchdogs();
-        change(&mut fixture);
-        fixture.suspect("n3");
-        fixture
-    };
-    let assert_refused_after = |expected_reason: &str, change: &dyn Fn(&mut StateFixture)| {
-        let mut fixture = suspect(change);
-        fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), expected_reason);
-    };
-    assert_refused_after("not reported an armed watchdog", &|fixture| {
-        fixture.apply_ok(StateFixture::watchdog_command(None))
+    let error = evidence_error_after(|fixture| fixture.apply_ok(StateFixture::watchdog_command(None)));
+    assert_eq!(error, WatchdogEvidenceError::NotReported { node: "n3".into() });
+
+    let in_guest_error = WatchdogEvidenceError::SoftwareInGuest { node: "n3".into(), identity: "i6300ESB".into() };
+    let error = evidence_error_after(|fixture| {
+        let mut report = watchdog_report();
+        report.device.kind = WatchdogKind::SoftwareInGuest;
+        let events = fixture.apply_for_events(StateFixture::watchdog_command(Some(report)));
+        assert!(events.iter().any(|event| event.text.contains(&in_guest_error.to_string())), "{events:?}");
     });
-    assert_refused_after("a timer of a guest", &|fixture| {
-        let watchdog_info = WatchdogInfo { kind: WatchdogKind::SoftwareInGuest, ..watchdog_report().device };
-        let events = fixture.apply_for_events(StateFixture::watchdog_command(Some(WatchdogReport {
-            device: watchdog_info,
-            ..watchdog_report()
-        })));
-        let caveat = "it proves nothing: the watchdog of n3 (i6300ESB) is a timer of a guest";
-        assert!(events.iter().any(|event| event.text.contains(caveat)), "{events:?}");
+    assert_eq!(error, in_guest_error);
+
+    let long_timeout = Duration::from_secs(4);
+    let error = evidence_error_after(|fixture| {
+        let mut report = watchdog_report();
+        report.device.timeout = long_timeout;
+        fixture.apply_ok(StateFixture::watchdog_command(Some(report)));
     });
-    assert_refused_after("2 x 4s watchdog time-out", &|fixture| {
-        let watchdog_info = WatchdogInfo { timeout: Duration::from_secs(4), ..watchdog_report().device };
-        fixture.apply_ok(StateFixture::watchdog_command(Some(WatchdogReport {
-            device: watchdog_info,
-            ..watchdog_report()
-        })));
-    });
-    assert_refused_after("2 voters are too few", &|fixture| {
+    let inequality = Box::new(LeaseTiming::DEFAULT.inequality(long_timeout));
+    assert_eq!(error, WatchdogEvidenceError::LeaseTooShort { node: "n3".into(), inequality });
+
+    let error = evidence_error_after(|fixture| {
         fixture.manifests.spec.nodes.get_mut("n2").unwrap().role = NodeRole::Agent;
         fixture.push("3");
     });
-    assert_refused_after("no level of fencing that is its watchdog alone", &|fixture| {
+    assert_eq!(error, WatchdogEvidenceError::TooFewVoters { node: "n3".into(), voters: 2 });
+
+    let error = evidence_error_after(|fixture| {
         fixture.manifests.spec.devices.values_mut().for_each(|device| device.agent = "fence_ipmilan".into());
         fixture.push("3");
     });
-    let mut valid_fixture = suspect(&|_| {});
-    valid_fixture.apply_ok(valid_fixture.watchdog_elapsed_command(60_000));
+    assert_eq!(error, WatchdogEvidenceError::NoWatchdogFencingLevel { node: "n3".into() });
+
+    let mut unchanged_fixture = StateFixture::with_watchdogs();
+    unchanged_fixture.suspect("n3");
+    unchanged_fixture.apply_ok(unchanged_fixture.watchdog_elapsed_command(60_000));
 }
 
 #[test]
@@ -167,7 +184,7 @@ fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
         reason: "maintenance".into(),
         expires_ms: None,
     };
-    fixture.assert_refused(disarm_command("n3"), "still holds the claim on db@n3");
+    fixture.assert_refused(disarm_command("n3"), expect!["n3 still holds the claim on db@n3: `hafen drain n3` first"]);
     fixture.stop("db@n3");
     fixture.apply_ok(disarm_command("n3"));
     assert_eq!(fixture.state.nodes["n3"].watchdog, None);
@@ -178,8 +195,9 @@ fn a_watchdog_is_disarmed_by_a_commit_and_only_where_nothing_is_claimed() {
     fixture.probe_all();
     fixture.add_assignment("db@n3", Role::Started);
     let claim_command = fixture.claim_command("db@n3");
-    assert!(
-        matches!(fixture.try_apply(claim_command), Err(Refusal::NotAllowed { reason }) if reason.contains("disarmed"))
+    assert_not_allowed(
+        fixture.try_apply(claim_command),
+        expect!["the watchdog of n3 is disarmed: nothing may be started there"],
     );
 }
 
@@ -218,12 +236,12 @@ fn an_expired_lease_is_no_evidence_from_a_maintenance_until_the_next_watchdog_re
         fixture.manifests.spec.resources.retain(|name, _| name.as_str() == "db");
         fixture.push("3");
         fixture.start_maintenance(scope);
-        let late = fixture.try_apply(StateFixture::watchdog_command(Some(watchdog_report())));
-        assert!(matches!(late, Err(Refusal::NotAllowed { reason }) if reason.contains("in maintenance")));
+        let report_result = fixture.try_apply(StateFixture::watchdog_command(Some(watchdog_report())));
+        assert_not_allowed(report_result, expect!["n3 is in maintenance: its watchdog proves nothing"]);
         fixture.suspect("n3");
-        fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), "in maintenance");
+        assert_eq!(fixture.refused_evidence_error(), WatchdogEvidenceError::InMaintenance { node: "n3".into() });
         fixture.end_maintenance();
-        fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), "not reported an armed watchdog");
+        assert_eq!(fixture.refused_evidence_error(), WatchdogEvidenceError::NotReported { node: "n3".into() });
         fixture.apply_ok(StateFixture::watchdog_command(Some(watchdog_report())));
         fixture.apply_ok(fixture.watchdog_elapsed_command(60_000));
     }
@@ -234,7 +252,7 @@ fn a_node_that_was_lost_before_maintenance_is_proven_off_after_it() {
     let mut fixture = StateFixture::with_watchdogs();
     fixture.suspect("n3");
     fixture.start_maintenance(OverrideScope::Cluster);
-    fixture.assert_refused(fixture.watchdog_elapsed_command(60_000), "in maintenance");
+    assert_eq!(fixture.refused_evidence_error(), WatchdogEvidenceError::InMaintenance { node: "n3".into() });
     fixture.end_maintenance();
     fixture.apply_ok(fixture.watchdog_elapsed_command(60_000));
 }
