@@ -148,10 +148,19 @@ impl RaftParticipationGate {
     /// Stops this node for good, because another machine has joined under its name. The error carries this node's own
     /// generation (the number of recoveries), and not a higher one. Members stop when they see a higher generation, so
     /// they would stop too.
-    pub(super) async fn halt_as_replaced(&self) {
+    async fn halt_as_replaced(&self) {
         if self.store.halt_reason().is_none() {
             let path = self.store.path().to_path_buf();
             self.store.halt_permanently(LogError::LeftBehind { path, generation: self.generation }).await;
+        }
+    }
+
+    /// Stops this node for good if a peer's error says that the cluster continues without this machine.
+    pub(super) async fn halt_if_excluded(&self, error: &TransportError) {
+        match error {
+            TransportError::LeftBehind { generation } => self.halt_if_recovered_elsewhere(*generation).await,
+            TransportError::Replaced => self.halt_as_replaced().await,
+            TransportError::NotSent(_) | TransportError::Unknown(_) => {}
         }
     }
 
@@ -301,11 +310,7 @@ async fn query_acked_position<T: Transport>(
                     return;
                 }
             }
-            Err(TransportError::LeftBehind { generation }) => {
-                participation_gate.halt_if_recovered_elsewhere(generation).await
-            }
-            Err(TransportError::Replaced) => participation_gate.halt_as_replaced().await,
-            Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
+            Err(error) => participation_gate.halt_if_excluded(&error).await,
         }
         tokio::time::sleep(ACKED_POSITION_RETRY_PAUSE).await;
     }

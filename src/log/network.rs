@@ -9,7 +9,7 @@
 use super::admission::RaftParticipationGate;
 use super::error::RaftRequestError;
 use super::raft::LogIdentity;
-use super::types::{RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
+use super::types::{LogId, RaftNode, SerdeBytes, Snapshot, SnapshotMeta, TypeConfig, Vote, short_digest};
 use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::check_one_leader_per_term;
 use hafen_model::NodeId;
@@ -171,6 +171,11 @@ pub(super) fn decode_as_every_request(body: &[u8]) {
     decode::<super::reverted::DiskRollbackReport>(body);
 }
 
+/// The last entry of an append request. For a request without entries, the entry before them.
+pub(super) fn last_sent_entry(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+    request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id)
+}
+
 /// The request with which a leader sends its snapshot to another member.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SnapshotRequest {
@@ -236,12 +241,8 @@ impl<T: Transport> RaftPeerConnection<T> {
             return Err(Unreachable::new(&error));
         }
         let result = self.transport.send(&self.peer, kind, body, timeout).await;
-        match result {
-            Err(TransportError::LeftBehind { generation }) => {
-                self.participation_gate.halt_if_recovered_elsewhere(generation).await
-            }
-            Err(TransportError::Replaced) => self.participation_gate.halt_as_replaced().await,
-            Ok(_) | Err(TransportError::NotSent(_) | TransportError::Unknown(_)) => {}
+        if let Err(error) = &result {
+            self.participation_gate.halt_if_excluded(error).await;
         }
         let response = result.map_err(|error| Unreachable::new(&error))?;
         postcard::from_bytes(&response).map_err(|error| Unreachable::new(&error))
@@ -260,7 +261,7 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         if let AppendEntriesResponse::HigherVote(vote) = &response {
             check_one_leader_per_term(&rpc.vote, vote).map_err(|error| Unreachable::new(&error))?;
         }
-        let last_sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
+        let last_sent = last_sent_entry(&rpc);
         let last_matched = match &response {
             AppendEntriesResponse::Success => Some(last_sent),
             AppendEntriesResponse::PartialSuccess(last_matched) => Some(*last_matched),

@@ -154,12 +154,8 @@ impl<T: Transport> RaftLog<T> {
             }),
             Err(TransportError::NotSent(_)) => LeaderReply::NotLeader,
             Err(TransportError::Unknown(reason)) => LeaderReply::Unknown(format!("{leader}: {reason}")),
-            Err(TransportError::LeftBehind { generation }) => {
-                self.inner.participation_gate.halt_if_recovered_elsewhere(generation).await;
-                LeaderReply::NotLeader
-            }
-            Err(TransportError::Replaced) => {
-                self.inner.participation_gate.halt_as_replaced().await;
+            Err(error @ (TransportError::LeftBehind { .. } | TransportError::Replaced)) => {
+                self.inner.participation_gate.halt_if_excluded(&error).await;
                 LeaderReply::NotLeader
             }
         }

@@ -1,14 +1,14 @@
 //! Answers the requests of other nodes.
 
 use super::error::{LogError, RaftRequestError};
-use super::network::{RpcKind, SnapshotRequest, Transport};
+use super::network::{RpcKind, SnapshotRequest, Transport, last_sent_entry};
 use super::raft::RaftLog;
 use super::reverted::DiskRollbackReport;
 use super::types::{Snapshot, TypeConfig};
 use crate::floors::{AckedLogPosition, AckedLogPositions};
 use crate::validate::RequestValidator;
 use hafen_state::storage::snapshot::{self as codec, SnapshotError};
-use openraft::RaftLogId as _;
+
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use serde::Serialize;
 use std::fmt;
@@ -70,7 +70,7 @@ impl<T: Transport> RaftLog<T> {
         self.validator().check_append(&request)?;
         participation_gate.merge_and_check_acked_positions(floors).await?;
         if let Some(leader) = request.vote.leader_id().voted_for() {
-            let last_sent = request.entries.last().map(|entry| *entry.get_log_id()).max(request.prev_log_id);
+            let last_sent = last_sent_entry(&request);
             participation_gate
                 .floors
                 .raise(leader, &AckedLogPosition::of_leader(&request.vote, last_sent, request.leader_commit));

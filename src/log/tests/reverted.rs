@@ -5,7 +5,7 @@ use super::super::{Candidacy, LogError, MembershipError, raft_id};
 use super::{LogTestCluster, TEST_CONFIG, marker_command, names, node, wait_until};
 use crate::floors::LogPosition;
 use hafen_state::port::{Log as _, ProposeError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const THREE_NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -16,6 +16,15 @@ fn copy_dir(from: &Path, to: &Path) {
         let entry = entry.expect("reads");
         std::fs::copy(entry.path(), to.join(entry.file_name())).expect("copies");
     }
+}
+
+/// Stops a node, copies its data directory, and starts it again. Returns the path of the copy.
+async fn back_up_node(cluster: &LogTestCluster, name: &str) -> PathBuf {
+    cluster.stop(name).await;
+    let backup_dir = cluster.path("copy");
+    copy_dir(&cluster.path(name), &backup_dir);
+    cluster.start(name).await;
+    backup_dir
 }
 
 /// Starts three voters and commits an entry. Returns the cluster, the leader and a follower.
@@ -45,10 +54,7 @@ async fn assert_halts_as_reverted(cluster: &LogTestCluster, name: &str) -> Strin
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
     let (cluster, leader, follower) = three_voters().await;
-    cluster.stop(&follower).await;
-    let backup_dir = cluster.path("copy");
-    copy_dir(&cluster.path(&follower), &backup_dir);
-    cluster.start(&follower).await;
+    let backup_dir = back_up_node(&cluster, &follower).await;
     // Only the leader knows that the follower has this entry, from the follower's answers.
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
@@ -62,10 +68,7 @@ async fn a_voter_with_a_restored_disk_halts_and_never_votes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_old_leader_with_a_restored_disk_halts_too() {
     let (cluster, leader, follower) = three_voters().await;
-    cluster.stop(&leader).await;
-    let backup_dir = cluster.path("copy");
-    copy_dir(&cluster.path(&leader), &backup_dir);
-    cluster.start(&leader).await;
+    let backup_dir = back_up_node(&cluster, &leader).await;
     cluster.node(&follower).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
     cluster.stop(&leader).await;
@@ -78,10 +81,7 @@ async fn an_old_leader_with_a_restored_disk_halts_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn floors_survive_a_restart_of_the_other_voters() {
     let (cluster, leader, follower) = three_voters().await;
-    cluster.stop(&follower).await;
-    let backup_dir = cluster.path("copy");
-    copy_dir(&cluster.path(&follower), &backup_dir);
-    cluster.start(&follower).await;
+    let backup_dir = back_up_node(&cluster, &follower).await;
     cluster.node(&leader).propose(marker_command("second")).await.expect("commits");
     cluster.wait_for_same_state(&THREE_NODES).await;
     // One other node that knows what the follower acknowledged is enough to detect the loss. To show that, the previous

@@ -9,7 +9,7 @@ use crate::apply::{ApplyContext, truncate};
 use crate::{
     Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, Phase, Probe, ProbeKey, ProbeReport, Refusal, State,
 };
-use hafen_model::{ActionKind, Digest, InstanceDefinition, InstanceId, MonitorResult, Role};
+use hafen_model::{ActionKind, Digest, InstanceDefinition, InstanceId, MonitorResult, NodeId, Role};
 use std::sync::Arc;
 
 impl State {
@@ -48,6 +48,11 @@ impl State {
         self.probes.insert(key, probe);
         self.claim_if_found_running(ctx, report, digest, &definition);
         Ok(())
+    }
+
+    /// Discards all probe results of a node, so that it must probe every resource again.
+    pub(crate) fn forget_probes_on(&mut self, node: &NodeId) {
+        self.probes.retain(|key, _| key.node != *node);
     }
 
     /// Whether the probed service has a claim on that node, under its own name or under a previous one.

@@ -10,10 +10,11 @@
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Membership, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
-use hafen_model::spec::guest::{DiskLocation, SizeMib};
+use hafen_model::spec::guest::{DiskLocation, Guest, SizeMib};
 use hafen_model::{BootId, DiskId, InstanceId, LogIndex, NodeId, ResourceId, Spec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// A node's error message about a disk is cut to this many characters.
 const MAX_ERROR_CHARS: usize = 300;
@@ -625,13 +626,20 @@ impl State {
         }
     }
 
+    /// The settings with which the running guests were started, followed by the settings of all guests in the spec.
+    fn running_and_defined_guests<'a>(
+        &'a self,
+        spec: &'a Spec,
+    ) -> impl Iterator<Item = (&'a ResourceId, &'a Arc<Guest>)> {
+        self.started_guests.iter().filter(|(name, _)| self.has_claims(name)).chain(&spec.guests.all)
+    }
+
     /// All paths that resources use, each with its resource: the disks of guests except `excluded_disk`, and parameters
     /// that are absolute paths.
     pub fn referenced_paths(&self, excluded_disk: &DiskId) -> Vec<(ResourceId, String)> {
         let mut paths = Vec::new();
         let Some(spec) = self.spec() else { return paths };
-        let running_guests = self.started_guests.iter().filter(|(name, _)| self.has_claims(name));
-        for (name, guest) in running_guests.chain(&spec.guests.all) {
+        for (name, guest) in self.running_and_defined_guests(spec) {
             let other_disks = guest.disks.iter().filter(|(id, _)| *id != excluded_disk);
             paths.extend(other_disks.map(|(id, disk)| (name.clone(), disk.location.source_path(id))));
         }
@@ -646,8 +654,7 @@ impl State {
     /// which it was started count too.
     fn resource_using_path(&self, path: &str) -> Option<&ResourceId> {
         let spec = self.spec()?;
-        let running_guests = self.started_guests.iter().filter(|(name, _)| self.has_claims(name));
-        if let Some((name, _)) = running_guests.chain(&spec.guests.all).find(|(_, guest)| guest.has_disk_at(path)) {
+        if let Some((name, _)) = self.running_and_defined_guests(spec).find(|(_, guest)| guest.has_disk_at(path)) {
             return Some(name);
         }
         for (name, resource) in &spec.resources {

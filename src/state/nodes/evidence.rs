@@ -76,9 +76,8 @@ impl State {
         if node.fenced_boots.contains(boot) {
             return Err(Refusal::FencedBoot { node: node_name.clone(), boot: boot.clone() });
         }
-        match &node.suspicion {
-            Some(suspicion) if suspicion.number == suspicion_number && suspicion.boot == *boot => {}
-            _ => return Err(Refusal::NothingToDo),
+        if !node.has_suspicion(suspicion_number, boot) {
+            return Err(Refusal::NothingToDo);
         }
         node.membership = Membership::Online;
         node.suspicion = None;
@@ -131,14 +130,23 @@ impl State {
         if reason.trim().is_empty() || actor.trim().is_empty() {
             return Err(Refusal::NotAllowed { reason: "a name and a reason are needed".into() });
         }
-        self.cancel_fence_attempts_against(node_name, "an operator confirmed it off meanwhile");
-        self.mark_boot_ended(
-            ctx,
-            node_name,
-            boot,
-            &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") },
-        );
+        self.end_boot_confirmed_off(ctx, node_name, boot, actor, reason, "an operator confirmed it off meanwhile");
         Ok(())
+    }
+
+    /// Ends a boot that an operator has stated to be off. Open attempts to fence the node end with `cancel_reason`.
+    fn end_boot_confirmed_off(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        node_name: &NodeId,
+        boot: &BootId,
+        actor: &str,
+        reason: &str,
+        cancel_reason: &str,
+    ) {
+        self.cancel_fence_attempts_against(node_name, cancel_reason);
+        let evidence = BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") };
+        self.mark_boot_ended(ctx, node_name, boot, &evidence);
     }
 
     /// Applies `hafen recover`: this node continues alone, and the other nodes are no longer admitted. The operator
@@ -176,13 +184,7 @@ impl State {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            self.cancel_fence_attempts_against(node_name, "an operator stated that it is off");
-            self.mark_boot_ended(
-                ctx,
-                node_name,
-                &boot,
-                &BootEndEvidence::ConfirmedOff { by: format!("{actor} ({reason})") },
-            );
+            self.end_boot_confirmed_off(ctx, node_name, &boot, actor, reason, "an operator stated that it is off");
         }
         Ok(())
     }
@@ -247,7 +249,7 @@ impl State {
         if node.membership != Membership::Suspect {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
-        self.probes.retain(|key, _| &key.node != node_name);
+        self.forget_probes_on(node_name);
         self.disk_rollbacks
             .insert(node_name.clone(), BootWithDiskRollback { boot: boot.clone(), reason: reason.to_owned() });
         let cause = AlarmCause::Boot { node: node_name.clone(), boot: boot.clone() };
@@ -268,7 +270,7 @@ impl State {
         evidence: &BootEndEvidence,
     ) {
         let ended_claim_count = self.end_claims_of_boot(node_name, boot);
-        self.probes.retain(|key, _| &key.node != node_name);
+        self.forget_probes_on(node_name);
         self.history.retain(|key, _| &key.node != node_name);
         let current_daemon = self.check_current_boot(node_name, boot).ok().map(|node| node.incarnation.clone());
         if let Some(executor) = &current_daemon {

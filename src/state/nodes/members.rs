@@ -93,7 +93,7 @@ impl State {
                 claim.changed_at = ctx.index;
             }
         }
-        self.probes.retain(|key, _| &key.node != node_name);
+        self.forget_probes_on(node_name);
         self.clear_shutdown_override(node_name);
         let text = format!("{node_name} joined (boot {}, daemon start {})", incarnation.boot, incarnation.counter);
         ctx.emit_event(EventKind::Joined, Some(node_name), None, text);
@@ -257,7 +257,7 @@ impl State {
         self.admitted.remove(node_name);
         self.previously_distrusted.extend(self.distrusted_devices.remove(node_name).unwrap_or_default().into_keys());
         self.history.retain(|key, _| &key.node != node_name);
-        self.probes.retain(|key, _| &key.node != node_name);
+        self.forget_probes_on(node_name);
         ctx.emit_event(EventKind::Left, Some(node_name), None, format!("{node_name} was forgotten"));
         Ok(())
     }

@@ -226,6 +226,11 @@ impl NodeState {
         }
     }
 
+    /// Whether the node's current suspicion has this number and is against this boot.
+    pub(crate) fn has_suspicion(&self, number: u64, boot: &BootId) -> bool {
+        self.suspicion.as_ref().is_some_and(|suspicion| suspicion.number == number && suspicion.boot == *boot)
+    }
+
     /// Begins a new suspicion against this boot.
     pub(crate) fn mark_suspect(&mut self, boot: &BootId, at_ms: u64, reason: &str) {
         self.last_suspicion += 1;

@@ -224,10 +224,7 @@ impl State {
         let node = self.check_boot_is_live(name, boot)?;
         // If the node came back and was lost again, there is a new suspicion. The time that the leader waited during
         // the old one proves nothing.
-        let is_same_suspicion = node.suspicion.as_ref().is_some_and(|current_suspicion| {
-            current_suspicion.number == suspicion_number && current_suspicion.boot == *boot
-        });
-        if node.membership != Membership::Suspect || !is_same_suspicion {
+        if node.membership != Membership::Suspect || !node.has_suspicion(suspicion_number, boot) {
             return Err(Refusal::NotAllowed { reason: format!("{name} was heard meanwhile") });
         }
         let required_wait = self.watchdog_lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
