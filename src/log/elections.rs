@@ -134,7 +134,8 @@ mod tests {
     #[test]
     fn backoffs_spread_over_several_ticks_and_stay_below_two_seconds() {
         let config = LogConfig::DEFAULT;
-        let (shortest, longest) = (election_backoff(config, 0.0), election_backoff(config, 1.0));
+        let shortest = election_backoff(config, 0.0);
+        let longest = election_backoff(config, 1.0);
         let timer_interval = config.append_timeout * 3 / 2;
         assert!(shortest >= config.election_min);
         assert!(longest - shortest >= timer_interval * 8, "few draw the same look: {shortest:?} to {longest:?}");

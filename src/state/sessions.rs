@@ -104,13 +104,15 @@ mod tests {
 
         #[test]
         fn a_link_opens_one_session_in_time_and_a_cookie_opens_none(attempts in prop::collection::vec((0..4_u8, 1..4_u8, 0..9_u64), 0..9)) {
-            let (secret, mut sessions, mut now_ms, mut was_opened) = (|number: u8| Digest::of(&[number]), Sessions::default(), 0, false);
-            let (user, author) = Default::default();
-            let session = Session { user, author, node: "n1".into(), may_act: true, created_ms: 0, link_ends_ms: Some(10), ends_ms: 30 };
-            sessions.apply(&SessionChange::CreateLink { link: secret(0), session }, now_ms).unwrap();
+            let secret_digest = |number: u8| Digest::of(&[number]);
+            let mut sessions = Sessions::default();
+            let mut now_ms = 0;
+            let mut was_opened = false;
+            let session = Session { user: String::new(), author: String::new(), node: "n1".into(), may_act: true, created_ms: 0, link_ends_ms: Some(10), ends_ms: 30 };
+            sessions.apply(&SessionChange::CreateLink { link: secret_digest(0), session }, now_ms).unwrap();
             for (link, cookie, pause_ms) in attempts {
                 now_ms += pause_ms;
-                let is_opened = sessions.apply(&SessionChange::RedeemLink { link: secret(link), cookie: secret(cookie) }, now_ms).is_ok();
+                let is_opened = sessions.apply(&SessionChange::RedeemLink { link: secret_digest(link), cookie: secret_digest(cookie) }, now_ms).is_ok();
                 prop_assert_eq!(is_opened, link == 0 && now_ms < 10 && !was_opened);
                 was_opened |= is_opened;
                 prop_assert_eq!(sessions.valid_sessions(now_ms).count(), usize::from(now_ms < if was_opened { 30 } else { 10 }));

@@ -286,7 +286,8 @@ async fn simultaneous_candidates_eventually_elect_a_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_voter_that_may_not_stand_causes_no_election_when_it_returns() {
     let cluster = LogTestCluster::with_voters(&THREE_NODES, TEST_CONFIG).await;
-    let (leader, absent_follower) = (cluster.leader().await, find_follower(&cluster).await);
+    let leader = cluster.leader().await;
+    let absent_follower = find_follower(&cluster).await;
     let term = cluster.view(leader.as_str()).leadership.term;
     cluster.node(absent_follower).allow_elections(Candidacy::Forbidden);
     cluster.isolate(absent_follower);

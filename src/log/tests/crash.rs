@@ -404,7 +404,8 @@ fn a_flipped_byte_is_found_or_changes_nothing() {
     let shorter_image = shorter_backend.bytes();
     drop(log_file);
     let content_without_last_step = content_of_image(dir.path(), shorter_image).expect("opens");
-    let (mut detected_count, mut lost_write_count) = (0, 0);
+    let mut detected_count = 0;
+    let mut lost_write_count = 0;
     for offset in test_offsets(closed_image.len()) {
         let bit = 1 << (offset % 8);
         let mut corrupted_image = closed_image.clone();

@@ -66,7 +66,8 @@ async fn every_start_rewrites_and_syncs_the_log_file() {
     fill_log(dir.path(), 3).await;
     let path = dir.path().join(LOG_FILE);
     let current_inode = || path.metadata().expect("is there").ino();
-    let (inode_before, bytes) = (current_inode(), std::fs::read(&path).expect("reads"));
+    let inode_before = current_inode();
+    let bytes = std::fs::read(&path).expect("reads");
     let old_file = std::fs::File::open(&path).expect("opens");
     // Simulate the unfinished copy that a power loss during a start leaves behind.
     std::fs::write(dir.path().join(TEMP_LOG_COPY_FILE), "half of a lo").expect("writes");
@@ -195,7 +196,8 @@ impl StorageBackend for FillableDisk {
 #[tokio::test]
 async fn a_full_disk_stops_acknowledging_for_good_and_loses_nothing() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let (halt, is_full) = (HaltSignal::new(), Arc::new(AtomicBool::new(false)));
+    let halt = HaltSignal::new();
+    let is_full = Arc::new(AtomicBool::new(false));
     let backend_is_full = is_full.clone();
     let (log_file, loaded_log) = LogFile::open_with(dir.path(), &identity("n1"), move |builder, path| {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;

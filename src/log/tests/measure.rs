@@ -72,7 +72,8 @@ fn cpu_time() -> Duration {
 async fn measure_idle_cpu_and_restart_time() {
     for (label, config) in [("default", LogConfig::DEFAULT), ("fast", LogConfig::FAST)] {
         let cluster = LogTestCluster::with_voters(&["n1", "n2", "n3"], config).await;
-        let (started_at, cpu_time_before) = (Instant::now(), cpu_time());
+        let started_at = Instant::now();
+        let cpu_time_before = cpu_time();
         tokio::time::sleep(Duration::from_secs(10)).await;
         let cpu_share = (cpu_time() - cpu_time_before).as_secs_f64() / started_at.elapsed().as_secs_f64() / 3.0;
         println!("{label}: {:.2} % of a core per node at rest", cpu_share * 100.0);

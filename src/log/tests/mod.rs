@@ -118,8 +118,9 @@ impl Transport for InMemoryTransport {
     ) -> Result<Bytes, TransportError> {
         self.network.sent_requests.lock().expect("lock").insert((self.from.clone(), kind));
         let node = self.network.nodes.lock().expect("lock").get(peer).cloned();
-        let Some(node) = node.filter(|_| self.can_reach(peer)) else {
-            return Err(TransportError::NotSent("cut".to_owned()));
+        let node = match node {
+            Some(node) if self.can_reach(peer) => node,
+            Some(_) | None => return Err(TransportError::NotSent("cut".to_owned())),
         };
         let stall_index = self.network.stall_indexes.lock().expect("lock").get(peer).copied();
         let last_index = node.inner.store.position().last.map_or(0, |id| id.index);

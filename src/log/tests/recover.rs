@@ -26,7 +26,8 @@ async fn recovery_fails_without_the_snapshot_of_the_purged_entries() {
     wait_until("a purge", || metrics.borrow().purged.is_some()).await;
     cluster.stop("n1").await;
     drop(n1);
-    let (path, moved_path) = (cluster.path("n1").join(SNAPSHOT_FILE), cluster.path("n1").join("aside"));
+    let path = cluster.path("n1").join(SNAPSHOT_FILE);
+    let moved_path = cluster.path("n1").join("aside");
     std::fs::rename(&path, &moved_path).expect("renames");
     let recovery_error = SingleNodeRecovery::prepare(&cluster.path("n1"), &identity("n1"), node("n1")).err();
     assert!(matches!(recovery_error, Some(LogError::Corrupt { .. })), "{recovery_error:?}");

@@ -177,7 +177,8 @@ async fn followers_detect_a_leader_of_the_same_term_that_lost_its_last_entries()
     // The next entry counts as committed, because both followers store it. But the leader never learns that, since
     // their answers are lost.
     *cluster.network.drops_append_responses.lock().expect("lock") = true;
-    let (last_index_before, leader_log) = (cluster.view(&follower).leadership.last_log_index, cluster.node(&leader));
+    let last_index_before = cluster.view(&follower).leadership.last_log_index;
+    let leader_log = cluster.node(&leader);
     let proposal_task = tokio::spawn(async move { leader_log.propose(marker_command("the tail")).await });
     let last_index_of = |name| cluster.view(name).leadership.last_log_index;
     wait_until("the tail at the others", || {
@@ -206,7 +207,8 @@ async fn a_restarted_leader_neither_leads_nor_replicates_before_admission() {
     let log = cluster.node(&leader);
     let metrics = log.inner.raft.metrics();
     wait_until("its old place", || metrics.borrow().current_leader == Some(metrics.borrow().id)).await;
-    let (term, last_index) = (metrics.borrow().current_term, metrics.borrow().last_log_index);
+    let term = metrics.borrow().current_term;
+    let last_index = metrics.borrow().last_log_index;
     tokio::time::sleep(TEST_CONFIG.election_max * 2).await;
     assert_eq!(log.leadership().leader, None);
     assert_eq!(log.propose_as_leader(term, marker_command("x")).await, Err(ProposeError::NoLeader));

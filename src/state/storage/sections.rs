@@ -345,7 +345,8 @@ mod tests {
             ("files", format!(r#"{{"fits":{{"Resource/db":{{"n1":{file_report}}}}},"primaries":{{"db":{primary}}}}}"#)),
         ];
         let section = |(name, json): (&str, String)| (name.to_owned(), Section { level: 3, json: json.into() });
-        let (sections, mut state) = (JsonSections(stored_sections.map(section).into()), State::default());
+        let sections = JsonSections(stored_sections.map(section).into());
+        let mut state = State::default();
         sections.clone().restore_into_state(&mut state).unwrap();
         assert!(state.sessions.get(&Digest::default(), 8).is_some_and(|session| session.may_act));
         assert_eq!(JsonSections::from_state(&state), sections);

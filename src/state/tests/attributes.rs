@@ -6,7 +6,8 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 fn set_primary_command(node: &str) -> Command {
-    let (boot, name) = (incarnation(node, 1, 1).boot, "primary".into());
+    let boot = incarnation(node, 1, 1).boot;
+    let name = "primary".into();
     Command::SetClusterAttribute { node: node.into(), boot, name, value: Some(node.into()) }
 }
 
@@ -22,7 +23,8 @@ fn an_attribute_of_the_cluster_outlives_its_writer_which_cannot_change_it_any_mo
     fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert_eq!(fixture.state.cluster_attributes["primary"], "n3");
     fixture.apply_ok(set_primary_command("n2"));
-    let (node, boot) = ("n3".into(), Some(incarnation("n3", 1, 1).boot));
+    let node = "n3".into();
+    let boot = Some(incarnation("n3", 1, 1).boot);
     assert!(
         fixture
             .try_apply(Command::SetAttribute { node, boot, name: "master-db".into(), value: Some("1".into()) })

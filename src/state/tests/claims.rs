@@ -180,7 +180,8 @@ fn only_the_holder_releases_a_claim_and_only_while_stopping() {
     fixture.run("db@n1");
     assert!(matches!(fixture.release("db@n1"), Err(Refusal::WrongPhase { .. })));
     fixture.advance("db@n1", Phase::Stopping).unwrap();
-    let (db_key, epoch) = (claim_key("db@n1"), fixture.claim_at("db@n1").epoch);
+    let db_key = claim_key("db@n1");
+    let epoch = fixture.claim_at("db@n1").epoch;
     let release_command = |epoch, incarnation| Command::Release { key: claim_key("db@n1"), epoch, incarnation };
     let claim_holder = incarnation("n1", 1, 1);
     assert!(matches!(
@@ -518,7 +519,8 @@ fn a_resource_inside_another_one_gets_no_claim() {
 fn nothing_is_granted_to_a_remote_node_and_it_never_joins() {
     let mut fixture = StateFixture::new();
     let node = fixture.manifests.spec.nodes.get_mut("n3").unwrap();
-    (node.role, node.connection) = (NodeRole::Remote, Some("web".into()));
+    node.role = NodeRole::Remote;
+    node.connection = Some("web".into());
     fixture.push("2");
     fixture.probe_all();
     fixture.add_assignment("db@n3", Role::Started);
@@ -560,7 +562,8 @@ fn a_stop_is_refused_if_a_dependent_was_granted_after_it_was_decided() {
         let seen_index = fixture.state.index;
         fixture.assign_after("web@n1", Role::Started, vec![db_is_running.clone()], Vec::new());
         fixture.claim("web@n1").unwrap();
-        let (epoch, incarnation) = (fixture.claim_at("db@n1").epoch, incarnation("n1", 1, 1));
+        let epoch = fixture.claim_at("db@n1").epoch;
+        let incarnation = incarnation("n1", 1, 1);
         let advance_command = |seen_index| Command::AdvanceIfCurrent {
             key: claim_key("db@n1"),
             epoch,
@@ -587,7 +590,8 @@ fn a_stop_that_was_decided_before_the_claim_changed_is_refused() {
     fixture.state.feature_level = FEATURE_LEVEL;
     let seen_index = fixture.state.index;
     fixture.run("db@n1");
-    let (epoch, incarnation) = (fixture.claim_at("db@n1").epoch, incarnation("n1", 1, 1));
+    let epoch = fixture.claim_at("db@n1").epoch;
+    let incarnation = incarnation("n1", 1, 1);
     let next_phase = Phase::Stopping;
     let stop_command = |seen_index| Command::AdvanceIfCurrent {
         key: claim_key("db@n1"),
@@ -609,7 +613,8 @@ fn failures_found_during_maintenance_are_cleared_when_it_ends() {
     fixture.run("web@n2");
     fixture.monitor("web@n2", MonitorResult::Stopped).unwrap();
     fixture.tick(1_000);
-    let (scope, kind) = (OverrideScope::Cluster, OverrideKind::Maintenance);
+    let scope = OverrideScope::Cluster;
+    let kind = OverrideKind::Maintenance;
     fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
     fixture.monitor("db@n1", MonitorResult::Stopped).unwrap();
     assert!(fixture.claim_at("db@n1").failure.is_some());

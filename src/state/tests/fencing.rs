@@ -147,7 +147,8 @@ fn a_restarted_daemon_of_the_victim_stays_joining_and_is_fenced_by_the_result() 
 #[test]
 fn an_operator_may_have_an_online_node_fenced() {
     let mut fixture = StateFixture::new();
-    let (by, reason) = ("ann".to_owned(), "smoke".to_owned());
+    let by = "ann".to_owned();
+    let reason = "smoke".to_owned();
     let scope = OverrideScope::Node("n3".into());
     fixture.apply_ok(Command::SetOverride { scope, kind: OverrideKind::Fence, by, reason, expires_ms: None });
     let attempt = fixture.fence("n3", "n1");
@@ -159,7 +160,8 @@ fn an_operator_may_have_an_online_node_fenced() {
 #[test]
 fn a_fence_request_ends_with_the_boot_that_it_names() {
     let mut fixture = StateFixture::new();
-    let (by, reason) = ("ann".to_owned(), "smoke".to_owned());
+    let by = "ann".to_owned();
+    let reason = "smoke".to_owned();
     let scope = OverrideScope::Node("n3".into());
     fixture.apply_ok(Command::SetOverride { scope, kind: OverrideKind::Fence, by, reason, expires_ms: None });
     fixture.apply_ok(StateFixture::join_command("n3", 1, 2));
@@ -265,7 +267,8 @@ fn a_node_that_is_fenced_too_often_stays_off() {
 fn a_failed_fence_test_is_not_repeated() {
     for outcome in [FenceOutcome::Failed("no answer".into()), FenceOutcome::Unknown("lost".into())] {
         let mut fixture = StateFixture::new();
-        let (by, reason) = ("ann".to_owned(), String::new());
+        let by = "ann".to_owned();
+        let reason = String::new();
         let kind = OverrideKind::TestFence { level: 0 };
         fixture.apply_ok(Command::SetOverride {
             scope: OverrideScope::Node("n3".into()),
@@ -279,7 +282,8 @@ fn a_failed_fence_test_is_not_repeated() {
         fixture.report_fence_result(attempt, outcome).unwrap();
         assert!(fixture.state.overrides.is_empty() && fixture.state.fence_request_reason(&"n3".into()).is_none());
         let suspicion = fixture.state.nodes["n3"].suspicion.clone().unwrap();
-        let (node, boot) = ("n3".into(), fixture.state.nodes["n3"].incarnation.boot.clone());
+        let node = "n3".into();
+        let boot = fixture.state.nodes["n3"].incarnation.boot.clone();
         fixture.apply_ok(Command::ClearSuspicion { leader: fixture.leader(), node, boot, number: suspicion.number });
         assert_eq!(fixture.membership("n3"), Membership::Online);
     }
@@ -288,7 +292,9 @@ fn a_failed_fence_test_is_not_repeated() {
 #[test]
 fn a_fence_request_outlives_a_failed_attempt() {
     let mut fixture = StateFixture::new();
-    let (by, reason, kind) = ("ann".to_owned(), String::new(), OverrideKind::Fence);
+    let by = "ann".to_owned();
+    let reason = String::new();
+    let kind = OverrideKind::Fence;
     fixture.apply_ok(Command::SetOverride {
         scope: OverrideScope::Node("n3".into()),
         kind,
@@ -305,7 +311,8 @@ fn a_fence_request_outlives_a_failed_attempt() {
 fn the_reason_for_trusting_a_level_is_stored_and_truncated() {
     let mut fixture = StateFixture::new();
     let digest = State::fencing_level_digest(&fixture.state.nodes["n3"], 0).unwrap();
-    let (by, reason) = ("ann".to_owned(), "pulled the plug".repeat(100));
+    let by = "ann".to_owned();
+    let reason = "pulled the plug".repeat(100);
     fixture.apply_ok(Command::VouchForFencingLevel { node: "n3".into(), level: 0, digest, by, reason });
     let key = FencingLevelVerificationKey { node: "n3".into(), level: 0, digest };
     assert_eq!(fixture.state.verified_fencing_levels[&key].reason.len(), 300, "bounded");
@@ -429,8 +436,8 @@ fn a_device_is_distrusted_if_a_boot_that_it_read_off_is_alive() {
     let attempt = fixture.fence("n3", "n1");
     fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert!(fixture.state.unreliable_fence_devices().is_empty());
-    let (leader, boot) =
-        (fixture.state.leader.clone().unwrap().incarnation, fixture.state.nodes["n3"].incarnation.boot.clone());
+    let leader = fixture.state.leader.clone().unwrap().incarnation;
+    let boot = fixture.state.nodes["n3"].incarnation.boot.clone();
     fixture.apply_ok(Command::FencedBootAlive { leader, node: "n3".into(), boot });
     assert_eq!(fixture.state.unreliable_fence_devices().len(), 1);
     fixture.state.nodes.get_mut("n3").unwrap().incarnation = incarnation("n3", 2, 1);

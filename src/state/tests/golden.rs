@@ -14,7 +14,8 @@ fn format1_sample() -> (Entry, State) {
     let attempt = fixture.fence("n3", "n1");
     fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     let scope = OverrideScope::Resource("db".into());
-    let (by, reason) = ("ann".to_owned(), "a test".to_owned());
+    let by = "ann".to_owned();
+    let reason = "a test".to_owned();
     let kind = OverrideKind::Move { to: "n2".into() };
     fixture.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: Some(5) });
     let commands = vec![
@@ -95,7 +96,8 @@ fn check_stored_format(format: u8, (entry, state): (Entry, State), stored_hex: &
         to_hex(&encode(&state))
     );
     let mut lines = stored_hex.lines();
-    let (stored_entry, stored_state) = (from_hex(lines.next().unwrap()), from_hex(lines.next().unwrap()));
+    let stored_entry = from_hex(lines.next().unwrap());
+    let stored_state = from_hex(lines.next().unwrap());
     // Format 4 adds only commands and sections.
     assert_eq!((stored_entry[0], stored_state[0]), (format, format.min(3)));
     assert_eq!(decode_entry(&stored_entry).unwrap(), entry, "{CHANGED_TYPE_HINT}");
@@ -109,7 +111,8 @@ fn format3_sample() -> (Entry, State) {
     let mut fixture = StateFixture { state, manifests: TestCluster::new(&["n1", "n2", "n3"]) };
     let leader = fixture.leader();
     let boot_of = |fixture: &StateFixture, node: &str| fixture.state.nodes[node].incarnation.boot.clone();
-    let (node, device): (NodeId, DeviceId) = ("n1".into(), "pdu-n2".into());
+    let node = NodeId::from("n1");
+    let device = DeviceId::from("pdu-n2");
     let incarnation = fixture.state.nodes["n1"].incarnation.clone();
     let commands = vec![
         Command::ReportDeviceVerdict {
@@ -150,7 +153,8 @@ fn format4_sample() -> (Entry, State) {
     fixture.apply_ok(super::replicas::accept_loss_command());
     fixture.state.fenced_for_stop.insert("db".into(), "n1".into());
     fixture.state.rollout.found_running.insert("web".into());
-    let (leader, revision) = (fixture.leader(), Revision::from("2"));
+    let leader = fixture.leader();
+    let revision = Revision::from("2");
     let commands = vec![
         super::replicas::accept_loss_command(),
         Command::AllowRejoin { resource: "drbd".into(), node: "n1".into(), by: "ann".into() },

@@ -166,7 +166,8 @@ fn after_recover_neither_disk_replica_counts_as_current() {
     let mut fixture = running_guest_cluster();
     report_disk(&mut fixture, "n1", DiskReport::Created(SizeMib(8))).unwrap();
     // Recover on n2. Its log cannot show whether n1 wrote to the disk while n2 was off.
-    let (nodes_off, by) = (vec!["n1".into(), "n3".into()], "ann".into());
+    let nodes_off = vec!["n1".into(), "n3".into()];
+    let by = "ann".into();
     fixture.apply_ok(Command::Recover { node: "n2".into(), generation: 1, nodes_off, by, reason: "a fire".into() });
     fixture.add_assignment("vm@n2", Role::Started);
     assert!(fixture.claim("vm@n2").is_err());

@@ -103,7 +103,8 @@ fn neither_an_unadmitted_nor_a_dropped_node_can_join() {
     assert!(matches!(fixture.try_apply(StateFixture::join_command("n9", 1, 1)), Err(Refusal::NotAllowed { .. })));
     fixture.suspect("n3");
     let boot = incarnation("n3", 1, 1).boot;
-    let (by, reason) = ("ann".to_owned(), "I pulled the plug".to_owned());
+    let by = "ann".to_owned();
+    let reason = "I pulled the plug".to_owned();
     fixture.apply_ok(Command::ConfirmOff { node: "n3".into(), boot, by, reason });
     assert!(
         matches!(fixture.try_apply(Command::RemoveNode { node: "n3".into() }), Err(Refusal::NotAllowed { .. })),
@@ -242,7 +243,8 @@ fn overrides_are_unique_per_kind_expire_by_ticks_and_need_a_known_scope() {
 fn a_shutdown_ends_with_the_next_join_and_claims_outlive_every_override() {
     let mut fixture = StateFixture::new();
     fixture.run("db@n1");
-    let (by, reason) = ("n1".to_owned(), "down".to_owned());
+    let by = "n1".to_owned();
+    let reason = "down".to_owned();
     let scope = OverrideScope::Node("n1".into());
     fixture.apply_ok(Command::SetOverride { scope, kind: OverrideKind::Shutdown, by, reason, expires_ms: None });
     assert_eq!(fixture.state.claims.len(), 1);
@@ -255,7 +257,8 @@ fn a_long_gap_between_ticks_expires_nothing_and_the_time_never_goes_back() {
     let mut fixture = StateFixture::new();
     let scope = OverrideScope::Node("n1".into());
     let expires_ms = Some(fixture.state.now_ms + 1);
-    let (by, reason) = ("ann".to_owned(), "a test".to_owned());
+    let by = "ann".to_owned();
+    let reason = "a test".to_owned();
     fixture.apply_ok(Command::SetOverride { scope, kind: OverrideKind::Drain, by, reason, expires_ms });
     let before_gap_ms = fixture.state.now_ms;
     fixture.tick(3_600_000);
@@ -291,7 +294,8 @@ fn a_token_admits_one_node_and_the_same_one_again() {
 }
 
 fn put_token(fixture: &mut StateFixture, id: u64) {
-    let (secret_hash, by) = (Digest::of(b"s"), "ann".into());
+    let secret_hash = Digest::of(b"s");
+    let by = "ann".into();
     let token = StoredToken { secret_hash, role: StoredTokenRole::Node, expires_ms: u64::MAX, by, used_by: None };
     fixture.apply_ok(Command::PutToken { id, token });
 }
@@ -317,7 +321,9 @@ fn a_machine_takes_the_place_of_a_dead_one_which_never_comes_back() {
         matches!(fixture.try_apply(free_name_command.clone()), Err(Refusal::NotAllowed { .. })),
         "silence is no proof"
     );
-    let (boot, by, reason) = (incarnation("n3", 1, 1).boot, "ann".to_owned(), "it burnt down".to_owned());
+    let boot = incarnation("n3", 1, 1).boot;
+    let by = "ann".to_owned();
+    let reason = "it burnt down".to_owned();
     fixture.apply_ok(Command::ConfirmOff { node: "n3".into(), boot, by, reason });
     fixture.apply_ok(free_name_command.clone());
     assert_eq!(fixture.try_apply(free_name_command), Err(Refusal::NothingToDo), "once");

@@ -77,8 +77,10 @@ fn operator_move_cluster() -> StateFixture {
     destination_claim.phase = Phase::MigratingFrom;
     fixture.state.claims.insert(claim_key("db@n2"), destination_claim);
     fixture.state.claims.get_mut(&claim_key("db@n1")).unwrap().phase = Phase::MigratingTo;
-    let (by, reason) = ("ann".into(), String::new());
-    let (scope, kind) = (OverrideScope::Resource("db".into()), OverrideKind::Move { to: "n2".into() });
+    let by = "ann".into();
+    let reason = String::new();
+    let scope = OverrideScope::Resource("db".into());
+    let kind = OverrideKind::Move { to: "n2".into() };
     fixture.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: Some(u64::MAX) });
     fixture
 }

@@ -215,7 +215,8 @@ impl StateFixture {
 
     pub fn advance(&mut self, key_text: &str, phase: Phase) -> Result<(), Refusal> {
         let claim = self.claim_at(key_text);
-        let (epoch, incarnation) = (claim.epoch, claim.incarnation.clone());
+        let epoch = claim.epoch;
+        let incarnation = claim.incarnation.clone();
         self.try_apply(Command::Advance { key: claim_key(key_text), epoch, incarnation, to: phase })
     }
 

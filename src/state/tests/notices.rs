@@ -31,8 +31,8 @@ impl StateFixture {
     }
 
     pub fn notified_command(&self, key_text: &str, status: ExecStatus) -> Command {
-        let (claim, (notification_id, notice)) =
-            (self.claim_at(key_text), self.state.notices.iter().next_back().unwrap());
+        let claim = self.claim_at(key_text);
+        let (notification_id, notice) = self.state.notices.iter().next_back().unwrap();
         Command::Notified(CloneNotificationResult {
             notice: *notification_id,
             stage: notice.stage,
@@ -148,7 +148,9 @@ fn lost_stopped_and_unmanaged_instances_are_not_waited_for() {
     );
 
     let scope = OverrideScope::Node("n1".into());
-    let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "disks".to_owned());
+    let kind = OverrideKind::Maintenance;
+    let by = "ann".to_owned();
+    let reason = "disks".to_owned();
     fixture.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: None });
     assert_eq!(fixture.notice_summary(), "Before drbd:1@n2");
     fixture.monitor("drbd:1@n2", MonitorResult::Stopped).unwrap();
@@ -258,14 +260,17 @@ fn a_maintenance_cancels_the_notification_before_a_start() {
     fixture.state.feature_level = STORAGE_FORMAT_3_FEATURE_LEVEL;
     fixture.stop("drbd:1@n2");
     fixture.announce(ActionKind::Start, &["drbd:1@n2"]);
-    let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "disks".to_owned());
+    let kind = OverrideKind::Maintenance;
+    let by = "ann".to_owned();
+    let reason = "disks".to_owned();
     fixture.apply_ok(Command::SetOverride { scope: OverrideScope::Cluster, kind, by, reason, expires_ms: None });
     assert_eq!(fixture.notice_summary(), "");
 }
 
 #[test]
 fn of_a_start_and_a_promotion_announced_together_the_later_one_is_announced_again() {
-    let (start, promotion) = ((ActionKind::Start, "drbd:1@n2"), (ActionKind::Promote, "drbd:0@n1"));
+    let start = (ActionKind::Start, "drbd:1@n2");
+    let promotion = (ActionKind::Promote, "drbd:0@n1");
     let begin_operation = |fixture: &mut StateFixture, (operation, key_text)| match operation {
         ActionKind::Start => fixture.claim(key_text),
         _ => fixture.advance(key_text, Phase::Promoting),

@@ -62,7 +62,8 @@ fn a_new_target_is_pending_and_the_previous_one_gets_a_final_status() {
     fixture.push("4");
     assert_eq!(status_of(&fixture, "3").state, CommitState::Success, "it was healthy, whatever came then");
     // After a rollback, the status of the bad commit is a failure, and the earlier commit is pending again.
-    let (by, reason) = ("ann".to_owned(), "db does not start".to_owned());
+    let by = "ann".to_owned();
+    let reason = "db does not start".to_owned();
     fixture.apply_ok(Command::Rollback { from: "4".into(), by, reason: reason.clone() });
     assert_eq!(
         (status_of(&fixture, "4").state, status_of(&fixture, "3").state),
@@ -168,7 +169,8 @@ proptest! {
                 _ => queue_status_command(&fixture, &revision, states[usize::from(commit_number) % 4], "x"),
             };
             let events = fixture.apply_for_events(command);
-            let (outbox, target) = (&fixture.state.outbox, &fixture.state.target.as_ref().unwrap().revision);
+            let outbox = &fixture.state.outbox;
+            let target = &fixture.state.target.as_ref().unwrap().revision;
             prop_assert!(outbox.statuses.len() <= 8 && outbox.statuses.contains_key(target) && outbox.last_number >= outbox_before.last_number);
             let is_dropped_unsent = |(revision, status): &(&Revision, &CommitStatusEntry)| {
                 status.delivery == StatusDeliveryState::Unsent && !outbox.statuses.contains_key(*revision)

@@ -164,7 +164,8 @@ fn random_command(fixture: &mut StateFixture, rolls: [u16; 5]) -> Command {
                 number: (value_roll % 4) as u64,
             },
             1 => {
-                let (by, reason) = ("ann".to_owned(), "off".to_owned());
+                let by = "ann".to_owned();
+                let reason = "off".to_owned();
                 Command::ConfirmOff { node: node.into(), boot: incarnation_of(node).boot, by, reason }
             }
             2 => Command::Leave { node: node.into(), incarnation: incarnation_of(node) },
@@ -191,8 +192,10 @@ fn random_command(fixture: &mut StateFixture, rolls: [u16; 5]) -> Command {
         24 | 25 => {
             let operation = ACTIONS[variant_roll % ACTIONS.len()];
             let node = key.node.clone();
-            let (incarnation, resource) = (incarnation_of(node.as_str()), key.instance.resource.clone());
-            let (keys, planned) = (vec![key.clone(), super::claim_key(key_text)], vec![(operation, key)]);
+            let incarnation = incarnation_of(node.as_str());
+            let resource = key.instance.resource.clone();
+            let keys = vec![key.clone(), super::claim_key(key_text)];
+            let planned = vec![(operation, key)];
             Command::RequestNotification(CloneNotificationRequest {
                 node,
                 incarnation,

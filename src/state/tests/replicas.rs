@@ -62,7 +62,8 @@ impl StateFixture {
     }
 
     fn begin_maintenance(&mut self, name: &str) {
-        let (scope, kind) = (OverrideScope::Resource(name.into()), OverrideKind::Maintenance);
+        let scope = OverrideScope::Resource(name.into());
+        let kind = OverrideKind::Maintenance;
         self.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
     }
 }
@@ -201,7 +202,8 @@ fn a_primary_that_is_found_after_a_time_outside_git_counts() {
     let mut fixture = replicated_cluster();
     let spec = fixture.manifests.spec.clone();
     fixture.manifests.spec.resources.remove("drbd");
-    (fixture.manifests.spec.clones, fixture.manifests.spec.files) = Default::default();
+    fixture.manifests.spec.clones.clear();
+    fixture.manifests.spec.files = Arc::default();
     fixture.push("3");
     fixture.state.claims.clear();
     fixture.manifests.spec = spec;

@@ -43,7 +43,8 @@ fn two_nodes() -> State {
 /// Like `two_nodes`, but an operator has confirmed that the boot `b` of n2 is off.
 fn with_n2_confirmed_off() -> State {
     let mut state = two_nodes();
-    let (node, boot) = (NodeId::new("n2"), BootId::new("b"));
+    let node = NodeId::new("n2");
+    let boot = BootId::new("b");
     let leader = incarnation("a", 1);
     let suspect_command = Command::Suspect { leader, node: node.clone(), boot: boot.clone(), reason: "silent".into() };
     apply(&mut state, suspect_command).unwrap();

@@ -70,7 +70,8 @@ fn rolled_back_manifests_are_refused_until_their_hold_is_released() {
     fixture.advance_time(DEADLINE);
     fixture.apply_ok(fixture.overdue_command("2"));
     // Push a commit whose manifests differ from the rolled-back ones only in their line numbers.
-    let (kind, name) = (Kind::Resource, "db".to_owned());
+    let kind = Kind::Resource;
+    let name = "db".to_owned();
     let moved_origin = Origin { file: "db.yaml".into(), line: 9, column: 1 };
     fixture.manifests.spec.origins.insert(DocumentRef { kind, name }, moved_origin);
     let (digest, chunks) = spec_to_chunks(&fixture.manifests.spec);
@@ -224,7 +225,8 @@ fn no_new_target_is_accepted_while_changes_are_suspended() {
 fn the_deadline_counts_from_the_push_and_not_from_the_last_tick() {
     let mut fixture = cluster_on_trial(ConfirmedBy::Health);
     fixture.tick(0);
-    let (now_ms, delay_ms) = (fixture.state.now_ms, 29_000);
+    let now_ms = fixture.state.now_ms;
+    let delay_ms = 29_000;
     fixture.manifests.resource_mut("db").priority = 8;
     let (spec, chunks) = spec_to_chunks(&fixture.manifests.spec);
     let chunk_command =

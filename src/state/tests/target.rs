@@ -66,7 +66,8 @@ fn chunks_and_uploads_are_bounded() {
 fn an_assignment_planned_before_a_node_joined_is_refused() {
     let mut fixture = StateFixture::new();
     fixture.run("db@n1");
-    let (leader, seen_index) = (fixture.leader(), fixture.state.index);
+    let leader = fixture.leader();
+    let seen_index = fixture.state.index;
     let unassign_db = vec![AssignmentChange { instance: claim_key("db@n1").instance, to: None }];
     fixture.suspect("n1");
     fixture.apply_ok(StateFixture::join_command("n1", 1, 2));

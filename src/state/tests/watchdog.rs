@@ -220,7 +220,9 @@ impl StateFixture {
 
     fn start_maintenance_at_level(&mut self, scope: OverrideScope, level: u32) {
         self.state.feature_level = level;
-        let (kind, by, reason) = (OverrideKind::Maintenance, "ann".to_owned(), "a switch".to_owned());
+        let kind = OverrideKind::Maintenance;
+        let by = "ann".to_owned();
+        let reason = "a switch".to_owned();
         self.apply_ok(Command::SetOverride { scope, kind, by, reason, expires_ms: None });
     }
 
