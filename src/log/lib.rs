@@ -26,7 +26,8 @@
 //!
 //! Modules:
 //! - `raft` is the handle of the log. `propose` and `membership` add proposals and changes of the members to it.
-//! - `store` is openraft's log storage, which runs `log_file` on its own thread.
+//! - `store` is openraft's log storage, which runs `log_file` on its own thread. `log_record` encodes the records of
+//!   that file.
 //! - `state_machine` has the applied state, and `snapshot` its file.
 //! - `network` sends RPCs over a [`Transport`]. `requests` answers them, after `validate` has checked them.
 //! - `floors` and `admission` detect disks that lost data, and newer generations. `admission_round` decides how long a
@@ -41,6 +42,7 @@ mod elections;
 mod error;
 mod floors;
 mod log_file;
+mod log_record;
 mod membership;
 mod network;
 mod propose;

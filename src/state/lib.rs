@@ -61,10 +61,8 @@ pub use command::{
     AssignedPlacement, AssignmentChange, Command, Entry, FailureKind, FenceDeviceCheckVerdict, FenceOutcome,
     NodeJoinInfo, OperationReport, Precondition, ProbeReport, RequiredInstanceState, STALE_COMMAND_CHECK_FEATURE_LEVEL,
 };
-pub use data::disks::{
-    DiskCommand, DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskReport, DiskUnusableReason, OperatorDiskDecision,
-    OutdatedDiskReplica,
-};
+pub use data::disk_commands::{DiskCommand, DiskReport, OperatorDiskDecision};
+pub use data::disks::{DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskUnusableReason, OutdatedDiskReplica};
 pub use data::file_reports::{
     FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, OutOfDateFileSet,
     resource_placements_of,

@@ -1,6 +1,7 @@
 //! What the cluster knows about data on the nodes: replicas, disks of guests and rendered files.
 
 pub(crate) mod accept_loss;
+pub(crate) mod disk_commands;
 pub(crate) mod disks;
 pub(crate) mod file_reports;
 pub(crate) mod guests;

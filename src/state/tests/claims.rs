@@ -265,32 +265,6 @@ fn an_instance_found_running_gets_a_claim_and_blocks_grants_beyond_the_limit() {
 }
 
 #[test]
-fn a_failed_stop_of_a_found_instance_blocks_and_never_fences() {
-    let mut fixture = StateFixture::new();
-    fixture.apply_ok(fixture.probe_command("db", "n2", MonitorResult::Running));
-    fixture.advance("db@n2", Phase::Stopping).unwrap();
-    fixture.report("db@n2", ActionKind::Stop, 1).unwrap();
-    let failure = fixture.claim_at("db@n2").failure.clone().unwrap();
-    assert!(failure.blocked && !failure.fence);
-    assert!(fixture.state.fence_request_reason(&"n2".into()).is_none());
-}
-
-#[test]
-fn a_failed_stop_keeps_the_claim_and_a_cleanup_lets_it_be_tried_again() {
-    let mut fixture = StateFixture::new();
-    fixture.manifests.resource_mut("db").operations.get_mut(&OpName::Stop).unwrap().on_fail = OnFail::Fence;
-    fixture.push("2");
-    fixture.run("db@n2");
-    fixture.advance("db@n2", Phase::Stopping).unwrap();
-    fixture.report("db@n2", ActionKind::Stop, 1).unwrap();
-    assert!(fixture.claim_at("db@n2").failure.as_ref().unwrap().fence);
-    assert!(fixture.state.fence_request_reason(&"n2".into()).is_some());
-    fixture.apply_ok(Command::ClearFailures { resource: None, node: None, by: "ann".into() });
-    let failure = fixture.claim_at("db@n2").failure.clone().unwrap();
-    assert!(!failure.blocked && !failure.fence, "where fencing is impossible this is the only way on");
-}
-
-#[test]
 fn a_renamed_resource_waits_for_the_old_name() {
     let mut fixture = StateFixture::new();
     fixture.run("db@n1");
@@ -331,88 +305,6 @@ fn limits_are_the_strictest_of_git_and_of_what_runs() {
     fixture.push("3");
     fixture.add_assignment("drbd:2@n3", Role::Unpromoted);
     assert!(matches!(fixture.claim("drbd:2@n3"), Err(Refusal::LimitReached { .. })), "the two were granted as two");
-}
-
-#[test]
-fn failures_follow_on_fail() {
-    for (on_fail, has_expected_effect) in [
-        (
-            OnFail::Block,
-            (|fixture: &StateFixture| fixture.claim_at("db@n1").failure.as_ref().unwrap().blocked)
-                as fn(&StateFixture) -> bool,
-        ),
-        (OnFail::Fence, |fixture| fixture.claim_at("db@n1").failure.as_ref().unwrap().fence),
-        (OnFail::Ignore, |fixture| fixture.claim_at("db@n1").failure.is_none()),
-        (OnFail::Move, |fixture| fixture.state.history[&claim_key("db@n1")].moved),
-        (OnFail::Stop, |fixture| fixture.state.history[&claim_key("db@n1")].stopped),
-        (OnFail::Demote, |fixture| fixture.state.history[&claim_key("db@n1")].demoted),
-        (OnFail::Standby, |fixture| fixture.state.history[&claim_key("db@n1")].standby),
-        (OnFail::Restart, |fixture| fixture.claim_at("db@n1").failure.is_some()),
-    ] {
-        let mut fixture = StateFixture::new();
-        fixture.manifests.resource_mut("db").operations.get_mut(&OpName::Monitor).unwrap().on_fail = on_fail;
-        fixture.push("2");
-        fixture.run("db@n1");
-        fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
-        assert!(has_expected_effect(&fixture), "{on_fail:?}");
-        assert_eq!(fixture.state.history[&claim_key("db@n1")].fail_count, 1, "{on_fail:?}");
-    }
-}
-
-#[test]
-fn an_ignored_promotion_counts_as_done_and_an_ignored_demotion_is_not_believed() {
-    let mut fixture = StateFixture::new();
-    let ignore_failures_settings =
-        OperationSettings { interval: Default::default(), timeout: Default::default(), on_fail: OnFail::Ignore };
-    for op in [OpName::Promote, OpName::Demote] {
-        fixture.manifests.resource_mut("drbd").operations.insert(op, ignore_failures_settings.clone());
-    }
-    fixture.push("2");
-    fixture.run("drbd:0@n1");
-    fixture.add_assignment("drbd:0@n1", Role::Promoted);
-    fixture.advance("drbd:0@n1", Phase::Promoting).unwrap();
-    fixture.report("drbd:0@n1", ActionKind::Promote, 1).unwrap();
-    assert_eq!(
-        (fixture.claim_at("drbd:0@n1").phase, fixture.claim_at("drbd:0@n1").role),
-        (Phase::Running, Role::Promoted)
-    );
-    // The ignored promotion counts as success, so it is not repeated forever. The next monitor sees an instance that is
-    // not promoted, and that is a failure of its own.
-    fixture.monitor("drbd:0@n1", MonitorResult::Running).unwrap();
-    assert!(fixture.claim_at("drbd:0@n1").failure.is_some());
-
-    fixture.stop("drbd:0@n1");
-    fixture.add_assignment("drbd:0@n1", Role::Unpromoted);
-    fixture.probe_all();
-    fixture.run("drbd:0@n1");
-    fixture.add_assignment("drbd:0@n1", Role::Promoted);
-    fixture.advance("drbd:0@n1", Phase::Promoting).unwrap();
-    fixture.report("drbd:0@n1", ActionKind::Promote, 0).unwrap();
-    fixture.advance("drbd:0@n1", Phase::Demoting).unwrap();
-    fixture.report("drbd:0@n1", ActionKind::Demote, 1).unwrap();
-    assert!(fixture.claim_at("drbd:0@n1").failure.is_some() && fixture.claim_at("drbd:0@n1").may_be_promoted());
-}
-
-#[test]
-fn a_resource_that_ran_twice_under_stop_only_stays_stopped_until_a_cleanup() {
-    let mut fixture = StateFixture::new();
-    fixture.state.feature_level = 2;
-    fixture.manifests.resource_mut("db").multiple_active = MultipleActive::StopOnly;
-    fixture.push("2");
-    fixture.run("db@n1");
-    fixture.apply_ok(fixture.probe_command("db", "n2", MonitorResult::Running));
-    assert!(fixture.state.halted.contains("db"));
-    fixture.stop("db@n1");
-    fixture.stop("db@n2");
-    let cleanup_command = |node: Option<&str>| Command::ClearFailures {
-        resource: Some("db".into()),
-        node: node.map(NodeId::from),
-        by: "ann".into(),
-    };
-    fixture.apply_ok(cleanup_command(Some("n1")));
-    assert!(fixture.state.halted.contains("db"), "it ran elsewhere too");
-    fixture.apply_ok(cleanup_command(None));
-    assert!(fixture.state.halted.is_empty());
 }
 
 #[test]
@@ -603,24 +495,4 @@ fn a_stop_that_was_decided_before_the_claim_changed_is_refused() {
     assert_eq!(fixture.try_apply(stop_command(seen_index)), Err(Refusal::StaleObservation));
     let current_index = fixture.state.index;
     assert_eq!(fixture.try_apply(stop_command(current_index)), Ok(()));
-}
-
-#[test]
-fn failures_found_during_maintenance_are_cleared_when_it_ends() {
-    let mut fixture = StateFixture::new();
-    fixture.state.feature_level = FEATURE_LEVEL;
-    fixture.run("db@n1");
-    fixture.run("web@n2");
-    fixture.monitor("web@n2", MonitorResult::Stopped).unwrap();
-    fixture.tick(1_000);
-    let scope = OverrideScope::Cluster;
-    let kind = OverrideKind::Maintenance;
-    fixture.apply_ok(Command::SetOverride { scope, kind, by: "ann".into(), reason: String::new(), expires_ms: None });
-    fixture.monitor("db@n1", MonitorResult::Stopped).unwrap();
-    assert!(fixture.claim_at("db@n1").failure.is_some());
-    let id = *fixture.state.overrides.keys().next().unwrap();
-    fixture.apply_ok(Command::ClearOverride { id, by: "ann".into() });
-    assert_eq!(fixture.claim_at("db@n1").failure, None, "the next monitor tells");
-    assert!(!fixture.state.history.contains_key(&claim_key("db@n1")));
-    assert!(fixture.claim_at("web@n2").failure.is_some(), "it failed before");
 }

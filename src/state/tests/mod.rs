@@ -5,6 +5,7 @@ mod alarms;
 mod attributes;
 mod claims;
 mod export;
+mod failures;
 mod fencing;
 mod golden;
 mod guests;
