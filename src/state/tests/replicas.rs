@@ -150,6 +150,132 @@ fn an_accepted_loss_keeps_the_data_of_an_earlier_primary_that_has_not_rejoined()
     }
 }
 
+/// Like [`give_promote_if`], but the resource may also run on n3.
+fn give_promote_if_on_all_nodes(spec: &mut Spec, resource: &str) {
+    give_promote_if(spec, resource);
+    for file_set in Arc::make_mut(&mut spec.files).sets.values_mut() {
+        file_set.eligible_nodes.insert("n3".into(), Vec::new());
+    }
+}
+
+/// A cluster that follows commit `3`, in which n2 took over `drbd` from the fenced n1. n1 has not rejoined.
+fn cluster_with_earlier_primary() -> StateFixture {
+    let mut fixture = replicated_cluster();
+    give_promote_if_on_all_nodes(&mut fixture.manifests.spec, "drbd");
+    fixture.push("3");
+    fixture.fence_off("n1");
+    fixture.promote("drbd:1@n2");
+    assert_eq!(fixture.earlier_primaries("drbd"), ["n1"]);
+    fixture
+}
+
+impl StateFixture {
+    fn promote(&mut self, key_text: &str) {
+        self.add_assignment(key_text, Role::Promoted);
+        self.advance(key_text, Phase::Promoting).unwrap();
+        self.report(key_text, ActionKind::Promote, 0).unwrap();
+    }
+
+    fn earlier_primaries(&self, resource: &str) -> Vec<&str> {
+        self.state.primaries[resource].earlier_primaries.iter().map(NodeId::as_str).collect()
+    }
+
+    /// Pushes commit `4`, which renames the clone `ms` to `ms2` and its resource `drbd` to `drbd2`.
+    fn push_renamed_clone_and_resource(&mut self) {
+        self.rename("drbd", "drbd2");
+        give_promote_if_on_all_nodes(&mut self.manifests.spec, "drbd2");
+        self.push_renamed_clone();
+    }
+
+    /// Pushes commit `4`, which renames the clone `ms` to `ms2`.
+    fn push_renamed_clone(&mut self) {
+        let clone = self.manifests.spec.clones.remove("ms").unwrap();
+        self.manifests.spec.clones.insert("ms2".into(), clone);
+        self.push("4");
+    }
+
+    /// Stops the primary on n2 under its old name, and starts and promotes it there under the new one.
+    fn restart_primary_as(&mut self, old_name: &str, new_name: &str) {
+        self.stop(&format!("{old_name}:1@n2"));
+        for node in ["n2", "n3"] {
+            self.apply_ok(self.probe_command(new_name, node, MonitorResult::Stopped));
+        }
+        self.run(&format!("{new_name}:1@n2"));
+        self.promote(&format!("{new_name}:1@n2"));
+    }
+
+    fn roll_back_from(&mut self, revision: &str) {
+        self.apply_ok(Command::Rollback { from: revision.into(), by: "ann".into(), reason: String::new() });
+    }
+
+    /// Fences the primary n2 and accepts the loss on n3. Checks that n1 and n2 then keep their data.
+    #[track_caller]
+    fn assert_accepted_loss_protects_both_primaries(&mut self, resource: &str) {
+        self.fence_off("n2");
+        self.apply_ok(Command::AcceptLoss {
+            resource: resource.into(),
+            node: "n3".into(),
+            by: "ann".into(),
+            reason: "a fire".into(),
+        });
+        for node in ["n1", "n2"] {
+            assert!(
+                self.state.has_replica_diverged(self.state.spec().unwrap(), &resource.into(), &node.into()),
+                "{node}"
+            );
+        }
+    }
+}
+
+#[test]
+fn earlier_primaries_survive_a_rename_of_the_clone() {
+    let mut fixture = cluster_with_earlier_primary();
+    fixture.push_renamed_clone();
+    assert_eq!(fixture.earlier_primaries("drbd"), ["n1"]);
+    fixture.assert_accepted_loss_protects_both_primaries("drbd");
+}
+
+#[test]
+fn earlier_primaries_follow_a_rename_of_the_cloned_resource() {
+    for is_promoted_under_new_name in [false, true] {
+        let mut fixture = cluster_with_earlier_primary();
+        fixture.push_renamed_clone_and_resource();
+        if is_promoted_under_new_name {
+            fixture.restart_primary_as("drbd", "drbd2");
+        }
+        assert!(!fixture.state.primaries.contains_key("drbd"));
+        assert_eq!(fixture.earlier_primaries("drbd2"), ["n1"]);
+        fixture.assert_accepted_loss_protects_both_primaries("drbd2");
+    }
+}
+
+#[test]
+fn earlier_primaries_follow_the_rollback_of_a_rename() {
+    for is_promoted_under_new_name in [false, true] {
+        let mut fixture = cluster_with_earlier_primary();
+        fixture.apply_ok(Command::TargetTookEffect { leader: fixture.leader(), revision: "3".into() });
+        fixture.push_renamed_clone_and_resource();
+        if is_promoted_under_new_name {
+            fixture.restart_primary_as("drbd", "drbd2");
+        }
+        fixture.roll_back_from("4");
+        assert!(!fixture.state.primaries.contains_key("drbd2"));
+        assert_eq!(fixture.earlier_primaries("drbd"), ["n1"]);
+        fixture.assert_accepted_loss_protects_both_primaries("drbd");
+    }
+}
+
+#[test]
+fn earlier_primaries_survive_a_rollback_to_a_commit_without_promote_if() {
+    let mut fixture = cluster_with_earlier_primary();
+    fixture.roll_back_from("3");
+    assert!(!fixture.state.spec().unwrap().files.has_promote_if(&"drbd".into()));
+    assert_eq!(fixture.earlier_primaries("drbd"), ["n1"]);
+    fixture.apply_ok(Command::AllowRolledBackCommit { revision: "3".into(), by: "ann".into() });
+    fixture.push("4");
+    fixture.assert_accepted_loss_protects_both_primaries("drbd");
+}
+
 #[test]
 fn the_primary_record_follows_a_rename_unless_the_parameters_change_too() {
     let mut fixture = replicated_cluster();
