@@ -1,13 +1,12 @@
 //! The entry points of the fuzzers, one function per kind of untrusted input: manifests, CIBs, agent metadata, request
 //! bodies, log entries, snapshots.
 //!
-//! Input → output: any bytes → nothing. A panic, an abort or a long run time is a fault. The programs in `fuzz/` (`make
-//! fuzz`) call these functions. The tests here replay the stored corpus with every `make test`.
+//! Each function takes arbitrary bytes and returns nothing. A panic, an abort or a long run time is a bug. The programs
+//! in `fuzz/` (`make fuzz`) call these functions. The tests here replay the stored corpus with every `make test`.
 //!
-//! Invariants checked besides: a value that was decoded, encoded and decoded again is the same; a refused command
-//! changes nothing but alarms.
+//! The functions also check that a decoded value is the same after it was encoded and decoded again.
 //!
-//! Deliberately absent: TLS and HTTP, which rustls and hyper parse.
+//! TLS and HTTP are not fuzzed, because rustls and hyper parse them.
 
 use crate::api::types::{
     CheckRequest, FenceRequest, OperateRequest, PushRequest, ShimCall, ShutdownRequest, TokenRequest,
@@ -35,9 +34,9 @@ const FILE_SEPARATOR: &str = "\n=== next file\n";
 /// Loads manifest files. The line `=== next file` separates them in the input.
 pub fn manifests(bytes: &[u8]) {
     let files = split_by(bytes, FILE_SEPARATOR.as_bytes());
-    let source_file =
+    let to_source_file =
         |(index, part): (usize, &[u8])| SourceFile { path: format!("{index}.yaml"), bytes: part.to_vec() };
-    let files: Vec<SourceFile> = files.into_iter().enumerate().map(source_file).collect();
+    let files: Vec<SourceFile> = files.into_iter().enumerate().map(to_source_file).collect();
     let catalogue = AgentCatalogue::default();
     let _ = manifest::referenced_agents(&files);
     for purpose in [Purpose::Run, Purpose::Plan] {
@@ -98,7 +97,8 @@ pub fn bodies(bytes: &[u8]) {
                 assert_eq!(text.parse::<JoinToken>().ok(), Some(token), "a token is read as it was written");
             }
         }
-        // A heartbeat with a valid signature: only a member can send it, not a stranger.
+        // Sign the input before decoding it, so that it passes the signature check and reaches the parser. In a real
+        // cluster only a member can send such a heartbeat.
         b'h' => drop(HeartbeatCodec::new("fuzz", &[7; 32]).sign_and_decode(body)),
         b'r' => log::decode_requests(body),
         b'y' => {
@@ -114,11 +114,13 @@ pub fn bodies(bytes: &[u8]) {
 /// Applies log entries to a state, one after the other. Each entry follows its length, a 16-bit big-endian number.
 pub fn entries(bytes: &[u8]) {
     let mut state = sample_state();
-    let mut rest = bytes;
-    while let Some(([a, b], remaining)) = rest.split_first_chunk().map(|(length, remaining)| (*length, remaining)) {
-        let length = usize::from(u16::from_be_bytes([a, b])).min(remaining.len());
-        let (entry, next) = remaining.split_at(length);
-        rest = next;
+    let mut unread_bytes = bytes;
+    while let Some(([high_byte, low_byte], remaining)) =
+        unread_bytes.split_first_chunk().map(|(length, remaining)| (*length, remaining))
+    {
+        let length = usize::from(u16::from_be_bytes([high_byte, low_byte])).min(remaining.len());
+        let (entry, following_bytes) = remaining.split_at(length);
+        unread_bytes = following_bytes;
         let Ok(entry) = snapshot::decode_entry(entry) else { continue };
         assert_eq!(snapshot::decode_entry(&snapshot::encode_entry(&entry)), Ok(entry.clone()), "an entry changes");
         let index = LogIndex(state.index.0.saturating_add(1));
@@ -168,8 +170,10 @@ fn assert_snapshot_round_trips(state: &State) {
 fn plan_if_small(spec: &Spec, state: &State) {
     let instance_count =
         spec.clones.values().map(|clone| clone.max.unwrap_or(0) as usize).fold(0, usize::saturating_add);
-    let sizes = [spec.resources.len(), spec.nodes.len(), instance_count, state.nodes.len(), state.claims.len()];
-    if sizes.into_iter().any(|size| size > MAX_PLANNED_OBJECTS) || state.assignment.len() > MAX_PLANNED_OBJECTS {
+    let object_counts = [spec.resources.len(), spec.nodes.len(), instance_count, state.nodes.len(), state.claims.len()];
+    if object_counts.into_iter().any(|count| count > MAX_PLANNED_OBJECTS)
+        || state.assignment.len() > MAX_PLANNED_OBJECTS
+    {
         return;
     }
     let _ = plan::assign(spec, state);
@@ -183,12 +187,12 @@ fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 fn split_by<'a>(bytes: &'a [u8], separator: &[u8]) -> Vec<&'a [u8]> {
     let mut parts = Vec::new();
-    let mut rest = bytes;
-    while let Some(index) = rest.windows(separator.len()).position(|window| window == separator) {
-        parts.push(&rest[..index]);
-        rest = &rest[index + separator.len()..];
+    let mut unread_bytes = bytes;
+    while let Some(index) = unread_bytes.windows(separator.len()).position(|window| window == separator) {
+        parts.push(&unread_bytes[..index]);
+        unread_bytes = &unread_bytes[index + separator.len()..];
     }
-    parts.push(rest);
+    parts.push(unread_bytes);
     parts
 }
 
@@ -225,7 +229,7 @@ mod tests {
     const MAX_RUN_TIME: Duration = Duration::from_secs(10);
 
     /// Runs a fuzz target's function on every file of its stored corpus.
-    fn replay(target: &str, run: fn(&[u8])) {
+    fn replay(target: &str, fuzz_function: fn(&[u8])) {
         let dir = crate::model::testing::repository_path("fuzz/corpus").join(target);
         let mut paths: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
@@ -233,7 +237,7 @@ mod tests {
         for path in paths {
             let bytes = std::fs::read(&path).unwrap();
             let started_at = Instant::now();
-            if std::panic::catch_unwind(|| run(&bytes)).is_err() {
+            if std::panic::catch_unwind(|| fuzz_function(&bytes)).is_err() {
                 panic!("{} makes it panic, see above", path.display());
             }
             assert!(started_at.elapsed() < MAX_RUN_TIME, "{} takes {:?}", path.display(), started_at.elapsed());

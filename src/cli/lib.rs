@@ -171,10 +171,10 @@ fn build_command() -> clap::Command {
 }
 
 fn version(commit: Option<&str>) -> String {
-    let number = env!("CARGO_PKG_VERSION");
+    let version_number = env!("CARGO_PKG_VERSION");
     match commit {
-        Some(commit) => format!("{number} ({commit})"),
-        None => number.to_owned(),
+        Some(commit) => format!("{version_number} ({commit})"),
+        None => version_number.to_owned(),
     }
 }
 

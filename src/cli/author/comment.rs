@@ -152,19 +152,19 @@ async fn post_comment(
     context: &str,
     text: &str,
 ) -> Result<ForgeCommentResult, ForgeError> {
-    let mut attempts = 1;
+    let mut try_count = 1;
     loop {
         let error = match forge.upsert_comment(merge_request_number, context, text).await {
             Ok(result) => return Ok(result),
             Err(error) => error,
         };
         let retry_delay = error.retry_after().unwrap_or(DEFAULT_RETRY_DELAY);
-        if !error.is_transient() || attempts == MAX_POST_TRIES || retry_delay > MAX_RETRY_DELAY {
+        if !error.is_transient() || try_count == MAX_POST_TRIES || retry_delay > MAX_RETRY_DELAY {
             return Err(error);
         }
         term::print_stderr(&format!("{error}; trying again in {} s", retry_delay.as_secs()));
         tokio::time::sleep(retry_delay).await;
-        attempts += 1;
+        try_count += 1;
     }
 }
 
@@ -224,16 +224,16 @@ fn resolve_merge_request(
     };
     // The variables of the CI job describe the forge that runs the job. Ignore them if `--provider` names a different
     // forge.
-    let is_job_of_provider = ci_provider == Some(provider);
-    let job = if is_job_of_provider { CiJob::from_env(provider, env) } else { CiJob::default() };
-    let Some(url) = args.url.clone().or(job.url).or(provider.default_url().map(str::to_owned)) else {
+    let runs_in_ci_of_provider = ci_provider == Some(provider);
+    let ci_job = if runs_in_ci_of_provider { CiJob::from_env(provider, env) } else { CiJob::default() };
+    let Some(url) = args.url.clone().or(ci_job.url).or(provider.default_url().map(str::to_owned)) else {
         return Err(missing_option_error("the forge's address", "--url https://git.example.com"));
     };
-    let Some(project) = args.project.clone().or(job.project) else {
+    let Some(project) = args.project.clone().or(ci_job.project) else {
         return Err(missing_option_error("the project", "--project OWNER/REPOSITORY"));
     };
-    let Some(merge_request) = args.merge_request.or(job.merge_request) else {
-        if is_job_of_provider {
+    let Some(merge_request) = args.merge_request.or(ci_job.merge_request) else {
+        if runs_in_ci_of_provider {
             return Err(CliError::usage("this job does not run for a merge request")
                 .hint("let it run for those alone, or say `--merge-request NUMBER`"));
         }
@@ -372,26 +372,26 @@ mod tests {
 
     #[test]
     fn ci_variables_identify_the_merge_request() {
-        let github = [
+        let github_variables = [
             ("GITHUB_ACTIONS", "true"),
             ("GITHUB_SERVER_URL", "https://github.com"),
             ("GITHUB_REPOSITORY", "ops/cluster"),
             ("GITHUB_REF", "refs/pull/12/merge"),
         ];
         assert_eq!(
-            resolve(&[], &github),
+            resolve(&[], &github_variables),
             Ok(merge_request_ref(Provider::GitHub, "https://github.com", "ops/cluster", 12))
         );
-        assert_eq!(resolve(&["--mr", "7"], &github).map(|request_ref| request_ref.merge_request), Ok(7));
-        let mut gitea = github.to_vec();
-        gitea.extend([("GITEA_ACTIONS", "true")]);
-        gitea[1].1 = "https://git.example.com";
-        gitea[3].1 = "refs/pull/3/head";
+        assert_eq!(resolve(&["--mr", "7"], &github_variables).map(|request_ref| request_ref.merge_request), Ok(7));
+        let mut gitea_variables = github_variables.to_vec();
+        gitea_variables.extend([("GITEA_ACTIONS", "true")]);
+        gitea_variables[1].1 = "https://git.example.com";
+        gitea_variables[3].1 = "refs/pull/3/head";
         assert_eq!(
-            resolve(&[], &gitea),
+            resolve(&[], &gitea_variables),
             Ok(merge_request_ref(Provider::Gitea, "https://git.example.com", "ops/cluster", 3))
         );
-        let gitlab = [
+        let gitlab_variables = [
             ("GITLAB_CI", "true"),
             ("CI_SERVER_URL", "https://gitlab.example.com"),
             ("CI_PROJECT_ID", "815"),
@@ -399,27 +399,31 @@ mod tests {
             ("CI_MERGE_REQUEST_IID", "5"),
         ];
         assert_eq!(
-            resolve(&[], &gitlab),
+            resolve(&[], &gitlab_variables),
             Ok(merge_request_ref(Provider::GitLab, "https://gitlab.example.com", "4711", 5))
         );
         // For another forge the options must name everything, and the variables of this CI job are ignored.
         let options = ["--provider", "gitea", "--url", "https://g", "--project", "a/b", "--merge-request", "1"];
-        assert_eq!(resolve(&options, &gitlab), Ok(merge_request_ref(Provider::Gitea, "https://g", "a/b", 1)));
+        assert_eq!(resolve(&options, &gitlab_variables), Ok(merge_request_ref(Provider::Gitea, "https://g", "a/b", 1)));
     }
 
     #[test]
     fn a_missing_value_hints_at_its_option() {
-        let hint = |argv: &[&str], variables: &[(&str, &str)]| {
+        let hints_for = |argv: &[&str], variables: &[(&str, &str)]| {
             let error = resolve(argv, variables).unwrap_err();
             assert_eq!(error.exit(), Exit::Usage);
             error.hints.join(" ")
         };
-        assert!(hint(&[], &[]).contains("--provider"));
-        assert!(hint(&["--provider", "gitea"], &[]).contains("--url"));
-        assert!(hint(&["--provider", "github"], &[]).contains("--project"));
-        let branch = [("GITHUB_ACTIONS", "true"), ("GITHUB_REPOSITORY", "a/b"), ("GITHUB_REF", "refs/heads/main")];
-        assert!(hint(&[], &branch).contains("--merge-request"));
-        assert!(hint(&["--provider", "gitlab"], &branch).contains("--project"), "another forge's CI says nothing");
+        assert!(hints_for(&[], &[]).contains("--provider"));
+        assert!(hints_for(&["--provider", "gitea"], &[]).contains("--url"));
+        assert!(hints_for(&["--provider", "github"], &[]).contains("--project"));
+        let branch_job_variables =
+            [("GITHUB_ACTIONS", "true"), ("GITHUB_REPOSITORY", "a/b"), ("GITHUB_REF", "refs/heads/main")];
+        assert!(hints_for(&[], &branch_job_variables).contains("--merge-request"));
+        assert!(
+            hints_for(&["--provider", "gitlab"], &branch_job_variables).contains("--project"),
+            "another forge's CI says nothing"
+        );
     }
 
     #[test]
@@ -440,14 +444,15 @@ mod tests {
         assert!(error.contains(&file) && !error.contains("hunter"), "{error}");
     }
 
-    /// A forge that sends these answers in turn. The thread returns the requests: first line and body of each.
+    /// Starts a mock forge that sends one of `responses` for each request. Returns its URL, and a thread that ends with
+    /// the first line and the body of each request.
     fn spawn_mock_forge(
         responses: &'static [&'static str],
     ) -> (String, std::thread::JoinHandle<Vec<(String, String)>>) {
         use std::io::Write;
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
-        let requests = std::thread::spawn(move || {
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server_thread = std::thread::spawn(move || {
             let serve_one = |response: &&str| {
                 let (mut stream, _) = listener.accept().unwrap();
                 let (mut bytes, mut chunk) = (Vec::new(), [0; 4096]);
@@ -457,12 +462,11 @@ mod tests {
                     bytes.extend_from_slice(&chunk[..bytes_read]);
                     let text = String::from_utf8_lossy(&bytes).into_owned();
                     let Some((head, body)) = text.split_once("\r\n\r\n") else { continue };
-                    let length = head
-                        .to_lowercase()
-                        .split("content-length: ")
-                        .nth(1)
-                        .map_or(0, |rest| rest.lines().next().unwrap_or_default().parse::<usize>().unwrap());
-                    if body.len() >= length {
+                    let content_length =
+                        head.to_lowercase().split("content-length: ").nth(1).map_or(0, |header_value| {
+                            header_value.lines().next().unwrap_or_default().parse::<usize>().unwrap()
+                        });
+                    if body.len() >= content_length {
                         stream.write_all(response.as_bytes()).unwrap();
                         return (head.lines().next().unwrap_or_default().to_owned(), body.to_owned());
                     }
@@ -470,17 +474,17 @@ mod tests {
             };
             responses.iter().map(serve_one).collect()
         });
-        (address, requests)
+        (url, server_thread)
     }
 
     fn run_comment(url: &str, dir: &std::path::Path) -> Result<Exit, CliError> {
-        let write = |name: &str, text: &str| {
+        let write_file = |name: &str, text: &str| {
             std::fs::write(dir.join(name), text).unwrap();
             dir.join(name).display().to_string()
         };
-        let (token, plan) = (write("token", "t0ken\n"), write("plan.md", "1 to start\n"));
+        let (token_path, plan_path) = (write_file("token", "t0ken\n"), write_file("plan.md", "1 to start\n"));
         let argv = ["comment", "--provider", "gitea", "--url", url, "--project", "ops/cluster", "--mr", "12"];
-        let argv = argv.iter().copied().chain(["--token-file", &token, "--file", &plan, "--context", "prod"]);
+        let argv = argv.iter().copied().chain(["--token-file", &token_path, "--file", &plan_path, "--context", "prod"]);
         let command_line = CommentCommandLine::try_parse_from(argv).unwrap();
         crate::block_on(run(&command_line.args, &CliContext { data_dir: PathBuf::new() }))
     }
@@ -505,8 +509,9 @@ mod tests {
         assert!(error.render().contains("write:issue"), "{}", error.render());
         requests.join().unwrap();
 
-        const BUSY: &str = "HTTP/1.1 429 Busy\r\nretry-after: 0\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-        let (url, requests) = spawn_mock_forge(&[BUSY, BUSY, BUSY]);
+        const THROTTLED_RESPONSE: &str =
+            "HTTP/1.1 429 Busy\r\nretry-after: 0\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+        let (url, requests) = spawn_mock_forge(&[THROTTLED_RESPONSE, THROTTLED_RESPONSE, THROTTLED_RESPONSE]);
         assert_eq!(run_comment(&url, dir.path()).unwrap_err().exit(), Exit::ResultUnknown);
         requests.join().unwrap();
         assert_eq!(run_comment("nowhere", dir.path()).unwrap_err().exit(), Exit::Usage);

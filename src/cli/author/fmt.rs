@@ -72,12 +72,12 @@ fn count_files_with_result(files: &[FormattedFile], result: FormattedResult) -> 
     files.iter().filter(|file| file.result == result).count()
 }
 
-fn format_stdin(check: bool) -> Result<Exit, CliError> {
+fn format_stdin(is_check_only: bool) -> Result<Exit, CliError> {
     let mut bytes = Vec::new();
     io::stdin().take(MAX_STDIN_BYTES + 1).read_to_end(&mut bytes)?;
     let file = SourceFile { path: "-".to_owned(), bytes };
     match manifest::format_file(&file) {
-        Ok(text) if check => Ok(Exit::from_yes_or_no(text.as_bytes() == file.bytes)),
+        Ok(text) if is_check_only => Ok(Exit::from_yes_or_no(text.as_bytes() == file.bytes)),
         Ok(text) => {
             io::stdout().write_all(text.as_bytes())?;
             Ok(Exit::Ok)
@@ -153,14 +153,14 @@ fn print_results(files: &[FormattedFile]) -> Result<(), CliError> {
 }
 
 fn format_summary(files: &[FormattedFile]) -> String {
-    let labels = [
+    let result_labels = [
         (FormattedResult::Changed, "formatted"),
         (FormattedResult::WouldChange, "to be formatted"),
         (FormattedResult::Unchanged, "as they should be"),
         (FormattedResult::LeftAlone, "left alone"),
     ];
     let mut parts = Vec::new();
-    for (result, label) in labels {
+    for (result, label) in result_labels {
         let count = count_files_with_result(files, result);
         if count > 0 {
             parts.push(format!("{} {label}", term::pluralize(count, "file", "files")));

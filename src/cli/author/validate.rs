@@ -200,7 +200,7 @@ fn relative_to_cwd(
     (files, diagnostics)
 }
 
-fn format_summary(files: usize, cluster_suffix: &str, diagnostics: &[Diagnostic], waived: usize) -> String {
+fn format_summary(file_count: usize, cluster_suffix: &str, diagnostics: &[Diagnostic], waived_count: usize) -> String {
     let mut parts = Vec::new();
     for (severity, noun) in [(Severity::Error, "error"), (Severity::Warning, "warning"), (Severity::Note, "note")] {
         let count = count_with_severity(diagnostics, severity);
@@ -208,10 +208,10 @@ fn format_summary(files: usize, cluster_suffix: &str, diagnostics: &[Diagnostic]
             parts.push(term::pluralize(count, noun, &format!("{noun}s")));
         }
     }
-    let files = term::pluralize(files, "file", "files");
-    let waived = if waived == 0 { String::new() } else { format!(", {waived} waived") };
-    let parts = if parts.is_empty() { "no findings".to_owned() } else { parts.join(", ") };
-    format!("{files}{cluster_suffix}: {parts}{waived}")
+    let files_text = term::pluralize(file_count, "file", "files");
+    let waived_note = if waived_count == 0 { String::new() } else { format!(", {waived_count} waived") };
+    let findings_text = if parts.is_empty() { "no findings".to_owned() } else { parts.join(", ") };
+    format!("{files_text}{cluster_suffix}: {findings_text}{waived_note}")
 }
 
 fn exit_code(diagnostics: &[Diagnostic], deny_warnings: bool) -> Exit {
@@ -239,8 +239,8 @@ mod tests {
         assert_eq!(run(&args(root.join("manifests/nowhere"), false)), Exit::ResultUnknown);
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(run(&args(dir.path().into(), false)), Exit::NegativeResult, "an empty tree");
-        let cluster = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec: {}\n";
-        std::fs::write(dir.path().join("a.yaml"), cluster).unwrap();
+        let cluster_manifest = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec: {}\n";
+        std::fs::write(dir.path().join("a.yaml"), cluster_manifest).unwrap();
         assert_eq!(run(&args(dir.path().into(), false)), Exit::Ok, "no voters is a warning");
         assert_eq!(run(&args(dir.path().into(), true)), Exit::NegativeResult);
     }
@@ -260,19 +260,19 @@ mod tests {
     #[test]
     fn each_cluster_is_checked_and_shared_findings_are_reported_once() {
         let dir = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
+        let write_file = |path: &str, text: &str| {
             let path = dir.path().join(path);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
-        let header = |kind: &str, name: &str| {
+        let document_header = |kind: &str, name: &str| {
             format!("apiVersion: hafen/v1alpha1\nkind: {kind}\nmetadata: {{ name: {name} }}\n")
         };
-        write("base/cluster.yaml", &format!("{}spec: {{}}\n", header("Cluster", "a")));
+        write_file("base/cluster.yaml", &format!("{}spec: {{}}\n", document_header("Cluster", "a")));
         for cluster in ["prod", "test"] {
-            write(
+            write_file(
                 &format!("clusters/{cluster}/o.yaml"),
-                &format!("{}spec: {{ bases: [../../base] }}\n", header("Overlay", cluster)),
+                &format!("{}spec: {{ bases: [../../base] }}\n", document_header("Overlay", cluster)),
             );
         }
         let validate = |path: &Path| {
@@ -281,55 +281,63 @@ mod tests {
                 clusters.map(|(path, tree)| ValidationResult::check(&path, tree, &AgentCatalogue::default())).collect(),
             )
         };
-        let merged = validate(dir.path());
+        let result = validate(dir.path());
         assert_eq!(
-            (merged.files.len(), merged.diagnostics.len()),
+            (result.files.len(), result.diagnostics.len()),
             (3, 1),
             "no voters, once: {:#?}",
-            merged.diagnostics
+            result.diagnostics
         );
         assert_eq!(run(&args(dir.path().into(), false)), Exit::Ok);
-        write("clusters/test/o.yaml", &format!("{}spec: {{ bases: [../../gone] }}\n", header("Overlay", "test")));
+        write_file(
+            "clusters/test/o.yaml",
+            &format!("{}spec: {{ bases: [../../gone] }}\n", document_header("Overlay", "test")),
+        );
         assert_eq!(run(&args(dir.path().into(), false)), Exit::NegativeResult, "one of them is broken");
     }
 
     #[test]
     fn a_file_of_signers_that_does_not_exist_is_named_with_its_line_and_the_next_step() {
         let dir = tempfile::tempdir().unwrap();
-        let cluster = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec:\n  signatures:\n    \
+        let cluster_manifest = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: a }\nspec:\n  signatures:\n    \
                        - paths: [\"**\"]\n      signers:\n        files: [keys/admins]\n";
-        let manifests = dir.path().join("manifests");
-        std::fs::create_dir_all(manifests.join("keys")).unwrap();
-        std::fs::write(manifests.join("a.yaml"), cluster).unwrap();
-        let signers_finding = || {
-            let tree = manifest_dir::scan_manifest_tree(&manifests).unwrap();
-            let diagnostics = ValidationResult::check(&manifests, tree, &AgentCatalogue::default()).diagnostics;
+        let manifests_dir = dir.path().join("manifests");
+        std::fs::create_dir_all(manifests_dir.join("keys")).unwrap();
+        std::fs::write(manifests_dir.join("a.yaml"), cluster_manifest).unwrap();
+        let find_signers_finding = || {
+            let tree = manifest_dir::scan_manifest_tree(&manifests_dir).unwrap();
+            let diagnostics = ValidationResult::check(&manifests_dir, tree, &AgentCatalogue::default()).diagnostics;
             diagnostics.into_iter().find(|diagnostic| diagnostic.message.contains("file of signers"))
         };
-        let position = |diagnostic: &Diagnostic| (diagnostic.severity, diagnostic.line, diagnostic.column);
-        let diagnostic = signers_finding().unwrap();
-        assert_eq!(position(&diagnostic), (Severity::Warning, 8, 17), "this may be a part of a repository");
+        let severity_and_position = |diagnostic: &Diagnostic| (diagnostic.severity, diagnostic.line, diagnostic.column);
+        let diagnostic = find_signers_finding().unwrap();
+        assert_eq!(
+            severity_and_position(&diagnostic),
+            (Severity::Warning, 8, 17),
+            "this may be a part of a repository"
+        );
         assert!(
             diagnostic.file.ends_with("manifests/a.yaml") && diagnostic.message.contains("`keys/admins`"),
             "{diagnostic:?}"
         );
         assert!(diagnostic.help.unwrap().ends_with("then `git add keys/admins`"));
         git2::Repository::init(dir.path()).unwrap();
-        std::fs::write(manifests.join("keys/admins"), "").unwrap();
+        std::fs::write(manifests_dir.join("keys/admins"), "").unwrap();
         assert_eq!(
-            signers_finding().map(|diagnostic| position(&diagnostic)),
+            find_signers_finding().map(|diagnostic| severity_and_position(&diagnostic)),
             Some((Severity::Error, 8, 17)),
             "not at the root"
         );
         std::fs::create_dir(dir.path().join("keys")).unwrap();
         std::fs::write(dir.path().join("keys/admins"), "").unwrap();
-        assert_eq!(signers_finding(), None);
+        assert_eq!(find_signers_finding(), None);
     }
 
     #[test]
     fn paths_are_relative_to_where_the_command_was_run() {
         let file = SourceFile { path: "x.yaml".into(), bytes: Vec::new() };
-        let path = |root: &str| relative_to_cwd(Path::new(root), vec![file.clone()], Vec::new()).0[0].path.clone();
+        let path =
+            |argument: &str| relative_to_cwd(Path::new(argument), vec![file.clone()], Vec::new()).0[0].path.clone();
         // Tests run in the directory of their crate, which has a directory `author`.
         assert_eq!(
             (path("."), path("author"), path("./author/")),

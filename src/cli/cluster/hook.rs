@@ -167,34 +167,34 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
     let mut input = std::io::stdin().lock();
     let mut output = std::io::stdout().lock();
     let request = read_request(&mut input, &mut output).map_err(push_refused_error)?;
-    let reports: Vec<RefUpdateResult> = match validate_ref_updates(&request.updates) {
+    let ref_results: Vec<RefUpdateResult> = match validate_ref_updates(&request.updates) {
         Err(error) => {
             let names = request.updates.iter().map(|update| update.name.clone());
             names.map(|name| RefUpdateResult::Refused { name, reason: error.to_string() }).collect()
         }
         Ok((update, revision)) => {
-            let push = PushRequest {
+            let push_request = PushRequest {
                 revision: revision.to_string(),
                 parent: update.old.as_ref().map(ToString::to_string),
                 options: request.options.clone(),
                 quarantine: None,
             };
-            let answer = client.post::<PushView>("/v1/push", &push).await;
+            let answer = client.post::<PushView>("/v1/push", &push_request).await;
             for warning in answer.iter().flat_map(|view| &view.warnings) {
                 term::print_warning(warning);
             }
             vec![push_result_for_git(&update.name, revision, answer)]
         }
     };
-    write_report(&mut output, &reports).map_err(push_refused_error)?;
+    write_report(&mut output, &ref_results).map_err(push_refused_error)?;
     Ok(Exit::Ok)
 }
 
 /// Converts the daemon's response to the result that `proc-receive` reports to git for the pushed ref.
-fn push_result_for_git(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefUpdateResult {
+fn push_result_for_git(name: &str, revision: &Revision, response: Result<PushView, ClientError>) -> RefUpdateResult {
     let name = name.to_owned();
 
-    let reason = match answer {
+    let reason = match response {
         Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefUpdateResult::Accepted { name },
         Ok(PushView { answer: PushAnswer::Refused, reason, .. }) => reason.unwrap_or_else(|| "refused".to_owned()),
         Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
@@ -251,17 +251,17 @@ mod tests {
             report_result(Ok(push_view(PushAnswer::Refused, Some("another push won")))),
             Err("another push won".into())
         );
-        let refused = ClientError::Refused(ApiError::new(ErrorCode::NoQuorum, "no quorum"));
-        assert_eq!(report_result(Err(refused)), Err("no quorum".into()));
-        let unreachable = ClientError::Unreachable { socket: "/x".into() };
-        assert!(report_result(Err(unreachable)).unwrap_err().contains("systemctl start hafen"));
+        let refusal_error = ClientError::Refused(ApiError::new(ErrorCode::NoQuorum, "no quorum"));
+        assert_eq!(report_result(Err(refusal_error)), Err("no quorum".into()));
+        let unreachable_error = ClientError::Unreachable { socket: "/x".into() };
+        assert!(report_result(Err(unreachable_error)).unwrap_err().contains("systemctl start hafen"));
     }
 
     #[test]
     fn an_unknown_outcome_is_reported_with_the_command_to_check_it() {
-        let timed_out = ClientError::TimedOut { after: std::time::Duration::from_secs(60) };
-        let unknown = ClientError::Refused(ApiError::new(ErrorCode::Unknown, "the outcome is unknown"));
-        for answer in [Ok(push_view(PushAnswer::Unknown, None)), Err(timed_out), Err(unknown)] {
+        let timeout_error = ClientError::TimedOut { after: std::time::Duration::from_secs(60) };
+        let unknown_outcome_error = ClientError::Refused(ApiError::new(ErrorCode::Unknown, "the outcome is unknown"));
+        for answer in [Ok(push_view(PushAnswer::Unknown, None)), Err(timeout_error), Err(unknown_outcome_error)] {
             let reason = report_result(answer).unwrap_err();
             assert!(reason.starts_with("UNKNOWN"), "{reason}");
             assert!(reason.contains("hafen status --revision aaaaaaaaaa"), "{reason}");

@@ -37,18 +37,21 @@ pub fn run(args: &JoinArgs, context: &CliContext) -> Result<Exit, CliError> {
         "-" => std::io::read_to_string(std::io::stdin())?.trim().to_owned(),
         token => token.to_owned(),
     };
-    let outcome = daemon::join(&JoinOptions {
+    let join_result = daemon::join(&JoinOptions {
         data_dir: context.data_dir.clone(),
         token,
         name: args.name.clone(),
         addresses: args.addresses.clone(),
         port: args.listen,
     })?;
-    if let Some(predecessor_note) = &outcome.predecessor_note {
+    if let Some(predecessor_note) = &join_result.predecessor_note {
         term::print_stderr(predecessor_note);
     }
-    if let Some(backup_dir) = &outcome.archive_dir {
-        term::print_stderr(&format!("the data of the earlier join is in {}, and may be deleted", backup_dir.display()));
+    if let Some(archive_dir) = &join_result.archive_dir {
+        term::print_stderr(&format!(
+            "the data of the earlier join is in {}, and may be deleted",
+            archive_dir.display()
+        ));
     }
     warn_if_hostname_differs(&args.name);
     term::print_stderr(&format!("{} may join; next: `systemctl enable --now hafen`", args.name));

@@ -92,7 +92,7 @@ pub async fn sessions(args: &SessionsArgs, context: &CliContext) -> Result<Exit,
 fn format_sessions(sessions: &[SessionView]) -> String {
     let mut rows = vec![["ID", "WHO", "MADE BY", "MAY", "UNTIL"].map(term::dim).to_vec()];
     for session in sessions {
-        let until = match session.link_ends_ms {
+        let expiry_text = match session.link_ends_ms {
             Some(link_ends_ms) => format!("{} (unused link)", term::format_time(link_ends_ms)),
             None => term::format_time(session.ends_ms),
         };
@@ -101,7 +101,7 @@ fn format_sessions(sessions: &[SessionView]) -> String {
             session.author.clone(),
             format!("{} on {}", session.user, session.node),
             session_permission_label(session).to_owned(),
-            until,
+            expiry_text,
         ]);
     }
     term::format_table(&rows)

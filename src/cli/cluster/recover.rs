@@ -68,9 +68,9 @@ fn ask_for_confirmation(args: &RecoverArgs) -> Result<(), CliError> {
     }
     term::print_stderr("This node becomes the only voter. The other nodes can only return by joining again.");
     if !args.off.is_empty() {
-        let off = args.off.join(", ");
+        let off_nodes_text = args.off.join(", ");
         term::print_stderr(&format!(
-            "You state that {off} is powered off. If not, services run twice and data is lost."
+            "You state that {off_nodes_text} is powered off. If not, services run twice and data is lost."
         ));
     }
     term::confirm_by_typing(&expected_input)

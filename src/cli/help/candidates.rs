@@ -29,17 +29,17 @@ pub struct CompletionNames {
     devices: BTreeSet<String>,
 }
 
-/// Attaches completion candidates to every argument that takes the name of a node, resource or device. `source` is
-/// called only when the user completes such an argument.
-pub fn attach_completion_candidates(command: Command, source: fn() -> CompletionNames) -> Command {
+/// Attaches completion candidates to every argument that takes the name of a node, resource or device. `lookup_names`
+/// is called only when the user completes such an argument.
+pub fn attach_completion_candidates(command: Command, lookup_names: fn() -> CompletionNames) -> Command {
     command
-        .mut_args(|arg| with_completion_candidates(arg, source))
-        .mut_subcommands(|subcommand| attach_completion_candidates(subcommand, source))
+        .mut_args(|arg| with_completion_candidates(arg, lookup_names))
+        .mut_subcommands(|subcommand| attach_completion_candidates(subcommand, lookup_names))
 }
 
-fn with_completion_candidates(arg: Arg, source: fn() -> CompletionNames) -> Arg {
+fn with_completion_candidates(arg: Arg, lookup_names: fn() -> CompletionNames) -> Arg {
     let Some(kind) = CompletionNameKind::of(&arg) else { return arg };
-    arg.add(ArgValueCandidates::new(move || source().into_candidates(kind)))
+    arg.add(ArgValueCandidates::new(move || lookup_names().into_candidates(kind)))
 }
 
 /// The kind of object whose name a command-line argument takes.
@@ -100,8 +100,9 @@ fn data_dir(argv: &[OsString], data_dir_from_env: Option<OsString>) -> PathBuf {
 fn names_from_daemon(dir: &Path) -> Option<CompletionNames> {
     let client = Client::new(dir).ok()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    let status = async { tokio::time::timeout(NAME_LOOKUP_TIMEOUT, client.get::<StatusView>("/v1/status", &[])).await };
-    Some(names_from_status(runtime.block_on(status).ok()?.ok()?))
+    let status_request =
+        async { tokio::time::timeout(NAME_LOOKUP_TIMEOUT, client.get::<StatusView>("/v1/status", &[])).await };
+    Some(names_from_status(runtime.block_on(status_request).ok()?.ok()?))
 }
 
 fn names_from_status(status: StatusView) -> CompletionNames {
@@ -148,16 +149,16 @@ mod tests {
     use hafen_api::types::GroupView;
 
     fn names(nodes: &[&str], resources: &[&str], devices: &[&str]) -> CompletionNames {
-        let set = |names: &[&str]| names.iter().map(ToString::to_string).collect();
-        CompletionNames { nodes: set(nodes), resources: set(resources), devices: set(devices) }
+        let to_set = |names: &[&str]| names.iter().map(ToString::to_string).collect();
+        CompletionNames { nodes: to_set(nodes), resources: to_set(resources), devices: to_set(devices) }
     }
 
     fn complete(line: &str) -> Vec<String> {
-        let source = || names(&["n1", "n2", "$(reboot)"], &["db", "web"], &["pdu"]);
+        let lookup_names = || names(&["n1", "n2", "$(reboot)"], &["db", "web"], &["pdu"]);
         let argv: Vec<OsString> = line.split(' ').map(Into::into).collect();
-        let last = argv.len() - 1;
-        let mut command = attach_completion_candidates(crate::build_command(), source);
-        let candidates = clap_complete::engine::complete(&mut command, argv, last, None).unwrap();
+        let last_word_index = argv.len() - 1;
+        let mut command = attach_completion_candidates(crate::build_command(), lookup_names);
+        let candidates = clap_complete::engine::complete(&mut command, argv, last_word_index, None).unwrap();
         let candidates = candidates.iter().map(|candidate| candidate.get_value().to_string_lossy().into_owned());
         candidates.filter(|word| !word.starts_with('-')).collect()
     }
@@ -193,7 +194,7 @@ mod tests {
         assert_eq!(names_from_files(&files), names(&["n1"], &["g"], &[]));
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("a.yaml"), text).unwrap();
-        // `validate` refuses such a link.
+        // `hafen validate` refuses a symbolic link that is named like a manifest. Completion must work all the same.
         std::os::unix::fs::symlink("a.yaml", dir.path().join("b.yaml")).unwrap();
         assert_eq!(names_from_dir(dir.path()), Some(names(&["n1"], &["g"], &[])));
     }

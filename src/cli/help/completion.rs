@@ -38,9 +38,9 @@ pub fn run(args: &CompletionArgs) -> Result<Exit, CliError> {
 fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
     let name = shell.to_string();
     let shells = Shells::builtins();
-    let writer = shells.completer(&name).ok_or_else(|| CliError::usage(format!("no completion for {name}")))?;
+    let completer = shells.completer(&name).ok_or_else(|| CliError::usage(format!("no completion for {name}")))?;
     let mut script = Vec::new();
-    writer.write_registration(COMPLETION_REQUEST_ENV_VAR, "hafen", "hafen", "hafen", &mut script)?;
+    completer.write_registration(COMPLETION_REQUEST_ENV_VAR, "hafen", "hafen", "hafen", &mut script)?;
     if shell == clap_complete::Shell::Zsh {
         script.extend_from_slice(ZSH_AUTOLOAD_CALL.as_bytes());
     }

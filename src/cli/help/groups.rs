@@ -82,14 +82,17 @@ fn position_in_help(name: &str) -> usize {
 fn help_template(command: &Command) -> String {
     let header_style = command.get_styles().get_header();
     let literal_style = command.get_styles().get_literal();
-    let width = commands_in_help_order().map(str::len).max().unwrap_or(0);
+    let name_column_width = commands_in_help_order().map(str::len).max().unwrap_or(0);
     let mut command_list = String::new();
     for (heading, commands) in commands_by_group(command) {
         let _ = writeln!(command_list, "{header_style}{heading}:{header_style:#}");
         for subcommand in commands {
             let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ =
-                writeln!(command_list, "  {literal_style}{:width$}{literal_style:#}  {about}", subcommand.get_name());
+            let _ = writeln!(
+                command_list,
+                "  {literal_style}{:name_column_width$}{literal_style:#}  {about}",
+                subcommand.get_name()
+            );
         }
         command_list.push('\n');
     }
@@ -108,15 +111,15 @@ mod tests {
     #[test]
     fn every_visible_command_is_in_exactly_one_group() {
         let command = crate::Cli::command();
-        let visible: BTreeSet<&str> =
+        let visible_commands: BTreeSet<&str> =
             command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).map(Command::get_name).collect();
-        let listed: Vec<&str> = commands_in_help_order().collect();
+        let listed_commands: Vec<&str> = commands_in_help_order().collect();
         assert_eq!(
-            listed.iter().copied().collect::<BTreeSet<_>>(),
-            visible,
+            listed_commands.iter().copied().collect::<BTreeSet<_>>(),
+            visible_commands,
             "add it to a group in src/cli/help/groups.rs"
         );
-        assert_eq!(listed.len(), visible.len(), "a command is listed twice: {listed:?}");
+        assert_eq!(listed_commands.len(), visible_commands.len(), "a command is listed twice: {listed_commands:?}");
     }
 
     #[test]

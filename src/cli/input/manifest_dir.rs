@@ -282,7 +282,7 @@ mod tests {
     use std::fs;
     use std::os::unix::fs::symlink;
 
-    const WEB: &str = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: web }\n";
+    const WEB_MANIFEST: &str = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: web }\n";
 
     #[test]
     fn only_manifests_are_read_in_order_of_their_names() {
@@ -305,18 +305,18 @@ mod tests {
     fn files_that_look_like_manifests_are_read_or_reported() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("m");
-        let git = git2::Repository::init(dir.path()).unwrap();
+        let repository = git2::Repository::init(dir.path()).unwrap();
         fs::create_dir_all(root.join("more")).unwrap();
         for name in ["more/web.yaml.txt", "web.yaml~", "old.yaml.bak"] {
-            fs::write(root.join(name), WEB).unwrap();
+            fs::write(root.join(name), WEB_MANIFEST).unwrap();
         }
         fs::write(dir.path().join(".gitignore"), "*.bak\nresult\n").unwrap();
         fs::write(root.join("README"), "text").unwrap();
         nix::unistd::mkfifo(&root.join("pipe.yaml"), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        let skipped = |path: &str, reason| SkippedFile { path: path.into(), reason };
+        let skipped_file = |path: &str, reason| SkippedFile { path: path.into(), reason };
         let mut expected = vec![
-            skipped("more/web.yaml.txt", FileSkipReason::WrongName),
-            skipped("pipe.yaml", FileSkipReason::NotRegularFile),
+            skipped_file("more/web.yaml.txt", FileSkipReason::WrongName),
+            skipped_file("pipe.yaml", FileSkipReason::NotRegularFile),
         ];
         assert_eq!(scan_manifest_tree(&root).unwrap().skipped, expected);
         assert!(read_tree(&root).unwrap().is_empty());
@@ -332,17 +332,20 @@ mod tests {
         ] {
             symlink(target, root.join(name)).unwrap();
         }
-        expected.extend(["a.yaml", "away", "folder"].map(|name| skipped(name, FileSkipReason::Symlink)));
+        expected.extend(["a.yaml", "away", "folder"].map(|name| skipped_file(name, FileSkipReason::Symlink)));
         expected.sort();
         assert_eq!(scan_manifest_tree(&root).unwrap().skipped, expected);
         let error = read_tree(&root).unwrap_err().to_string();
         assert!(error.contains("symbolic links are not followed"), "{error}");
         // A file that git tracks is in a push even if a rule ignores it.
-        let mut index = git.index().unwrap();
+        let mut index = repository.index().unwrap();
         index.add_path(Path::new("m/old.yaml.bak")).unwrap();
         index.write().unwrap();
         assert!(
-            scan_manifest_tree(&root).unwrap().skipped.contains(&skipped("old.yaml.bak", FileSkipReason::WrongName))
+            scan_manifest_tree(&root)
+                .unwrap()
+                .skipped
+                .contains(&skipped_file("old.yaml.bak", FileSkipReason::WrongName))
         );
     }
 }

@@ -126,18 +126,18 @@ pub fn load_for_planning(
 /// Reads manifests, and the state of a cluster from a State document.
 fn read_cluster_from_state_file(
     manifests_path: &Path,
-    state: &Path,
+    state_file: &Path,
     now: Option<jiff::Timestamp>,
 ) -> Result<ClusterFromFile, CliError> {
     let files = manifest_dir::read_with_cwd_relative_paths(manifests_path).map_err(CliError::result_unknown)?;
     let mut spec = load_valid_spec(&files, manifests_path, "there is no plan")?;
-    let document = read_state_document(state)?;
+    let document = read_state_document(state_file)?;
     let mut diff = None;
     if let Some(target) = &document.target {
-        for (agent, traits) in &target.agents {
+        for (agent, agent_traits) in &target.agents {
             // The resource agents may not be installed on this machine. Take missing agent metadata from the State
             // document.
-            spec.agents.entry(agent.clone()).or_insert_with(|| traits.clone());
+            spec.agents.entry(agent.clone()).or_insert_with(|| agent_traits.clone());
         }
         let from = Some(target.revision.to_string());
         diff = Some(DiffView { from, ..differences(&target.documents, &manifest::listing(&files)) });

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 
 /// Plans the actions that bring a cluster to its desired placement, as the [`PlanView`] that the daemon would return.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
-    let outcome = hafen_plan::transition(spec, state);
-    let actions = unblocked_actions_in_order(spec, &outcome);
+    let transition = hafen_plan::transition(spec, state);
+    let actions = unblocked_actions_in_order(spec, &transition);
     let mut outages: Vec<OutageView> = actions.iter().filter_map(outage_caused_by).collect();
     outages.dedup();
-    let unplaced = planned::unplaced_instances(spec, state, &outcome.assignment, |name: &str| {
+    let unplaced = planned::unplaced_instances(spec, state, &transition.assignment, |name: &str| {
         manifest_position(spec, Kind::Resource, name)
     });
     PlanView {
@@ -25,21 +25,21 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
         actions,
         outages,
         unplaced,
-        warnings: warnings(&outcome),
+        warnings: warnings(&transition),
         ..PlanView::default()
     }
 }
 
 /// The fencing operations and the actions that are not blocked, in an order in which they can be executed.
-fn unblocked_actions_in_order(spec: &Spec, outcome: &TransitionOutcome) -> Vec<PlannedAction> {
-    let steps: Vec<&SequencedEntry> = outcome.sequence.iter().filter(|step| !is_blocked(outcome, step)).collect();
+fn unblocked_actions_in_order(spec: &Spec, transition: &TransitionOutcome) -> Vec<PlannedAction> {
+    let steps: Vec<&SequencedEntry> = transition.sequence.iter().filter(|step| !is_blocked(transition, step)).collect();
     let position_by_entry: BTreeMap<usize, u32> =
         steps.iter().zip(0..).map(|(step, position)| (step.entry, position)).collect();
     let mut actions = Vec::new();
     for step in steps {
-        let mut action = match action_index(outcome, step) {
-            Some(index) => resource_action(spec, outcome, index),
-            None => fence_action(spec, &outcome.fenced[step.entry]),
+        let mut action = match action_index(transition, step) {
+            Some(index) => resource_action(spec, transition, index),
+            None => fence_action(spec, &transition.fenced[step.entry]),
         };
         action.after = step.after.iter().filter_map(|entry| position_by_entry.get(entry).copied()).collect();
         action.after.sort_unstable();
@@ -50,16 +50,16 @@ fn unblocked_actions_in_order(spec: &Spec, outcome: &TransitionOutcome) -> Vec<P
 
 /// The index of a step in `outcome.actions`. `None` if the step is a fencing operation. `step.entry` counts the fencing
 /// operations first, then the actions.
-fn action_index(outcome: &TransitionOutcome, step: &SequencedEntry) -> Option<usize> {
-    step.entry.checked_sub(outcome.fenced.len())
+fn action_index(transition: &TransitionOutcome, step: &SequencedEntry) -> Option<usize> {
+    step.entry.checked_sub(transition.fenced.len())
 }
 
-fn is_blocked(outcome: &TransitionOutcome, step: &SequencedEntry) -> bool {
-    action_index(outcome, step).is_some_and(|index| outcome.actions[index].blocked)
+fn is_blocked(transition: &TransitionOutcome, step: &SequencedEntry) -> bool {
+    action_index(transition, step).is_some_and(|index| transition.actions[index].blocked)
 }
 
-fn resource_action(spec: &Spec, outcome: &TransitionOutcome, index: usize) -> PlannedAction {
-    let action = &outcome.actions[index];
+fn resource_action(spec: &Spec, transition: &TransitionOutcome, index: usize) -> PlannedAction {
+    let action = &transition.actions[index];
     let moved_from = match (&action.from, &action.to) {
         (Some(from), Some(to)) if from != to => Some(from.to_string()),
         _ => None,
@@ -70,7 +70,7 @@ fn resource_action(spec: &Spec, outcome: &TransitionOutcome, index: usize) -> Pl
         node: node_of_action(action).map(ToString::to_string),
         from: moved_from,
         role: action.to_role,
-        reason: reason_for_action(outcome, index).map(ToString::to_string).unwrap_or_default(),
+        reason: reason_for_action(transition, index).map(ToString::to_string).unwrap_or_default(),
         at: manifest_position(spec, Kind::Resource, resource_name(action)),
         takes: None,
         after: Vec::new(),
@@ -94,9 +94,9 @@ fn fence_action(spec: &Spec, node: &NodeId) -> PlannedAction {
 /// Why an action is planned. Returns the first of these that exists: the reason why the instance is placed on its node,
 /// the reason why an instance of the resource waits, the reason of the action's first step. `Reason::InPlace` is
 /// skipped, because it does not explain a change.
-fn reason_for_action(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
-    let action = &outcome.actions[index];
-    let assignment = &outcome.assignment;
+fn reason_for_action(transition: &TransitionOutcome, index: usize) -> Option<&Reason> {
+    let action = &transition.actions[index];
+    let assignment = &transition.assignment;
     let first_instance = InstanceId { resource: resource_name(action).into(), number: None };
     let instances =
         assignment.placements.range(&first_instance..).take_while(|(id, _)| id.resource == first_instance.resource);
@@ -112,7 +112,7 @@ fn reason_for_action(outcome: &TransitionOutcome, index: usize) -> Option<&Reaso
             return Some(reason);
         }
     }
-    outcome.reasons[index].as_ref().filter(|reason| **reason != Reason::InPlace)
+    transition.reasons[index].as_ref().filter(|reason| **reason != Reason::InPlace)
 }
 
 /// The name of the resource, without the number of the instance.
@@ -143,12 +143,12 @@ fn outage_caused_by(action: &PlannedAction) -> Option<OutageView> {
     })
 }
 
-fn warnings(outcome: &TransitionOutcome) -> Vec<String> {
+fn warnings(transition: &TransitionOutcome) -> Vec<String> {
     let mut warnings = Vec::new();
-    for node in &outcome.unfenced {
+    for node in &transition.unfenced {
         warnings.push(format!("{node} is to be switched on first"));
     }
-    for action in outcome.actions.iter().filter(|action| action.blocked) {
+    for action in transition.actions.iter().filter(|action| action.blocked) {
         let resource = &action.resource;
         let op = op_label(action.op);
         warnings

@@ -59,8 +59,8 @@ async fn follow(client: &Client, after: Option<u64>, format: OutputFormat) -> Re
     let mut buffer: Vec<u8> = Vec::new();
     while let Some(chunk) = stream.chunk().await.map_err(ClientError::Broken)? {
         buffer.extend_from_slice(&chunk);
-        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = buffer.drain(..=end).collect();
+        while let Some(line_end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = buffer.drain(..=line_end).collect();
             let event: EventView = serde_json::from_slice(&line).map_err(|error| {
                 CliError::new(CliErrorKind::Unreachable, format!("an event cannot be read: {error}"))
             })?;

@@ -95,10 +95,10 @@ mod tests {
         let plain = anstream::adapter::strip_str(&format_text(&history)).to_string();
         let lines: Vec<Vec<&str>> =
             plain.lines().map(|line| line.split("  ").map(str::trim).filter(|w| !w.is_empty()).collect()).collect();
-        let (day, ada, subject) = ("2026-05-01", "Ada <ada@example.org>", "web: for the shop");
-        assert_eq!(lines[0], ["3f2a91c0de", day, "target", ada, "signed by ada@example.org", subject]);
-        assert_eq!(lines[1], ["3f2a91c0de", day, "last good", ada, "not signed", subject]);
-        assert_eq!(lines[2], ["3f2a91c0de", day, ada, subject]);
+        let (day, author, subject) = ("2026-05-01", "Ada <ada@example.org>", "web: for the shop");
+        assert_eq!(lines[0], ["3f2a91c0de", day, "target", author, "signed by ada@example.org", subject]);
+        assert_eq!(lines[1], ["3f2a91c0de", day, "last good", author, "not signed", subject]);
+        assert_eq!(lines[2], ["3f2a91c0de", day, author, subject]);
         assert_eq!(format_text(&HistoryView::default()), "nothing was pushed yet\n");
     }
 }

@@ -116,11 +116,19 @@ fn has_blocked_resource(status: &StatusView) -> bool {
 /// target again.
 fn rollback_reason(status: &StatusView, revision: Option<&str>) -> Option<String> {
     let revision_prefix = revision?;
-    let held = status.rollout.held.iter().find(|held| held.revision.starts_with(revision_prefix))?;
-    if status.target.as_ref().is_some_and(|target| target.revision == held.revision) {
+    let rolled_back_commit = status
+        .rollout
+        .held
+        .iter()
+        .find(|rolled_back_commit| rolled_back_commit.revision.starts_with(revision_prefix))?;
+    if status.target.as_ref().is_some_and(|target| target.revision == rolled_back_commit.revision) {
         return None;
     }
-    Some(format!("the cluster returned from {}: {}", short_revision(&held.revision), held.why))
+    Some(format!(
+        "the cluster returned from {}: {}",
+        short_revision(&rolled_back_commit.revision),
+        rolled_back_commit.why
+    ))
 }
 
 /// Describes the first condition that is not met yet. `None` if all conditions hold.
@@ -192,17 +200,18 @@ mod tests {
             describe_unmet_condition(&healthy_status(), &[WaitCondition::Synced, WaitCondition::Healthy], None),
             None
         );
-        let mut busy = healthy_status();
-        busy.resources[0].verdict.verdict = Verdict::Act;
-        busy.resources[0].verdict.reason = "to be started".into();
-        assert_eq!(describe_unmet_condition(&busy, &[WaitCondition::Synced], None).unwrap(), "db (to be started)");
+        let mut status = healthy_status();
+        status.resources[0].verdict.verdict = Verdict::Act;
+        status.resources[0].verdict.reason = "to be started".into();
+        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), "db (to be started)");
     }
 
     #[test]
     fn nothing_is_synced_while_a_node_that_should_be_there_is_not_heard() {
         let mut status = healthy_status();
         for link in &mut status.nodes[1].links {
-            // This is how a link looks just after the start of the answering daemon.
+            // Just after the daemon that reports the status has started, a link counts as up although no heartbeat has
+            // arrived on it.
             (link.up, link.last_heard_ms) = (true, None);
         }
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), "n1 does not hear n2");

@@ -22,9 +22,9 @@ pub struct AckArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    one_shot: ImmediateOperationArgs,
+    operation_args: ImmediateOperationArgs,
 }
 
 pub async fn run(args: &AckArgs, context: &CliContext) -> Result<Exit, CliError> {
-    run_operation(context, Operation::Acknowledge { about: args.about.clone() }, args.one_shot.options()).await
+    run_operation(context, Operation::Acknowledge { about: args.about.clone() }, args.operation_args.options()).await
 }

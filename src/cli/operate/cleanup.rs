@@ -22,10 +22,10 @@ pub struct CleanupArgs {
     #[arg(long, conflicts_with = "resource")]
     all: bool,
     #[command(flatten)]
-    one_shot: ImmediateOperationArgs,
+    operation_args: ImmediateOperationArgs,
 }
 
 pub async fn run(args: &CleanupArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Cleanup { resource: args.resource.clone(), node: args.node.clone() };
-    run_operation(context, operation, args.one_shot.options()).await
+    run_operation(context, operation, args.operation_args.options()).await
 }

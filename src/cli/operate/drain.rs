@@ -47,7 +47,7 @@ pub struct UndrainArgs {
     #[arg(long = "return")]
     return_guests: bool,
     #[command(flatten)]
-    one_shot: ImmediateOperationArgs,
+    operation_args: ImmediateOperationArgs,
 }
 
 pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliError> {
@@ -58,7 +58,7 @@ pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliEr
 
 pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, CliError> {
     let node = &args.node;
-    let options = args.one_shot.options();
+    let options = args.operation_args.options();
     // Find the guests before ending the drain. The search needs the start time of the drain, and the status no longer
     // shows that time once the drain has ended.
     let guests = if args.return_guests { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };

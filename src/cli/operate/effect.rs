@@ -21,13 +21,13 @@ pub struct OperationEffectWaiter<'a> {
     client: &'a Client,
     condition: &'a WaitFor,
     /// Statuses are ignored until the node has applied the log up to this index.
-    index: u64,
+    min_log_index: u64,
     pending_move: Option<PendingMoveOverride<'a>>,
 }
 
 impl<'a> OperationEffectWaiter<'a> {
     pub fn new(client: &'a Client, condition: &'a WaitFor) -> Self {
-        Self { client, condition, index: 0, pending_move: None }
+        Self { client, condition, min_log_index: 0, pending_move: None }
     }
 
     /// Creates a waiter for the effect of an operation, from the daemon's response to that operation.
@@ -37,7 +37,7 @@ impl<'a> OperationEffectWaiter<'a> {
 
     /// Makes the waiter ignore each status until the node has applied the log up to `index`.
     pub fn starting_at_index(self, index: u64) -> Self {
-        Self { index, ..self }
+        Self { min_log_index: index, ..self }
     }
 
     /// If `operation` is a move or a ban, makes the wait fail as soon as the cluster abandons the move.
@@ -52,14 +52,14 @@ impl<'a> OperationEffectWaiter<'a> {
         let mut unplaced_timer = SustainedConditionTimer::new(UNPLACED_RESOURCE_TIMEOUT);
         loop {
             let status: StatusView = self.client.get("/v1/status", &[]).await?;
-            let pending = match self.progress(&status).await? {
+            let pending_reason = match self.progress(&status).await? {
                 Progress::Reached => return Ok(()),
                 Progress::Stuck(reason) => {
                     return Err(CliError::new(CliErrorKind::Failed, reason).hint("`hafen status` shows all of it"));
                 }
-                Progress::Missing(pending) => pending,
+                Progress::Missing(pending_reason) => pending_reason,
             };
-            printer.print(&pending);
+            printer.print(&pending_reason);
             let unplaced_reason = self.condition.without_node(&status);
             if unplaced_timer.has_expired(unplaced_reason.is_some())
                 && let Some(reason) = unplaced_reason
@@ -68,7 +68,7 @@ impl<'a> OperationEffectWaiter<'a> {
                 return Err(error.hint("it starts by itself as soon as a node may run it"));
             }
             if Instant::now() >= deadline {
-                return Err(timeout_error(timeout, &pending));
+                return Err(timeout_error(timeout, &pending_reason));
             }
             tokio::time::sleep(STATUS_POLL_INTERVAL).await;
         }
@@ -76,7 +76,7 @@ impl<'a> OperationEffectWaiter<'a> {
 
     /// Checks the awaited condition against one status. Fails if the status shows that the watched move has failed.
     async fn progress(&self, status: &StatusView) -> Result<Progress, CliError> {
-        if status.index < self.index {
+        if status.index < self.min_log_index {
             return Ok(Progress::Missing("this node has not applied it yet".to_owned()));
         }
         let progress = self.condition.progress(status);
@@ -87,17 +87,18 @@ impl<'a> OperationEffectWaiter<'a> {
             && pending_move.has_ended(status)
             && self.condition.missed_by(status)
         {
-            let events: EventsView = self.client.get("/v1/events", &[("after", self.index.to_string())]).await?;
+            let events: EventsView =
+                self.client.get("/v1/events", &[("after", self.min_log_index.to_string())]).await?;
             return Err(pending_move.failed_move_error(self.condition, status, &events));
         }
         Ok(progress)
     }
 }
 
-/// The error for an operation that did not finish within `timeout`. `pending` says what is still missing.
-pub fn timeout_error(timeout: Duration, pending: &str) -> CliError {
+/// The error for an operation that did not finish within `timeout`. `pending_reason` says what is still missing.
+pub fn timeout_error(timeout: Duration, pending_reason: &str) -> CliError {
     let timeout_text = hafen_model::duration::format(timeout);
-    CliError::new(CliErrorKind::TimedOut, format!("not done after {timeout_text}: {pending}"))
+    CliError::new(CliErrorKind::TimedOut, format!("not done after {timeout_text}: {pending_reason}"))
         .hint("it goes on by itself; `hafen status -w` shows how far it is")
 }
 
@@ -205,8 +206,11 @@ mod tests {
         let mut status = healthy_status();
         let row = &mut status.resources[0];
         (row.phase, row.verdict.reason) = (None, "needs ip, which ann stopped".into());
-        let started = WaitFor::Started { instances: vec!["db".into()] };
-        assert_eq!(started.without_node(&status).as_deref(), Some("db has no node: needs ip, which ann stopped"));
-        assert_eq!(started.without_node(&healthy_status()), None);
+        let start_condition = WaitFor::Started { instances: vec!["db".into()] };
+        assert_eq!(
+            start_condition.without_node(&status).as_deref(),
+            Some("db has no node: needs ip, which ann stopped")
+        );
+        assert_eq!(start_condition.without_node(&healthy_status()), None);
     }
 }

@@ -244,13 +244,13 @@ async fn fence_node(
 
     let Some(attempt) = response.attempt else { return Ok(Exit::Ok) };
     let Some(timeout) = args.wait.timeout() else { return Ok(Exit::Ok) };
-    let started_at = Instant::now();
+    let wait_started_at = Instant::now();
     OperationEffectWaiter::new(&client, &WaitFor::Attempt { attempt }).wait(timeout).await?;
     term::print_stderr(&term::style_success("proven off"));
     if kind == FenceKind::Test
         && let Some(boot) = boot
     {
-        wait_until_rebooted(&client, attempt, node, boot, timeout.saturating_sub(started_at.elapsed())).await?;
+        wait_until_rebooted(&client, attempt, node, boot, timeout.saturating_sub(wait_started_at.elapsed())).await?;
     }
     Ok(Exit::Ok)
 }
@@ -374,16 +374,20 @@ mod tests {
 
     #[test]
     fn a_check_shows_the_agent_error_and_distinguishes_broken_from_unknown() {
-        let usable = device_answer("pdu", DeviceAnswerState::Usable, None);
-        let broken = device_answer("ipmi-n2", DeviceAnswerState::Unusable, Some("wrong password"));
-        let silent = device_answer("ipmi", DeviceAnswerState::Unknown, Some("it has not answered yet"));
-        let exits = [vec![usable.clone()], vec![usable.clone(), silent.clone()], vec![silent, broken.clone()]];
+        let usable_device = device_answer("pdu", DeviceAnswerState::Usable, None);
+        let broken_device = device_answer("ipmi-n2", DeviceAnswerState::Unusable, Some("wrong password"));
+        let silent_device = device_answer("ipmi", DeviceAnswerState::Unknown, Some("it has not answered yet"));
+        let device_lists = [
+            vec![usable_device.clone()],
+            vec![usable_device.clone(), silent_device.clone()],
+            vec![silent_device, broken_device.clone()],
+        ];
         assert_eq!(
-            exits.map(|devices| exit_code_for_devices(&devices)),
+            device_lists.map(|devices| exit_code_for_devices(&devices)),
             [Exit::Ok, Exit::ResultUnknown, Exit::NegativeResult]
         );
         let (api_version, kind) = Default::default();
-        let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![usable, broken] };
+        let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![usable_device, broken_device] };
         assert_eq!(
             anstream::adapter::strip_str(&format_device_check(&view)).to_string(),
             "Fencing devices, asked by n1\n  pdu      of n2  can be used\n  ipmi-n2  of n2  cannot be used: wrong password\n"

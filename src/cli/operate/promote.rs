@@ -24,7 +24,7 @@ pub struct PromoteArgs {
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
-    one_shot: ImmediateOperationArgs,
+    operation_args: ImmediateOperationArgs,
     #[command(flatten)]
     wait: WaitForEffectArgs,
 }
@@ -44,17 +44,17 @@ pub struct RejoinArgs {
     #[arg(long, value_name = "NODE")]
     on: String,
     #[command(flatten)]
-    one_shot: ImmediateOperationArgs,
+    operation_args: ImmediateOperationArgs,
 }
 
 pub async fn promote(args: &PromoteArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation =
         Operation::Promote { resource: args.resource.clone(), node: args.on.clone(), accept_loss: args.accept_loss };
-    let options = OperationOptions { wait: args.wait.timeout(), ..args.one_shot.options() };
+    let options = OperationOptions { wait: args.wait.timeout(), ..args.operation_args.options() };
     run_operation(context, operation, options).await
 }
 
 pub async fn rejoin(args: &RejoinArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Rejoin { resource: args.resource.clone(), node: args.on.clone() };
-    run_operation(context, operation, args.one_shot.options()).await
+    run_operation(context, operation, args.operation_args.options()).await
 }

@@ -79,19 +79,19 @@ impl RestartOperation<'_> {
         if let Some(stop) = self.find_stop_override(&status_before) {
             return Err(self.already_stopped_error(stop));
         }
-        let stop = self.send(self.stop_request()).await?;
-        warn_about_stopped_services(&stop);
+        let stop_response = self.send(self.stop_request()).await?;
+        warn_about_stopped_services(&stop_response);
         term::print_stderr(&format!("restarting {resource}"));
-        if let Err(error) = self.wait_until_stopped(&stop).await {
+        if let Err(error) = self.wait_until_stopped(&stop_response).await {
             return Err(self.abort(error).await);
         }
         self.ensure_no_other_stop_override().await?;
 
         // A move or ban by an operator already says where the service is to run, and must outlast the restart.
         if !self.overrides(&status_before).any(OverrideView::is_move_or_ban)
-            && let Some(node) = only_node_before_stop(&status_before, &stop.wait_for)
+            && let Some(node) = only_node_before_stop(&status_before, &stop_response.wait_for)
         {
-            self.pin_to_node(node).await?;
+            self.create_move_override(node).await?;
         }
         let start_response = self.start().await?;
         warn_about_stopped_services(&start_response);
@@ -100,7 +100,7 @@ impl RestartOperation<'_> {
         }
         let result =
             OperationEffectWaiter::for_response(&self.client, &start_response).wait(self.remaining_time()).await;
-        self.unpin_from_node().await;
+        self.remove_move_override().await;
         result
     }
 
@@ -120,7 +120,7 @@ impl RestartOperation<'_> {
             return other_stop_error;
         }
         let start_result = self.start().await;
-        self.unpin_from_node().await;
+        self.remove_move_override().await;
         if start_result.is_ok() { error } else { error.hint(STARTS_BY_ITSELF_HINT) }
     }
 
@@ -130,7 +130,7 @@ impl RestartOperation<'_> {
 
     /// Creates a move override, so that the service starts on `node` again. A stopped service has no claim, so nothing
     /// else ties it to that node.
-    async fn pin_to_node(&self, node: String) -> Result<(), CliError> {
+    async fn create_move_override(&self, node: String) -> Result<(), CliError> {
         self.has_created_move_override.set(true);
         let request =
             self.expiring_override_request(Operation::Move { resource: self.args.resource.clone(), to: node });
@@ -138,7 +138,7 @@ impl RestartOperation<'_> {
         Ok(())
     }
 
-    async fn unpin_from_node(&self) {
+    async fn remove_move_override(&self) {
         if self.has_created_move_override.get() {
             // Ignore an error: the move override expires by itself.
             let _ = self.send(self.request(Operation::Unmove { resource: self.args.resource.clone() })).await;
@@ -248,16 +248,16 @@ mod tests {
     use crate::inspect::status::tests::healthy_status;
 
     #[test]
-    fn only_a_service_that_ran_on_one_node_is_pinned() {
+    fn only_a_service_that_ran_on_one_node_is_kept_on_that_node() {
         let mut status = healthy_status();
-        let stopped = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
-        assert_eq!(only_node_before_stop(&status, &stopped).as_deref(), Some("n1"));
-        let mut other = status.resources[0].clone();
-        (other.instance, other.node) = ("ip".into(), Some("n2".into()));
-        status.resources.push(other);
-        assert_eq!(only_node_before_stop(&status, &stopped), None);
+        let stop_condition = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
+        assert_eq!(only_node_before_stop(&status, &stop_condition).as_deref(), Some("n1"));
+        let mut other_resource = status.resources[0].clone();
+        (other_resource.instance, other_resource.node) = ("ip".into(), Some("n2".into()));
+        status.resources.push(other_resource);
+        assert_eq!(only_node_before_stop(&status, &stop_condition), None);
         status.resources.clear();
-        assert_eq!(only_node_before_stop(&status, &stopped), None);
+        assert_eq!(only_node_before_stop(&status, &stop_condition), None);
     }
 
     #[test]

@@ -138,11 +138,11 @@ fn format_source_position(
     detail: Detail,
 ) -> String {
     match (new_location, old_location) {
-        (Some(new_location), Some(old)) if detail == Detail::All && new_location != old => {
-            format!("{new_location} (was {old})")
+        (Some(new_location), Some(old_location)) if detail == Detail::All && new_location != old_location => {
+            format!("{new_location} (was {old_location})")
         }
         (Some(new_location), _) => new_location.to_owned(),
-        (None, Some(old)) if change == ChangeKind::Removed => format!("was {old}"),
+        (None, Some(old_location)) if change == ChangeKind::Removed => format!("was {old_location}"),
         (None, _) => old_location.unwrap_or_default().to_owned(),
     }
 }

@@ -116,13 +116,15 @@ fn format_text(diagnostics: &[Diagnostic], files: &[SourceFile], use_colour: boo
         .filter(|file| affected_paths.contains(file.path.as_str()))
         .map(|file| (file.path.as_str(), file.text().map_or_else(|| String::from_utf8_lossy(&file.bytes), Cow::Owned)))
         .collect();
-    let lines: BTreeMap<&str, Vec<&str>> =
+    let lines_by_file: BTreeMap<&str, Vec<&str>> =
         sources.iter().map(|(path, source)| (*path, source.lines().collect())).collect();
     let renderer = if use_colour { Renderer::styled() } else { Renderer::plain() };
     let mut text = String::new();
     for diagnostic in diagnostics {
-        let line =
-            diagnostic.line.checked_sub(1).and_then(|line| lines.get(diagnostic.file.as_str())?.get(line as usize));
+        let line = diagnostic
+            .line
+            .checked_sub(1)
+            .and_then(|line| lines_by_file.get(diagnostic.file.as_str())?.get(line as usize));
         text += &renderer.render(&[annotated_source_snippet(diagnostic, line.copied())]);
         text += "\n\n";
     }
@@ -293,25 +295,28 @@ fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
         findings_by_file.entry(&diagnostic.file).or_default().push(diagnostic);
     }
     let mut failure_count = 0;
-    let mut body = String::new();
+    let mut test_cases_xml = String::new();
     for (file, findings) in &findings_by_file {
         let name = if file.is_empty() { "(the whole tree)" } else { file };
         let (errors, non_errors): (Vec<&Diagnostic>, Vec<&Diagnostic>) =
             findings.iter().copied().partition(|diagnostic| is_error(diagnostic));
-        let _ = writeln!(body, "    <testcase classname=\"hafen.validate\" name=\"{}\">", escape_xml(name));
+        let _ = writeln!(test_cases_xml, "    <testcase classname=\"hafen.validate\" name=\"{}\">", escape_xml(name));
         if let Some(first) = errors.first() {
             failure_count += 1;
             let message = escape_xml(&format!("{} errors, the first: {}", errors.len(), first.message));
-            let _ =
-                writeln!(body, "      <failure message=\"{message}\">{}</failure>", findings_as_junit_text(&errors));
+            let _ = writeln!(
+                test_cases_xml,
+                "      <failure message=\"{message}\">{}</failure>",
+                findings_as_junit_text(&errors)
+            );
         }
         if !non_errors.is_empty() {
-            let _ = writeln!(body, "      <system-out>{}</system-out>", findings_as_junit_text(&non_errors));
+            let _ = writeln!(test_cases_xml, "      <system-out>{}</system-out>", findings_as_junit_text(&non_errors));
         }
-        body += "    </testcase>\n";
+        test_cases_xml += "    </testcase>\n";
     }
     format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen validate\" tests=\"{}\" failures=\"{failure_count}\">\n{body}  </testsuite>\n</testsuites>\n",
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen validate\" tests=\"{}\" failures=\"{failure_count}\">\n{test_cases_xml}  </testsuite>\n</testsuites>\n",
         findings_by_file.len()
     )
 }
@@ -350,7 +355,8 @@ mod tests {
     use hafen_manifest as manifest;
     use hafen_model::AgentCatalogue;
 
-    /// Findings about a misspelt field behind a non-ASCII character, a warning, and a finding about the whole tree.
+    /// Three findings with their file: an error about the manifests as a whole, an error about a misspelt field that
+    /// follows a non-ASCII character in its line, and a warning with characters that need escaping.
     fn example_findings() -> (Vec<Diagnostic>, Vec<SourceFile>) {
         let text = "apiVersion: hafen/v1alpha1
 kind: Resource
@@ -422,9 +428,9 @@ error[HA0204]: unknown field `agnet` in `spec`
         assert_eq!(location["region"], json!({"startLine": 4, "startColumn": 31, "endLine": 4, "endColumn": 36}));
         assert_eq!(value["runs"][0]["tool"]["driver"]["rules"][0]["id"], "HA0204");
 
-        let twice = [diagnostics.clone(), diagnostics].concat();
+        let duplicated_findings = [diagnostics.clone(), diagnostics].concat();
         let value: Value =
-            serde_json::from_str(&render(DiagnosticsFormat::Gitlab, &twice, &[], &files, false)).unwrap();
+            serde_json::from_str(&render(DiagnosticsFormat::Gitlab, &duplicated_findings, &[], &files, false)).unwrap();
         let issues = value.as_array().unwrap();
         let fingerprints: BTreeSet<String> = issues.iter().map(|issue| issue["fingerprint"].to_string()).collect();
         assert_eq!((issues.len(), fingerprints.len()), (6, 6));
@@ -439,16 +445,17 @@ error[HA0204]: unknown field `agnet` in `spec`
         let validator = jsonschema::validator_for(&serde_json::from_str(SARIF_SCHEMA).unwrap()).unwrap();
         let (diagnostics, files) = example_findings();
         let waived = [Waived { diagnostic: diagnostics[1].clone(), reason: "known".into() }];
-        for (reported, waived) in [(&diagnostics[..], &waived[..]), (&diagnostics[..1], &[]), (&[], &[])] {
+        for (reported_findings, waived) in [(&diagnostics[..], &waived[..]), (&diagnostics[..1], &[]), (&[], &[])] {
             let value: Value =
-                serde_json::from_str(&render(DiagnosticsFormat::Sarif, reported, waived, &files, false)).unwrap();
+                serde_json::from_str(&render(DiagnosticsFormat::Sarif, reported_findings, waived, &files, false))
+                    .unwrap();
             let schema_errors: Vec<String> = validator.iter_errors(&value).map(|error| error.to_string()).collect();
             assert!(schema_errors.is_empty(), "{schema_errors:?}");
             let results = value["runs"][0]["results"].as_array().unwrap();
-            assert_eq!(results.len(), reported.len() + waived.len());
-            let suppressed =
+            assert_eq!(results.len(), reported_findings.len() + waived.len());
+            let suppressed_count =
                 results.iter().filter(|result| result["suppressions"][0]["justification"] == "known").count();
-            assert_eq!(suppressed, waived.len());
+            assert_eq!(suppressed_count, waived.len());
         }
         let mut invalid_report: Value =
             serde_json::from_str(&render(DiagnosticsFormat::Sarif, &diagnostics, &[], &files, false)).unwrap();
@@ -498,10 +505,10 @@ error[HA0204]: unknown field `agnet` in `spec`
         files.push(SourceFile { path: "good.yaml".into(), bytes: Vec::new() });
         let text = render(DiagnosticsFormat::Junit, &diagnostics, &[], &files, false);
         let document = roxmltree::Document::parse(&text).unwrap();
-        let findings_by_file: Vec<_> = document.descendants().filter(|node| node.has_tag_name("testcase")).collect();
+        let test_cases: Vec<_> = document.descendants().filter(|node| node.has_tag_name("testcase")).collect();
         let has_failure = |case: &roxmltree::Node| case.children().any(|child| child.has_tag_name("failure"));
         let names: Vec<_> =
-            findings_by_file.iter().map(|case| (case.attribute("name").unwrap(), has_failure(case))).collect();
+            test_cases.iter().map(|case| (case.attribute("name").unwrap(), has_failure(case))).collect();
         assert_eq!(names, [("(the whole tree)", true), ("a b.yaml", true), ("good.yaml", false)]);
         assert!(document.descendants().any(|node| node.text().is_some_and(|text| text.contains("100% \"<x>\""))));
     }

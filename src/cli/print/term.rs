@@ -160,9 +160,9 @@ fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, Par
     if text.contains(':')
         && let Ok(time_of_day) = text.parse::<jiff::civil::Time>()
     {
-        let today = now.date().to_datetime(time_of_day).to_zoned(now.time_zone().clone())?;
-        let next = if &today > now { today } else { today.tomorrow()? };
-        return Ok(next.timestamp());
+        let time_today = now.date().to_datetime(time_of_day).to_zoned(now.time_zone().clone())?;
+        let next_occurrence = if &time_today > now { time_today } else { time_today.tomorrow()? };
+        return Ok(next_occurrence.timestamp());
     }
     Err(ParseExpiryTimeError::UnknownFormat(text.to_owned()))
 }

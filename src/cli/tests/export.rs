@@ -33,9 +33,10 @@ fn load_with_db(db: &str) -> (Spec, ManifestListing) {
     (loaded.spec.unwrap_or_else(|| panic!("{:?}", loaded.diagnostics)), manifest::listing(&files))
 }
 
-/// A cluster that follows these manifests. Every text that people or agents can write contains a planted secret.
+/// The state of a cluster that follows these manifests. Every text that people or agents can write contains a fake
+/// secret, which begins with "planted" so that the tests can search for it.
 fn running_state(spec: &Spec, documents: &ManifestListing) -> State {
-    let node = |n: u32| {
+    let node_json = |n: u32| {
         format!(
             "\"n{n}\": {{ \"membership\": \"Online\", \"boot\": \"b{n}\", \"sinceMs\": 5, \
         \"attributes\": {{ \"db-pass\": \"planted1\", \"x\": \"is planted1\" }} }}"
@@ -50,8 +51,8 @@ fn running_state(spec: &Spec, documents: &ManifestListing) -> State {
             \"lastStatus\": {{ \"Exited\": 0 }}, \"lastFailure\": \"login with planted1 failed\" }}], \
          \"overrides\": {{ \"1\": {{ \"scope\": \"Cluster\", \"kind\": \"Maintenance\", \"by\": \"ann\", \
             \"reason\": \"https://u:planted3@h/ is down\", \"expiresMs\": 1 }} }} }}",
-        node(1),
-        node(2)
+        node_json(1),
+        node_json(2)
     );
     let mut document = StateDocument::parse(&text).unwrap();
     let mut target = StateDocument::export(&state_with_target(spec), documents).unwrap().target.unwrap();
@@ -92,16 +93,17 @@ fn no_planted_secret_survives_an_export() {
 fn read_beside_its_own_manifests_an_export_is_the_same_state() {
     let (mut state, text) = export();
     let (spec, _) = load_with_params(PARAMS);
-    let mut restored = StateDocument::parse(&text).unwrap().to_state(&spec);
-    // The export hides texts of people and agents. Plans do not depend on them, so leave them out of the comparison.
-    for state in [&mut state, &mut restored] {
+    let mut restored_state = StateDocument::parse(&text).unwrap().to_state(&spec);
+    // The export hides free text that people and agents wrote. Plans do not depend on such text, so leave it out of the
+    // comparison.
+    for state in [&mut state, &mut restored_state] {
         state.history.values_mut().for_each(|record| record.last_failure.clear());
         state.probes.values_mut().for_each(|probe| probe.text.clear());
         state.overrides.values_mut().for_each(|override_| override_.reason.clear());
         state.nodes.values_mut().for_each(|node| node.attributes.clear());
     }
-    assert_eq!(restored, state);
-    assert_eq!(restored.spec().map(|spec| spec.resources["db"].params["password"].as_str()), Some("planted1"));
+    assert_eq!(restored_state, state);
+    assert_eq!(restored_state.spec().map(|spec| spec.resources["db"].params["password"].as_str()), Some("planted1"));
 }
 
 #[test]
@@ -128,12 +130,12 @@ fn plan_against_export(text: &str, (spec, documents): (Spec, ManifestListing)) -
 
 #[test]
 fn a_plan_beside_an_export_is_that_of_the_cluster() {
-    let unchanged = plan_with_params(PARAMS);
-    assert_eq!((unchanged.changes.len(), unchanged.actions.len()), (0, 0), "{unchanged:?}");
-    assert_eq!(unchanged.warnings.len(), 3, "what is hidden is not compared: {:?}", unchanged.warnings);
-    let changed = plan_with_params(&PARAMS.replace("/run/db", "/run/other"));
-    assert_eq!(changed.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
-    let field = &changed.changes[0].fields[0];
+    let unchanged_plan = plan_with_params(PARAMS);
+    assert_eq!((unchanged_plan.changes.len(), unchanged_plan.actions.len()), (0, 0), "{unchanged_plan:?}");
+    assert_eq!(unchanged_plan.warnings.len(), 3, "what is hidden is not compared: {:?}", unchanged_plan.warnings);
+    let changed_plan = plan_with_params(&PARAMS.replace("/run/db", "/run/other"));
+    assert_eq!(changed_plan.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
+    let field = &changed_plan.changes[0].fields[0];
     assert_eq!((field.path.as_str(), field.at.as_deref()), ("params.state", Some("a.yaml:26:20")));
 }
 
@@ -148,16 +150,16 @@ fn ciphertext_is_not_exported_but_its_change_is_detected() {
     let text = StateDocument::export(&running_state(&spec, &documents), &documents).unwrap().to_json();
     let line = armor.lines().nth(1).unwrap();
     assert!(!text.contains(line) && !text.contains("BEGIN AGE"), "{text}");
-    let unchanged = plan_against_export(&text, load_encrypted(armor));
+    let unchanged_plan = plan_against_export(&text, load_encrypted(armor));
     assert_eq!(
-        (unchanged.changes.len(), unchanged.actions.len(), unchanged.warnings.len()),
+        (unchanged_plan.changes.len(), unchanged_plan.actions.len(), unchanged_plan.warnings.len()),
         (0, 0, 0),
-        "{unchanged:?}"
+        "{unchanged_plan:?}"
     );
-    let changed =
+    let changed_plan =
         plan_against_export(&text, load_encrypted(include_str!("../../agent/secrets/testdata/for-other.age")));
-    assert_eq!(changed.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
-    let field = &changed.changes[0].fields[0];
+    assert_eq!(changed_plan.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
+    let field = &changed_plan.changes[0].fields[0];
     let is_fingerprint =
         |text: &Option<String>| text.as_deref().is_some_and(|text| text.starts_with("(sealed ") && text.len() == 21);
     assert_eq!(field.path, "secrets.passwd.age");

@@ -172,12 +172,12 @@ fn read_target_from_state_file(file: &Path) -> Result<(String, ManifestListing),
 
 /// The differences as text for people.
 fn format_text(diff_view: &DiffView, detail: Detail) -> String {
-    let (from, to) = old_and_new_labels(diff_view);
+    let (old_label, new_label) = old_and_new_labels(diff_view);
     if diff_view.changes.is_empty() {
-        return format!("no differences between {from} and {to}\n");
+        return format!("no differences between {old_label} and {new_label}\n");
     }
     let changes = changes::format_text(&diff_view.changes, detail);
-    format!("from {from} to {to}: {}\n\n{changes}", changes::format_summary(&diff_view.changes))
+    format!("from {old_label} to {new_label}: {}\n\n{changes}", changes::format_summary(&diff_view.changes))
 }
 
 fn old_and_new_labels(diff_view: &DiffView) -> (&str, &str) {
@@ -186,13 +186,16 @@ fn old_and_new_labels(diff_view: &DiffView) -> (&str, &str) {
 }
 
 fn format_markdown(diff_view: &DiffView) -> String {
-    let (from, to) = old_and_new_labels(diff_view);
+    let (old_label, new_label) = old_and_new_labels(diff_view);
     if diff_view.changes.is_empty() {
-        return format!("**hafen diff** from {} to {to}: no differences\n", changes::markdown_code(from));
+        return format!("**hafen diff** from {} to {new_label}: no differences\n", changes::markdown_code(old_label));
     }
-    let from = changes::markdown_code(from);
+    let old_label = changes::markdown_code(old_label);
     let summary = changes::format_summary(&diff_view.changes);
-    format!("**hafen diff** from {from} to {to}: {summary}\n\n{}", changes::format_markdown(&diff_view.changes))
+    format!(
+        "**hafen diff** from {old_label} to {new_label}: {summary}\n\n{}",
+        changes::format_markdown(&diff_view.changes)
+    )
 }
 
 #[cfg(test)]

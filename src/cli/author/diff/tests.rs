@@ -18,9 +18,9 @@ apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: db }\nspec:\n  age
 /// The new manifests. Resource `db` gets a priority, which moves its params down by a line, and two of its params
 /// change. Resource `web` is added. Cluster `c` differs only in a comment.
 fn new_manifests() -> String {
-    let changed = OLD_MANIFESTS.replace("/run/db", "/run/data base").replace("hunter2", "hunter3");
-    let changed = changed.replace("  params:\n", "  priority: 5\n  params:\n").replace("name: c }", "name: c } # ours");
-    changed + "---\napiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: web }\nspec: { agent: systemd:web }\n"
+    let text = OLD_MANIFESTS.replace("/run/db", "/run/data base").replace("hunter2", "hunter3");
+    let text = text.replace("  params:\n", "  priority: 5\n  params:\n").replace("name: c }", "name: c } # ours");
+    text + "---\napiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: web }\nspec: { agent: systemd:web }\n"
 }
 
 struct DiffTestRepo {
@@ -66,7 +66,7 @@ impl DiffTestRepo {
             change
                 .fields
                 .iter_mut()
-                .filter_map(|f| f.at.as_mut())
+                .filter_map(|field| field.at.as_mut())
                 .for_each(|location| *location = location.replace(&root, ""));
         }
         view.from = view.from.map(|_| "0123456789abcdef".to_owned());
@@ -93,12 +93,12 @@ fn two_commits_are_compared_whatever_the_files_are_now() {
     let repo = DiffTestRepo::new(OLD_MANIFESTS);
     repo.write(&new_manifests());
     repo.git(&["commit", "-q", "-a", "-m", "two"]);
-    let two_commits = repo.compare(&["--from", "HEAD~1", "--to", "HEAD"]).unwrap();
+    let diff_of_commits = repo.compare(&["--from", "HEAD~1", "--to", "HEAD"]).unwrap();
     repo.write("not: yaml: at all");
-    assert_eq!(repo.compare(&["--from", "HEAD~1", "--to", "main"]).unwrap(), two_commits);
-    assert_eq!(changes::format_summary(&two_commits.changes), "1 added, 1 changed");
-    let no_difference = repo.compare(&["--from", "HEAD", "--to", "main"]).unwrap();
-    assert_eq!(format_text(&no_difference, Detail::Concise), "no differences between 0123456789 and fedcba9876\n");
+    assert_eq!(repo.compare(&["--from", "HEAD~1", "--to", "main"]).unwrap(), diff_of_commits);
+    assert_eq!(changes::format_summary(&diff_of_commits.changes), "1 added, 1 changed");
+    let empty_diff = repo.compare(&["--from", "HEAD", "--to", "main"]).unwrap();
+    assert_eq!(format_text(&empty_diff, Detail::Concise), "no differences between 0123456789 and fedcba9876\n");
 }
 
 #[test]

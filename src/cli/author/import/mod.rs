@@ -69,9 +69,9 @@ pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
         term::print_stderr(&guest.to_string());
     }
     // Print the findings in the generated manifests that the user must fix by hand.
-    let odd_character_code = Code::ConfusableCharacter.to_string();
+    let confusable_character_code = Code::ConfusableCharacter.to_string();
     for diagnostic in &generated.loaded.diagnostics {
-        if diagnostics::is_error(diagnostic) || diagnostic.code == odd_character_code {
+        if diagnostics::is_error(diagnostic) || diagnostic.code == confusable_character_code {
             diagnostics::print_without_source_line(diagnostic);
         }
     }

@@ -35,15 +35,15 @@ fn odd_names_and_values_survive_a_round_trip() {
 fn gzip_is_read_and_bzip2_gets_an_unpack_hint() {
     use std::io::Write;
     let dir = tempfile::tempdir().unwrap();
-    let read = |name: &str, bytes: &[u8]| {
+    let write_and_read_cib = |name: &str, bytes: &[u8]| {
         let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         super::cib::read(&path, Some(jiff::Timestamp::from_second(1_700_000_000).unwrap()))
     };
-    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    gzip.write_all(CIB.as_bytes()).unwrap();
-    assert_eq!(read("cib.xml.gz", &gzip.finish().unwrap()).unwrap().spec, import_cib(CIB).spec);
-    let error = read("pe-input-4.bz2", b"BZh91AY&SY").unwrap_err();
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    encoder.write_all(CIB.as_bytes()).unwrap();
+    assert_eq!(write_and_read_cib("cib.xml.gz", &encoder.finish().unwrap()).unwrap().spec, import_cib(CIB).spec);
+    let error = write_and_read_cib("pe-input-4.bz2", b"BZh91AY&SY").unwrap_err();
     assert!(error.hints[0].starts_with("`bunzip2 -c ") && error.hints[0].contains("pe-input-4.bz2"), "{error:?}");
 }
 
@@ -86,8 +86,9 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
     let import = import_cib(&CIB.replace("</constraints>", &format!("{manual_constraints}</constraints>")));
     assert_eq!(round_trip_spec(&import).locations, import_cib(CIB).spec.locations);
     assert_eq!(super::cib::spec_with_manifest_positions(&import).locations, import.spec.locations);
-    let (before, after) = (import.state.overrides.len(), import.state_with_overrides().overrides);
-    let expiry_times: Vec<Option<u64>> = after.values().skip(before).map(|override_| override_.expires_ms).collect();
+    let (earlier_override_count, overrides) = (import.state.overrides.len(), import.state_with_overrides().overrides);
+    let expiry_times: Vec<Option<u64>> =
+        overrides.values().skip(earlier_override_count).map(|override_| override_.expires_ms).collect();
     assert_eq!(expiry_times, [None, Some(1_893_456_000_000)]);
     let reports_loss = |fragment: &str| import.losses.iter().any(|loss| loss.message.contains(fragment));
     assert!(
@@ -113,9 +114,10 @@ fn sets_are_written_as_one_document_and_defaults_are_left_out() {
     let import = import_cib(CIB);
     let files = manifests::to_manifests(&import.spec, &import.sets);
     let file_text = |name: &str| files.iter().find(|(file, _)| *file == name).map(|(_, text)| text.as_str()).unwrap();
-    let boot = file_text("constraints.yaml").split("---\n").find(|text| text.contains("name: boot\n")).unwrap();
+    let boot_order_document =
+        file_text("constraints.yaml").split("---\n").find(|text| text.contains("name: boot\n")).unwrap();
     assert_eq!(
-        boot,
+        boot_order_document,
         "apiVersion: hafen/v1alpha1\nkind: Order\nmetadata:\n  name: boot\nspec:\n  sets:\n    - members: [disk, net]\n    - members: [web, mail]\n      sequential: false\n"
     );
     assert!(!file_text("constraints.yaml").contains("boot.2"));

@@ -123,13 +123,13 @@ fn format_rounded_duration(ms: u64) -> String {
 }
 
 fn outage_row(outage: &OutageView) -> Vec<String> {
-    let (duration_text, basis) = describe_outage(outage);
+    let (duration_text, estimate_basis) = describe_outage(outage);
     let styled_duration =
         if outage.returns { term::style_warning(&duration_text) } else { term::style_error(&duration_text) };
     vec![
         outage_resource_label(outage),
         styled_duration,
-        term::dim(basis),
+        term::dim(estimate_basis),
         term::dim(outage.at.as_deref().unwrap_or_default()),
     ]
 }
@@ -232,20 +232,20 @@ fn markdown_action_row(index: usize, action: &PlannedAction) -> Vec<String> {
 
 /// The bullet points that end a merge request comment, the most important first.
 fn markdown_bullet_points(plan: &PlanView) -> Vec<String> {
-    let mut notes = Vec::new();
+    let mut bullet_points = Vec::new();
     for danger in &plan.dangers {
-        notes.push(format!("**unsafe**: {danger}"));
+        bullet_points.push(format!("**unsafe**: {danger}"));
     }
     for unplaced in &plan.unplaced {
-        notes.push(format!("**cannot be placed**: {}", unplaced.words()));
+        bullet_points.push(format!("**cannot be placed**: {}", unplaced.words()));
     }
     for warning in &plan.warnings {
-        notes.push(format!("warning: {warning}"));
+        bullet_points.push(format!("warning: {warning}"));
     }
     for row in untouched_resource_rows(plan) {
-        notes.push(format!("left alone: {}: {}", row[0], row[1]));
+        bullet_points.push(format!("left alone: {}: {}", row[0], row[1]));
     }
-    notes
+    bullet_points
 }
 
 /// The summary of a plan: `3 actions, 2 outages, the longest up to 40s`.
@@ -274,11 +274,11 @@ fn escape_markdown_cell(text: &str) -> String {
 
 fn append_markdown_table(text: &mut String, titles: &[&str], rows: Vec<Vec<String>>) {
     *text += &format!("\n| {} |\n|{}\n", titles.join(" | "), "---|".repeat(titles.len()));
-    let (shown, omitted) = rows.split_at(rows.len().min(MAX_MARKDOWN_TABLE_ROWS));
-    for row in shown {
+    let (shown_rows, omitted_rows) = rows.split_at(rows.len().min(MAX_MARKDOWN_TABLE_ROWS));
+    for row in shown_rows {
         *text += &format!("| {} |\n", row.join(" | "));
     }
-    append_omitted_rows_note(text, omitted.len());
+    append_omitted_rows_note(text, omitted_rows.len());
 }
 
 fn append_omitted_rows_note(text: &mut String, count: usize) {

@@ -37,7 +37,7 @@ pub struct PlanArgs {
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
-    elsewhere: OfflineArgs,
+    offline: OfflineArgs,
     /// Ask the cluster behind this git remote for the plan of the current commit; for machines that reach it only with
     /// git. Nothing is changed there
     #[arg(long, value_name = "REMOTE", conflicts_with_all = ["path", "cib", "state", "now"])]
@@ -77,7 +77,7 @@ impl PlanArgs {
 
 pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError> {
     let line_numbers = if args.output == PlanFormat::Transition { LineNumbers::Skipped } else { LineNumbers::Needed };
-    if let Some(cluster) = args.elsewhere.read_cluster_with_diff(&args.path, line_numbers)? {
+    if let Some(cluster) = args.offline.read_cluster_with_diff(&args.path, line_numbers)? {
         // Skip the destructor: the process exits next, and freeing a large state would add 5 % to the run time.
         let cluster = std::mem::ManuallyDrop::new(cluster);
         return match args.output {

@@ -34,7 +34,7 @@ pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
 
 /// What git printed about a push.
 struct GitPushOutput {
-    accepted: bool,
+    was_accepted: bool,
     stderr: String,
 }
 
@@ -65,7 +65,7 @@ impl GitPushOutput {
                 .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
         }
         // The server accepted or rejected the ref, so it is reachable, but it is an ordinary git server.
-        if self.accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
+        if self.was_accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
             return CliError::result_unknown(format!("`{remote}` is no hafen cluster; nothing was pushed"))
                 .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");
         }
@@ -83,7 +83,7 @@ fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, Cl
         .output()
         .map_err(|error| CliError::result_unknown(format!("git cannot be run: {error}")))?;
     Ok(GitPushOutput {
-        accepted: output.status.success(),
+        was_accepted: output.status.success(),
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     })
 }
@@ -106,7 +106,8 @@ mod tests {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// A repository with one commit, and the remote `origin` with this hook.
+    /// Creates the repository `here` with one commit, and its bare remote `origin` in `there`. `hook` is the body of
+    /// the remote's `pre-receive` hook.
     fn repo_with_remote(hook: Option<&str>) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();

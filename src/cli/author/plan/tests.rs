@@ -42,7 +42,7 @@ fn example_plan() -> PlanView {
         was_at: (change != ChangeKind::Added).then(|| "db.yaml:2:9".into()),
         fields,
     };
-    let field = |path: &str, from: &str, to: &str| FieldChange {
+    let field_change = |path: &str, from: &str, to: &str| FieldChange {
         change: ChangeKind::Changed,
         path: path.into(),
         from: Some(from.into()),
@@ -50,7 +50,10 @@ fn example_plan() -> PlanView {
         at: Some("db.yaml:7:11".into()),
         was_at: Some("db.yaml:6:11".into()),
     };
-    let fields = vec![field("params.ip", "192.0.2.1", "192.0.2.2"), field("params.password", "(hidden)", "(hidden)")];
+    let fields = vec![
+        field_change("params.ip", "192.0.2.1", "192.0.2.2"),
+        field_change("params.password", "(hidden)", "(hidden)"),
+    ];
     PlanView {
         from: Some("b".repeat(40)),
         changes: vec![
@@ -90,8 +93,8 @@ fn a_plan_shows_changes_actions_and_what_they_cost() {
 #[test]
 fn a_large_plan_is_truncated_to_fit_a_comment() {
     let mut plan = example_plan();
-    let row = plan.actions[0].clone();
-    plan.actions.extend(std::iter::repeat_n(row, 500));
+    let first_action = plan.actions[0].clone();
+    plan.actions.extend(std::iter::repeat_n(first_action, 500));
     let text = format_markdown(&plan);
     assert!(text.len() < 65_536, "forges take no longer comments: {}", text.len());
     assert!(text.contains("and 403 more"), "{text}");

@@ -83,15 +83,18 @@ fn print_documents(args: &RenderArgs, sources: &[SourceFile]) -> Result<(), CliE
     }
 }
 
-/// Keeps only the documents called `name`, the documents generated from them, and the document `NAME-address`.
+/// Keeps only the documents called `name` and the documents generated from them. Also keeps the resource
+/// `NAME-address`, which hafen generates for the IP address of the service `NAME`.
 fn retain_documents_generated_from(documents: &mut Vec<RenderedDocument>, name: &str) -> Result<(), CliError> {
     let named_documents = documents.iter().filter(|document| has_name(document, name));
-    let origins: Vec<_> = named_documents.map(|document| document.origin.clone()).collect();
-    if origins.is_empty() {
+    let named_document_origins: Vec<_> = named_documents.map(|document| document.origin.clone()).collect();
+    if named_document_origins.is_empty() {
         return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
     }
-    let address_name = format!("{name}-address");
-    documents.retain(|document| origins.contains(&document.origin) || has_name(document, &address_name));
+    let address_document_name = format!("{name}-address");
+    documents.retain(|document| {
+        named_document_origins.contains(&document.origin) || has_name(document, &address_document_name)
+    });
     Ok(())
 }
 

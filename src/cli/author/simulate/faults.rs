@@ -63,8 +63,8 @@ impl std::str::FromStr for AttributeArg {
     type Err = ParseFaultError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (name, rest) = text.split_once('=').ok_or(ParseFaultError::MalformedAttribute)?;
-        let (value, node) = rest.rsplit_once('@').ok_or(ParseFaultError::MalformedAttribute)?;
+        let (name, value_and_node) = text.split_once('=').ok_or(ParseFaultError::MalformedAttribute)?;
+        let (value, node) = value_and_node.rsplit_once('@').ok_or(ParseFaultError::MalformedAttribute)?;
         if name.is_empty() || node.is_empty() {
             return Err(ParseFaultError::MalformedAttribute);
         }
@@ -84,8 +84,8 @@ impl std::str::FromStr for FailingOperationArg {
     type Err = ParseFaultError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (resource, rest) = text.split_once(':').ok_or(ParseFaultError::MalformedOperation)?;
-        let (name, node) = rest.split_once('@').ok_or(ParseFaultError::MalformedOperation)?;
+        let (resource, operation_and_node) = text.split_once(':').ok_or(ParseFaultError::MalformedOperation)?;
+        let (name, node) = operation_and_node.split_once('@').ok_or(ParseFaultError::MalformedOperation)?;
         let Some(operation) = FAILABLE_OPERATIONS.into_iter().find(|operation| operation.to_string() == name) else {
             return Err(ParseFaultError::UnknownOperation(name.to_owned()));
         };

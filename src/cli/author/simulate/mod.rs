@@ -4,8 +4,8 @@
 //! the final placement are printed as text or JSON. Exit codes: 0 everything can still run; 1 a resource has no node
 //! left, or the quorum is lost; 2 an input cannot be read.
 //!
-//! `whatif` computes what happens; this module only calls it and prints the result. Not to be confused with `hafen
-//! sim`, which tests hafen itself.
+//! The crate `whatif` computes what happens; this module only calls it and prints the result. The command `hafen sim`
+//! is something else: it tests hafen itself.
 
 mod faults;
 mod manifests;
@@ -53,7 +53,7 @@ pub struct SimulateArgs {
     #[command(flatten)]
     survive: survive::SurviveArgs,
     #[command(flatten)]
-    elsewhere: OfflineArgs,
+    offline: OfflineArgs,
     /// Instead of single faults: play every Scenario below this directory, and compare each result with the expected
     /// one
     #[arg(long, value_name = "DIR", conflicts_with_all = ["survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
@@ -108,7 +108,7 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
 
 fn run_scenario_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError> {
     let (spec, scenarios) = suite::read_spec_and_scenarios(&args.path, dir)?;
-    let (spec, state) = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+    let (spec, state) = match args.offline.read(&args.path, LineNumbers::Needed)? {
         Some(spec_and_state) => spec_and_state,
         None => {
             let state = whatif::healthy_state(&spec);
@@ -126,7 +126,7 @@ fn run_scenario_suite(args: &SimulateArgs, dir: &Path) -> Result<Exit, CliError>
 }
 
 fn report_worst_case_outages(args: &SimulateArgs) -> Result<Exit, CliError> {
-    let spec = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+    let spec = match args.offline.read(&args.path, LineNumbers::Needed)? {
         Some((spec, _)) => spec,
         None => manifests::read_spec(&args.path)?,
     };
@@ -148,7 +148,7 @@ fn print_as_json_or_text(
 
 /// Reads the manifests, and the state in which the simulation begins.
 fn read_spec_and_state(args: &SimulateArgs) -> Result<(Spec, State), CliError> {
-    if let Some(spec_and_state) = args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+    if let Some(spec_and_state) = args.offline.read(&args.path, LineNumbers::Needed)? {
         return Ok(spec_and_state);
     }
     let spec = manifests::read_spec(&args.path)?;

@@ -43,17 +43,17 @@ fn canonicalize(path: &Path) -> Result<PathBuf, CliError> {
 
 /// Whether a file is `prefix` itself or lies below it. Every file lies below the empty prefix.
 fn is_path_at_or_below(file: &str, prefix: &str) -> bool {
-    let Some(rest) = file.strip_prefix(prefix) else { return false };
-    prefix.is_empty() || rest.is_empty() || rest.starts_with('/')
+    let Some(path_after_prefix) = file.strip_prefix(prefix) else { return false };
+    prefix.is_empty() || path_after_prefix.is_empty() || path_after_prefix.starts_with('/')
 }
 
 /// Simulates each scenario, and compares its result with what the scenario expects.
 pub fn run_scenarios(spec: &Spec, state: &State, scenarios: &[Scenario]) -> SuiteView {
     let placement_before = RunningResources::from_state(state);
-    let mut views = Vec::new();
+    let mut scenario_views = Vec::new();
     for scenario in scenarios {
         let result = whatif::run_scenario(spec, state, scenario);
-        views.push(ScenarioView {
+        scenario_views.push(ScenarioView {
             name: scenario.name.clone(),
             at: scenario.origin.to_string(),
             passed: result.differences.is_empty(),
@@ -61,8 +61,13 @@ pub fn run_scenarios(spec: &Spec, state: &State, scenarios: &[Scenario]) -> Suit
             differences: result.differences,
         });
     }
-    let passed = views.iter().filter(|scenario| scenario.passed).count();
-    SuiteView { passed: passed as u32, failed: (views.len() - passed) as u32, scenarios: views, ..SuiteView::default() }
+    let passed = scenario_views.iter().filter(|scenario| scenario.passed).count();
+    SuiteView {
+        passed: passed as u32,
+        failed: (scenario_views.len() - passed) as u32,
+        scenarios: scenario_views,
+        ..SuiteView::default()
+    }
 }
 
 /// The results as text for people. For a failed scenario, the text also lists the simulated events.
@@ -91,23 +96,23 @@ pub fn format_text(suite_view: &SuiteView) -> String {
 
 /// A JUnit report with one test case per scenario. `suite_view` is the result of running `scenarios`.
 pub fn format_junit(scenarios: &[Scenario], suite_view: &SuiteView) -> String {
-    let total = suite_view.scenarios.len();
+    let scenario_count = suite_view.scenarios.len();
     let mut text = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen simulate\" \
-         tests=\"{total}\" failures=\"{}\" errors=\"0\" skipped=\"0\">\n",
+         tests=\"{scenario_count}\" failures=\"{}\" errors=\"0\" skipped=\"0\">\n",
         suite_view.failed
     );
-    for (definition, scenario) in scenarios.iter().zip(&suite_view.scenarios) {
-        let Origin { file, line, .. } = &definition.origin;
+    for (scenario, scenario_view) in scenarios.iter().zip(&suite_view.scenarios) {
+        let Origin { file, line, .. } = &scenario.origin;
         text += &format!(
             "    <testcase classname=\"hafen.scenario\" name=\"{}\" file=\"{}\" line=\"{line}\"",
-            escape_xml_attribute(&scenario.name),
+            escape_xml_attribute(&scenario_view.name),
             escape_xml_attribute(file)
         );
-        if scenario.passed {
+        if scenario_view.passed {
             text += "/>\n";
         } else {
-            let message = escape_xml_attribute(&scenario.differences.join("\n"));
+            let message = escape_xml_attribute(&scenario_view.differences.join("\n"));
             text += &format!(">\n      <failure message=\"{message}\"/>\n    </testcase>\n");
         }
     }

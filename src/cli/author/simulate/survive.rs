@@ -87,7 +87,7 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
     let finished_count = AtomicUsize::new(0);
     let shows_progress = std::io::stderr().is_terminal();
     let last_drawn_at = Mutex::new(Instant::now());
-    let worker = || loop {
+    let run_jobs_until_none_left = || loop {
         let job_index = next_job.fetch_add(1, Ordering::Relaxed);
         if job_index >= job_count {
             return;
@@ -105,9 +105,9 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
     };
     std::thread::scope(|scope| {
         for _ in 1..thread_count {
-            scope.spawn(worker);
+            scope.spawn(run_jobs_until_none_left);
         }
-        worker();
+        run_jobs_until_none_left();
     });
     if shows_progress {
         // Erase the line with the progress bar.
@@ -129,9 +129,9 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
     for components in &survival.quorum_losses {
         without_quorum.push(LossView { lost: component_names(components), same: Vec::new(), homeless: Vec::new() });
     }
-    let mut found = Vec::new();
+    let mut harmful_losses = Vec::new();
     for loss in &survival.harmful_losses {
-        found.push(LossView {
+        harmful_losses.push(LossView {
             lost: component_names(&loss.lost_components),
             same: loss.equivalent_losses.iter().map(|components| component_names(components)).collect(),
             homeless: unplaced_resource_views(spec, &loss.unplaced),
@@ -144,7 +144,7 @@ fn survival_view(spec: &Spec, options: &SurveyOptions, survival: &SurvivalReport
         tried: survival.simulated_loss_count,
         homeless_before: unplaced_resource_views(spec, &survival.already_unplaced),
         without_quorum,
-        found,
+        found: harmful_losses,
         ..SurvivalView::default()
     }
 }
@@ -192,16 +192,17 @@ pub fn format_text(survival: &SurvivalView) -> String {
         text.push('\n');
     }
     let quantifier = if survival.survives { "any" } else { "every" };
-    let subject = match survival.survive {
+    let tested_losses_text = match survival.survive {
         1 => format!("{quantifier} single loss"),
         count => format!("{quantifier} loss of {count}"),
     };
     if survival.survives {
-        text += &term::style_success(&format!("survives {subject}"));
+        text += &term::style_success(&format!("survives {tested_losses_text}"));
     } else {
-        text += &term::style_error(&format!("does not survive {subject}"));
+        text += &term::style_error(&format!("does not survive {tested_losses_text}"));
     }
-    let losses = term::pluralize(survival.losses as usize, "loss", "losses");
-    text += &term::dim(&format!("  ({losses}, {} planned for; the others come to the same)\n", survival.tried));
+    let loss_count_text = term::pluralize(survival.losses as usize, "loss", "losses");
+    text +=
+        &term::dim(&format!("  ({loss_count_text}, {} planned for; the others come to the same)\n", survival.tried));
     text
 }

@@ -30,9 +30,9 @@ fn parse_faults(argv: &[&str]) -> faults::FaultArgs {
 fn simulate(spec: &Spec, argv: &[&str]) -> hafen_api::types::SimulationView {
     let state = whatif::healthy_state(spec);
     let placement_before = whatif::RunningResources::from_state(&state);
-    let mut play = FaultSimulation::new(spec, state);
-    let step_report = play.step(&parse_faults(argv).to_faults(spec).unwrap());
-    view::simulation_view(spec, &[step_report], &placement_before, &play.result())
+    let mut simulation = FaultSimulation::new(spec, state);
+    let step_events = simulation.step(&parse_faults(argv).to_faults(spec).unwrap());
+    view::simulation_view(spec, &[step_events], &placement_before, &simulation.result())
 }
 
 fn expect_simulation(name: &str, spec: &Spec, argv: &[&str]) {
@@ -70,7 +70,7 @@ fn a_lost_primary_has_a_successor() {
 }
 
 /// Manifests that promise more than the cluster can keep: `survive: 1`, and short outages.
-const OVERPROMISING: &str = "\
+const OVERPROMISING_MANIFESTS: &str = "\
 apiVersion: hafen/v1alpha1
 kind: Cluster
 metadata: { name: lab }
@@ -128,44 +128,52 @@ spec:
   expect: { placed: { tape: [n1], backup: [n2] }, promoted: {}, homeless: [] }
 ";
 
-fn survey_losses(spec: &Spec, losses: usize) -> hafen_api::types::SurvivalView {
-    survive::survey(spec, &whatif::healthy_state(spec), &whatif::SurveyOptions::all_kinds(losses)).unwrap()
+fn survey_losses(spec: &Spec, max_losses: usize) -> hafen_api::types::SurvivalView {
+    survive::survey(spec, &whatif::healthy_state(spec), &whatif::SurveyOptions::all_kinds(max_losses)).unwrap()
 }
 
 #[test]
 fn losses_are_reported_with_the_lines_that_block_placement() {
-    expect_golden("simulate-survive.txt", &survive::format_text(&survey_losses(&load_spec(OVERPROMISING), 1)));
+    expect_golden(
+        "simulate-survive.txt",
+        &survive::format_text(&survey_losses(&load_spec(OVERPROMISING_MANIFESTS), 1)),
+    );
     expect_golden(
         "simulate-survive-quickstart.txt",
         &survive::format_text(&survey_losses(&example_spec("quickstart"), 2)),
     );
-    let single_loss = survey_losses(&example_spec("quickstart"), 1);
-    assert!(single_loss.survives && survive::format_text(&single_loss).starts_with("\u{1b}"), "{single_loss:#?}");
+    let single_loss_survey = survey_losses(&example_spec("quickstart"), 1);
+    assert!(
+        single_loss_survey.survives && survive::format_text(&single_loss_survey).starts_with("\u{1b}"),
+        "{single_loss_survey:#?}"
+    );
 }
 
 #[test]
 fn promises_that_do_not_hold_are_findings() {
-    let diagnostics = whatif::find_availability_violations(&load_spec(OVERPROMISING), &whatif::run_sequentially);
-    let file = SourceFile { path: "cluster.yaml".into(), bytes: OVERPROMISING.into() };
+    let diagnostics =
+        whatif::find_availability_violations(&load_spec(OVERPROMISING_MANIFESTS), &whatif::run_sequentially);
+    let file = SourceFile { path: "cluster.yaml".into(), bytes: OVERPROMISING_MANIFESTS.into() };
     expect_golden(
         "simulate-findings.txt",
         &crate::print::diagnostics::render(Default::default(), &diagnostics, &[], &[file], false),
     );
-    let realistic = OVERPROMISING.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
-    assert_eq!(whatif::find_availability_violations(&load_spec(&realistic), &whatif::run_sequentially), []);
+    let realistic_manifests =
+        OVERPROMISING_MANIFESTS.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
+    assert_eq!(whatif::find_availability_violations(&load_spec(&realistic_manifests), &whatif::run_sequentially), []);
 }
 
 #[test]
 fn scenarios_that_end_unexpectedly_are_reported() {
     let root = hafen_model::testing::repository_path("manifests/mariadb");
-    let (mariadb, scenarios) = suite::read_spec_and_scenarios(&root, &root.join("scenarios.yaml")).unwrap();
-    let view = suite::run_scenarios(&mariadb, &whatif::healthy_state(&mariadb), &scenarios);
+    let (mariadb_spec, scenarios) = suite::read_spec_and_scenarios(&root, &root.join("scenarios.yaml")).unwrap();
+    let view = suite::run_scenarios(&mariadb_spec, &whatif::healthy_state(&mariadb_spec), &scenarios);
     assert_eq!((view.passed, view.failed), (5, 0), "{}", suite::format_text(&view));
 
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING).unwrap();
-    let (lab, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
-    let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
+    std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING_MANIFESTS).unwrap();
+    let (spec, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
+    let view = suite::run_scenarios(&spec, &whatif::healthy_state(&spec), &scenarios);
     assert_eq!((view.passed, view.failed), (1, 1), "{}", suite::format_text(&view));
     expect_golden("simulate-suite.txt", &suite::format_text(&view));
     expect_golden("simulate-suite.xml", &suite::format_junit(&scenarios, &view));
@@ -174,8 +182,9 @@ fn scenarios_that_end_unexpectedly_are_reported() {
     assert_eq!(report.descendants().filter(|node| node.has_tag_name("failure")).count(), 1);
 
     let suite_dir = tempfile::tempdir().unwrap();
-    std::fs::write(suite_dir.path().join("s.yaml"), OVERPROMISING.split("---\n").last().unwrap()).unwrap();
-    std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING.rsplitn(3, "---\n").last().unwrap()).unwrap();
+    std::fs::write(suite_dir.path().join("s.yaml"), OVERPROMISING_MANIFESTS.split("---\n").last().unwrap()).unwrap();
+    std::fs::write(dir.path().join("cluster.yaml"), OVERPROMISING_MANIFESTS.rsplitn(3, "---\n").last().unwrap())
+        .unwrap();
     let (_, scenarios) = suite::read_spec_and_scenarios(dir.path(), suite_dir.path()).unwrap();
     assert_eq!(scenarios.iter().map(|scenario| scenario.name.as_str()).collect::<Vec<_>>(), ["sober"]);
     assert!(
@@ -188,14 +197,17 @@ fn scenarios_that_end_unexpectedly_are_reported() {
 
 #[test]
 fn the_worst_outage_is_shown_as_a_sum() {
-    expect_golden("simulate-outages.txt", &outages::format_text(&outages::outages_view(&load_spec(OVERPROMISING))));
+    expect_golden(
+        "simulate-outages.txt",
+        &outages::format_text(&outages::outages_view(&load_spec(OVERPROMISING_MANIFESTS))),
+    );
 }
 
 #[test]
 fn a_never_placed_resource_is_reported_in_every_mode() {
-    let text = OVERPROMISING.replace("nodes: [n1],", "nodes: { matchLabels: { rack: none } },");
-    let lab = load_spec(&text);
-    let view = simulate(&lab, &["--node-down", "n2"]);
+    let text = OVERPROMISING_MANIFESTS.replace("nodes: [n1],", "nodes: { matchLabels: { rack: none } },");
+    let spec = load_spec(&text);
+    let view = simulate(&spec, &["--node-down", "n2"]);
     let never_placed: Vec<&str> = view.homeless_before.iter().map(|unplaced| unplaced.resource.as_str()).collect();
     assert_eq!((never_placed, view.homeless.len()), (vec!["backup", "tape"], 0), "the backup starts after the tape");
     let output = text::format_simulation(&view);
@@ -203,16 +215,16 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
         output.contains(text::UNPLACED_BEFORE_FAULTS_HEADING) && !output.contains("everything has a home"),
         "{output}"
     );
-    let outages = outages::outages_view(&lab).outages;
+    let outages = outages::outages_view(&spec).outages;
     assert!(outages.iter().all(|outage| !outage.allowed && outage.fails.total_ms.is_none()), "{outages:#?}");
-    let diagnostics = whatif::find_availability_violations(&lab, &whatif::run_sequentially);
+    let diagnostics = whatif::find_availability_violations(&spec, &whatif::run_sequentially);
     let message = "tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1";
     assert!(diagnostics.iter().any(|diagnostic| diagnostic.message.contains(message)), "{diagnostics:#?}");
 
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
-    let (lab, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
-    let suite = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
+    let (spec, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
+    let suite = suite::run_scenarios(&spec, &whatif::healthy_state(&spec), &scenarios);
     assert!(
         suite.scenarios.iter().all(|scenario| scenario.differences.contains(&"tape has no home".to_owned())),
         "{suite:#?}"
@@ -221,20 +233,20 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
 
 #[test]
 fn an_attribute_is_set_on_the_command_line_and_in_a_scenario() {
-    let text = OVERPROMISING
+    let text = OVERPROMISING_MANIFESTS
         .replace("nodes: [n1], strength", "nodes: { rule: { key: site, operator: Equal, value: a } }, strength");
     let text = text.replace("nodeDown: [n1] }]", "attributes: { n2: { site: a } } }]");
-    let lab = load_spec(&text);
-    let output = text::format_simulation(&simulate(&lab, &["--node-down", "n3"]));
+    let spec = load_spec(&text);
+    let output = text::format_simulation(&simulate(&spec, &["--node-down", "n3"]));
     assert!(output.contains("`--attribute site=VALUE@NODE`"), "{output}");
-    let view = simulate(&lab, &["--attribute", "site=a@n2"]);
+    let view = simulate(&spec, &["--attribute", "site=a@n2"]);
     assert!(view.notes.is_empty());
     let node = view.homes.iter().find(|node| node.resource == "tape").map(|node| node.node.as_str());
     assert_eq!(node, Some("n2"));
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
-    let (lab, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
-    let view = suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &scenarios);
+    let (spec, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
+    let view = suite::run_scenarios(&spec, &whatif::healthy_state(&spec), &scenarios);
     let hopeful_scenario = view.scenarios.iter().find(|scenario| scenario.name == "hopeful").unwrap();
     assert!(
         !hopeful_scenario.differences.iter().any(|difference| difference.contains("tape")),
@@ -273,15 +285,18 @@ fn malformed_faults_are_explained() {
 
 #[test]
 fn documents_fit_their_published_schemas() {
-    let lab = load_spec(OVERPROMISING);
-    let schema = |name: &str| {
-        let (_, schema) = hafen_api::types::schemas().into_iter().find(|(key, _)| *key == name).unwrap();
-        serde_json::to_value(schema).unwrap()
+    let spec = load_spec(OVERPROMISING_MANIFESTS);
+    let published_schema = |name: &str| {
+        let (_, published_schema) = hafen_api::types::schemas().into_iter().find(|(key, _)| *key == name).unwrap();
+        serde_json::to_value(published_schema).unwrap()
     };
     let assert_valid =
-        |name: &str, view: serde_json::Value| assert!(jsonschema::is_valid(&schema(name), &view), "{name}");
-    assert_valid("simulation", serde_json::to_value(simulate(&lab, &["--node-down", "n1"])).unwrap());
-    assert_valid("survival", serde_json::to_value(survey_losses(&lab, 1)).unwrap());
-    assert_valid("outages", serde_json::to_value(outages::outages_view(&lab)).unwrap());
-    assert_valid("suite", serde_json::to_value(suite::run_scenarios(&lab, &whatif::healthy_state(&lab), &[])).unwrap());
+        |name: &str, view: serde_json::Value| assert!(jsonschema::is_valid(&published_schema(name), &view), "{name}");
+    assert_valid("simulation", serde_json::to_value(simulate(&spec, &["--node-down", "n1"])).unwrap());
+    assert_valid("survival", serde_json::to_value(survey_losses(&spec, 1)).unwrap());
+    assert_valid("outages", serde_json::to_value(outages::outages_view(&spec)).unwrap());
+    assert_valid(
+        "suite",
+        serde_json::to_value(suite::run_scenarios(&spec, &whatif::healthy_state(&spec), &[])).unwrap(),
+    );
 }

@@ -90,12 +90,12 @@ fn format_moved_resources(view: &SimulationView) -> String {
 fn format_end_state(view: &SimulationView) -> String {
     let mut text = format_moved_resources(view);
     if !view.quorum.kept {
-        let votes = view.quorum.votes;
-        let voters = view.quorum.of;
+        let reachable_voter_count = view.quorum.votes;
+        let voter_count = view.quorum.of;
         text += &format!(
-            "\n{}: {votes} of {voters} voters hear each other, and it takes {}; nothing is started or moved\n",
+            "\n{}: {reachable_voter_count} of {voter_count} voters hear each other, and it takes {}; nothing is started or moved\n",
             term::style_error("no quorum"),
-            voters / 2 + 1
+            voter_count / 2 + 1
         );
     }
     if !view.homeless.is_empty() {

@@ -71,14 +71,14 @@ fn print_status(status: &StatusView, format: OutputFormat) -> Result<(), CliErro
 
 /// Redraws the status until interrupted. While the daemon cannot be reached, shows the error instead.
 async fn watch(client: &Client, format: OutputFormat) -> Result<Exit, CliError> {
-    let clear_screen = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+    let clear_screen_sequence = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
         match client.get::<StatusView>("/v1/status", &[]).await {
             Ok(status) => {
-                term::print(clear_screen)?;
+                term::print(clear_screen_sequence)?;
                 print_status(&status, format)?;
             }
-            Err(error) => term::print(&format!("{clear_screen}{}\n", CliError::from(error).render()))?,
+            Err(error) => term::print(&format!("{clear_screen_sequence}{}\n", CliError::from(error).render()))?,
         }
         tokio::time::sleep(REDRAW_INTERVAL).await;
     }
@@ -99,12 +99,17 @@ fn report_if_revision_is_target(status: &StatusView, revision: &str) -> Result<E
         ))?;
         return Ok(Exit::Ok);
     }
-    if let Some(held) = status.rollout.held.iter().find(|held| is_commit_id_prefix(revision, &held.revision)) {
-        let time = term::format_time(held.at_ms);
+    if let Some(rolled_back_commit) = status
+        .rollout
+        .held
+        .iter()
+        .find(|rolled_back_commit| is_commit_id_prefix(revision, &rolled_back_commit.revision))
+    {
+        let time = term::format_time(rolled_back_commit.at_ms);
         term::print(&format!(
             "no: the cluster returned from {} {time}: {}\n",
-            short_revision(&held.revision),
-            held.why
+            short_revision(&rolled_back_commit.revision),
+            rolled_back_commit.why
         ))?;
         return Ok(Exit::NegativeResult);
     }

@@ -117,22 +117,22 @@ pub fn degraded_status() -> StatusView {
         .to_vec();
     status.generation = 1;
     status.nodes[1] = node("n2", MembershipView::Online, false);
-    let mut fenced = node("n3", MembershipView::Fenced, true);
-    fenced.links = vec![LinkView { last_heard_ms: None, up: false, ..link("n3", 0, false) }];
-    fenced.notes = vec!["drained".into()];
-    status.nodes.push(fenced);
-    let mut absent = node("n4", MembershipView::Absent, true);
-    (absent.since_ms, absent.links) = (None, vec![]);
-    absent.notes = vec!["never joined: `hafen token` here, `hafen join` there".into()];
-    status.nodes.push(absent);
-    let mut failed = resource("ip", Some("n1"), Some("Running"), Verdict::Keep, "runs where it should");
-    (failed.fail_count, failed.last_failure) = (2, Some("not running".into()));
+    let mut fenced_node = node("n3", MembershipView::Fenced, true);
+    fenced_node.links = vec![LinkView { last_heard_ms: None, up: false, ..link("n3", 0, false) }];
+    fenced_node.notes = vec!["drained".into()];
+    status.nodes.push(fenced_node);
+    let mut absent_node = node("n4", MembershipView::Absent, true);
+    (absent_node.since_ms, absent_node.links) = (None, vec![]);
+    absent_node.notes = vec!["never joined: `hafen token` here, `hafen join` there".into()];
+    status.nodes.push(absent_node);
+    let mut failed_resource = resource("ip", Some("n1"), Some("Running"), Verdict::Keep, "runs where it should");
+    (failed_resource.fail_count, failed_resource.last_failure) = (2, Some("not running".into()));
     status.resources = vec![
         resource("web:1", Some("n2"), Some("Stopping"), Verdict::Blocked, "stop failed on n2"),
         resource("backup", None, None, Verdict::Wait, "no node may run it: n3 was fenced"),
         resource("web:0", Some("n1"), Some("Starting"), Verdict::Act, "n3 is lost"),
         resource("db", Some("n1"), Some("Running"), Verdict::Keep, "runs where it should"),
-        failed,
+        failed_resource,
     ];
     status.fencing = vec![FencingView {
         attempt: 7,
@@ -211,29 +211,29 @@ fn a_document_fits_its_published_schema() {
     let schema = serde_json::to_value(schemars::schema_for!(StatusView)).unwrap();
     let document = serde_json::to_value(degraded_status()).unwrap();
     assert!(jsonschema::is_valid(&schema, &document));
-    let mut other = document;
-    other["kind"] = "Plan".into();
-    assert!(!jsonschema::is_valid(&schema, &other));
+    let mut document_of_other_kind = document;
+    document_of_other_kind["kind"] = "Plan".into();
+    assert!(!jsonschema::is_valid(&schema, &document_of_other_kind));
 }
 
 #[test]
 fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
     use hafen_api::types::{Progress, WaitFor};
-    let drained = WaitFor::NodeEmpty { node: "n1".into() };
+    let drain_condition = WaitFor::NodeEmpty { node: "n1".into() };
     let mut status = healthy_status();
     status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no node may run it")];
     status.resources[0].blocked_by = None;
-    assert_eq!(drained.progress(&status), Progress::Missing("db still on n1".into()));
+    assert_eq!(drain_condition.progress(&status), Progress::Missing("db still on n1".into()));
     status.resources[0].blocked_by = Some("stop failed: timed out".into());
-    assert_eq!(drained.progress(&status), Progress::Stuck("db is blocked: stop failed: timed out".into()));
+    assert_eq!(drain_condition.progress(&status), Progress::Stuck("db is blocked: stop failed: timed out".into()));
     status.resources[0].phase = None;
-    assert_eq!(drained.progress(&status), Progress::Reached);
+    assert_eq!(drain_condition.progress(&status), Progress::Reached);
 }
 
 #[test]
 fn exit_codes_follow_the_verdict() {
-    let codes = [Health::Healthy, Health::Converging, Health::Unconfigured, Health::Degraded, Health::NoQuorum];
-    assert_eq!(codes.map(|health| exit_code_for_health(health) as u8), [0, 0, 0, 1, 106]);
+    let health_states = [Health::Healthy, Health::Converging, Health::Unconfigured, Health::Degraded, Health::NoQuorum];
+    assert_eq!(health_states.map(|health| exit_code_for_health(health) as u8), [0, 0, 0, 1, 106]);
 }
 
 #[test]

@@ -188,16 +188,23 @@ fn resource_remarks(row: &ResourceView) -> String {
 }
 
 fn fencing_attempt_row(attempt: &FencingView, now_ms: u64) -> Row {
-    let outcome = match attempt.outcome {
+    let outcome_label = match attempt.outcome {
         AttemptOutcome::Open => term::style_progress("going on"),
         AttemptOutcome::Off => term::style_success("proven off"),
         AttemptOutcome::Failed => term::style_error("failed"),
         AttemptOutcome::Unknown => term::style_error("outcome unknown"),
     };
     let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
-    let detail = format!("level {} ({}) by {}", attempt.level, attempt.devices.join(", "), attempt.executor);
+    let level_and_executor_text =
+        format!("level {} ({}) by {}", attempt.level, attempt.devices.join(", "), attempt.executor);
     let error = attempt.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
-    vec![attempt.node.clone(), format!("{outcome}{error}"), format!("{age} ago"), detail, attempt.reason.clone()]
+    vec![
+        attempt.node.clone(),
+        format!("{outcome_label}{error}"),
+        format!("{age} ago"),
+        level_and_executor_text,
+        attempt.reason.clone(),
+    ]
 }
 
 /// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. A level that passed
@@ -301,9 +308,10 @@ fn alarm_rows(status: &StatusView) -> Vec<Row> {
 fn refused_webhooks_row(status: &StatusView) -> Option<Row> {
     let webhook = status.webhook.as_ref()?;
     let last_refusal = webhook.last_refusal.as_ref()?;
-    let count = format!("{} of {} to {}", webhook.refused, webhook.refused + webhook.accepted, status.node);
+    let refused_count_text =
+        format!("{} of {} to {}", webhook.refused, webhook.refused + webhook.accepted, status.node);
     let age = format!("the last {} ago", term::format_age(status.now_ms, last_refusal.at_ms));
-    Some(vec![term::style_warning("refused"), count, age, last_refusal.why.clone()])
+    Some(vec![term::style_warning("refused"), refused_count_text, age, last_refusal.why.clone()])
 }
 
 /// One row for each problem that the summary line does not show. The summary line of a degraded cluster shows the first
