@@ -142,6 +142,12 @@ impl CliError {
         text
     }
 
+    /// The text of [`CliError::render`] without its styles, for snapshots.
+    #[cfg(test)]
+    pub fn plain_text(&self) -> String {
+        anstream::adapter::strip_str(&self.render()).to_string()
+    }
+
     /// Prints the error and returns the exit code.
     pub fn report(&self) -> Exit {
         // Ignore a failed write: if stderr is closed, there is no other place for the message.
@@ -218,12 +224,17 @@ fn panic_message(payload: &(dyn std::any::Any + Send)) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn an_error_is_followed_by_an_empty_line_and_its_hints() {
         let error = CliError::usage("no such file").hint("name a folder");
-        let plain = anstream::adapter::strip_str(&error.render()).to_string();
-        assert_eq!(plain, "error: no such file\n\nhint: name a folder\n");
+        expect![[r#"
+            error: no such file
+
+            hint: name a folder
+        "#]]
+        .assert_eq(&error.plain_text());
         assert_eq!(error.exit() as u8, 64, "scripts rely on the number");
     }
 
@@ -237,7 +248,11 @@ mod tests {
     fn an_unreachable_daemon_exits_69_and_hints_how_to_start_it() {
         let error = CliError::from(ClientError::Unreachable { socket: "/x/hafen.sock".into() });
         assert_eq!(error.exit() as u8, 69);
-        assert_eq!(error.message, "the daemon is not running on this node (/x/hafen.sock)");
-        assert!(error.hints[0].contains("systemctl start hafen"));
+        expect![[r#"
+            error: the daemon is not running on this node (/x/hafen.sock)
+
+            hint: start it with `systemctl start hafen` or `hafen agent`
+        "#]]
+        .assert_eq(&error.plain_text());
     }
 }

@@ -352,6 +352,7 @@ fn read_comment_text(path: &Path) -> Result<String, CliError> {
 mod tests {
     use super::*;
     use clap::Parser;
+    use expect_test::expect;
 
     #[derive(Debug, Parser)]
     struct CommentCommandLine {
@@ -505,8 +506,12 @@ mod tests {
         let (url, requests) = spawn_mock_forge(&["HTTP/1.1 401 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"]);
         let error = run_comment(&url, dir.path()).unwrap_err();
         assert_eq!(error.exit(), Exit::NegativeResult);
-        assert!(error.render().contains("pull request 12 of ops/cluster was not written"), "{}", error.render());
-        assert!(error.render().contains("write:issue"), "{}", error.render());
+        expect![[r#"
+            error: the comment on pull request 12 of ops/cluster was not written: Gitea: the forge rejected the token
+
+            hint: the token needs the scope `write:issue`
+        "#]]
+        .assert_eq(&error.plain_text());
         requests.join().unwrap();
 
         const THROTTLED_RESPONSE: &str =

@@ -223,6 +223,7 @@ fn exit_code(diagnostics: &[Diagnostic], deny_warnings: bool) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     fn args(path: PathBuf, deny_warnings: bool) -> ValidateArgs {
         ValidateArgs { path, output: DiagnosticsFormat::Text, deny_warnings, agents: AgentMetadataSource::Installed }
@@ -307,7 +308,7 @@ mod tests {
         let find_signers_finding = || {
             let tree = manifest_dir::scan_manifest_tree(&manifests_dir).unwrap();
             let diagnostics = ValidationResult::check(&manifests_dir, tree, &AgentCatalogue::default()).diagnostics;
-            diagnostics.into_iter().find(|diagnostic| diagnostic.message.contains("file of signers"))
+            diagnostics.into_iter().find(|diagnostic| diagnostic.code == Code::BadSignatureRule.to_string())
         };
         let severity_and_position = |diagnostic: &Diagnostic| (diagnostic.severity, diagnostic.line, diagnostic.column);
         let diagnostic = find_signers_finding().unwrap();
@@ -317,10 +318,10 @@ mod tests {
             "this may be a part of a repository"
         );
         assert!(
-            diagnostic.file.ends_with("manifests/a.yaml") && diagnostic.message.contains("`keys/admins`"),
+            diagnostic.file.ends_with("manifests/a.yaml") && diagnostic.message.contains("keys/admins"),
             "{diagnostic:?}"
         );
-        assert!(diagnostic.help.unwrap().ends_with("then `git add keys/admins`"));
+        expect!["write the signers into `keys/admins`, from the root of the repository, one in each line (`ada@example.org ssh-ed25519 AAAA…`); then `git add keys/admins`"].assert_eq(&diagnostic.help.unwrap());
         git2::Repository::init(dir.path()).unwrap();
         std::fs::write(manifests_dir.join("keys/admins"), "").unwrap();
         assert_eq!(

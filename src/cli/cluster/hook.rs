@@ -223,12 +223,14 @@ fn unknown_push_outcome_message(revision: &Revision, cause: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_api::{ApiError, ErrorCode};
 
-    fn report_result(answer: Result<PushView, ClientError>) -> Result<(), String> {
-        match push_result_for_git("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
-            RefUpdateResult::Accepted { .. } => Ok(()),
-            RefUpdateResult::Refused { reason, .. } => Err(reason),
+    /// The reason with which git is told to refuse the push. `None` if git is told to accept it.
+    fn refusal_reason(response: Result<PushView, ClientError>) -> Option<String> {
+        match push_result_for_git("refs/heads/main", &Revision::new("a".repeat(40)), response) {
+            RefUpdateResult::Accepted { .. } => None,
+            RefUpdateResult::Refused { reason, .. } => Some(reason),
         }
     }
 
@@ -246,26 +248,32 @@ mod tests {
 
     #[test]
     fn only_an_accepted_push_is_ok() {
-        assert_eq!(report_result(Ok(push_view(PushAnswer::Accepted, None))), Ok(()));
+        assert_eq!(refusal_reason(Ok(push_view(PushAnswer::Accepted, None))), None);
         assert_eq!(
-            report_result(Ok(push_view(PushAnswer::Refused, Some("another push won")))),
-            Err("another push won".into())
+            refusal_reason(Ok(push_view(PushAnswer::Refused, Some("another push won")))),
+            Some("another push won".into())
         );
         let refusal_error = ClientError::Refused(ApiError::new(ErrorCode::NoQuorum, "no quorum"));
-        assert_eq!(report_result(Err(refusal_error)), Err("no quorum".into()));
+        assert_eq!(refusal_reason(Err(refusal_error)), Some("no quorum".into()));
         let unreachable_error = ClientError::Unreachable { socket: "/x".into() };
-        assert!(report_result(Err(unreachable_error)).unwrap_err().contains("systemctl start hafen"));
+        expect!["the daemon is not running on this node (/x): start it with `systemctl start hafen`"]
+            .assert_eq(&refusal_reason(Err(unreachable_error)).unwrap());
     }
 
     #[test]
     fn an_unknown_outcome_is_reported_with_the_command_to_check_it() {
         let timeout_error = ClientError::TimedOut { after: std::time::Duration::from_secs(60) };
         let unknown_outcome_error = ClientError::Refused(ApiError::new(ErrorCode::Unknown, "the outcome is unknown"));
-        for answer in [Ok(push_view(PushAnswer::Unknown, None)), Err(timeout_error), Err(unknown_outcome_error)] {
-            let reason = report_result(answer).unwrap_err();
-            assert!(reason.starts_with("UNKNOWN"), "{reason}");
-            assert!(reason.contains("hafen status --revision aaaaaaaaaa"), "{reason}");
-        }
+        let responses = [Ok(push_view(PushAnswer::Unknown, None)), Err(timeout_error), Err(unknown_outcome_error)];
+        let reasons = responses.map(|response| refusal_reason(response).unwrap());
+        assert!(
+            reasons.iter().all(|reason| reason.starts_with("UNKNOWN")),
+            "scripts look for this marker: {reasons:?}"
+        );
+        expect![[r#"
+            UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (no answer from the cluster)
+            UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (the daemon did not answer within 60 s)
+            UNKNOWN, it may have been accepted: run `hafen status --revision aaaaaaaaaa` (the outcome is unknown)"#]].assert_eq(&reasons.join("\n"));
     }
 
     #[test]

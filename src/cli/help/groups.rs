@@ -123,13 +123,17 @@ mod tests {
     }
 
     #[test]
-    fn the_help_has_the_groups_and_all_that_it_had_before() {
-        let help = with_grouped_help(crate::Cli::command()).render_long_help().to_string();
-        let positions: Vec<Option<usize>> =
-            ["Usage: hafen", "Before a push:\n  validate     Check", "Every day:\n  status", "Options:", "Exit codes:"]
-                .map(|text| help.find(text))
-                .to_vec();
+    fn the_help_has_usage_groups_options_and_exit_codes_in_this_order() {
+        let mut command = with_grouped_help(crate::Cli::command());
+        let help = command.render_long_help().to_string();
+        let mut expected_parts = vec!["Usage: hafen".to_owned()];
+        for (heading, names) in COMMAND_GROUPS {
+            let about = command.find_subcommand(names[0]).unwrap().get_about().unwrap();
+            expected_parts.push(format!("{heading}:\n  {:11}  {about}", names[0]));
+        }
+        expected_parts.extend(["--data-dir", crate::error::EXIT_CODES_HELP].map(str::to_owned));
+        let positions: Vec<Option<usize>> = expected_parts.iter().map(|part| help.find(part)).collect();
         assert!(positions.iter().all(Option::is_some) && positions.is_sorted(), "{positions:?}\n{help}");
-        assert!(!help.contains("Commands:") && help.contains("--data-dir"), "{help}");
+        assert!(!help.contains("Commands:") && help.contains("Options:"), "clap's own headings: {help}");
     }
 }

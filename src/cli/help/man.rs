@@ -82,9 +82,13 @@ mod tests {
         let mut command = crate::build_command();
         command.build();
         let page = String::from_utf8(main_page(&command).unwrap()).unwrap().replace('\\', "");
-        let (everyday, emergency) = (page.find("EVERY DAY").unwrap(), page.find("WHEN IT BURNS").unwrap());
-        let drain = page.find("hafen-drain(1)").unwrap();
-        assert!(everyday < drain && drain < emergency, "{page}");
+        let mut positions = Vec::new();
+        for (heading, commands) in groups::commands_by_group(&command) {
+            positions.push(page.find(&heading.to_uppercase()));
+            positions
+                .extend(commands.iter().map(|subcommand| page.find(&format!("hafen-{}(1)", subcommand.get_name()))));
+        }
+        assert!(positions.iter().all(Option::is_some) && positions.is_sorted(), "{positions:?}\n{page}");
         for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
             assert_eq!(
                 page.matches(&format!("hafen-{}(1)", subcommand.get_name())).count(),

@@ -279,6 +279,7 @@ fn limit_exceeded_error(path: &Path, message: String) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use std::fs;
     use std::os::unix::fs::symlink;
 
@@ -336,7 +337,7 @@ mod tests {
         expected.sort();
         assert_eq!(scan_manifest_tree(&root).unwrap().skipped, expected);
         let error = read_tree(&root).unwrap_err().to_string();
-        assert!(error.contains("symbolic links are not followed"), "{error}");
+        expect!["failed to read `DIR/m/a.yaml`: symbolic links are not followed; commit a copy of the file or directory in place of the link"].assert_eq(&error.replace(dir.path().to_str().unwrap(), "DIR"));
         // A file that git tracks is in a push even if a rule ignores it.
         let mut index = repository.index().unwrap();
         index.add_path(Path::new("m/old.yaml.bak")).unwrap();

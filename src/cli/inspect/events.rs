@@ -125,6 +125,7 @@ pub fn format_event(event: &EventView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn an_event_is_one_line_with_time_index_and_kind() {
@@ -137,6 +138,9 @@ mod tests {
             text: "db failed on n1: monitor said not running".into(),
         };
         let plain = anstream::adapter::strip_str(&format_event(&event)).to_string();
-        assert_eq!(plain, "2026-05-01T12:00:00.123Z     42 Failed        db failed on n1: monitor said not running\n");
+        expect![[r#"
+            2026-05-01T12:00:00.123Z     42 Failed        db failed on n1: monitor said not running
+        "#]]
+        .assert_eq(&plain);
     }
 }

@@ -71,6 +71,7 @@ pub fn format_utc_date(seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_api::types::SignatureView;
 
     #[test]
@@ -93,12 +94,15 @@ mod tests {
             ..HistoryView::default()
         };
         let plain = anstream::adapter::strip_str(&format_text(&history)).to_string();
-        let lines: Vec<Vec<&str>> =
-            plain.lines().map(|line| line.split("  ").map(str::trim).filter(|w| !w.is_empty()).collect()).collect();
-        let (day, author, subject) = ("2026-05-01", "Ada <ada@example.org>", "web: for the shop");
-        assert_eq!(lines[0], ["3f2a91c0de", day, "target", author, "signed by ada@example.org", subject]);
-        assert_eq!(lines[1], ["3f2a91c0de", day, "last good", author, "not signed", subject]);
-        assert_eq!(lines[2], ["3f2a91c0de", day, author, subject]);
-        assert_eq!(format_text(&HistoryView::default()), "nothing was pushed yet\n");
+        expect![[r#"
+              3f2a91c0de  2026-05-01  target     Ada <ada@example.org>  signed by ada@example.org  web: for the shop
+              3f2a91c0de  2026-05-01  last good  Ada <ada@example.org>  not signed                 web: for the shop
+              3f2a91c0de  2026-05-01             Ada <ada@example.org>                             web: for the shop
+        "#]]
+        .assert_eq(&plain);
+        expect![[r#"
+            nothing was pushed yet
+        "#]]
+        .assert_eq(&format_text(&HistoryView::default()));
     }
 }

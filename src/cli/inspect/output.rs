@@ -60,11 +60,12 @@ fn other_instances_output_hint(name: &str, other_instances: &[String]) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     #[test]
     fn the_rest_of_a_group_is_named_with_its_commands() {
         assert_eq!(other_instances_output_hint("db", &[]), None);
         let hint = other_instances_output_hint("g", &["ip".into(), "fs".into()]);
-        assert_eq!(hint.as_deref(), Some("also in g: `hafen output ip`, `hafen output fs`"));
+        expect!["also in g: `hafen output ip`, `hafen output fs`"].assert_eq(&hint.unwrap());
     }
 }

@@ -192,6 +192,7 @@ fn describe_pending_changes(status: &StatusView) -> Option<String> {
 mod tests {
     use super::*;
     use crate::inspect::status::tests::{degraded_status, healthy_status};
+    use expect_test::expect;
     use hafen_api::types::HeldView;
 
     #[test]
@@ -203,7 +204,8 @@ mod tests {
         let mut status = healthy_status();
         status.resources[0].verdict.verdict = Verdict::Act;
         status.resources[0].verdict.reason = "to be started".into();
-        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), "db (to be started)");
+        expect!["db (to be started)"]
+            .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap());
     }
 
     #[test]
@@ -214,13 +216,12 @@ mod tests {
             // arrived on it.
             (link.up, link.last_heard_ms) = (true, None);
         }
-        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), "n1 does not hear n2");
+        expect!["n1 does not hear n2"]
+            .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap());
         status.resources[0].node = Some("n2".into());
         status.nodes[1].membership = MembershipView::Joining;
-        assert_eq!(
-            describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(),
-            "n1 does not hear n2, which may run db"
-        );
+        expect!["n1 does not hear n2, which may run db"]
+            .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap());
         status.nodes[1].membership = MembershipView::Left;
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None), None);
     }
@@ -229,7 +230,7 @@ mod tests {
     fn a_blocked_resource_is_reported_first_for_any_condition() {
         let status = degraded_status();
         assert!(has_blocked_resource(&status));
-        assert!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap().contains("blocked"));
+        assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap(), status.summary);
     }
 
     #[test]
@@ -247,13 +248,12 @@ mod tests {
     fn a_rolled_back_commit_ends_the_wait() {
         let mut status = healthy_status();
         status.rollout.trial = TrialView::On;
-        assert_eq!(
-            describe_unmet_condition(&status, &[WaitCondition::Confirmed], None).unwrap(),
-            "the commit is on trial"
-        );
+        expect!["the commit is on trial"]
+            .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Confirmed], None).unwrap());
         let held_commit = HeldView { revision: "bbbb1234".into(), at_ms: 1, why: "db is down".into() };
         status.rollout.held.push(held_commit);
-        assert_eq!(rollback_reason(&status, Some("bbbb")).unwrap(), "the cluster returned from bbbb1234: db is down");
+        expect!["the cluster returned from bbbb1234: db is down"]
+            .assert_eq(&rollback_reason(&status, Some("bbbb")).unwrap());
         assert_eq!(rollback_reason(&status, Some("aaaa")), None);
         assert_eq!(rollback_reason(&status, None), None);
     }
@@ -262,6 +262,7 @@ mod tests {
     fn another_revision_than_the_target_is_waited_for() {
         let status = healthy_status();
         assert_eq!(describe_unmet_condition(&status, &[WaitCondition::Synced], Some("aaaa")), None);
-        assert_eq!(describe_unmet_condition(&status, &[], Some("bbbb")).unwrap(), "the target is still aaaaaaaaaa");
+        expect!["the target is still aaaaaaaaaa"]
+            .assert_eq(&describe_unmet_condition(&status, &[], Some("bbbb")).unwrap());
     }
 }

@@ -254,6 +254,7 @@ fn format_score_contributions(contributions: &[Contribution], commits: &CommitsB
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_api::types::{EventView, RuleView};
     use hafen_state::EventKind;
 
@@ -287,14 +288,14 @@ mod tests {
             manifests_changed_since: true,
         };
         let plain = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
-        let expected = "\
-2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 80 ms
-           Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
-  because  2026-05-01T12:00:00.123Z     11 Assigned      web is to be Started on n1: the best node for it
-  likely because  2026-05-01T12:00:00.123Z      9 Target        following 3f2a91c0de (ann)
-           3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop
-  the manifests have changed since: line numbers refer to the current ones
-";
-        assert_eq!(plain, expected);
+        expect![[r#"
+            2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 80 ms
+                       Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
+              because  2026-05-01T12:00:00.123Z     11 Assigned      web is to be Started on n1: the best node for it
+              likely because  2026-05-01T12:00:00.123Z      9 Target        following 3f2a91c0de (ann)
+                       3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop
+              the manifests have changed since: line numbers refer to the current ones
+        "#]]
+        .assert_eq(&plain);
     }
 }

@@ -200,6 +200,7 @@ fn describe_where_instances_run(status: &StatusView, instances: &[String]) -> St
 mod tests {
     use super::*;
     use crate::inspect::status::tests::healthy_status;
+    use expect_test::expect;
 
     #[test]
     fn a_start_does_not_wait_for_a_service_that_another_stop_keeps_down() {
@@ -207,10 +208,8 @@ mod tests {
         let row = &mut status.resources[0];
         (row.phase, row.verdict.reason) = (None, "needs ip, which ann stopped".into());
         let start_condition = WaitFor::Started { instances: vec!["db".into()] };
-        assert_eq!(
-            start_condition.without_node(&status).as_deref(),
-            Some("db has no node: needs ip, which ann stopped")
-        );
+        expect!["db has no node: needs ip, which ann stopped"]
+            .assert_eq(&start_condition.without_node(&status).unwrap());
         assert_eq!(start_condition.without_node(&healthy_status()), None);
     }
 }

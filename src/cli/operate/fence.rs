@@ -366,6 +366,7 @@ fn confirm_node_name(node: &str) -> Result<(), CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
 
     fn device_answer(device: &str, answer: DeviceAnswerState, reason: Option<&str>) -> DeviceAnswerView {
         let (agent, node) = ("fence_ipmilan".to_owned(), "n2".to_owned());
@@ -386,11 +387,18 @@ mod tests {
             device_lists.map(|devices| exit_code_for_devices(&devices)),
             [Exit::Ok, Exit::ResultUnknown, Exit::NegativeResult]
         );
-        let (api_version, kind) = Default::default();
-        let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![usable_device, broken_device] };
-        assert_eq!(
-            anstream::adapter::strip_str(&format_device_check(&view)).to_string(),
-            "Fencing devices, asked by n1\n  pdu      of n2  can be used\n  ipmi-n2  of n2  cannot be used: wrong password\n"
-        );
+
+        let view = FenceCheckView {
+            api_version: Default::default(),
+            kind: Default::default(),
+            node: "n1".into(),
+            devices: vec![usable_device, broken_device],
+        };
+        expect![[r#"
+            Fencing devices, asked by n1
+              pdu      of n2  can be used
+              ipmi-n2  of n2  cannot be used: wrong password
+        "#]]
+        .assert_eq(&anstream::adapter::strip_str(&format_device_check(&view)).to_string());
     }
 }

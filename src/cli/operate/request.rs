@@ -153,6 +153,7 @@ fn format_dry_run(operation: &Operation, summary: &str, plan_view: &PlanView) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_model::{Digest, LogIndex, Revision};
     use hafen_state::{State, Target};
 
@@ -176,8 +177,10 @@ mod tests {
             force: false,
         };
         let prepared = hafen_api::operate::prepare(&state, &request, "ann").unwrap();
-        let expected = "the cluster follows bbbbbbbbbb, and would return to aaaaaaaaaa; nothing was changed\n\
-                    nothing would be started, stopped or moved\n";
-        assert_eq!(format_dry_run(&request.operation, &prepared.summary, &PlanView::default()), expected);
+        expect![[r#"
+            the cluster follows bbbbbbbbbb, and would return to aaaaaaaaaa; nothing was changed
+            nothing would be started, stopped or moved
+        "#]]
+        .assert_eq(&format_dry_run(&request.operation, &prepared.summary, &PlanView::default()));
     }
 }

@@ -352,6 +352,7 @@ fn escape_xml(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use hafen_manifest as manifest;
     use hafen_model::AgentCatalogue;
 
@@ -377,21 +378,21 @@ spec: { params: { ä: \"<&>\" }, agnet: x, agent: systemd:a }
     fn text_points_at_the_source_position() {
         let (diagnostics, files) = example_findings();
         let text = render(DiagnosticsFormat::Text, &diagnostics[..2], &[], &files, false);
-        let expected = "\
-error[HA0403]: there is no Cluster document
- |
- = help: add a document of kind Cluster; its spec may be `{}`
+        expect![[r#"
+            error[HA0403]: there is no Cluster document
+             |
+             = help: add a document of kind Cluster; its spec may be `{}`
 
-error[HA0204]: unknown field `agnet` in `spec`
- --> a b.yaml:4:31
-  |
-4 | spec: { params: { ä: \"<&>\" }, agnet: x, agent: systemd:a }
-  |                               ^^^^^
-  |
-  = help: did you mean `agent`?
+            error[HA0204]: unknown field `agnet` in `spec`
+             --> a b.yaml:4:31
+              |
+            4 | spec: { params: { ä: "<&>" }, agnet: x, agent: systemd:a }
+              |                               ^^^^^
+              |
+              = help: did you mean `agent`?
 
-";
-        assert_eq!(text, expected);
+        "#]]
+        .assert_eq(&text);
         assert!(render(DiagnosticsFormat::Text, &diagnostics, &[], &files, true).contains("\u{1b}["));
         assert_eq!(render(DiagnosticsFormat::Text, &[], &[], &files, false), "");
     }
@@ -491,10 +492,7 @@ error[HA0204]: unknown field `agnet` in `spec`
         let (diagnostics, files) = example_findings();
         let text = render(DiagnosticsFormat::Github, &diagnostics, &[], &files, false);
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(
-            lines[1],
-            "::error title=HA0204,file=a b.yaml,line=4,endLine=4,col=31,endColumn=36::unknown field `agnet` in `spec`%0Ahelp: did you mean `agent`?"
-        );
+        expect!["::error title=HA0204,file=a b.yaml,line=4,endLine=4,col=31,endColumn=36::unknown field `agnet` in `spec`%0Ahelp: did you mean `agent`?"].assert_eq(lines[1]);
         assert!(lines[2].starts_with("::warning") && lines[2].contains("100%25"));
         assert_eq!(lines.len(), 3);
     }
@@ -509,7 +507,10 @@ error[HA0204]: unknown field `agnet` in `spec`
         let has_failure = |case: &roxmltree::Node| case.children().any(|child| child.has_tag_name("failure"));
         let names: Vec<_> =
             test_cases.iter().map(|case| (case.attribute("name").unwrap(), has_failure(case))).collect();
-        assert_eq!(names, [("(the whole tree)", true), ("a b.yaml", true), ("good.yaml", false)]);
+        let [(whole_tree_name, true), ("a b.yaml", true), ("good.yaml", false)] = names[..] else {
+            panic!("{names:?}")
+        };
+        expect!["(the whole tree)"].assert_eq(whole_tree_name);
         assert!(document.descendants().any(|node| node.text().is_some_and(|text| text.contains("100% \"<x>\""))));
     }
 

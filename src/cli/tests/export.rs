@@ -2,6 +2,7 @@
 //! secret.
 
 use crate::input::offline::{self, ClusterFromFile};
+use expect_test::expect;
 use hafen_api::differences;
 use hafen_api::types::{DiffView, Impact};
 use hafen_manifest::{self as manifest, Purpose, SourceFile};
@@ -86,7 +87,9 @@ fn no_planted_secret_survives_an_export() {
     let (state, text) = export();
     assert_eq!(format!("{state:?}").matches("planted").count(), 13, "they are in the state");
     assert!(!text.contains("planted"), "{text}");
-    assert!(text.contains("-p (hidden)") && text.contains("user=u,password=(hidden)") && text.contains("/run/db"));
+    let hidden = hafen_model::text::redact::REDACTED;
+    assert!(text.contains(&format!("-p {hidden}")) && text.contains(&format!("user=u,password={hidden}")));
+    assert!(text.contains("/run/db"));
 }
 
 #[test]
@@ -160,8 +163,9 @@ fn ciphertext_is_not_exported_but_its_change_is_detected() {
         plan_against_export(&text, load_encrypted(include_str!("../../agent/secrets/testdata/for-other.age")));
     assert_eq!(changed_plan.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
     let field = &changed_plan.changes[0].fields[0];
-    let is_fingerprint =
-        |text: &Option<String>| text.as_deref().is_some_and(|text| text.starts_with("(sealed ") && text.len() == 21);
+
     assert_eq!(field.path, "secrets.passwd.age");
-    assert!(is_fingerprint(&field.from) && is_fingerprint(&field.to) && field.from != field.to, "{field:?}");
+    assert_ne!(field.from, field.to);
+    expect!["(sealed 1a64d9f13268)"].assert_eq(field.from.as_ref().unwrap());
+    expect!["(sealed db2a3af9acf0)"].assert_eq(field.to.as_ref().unwrap());
 }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::inspect::status::tests::expect_golden;
 use clap::Parser;
+use expect_test::expect;
 use std::process::Command;
 
 #[derive(Parser)]
@@ -84,7 +85,7 @@ fn a_working_tree_is_compared_with_a_commit_field_by_field() {
     expect_golden("diff-verbose.txt", &format_text(&view, Detail::All));
     expect_golden("diff.md", &format_markdown(&view));
     let json = serde_json::to_string_pretty(&view).unwrap() + "\n";
-    assert!(!json.contains("hunter") && json.contains("(hidden)"), "{json}");
+    assert!(!json.contains("hunter"), "{json}");
     expect_golden("diff.json", &json);
 }
 
@@ -96,9 +97,12 @@ fn two_commits_are_compared_whatever_the_files_are_now() {
     let diff_of_commits = repo.compare(&["--from", "HEAD~1", "--to", "HEAD"]).unwrap();
     repo.write("not: yaml: at all");
     assert_eq!(repo.compare(&["--from", "HEAD~1", "--to", "main"]).unwrap(), diff_of_commits);
-    assert_eq!(changes::format_summary(&diff_of_commits.changes), "1 added, 1 changed");
+    expect!["1 added, 1 changed"].assert_eq(&changes::format_summary(&diff_of_commits.changes));
     let empty_diff = repo.compare(&["--from", "HEAD", "--to", "main"]).unwrap();
-    assert_eq!(format_text(&empty_diff, Detail::Concise), "no differences between 0123456789 and fedcba9876\n");
+    expect![[r#"
+        no differences between 0123456789 and fedcba9876
+    "#]]
+    .assert_eq(&format_text(&empty_diff, Detail::Concise));
 }
 
 #[test]
@@ -109,11 +113,11 @@ fn an_unreadable_side_is_an_error_not_a_difference() {
         assert_eq!(error.exit(), Exit::ResultUnknown);
         error.message
     };
-    assert_eq!(error_message(&["--from", "nowhere"]), "`nowhere` names no commit of this repository");
+    expect!["`nowhere` names no commit of this repository"].assert_eq(&error_message(&["--from", "nowhere"]));
     repo.write("apiVersion: hafen/v1alpha1\nkind: Resorce\n");
-    assert_eq!(error_message(&["--from", "main"]), "the manifests are not valid, so there is nothing to compare");
+    expect!["the manifests are not valid, so there is nothing to compare"]
+        .assert_eq(&error_message(&["--from", "main"]));
     let outside_repo = tempfile::tempdir().unwrap();
-    assert!(
-        PathInWorkingTree::discover(outside_repo.path()).unwrap_err().to_string().ends_with("is in no git repository")
-    );
+    let error = PathInWorkingTree::discover(outside_repo.path()).unwrap_err();
+    assert!(matches!(error, hafen_source::SourceError::NoRepository { .. }), "{error:?}");
 }

@@ -1,5 +1,6 @@
 //! Tests that an import, written as manifests and loaded again, is the same cluster.
 
+use expect_test::expect;
 use hafen_model::Spec;
 use hafen_pacemaker::{CibImport, import, manifests};
 use hafen_plan::transition;
@@ -31,6 +32,11 @@ fn odd_names_and_values_survive_a_round_trip() {
     assert_eq!(spec.resources["b_r_o"].params["fake"], "\u{7F}\u{85}\u{FEFF}é");
 }
 
+/// The text of an error, with `DIR` in place of the temporary directory.
+fn error_text(error: &crate::error::CliError, dir: &tempfile::TempDir) -> String {
+    error.plain_text().replace(dir.path().to_str().unwrap(), "DIR")
+}
+
 #[test]
 fn gzip_is_read_and_bzip2_gets_an_unpack_hint() {
     use std::io::Write;
@@ -44,7 +50,12 @@ fn gzip_is_read_and_bzip2_gets_an_unpack_hint() {
     encoder.write_all(CIB.as_bytes()).unwrap();
     assert_eq!(write_and_read_cib("cib.xml.gz", &encoder.finish().unwrap()).unwrap().spec, import_cib(CIB).spec);
     let error = write_and_read_cib("pe-input-4.bz2", b"BZh91AY&SY").unwrap_err();
-    assert!(error.hints[0].starts_with("`bunzip2 -c ") && error.hints[0].contains("pe-input-4.bz2"), "{error:?}");
+    expect![[r#"
+        error: `DIR/pe-input-4.bz2`: it is compressed with bzip2
+
+        hint: `bunzip2 -c DIR/pe-input-4.bz2 > cib.xml` unpacks it
+    "#]]
+    .assert_eq(&error_text(&error, &dir));
 }
 
 #[test]
@@ -53,10 +64,19 @@ fn input_that_is_no_cib_hints_at_cibadmin() {
     let path = dir.path().join("cluster.crm");
     std::fs::write(&path, "primitive vip IPaddr2 params ip=192.0.2.10").unwrap();
     let error = super::cib::read(&path, None).unwrap_err();
-    assert!(error.message.ends_with("this is the text of crmsh, not a CIB"), "{error:?}");
-    assert!(error.hints[0].contains("`cibadmin --query > cib.xml`"), "{error:?}");
+    expect![[r#"
+        error: `DIR/cluster.crm`: this is the text of crmsh, not a CIB
+
+        hint: on a node of the cluster, `cibadmin --query > cib.xml` writes the CIB
+    "#]]
+    .assert_eq(&error_text(&error, &dir));
     let error = super::cib::read(dir.path(), None).unwrap_err();
-    assert!(error.message.ends_with("this is a folder, not a CIB"), "{error:?}");
+    expect![[r#"
+        error: `DIR`: this is a folder, not a CIB
+
+        hint: on a node of the cluster, `cibadmin --query > cib.xml` writes the CIB
+    "#]]
+    .assert_eq(&error_text(&error, &dir));
 }
 
 #[test]
@@ -90,12 +110,12 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
     let expiry_times: Vec<Option<u64>> =
         overrides.values().skip(earlier_override_count).map(|override_| override_.expires_ms).collect();
     assert_eq!(expiry_times, [None, Some(1_893_456_000_000)]);
-    let reports_loss = |fragment: &str| import.losses.iter().any(|loss| loss.message.contains(fragment));
-    assert!(
-        reports_loss("`hafen move net --to bravo`")
-            && reports_loss("`hafen move disk --away-from charlie`")
-            && reports_loss("DRBD")
-    );
+    let loss_messages: Vec<String> =
+        import.losses.iter().map(|loss| format!("{}: {}", loss.element, loss.message)).collect();
+    expect![[r#"
+        rsc_location cli-prefer-net: moved by hand: `hafen move net --to bravo` does the same
+        rsc_location cli-ban-disk-on-charlie: moved by hand: `hafen move disk --away-from charlie` does the same
+        rsc_location drbd-fence-by-handler-r0: DRBD set this while a copy was outdated, so the manifests leave it out"#]].assert_eq(&loss_messages.join("\n"));
 }
 
 #[test]
@@ -127,6 +147,6 @@ fn sets_are_written_as_one_document_and_defaults_are_left_out() {
 #[test]
 fn a_document_of_another_kind_is_no_state() {
     let text = r#"{"apiVersion":"hafen/v1alpha1","kind":"Plan"}"#;
-    assert!(StateDocument::parse(text).unwrap_err().to_string().contains("`Plan`"));
+    assert!(StateDocument::parse(text).unwrap_err().to_string().contains("Plan"));
     assert!(StateDocument::parse("{").is_err());
 }

@@ -96,6 +96,7 @@ fn has_uncommitted_changes(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use expect_test::expect;
     use std::os::unix::fs::PermissionsExt;
 
     fn git(dir: &Path, command_line: &str) -> String {
@@ -144,10 +145,15 @@ mod tests {
     fn another_server_gets_no_commit() {
         let dir = repo_with_remote(None);
         let error = request_from_origin(&dir).unwrap_err();
-        assert!(error.message.contains("is no hafen cluster; nothing was pushed"), "{error:?}");
+        expect![[r#"
+            error: `origin` is no hafen cluster; nothing was pushed
+
+            hint: `git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git
+        "#]]
+        .assert_eq(&error.plain_text());
         assert_eq!(git(&dir.path().join("there"), "count-objects"), "0 objects, 0 kilobytes\n");
-        let error = request_from_origin(&repo_with_remote(Some("echo not today"))).unwrap_err();
-        assert!(error.message.contains("is no hafen cluster"), "{error:?}");
+        let error_after_rejection = request_from_origin(&repo_with_remote(Some("echo not today"))).unwrap_err();
+        assert_eq!(error_after_rejection, error);
     }
 
     #[test]
@@ -155,14 +161,21 @@ mod tests {
         let old_release_result = request_from_origin(&repo_with_remote(Some(
             "echo 'error: push refused: only the branch `main` is accepted, not `x`'",
         )));
-        assert!(old_release_result.unwrap_err().hints[0].contains("git push -o dry-run origin HEAD:main"));
+        expect![[r#"
+            error: the cluster behind `origin` is of an older release, which has no answer to this
+
+            hint: `git push -o dry-run origin HEAD:main` shows its plan and changes nothing
+        "#]]
+        .assert_eq(&old_release_result.unwrap_err().plain_text());
         let broken_hook = format!(
             "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_QUERY_SUPPORTED_ANSWER}' ;; *) echo no daemon ;; esac"
         );
         let error = request_from_origin(&repo_with_remote(Some(&broken_hook))).unwrap_err();
-        assert_eq!(error.message, "`origin` made no plan: no daemon");
+        expect!["`origin` made no plan: no daemon"].assert_eq(&error.message);
         let dir = repo_with_remote(None);
         let error = request_plan(&dir.path().join("here"), "nowhere").unwrap_err();
-        assert!(error.message.contains("`nowhere` cannot be asked: fatal: 'nowhere' does not appear"), "{error:?}");
+        // The rest of git's message depends on its version.
+        let (own_text, _) = error.message.split_once("fatal: 'nowhere' does not appear").expect(&error.message);
+        expect!["`nowhere` cannot be asked:"].assert_eq(own_text.trim_end());
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::inspect::status::tests::expect_golden;
+use expect_test::expect;
 use hafen_api::types::{
     Change, ChangeKind, EstimateBasis, EstimateView, FieldChange, Impact, OutageView, PlannedAction, Unplaced,
     Untouched,
@@ -97,12 +98,16 @@ fn a_large_plan_is_truncated_to_fit_a_comment() {
     plan.actions.extend(std::iter::repeat_n(first_action, 500));
     let text = format_markdown(&plan);
     assert!(text.len() < 65_536, "forges take no longer comments: {}", text.len());
-    assert!(text.contains("and 403 more"), "{text}");
+    let omission_notes: Vec<&str> = text.lines().filter(|line| line.contains("403")).collect();
+    expect!["… and 403 more"].assert_eq(&omission_notes.join("\n"));
 }
 
 #[test]
 fn no_difference_is_one_line() {
-    assert_eq!(format_text(&PlanView::default(), Detail::Concise), "nothing to do: the same as nothing\n");
+    expect![[r#"
+        nothing to do: the same as nothing
+    "#]]
+    .assert_eq(&format_text(&PlanView::default(), Detail::Concise));
 }
 
 #[test]
@@ -127,9 +132,18 @@ fn unsafe_and_unplaceable_come_before_fail_on() {
 fn an_unplaced_resource_is_shown_in_an_otherwise_empty_plan() {
     let unplaced = Unplaced { instance: "db".into(), reason: "no node".into(), at: None, role: None };
     let plan = PlanView { unplaced: vec![unplaced], ..PlanView::default() };
-    for text in [format_text(&plan, Detail::Concise), format_markdown(&plan)] {
-        assert!(text.contains("cannot be placed") && !text.contains("nothing to do"), "{text}");
-    }
+    expect![[r#"
+        plan against nothing
+
+        cannot be placed: db has no node: no node
+    "#]]
+    .assert_eq(&anstream::adapter::strip_str(&format_text(&plan, Detail::Concise)).to_string());
+    expect![[r#"
+        **hafen plan** against nothing: 0 actions
+
+        - **cannot be placed**: db has no node: no node
+    "#]]
+    .assert_eq(&format_markdown(&plan));
     assert_eq!(exit_code_for_plan(&plan, &[]).unwrap_err().exit() as u8, 113, "also without a daemon");
 }
 
@@ -145,5 +159,6 @@ fn manifests_are_read_in_order_without_hidden_ones() {
     let full_path = |name: &str| format!("{}/{name}", dir.path().display());
     assert_eq!(paths, [full_path("a/c.yml"), full_path("b.yaml")], "as they are called where the command runs");
     std::fs::write(dir.path().join("x.yaml"), [0xff]).unwrap();
-    assert!(read_manifests(dir.path()).unwrap_err().message.contains("no text"));
+    let error = read_manifests(dir.path()).unwrap_err();
+    expect!["`DIR/x.yaml` is no text"].assert_eq(&error.message.replace(dir.path().to_str().unwrap(), "DIR"));
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::inspect::status::tests::expect_golden;
+use expect_test::expect;
 use hafen_manifest::{self as manifest, SourceFile};
 use hafen_model::AgentCatalogue;
 
@@ -187,12 +188,9 @@ fn scenarios_that_end_unexpectedly_are_reported() {
         .unwrap();
     let (_, scenarios) = suite::read_spec_and_scenarios(dir.path(), suite_dir.path()).unwrap();
     assert_eq!(scenarios.iter().map(|scenario| scenario.name.as_str()).collect::<Vec<_>>(), ["sober"]);
-    assert!(
-        suite::read_spec_and_scenarios(dir.path(), dir.path())
-            .unwrap_err()
-            .message
-            .contains("no document of kind Scenario")
-    );
+    let error = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap_err();
+    expect!["there is no document of kind Scenario below `DIR`"]
+        .assert_eq(&error.message.replace(dir.path().to_str().unwrap(), "DIR"));
 }
 
 #[test]
@@ -210,25 +208,30 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
     let view = simulate(&spec, &["--node-down", "n2"]);
     let never_placed: Vec<&str> = view.homeless_before.iter().map(|unplaced| unplaced.resource.as_str()).collect();
     assert_eq!((never_placed, view.homeless.len()), (vec!["backup", "tape"], 0), "the backup starts after the tape");
-    let output = text::format_simulation(&view);
-    assert!(
-        output.contains(text::UNPLACED_BEFORE_FAULTS_HEADING) && !output.contains("everything has a home"),
-        "{output}"
-    );
+    expect_golden("simulate-never-placed.txt", &text::format_simulation(&view));
     let outages = outages::outages_view(&spec).outages;
     assert!(outages.iter().all(|outage| !outage.allowed && outage.fails.total_ms.is_none()), "{outages:#?}");
     let diagnostics = whatif::find_availability_violations(&spec, &whatif::run_sequentially);
-    let message = "tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1";
-    assert!(diagnostics.iter().any(|diagnostic| diagnostic.message.contains(message)), "{diagnostics:#?}");
+    let messages: Vec<&str> = diagnostics.iter().map(|diagnostic| diagnostic.message.as_str()).collect();
+    expect![[r#"
+        backup may be down for longer than its `maxOutage` of 10m: until an operator acts: it has no home: tape comes before (cluster.yaml:40:19)
+        tape may be down for longer than its `maxOutage` of 2m: until an operator acts: it has no home: Location tape-is-in-n1 keeps tape off n1 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n2 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n3 (cluster.yaml:35:19)
+        `survive: 1` does not hold: there is no quorum without rack a, or link 0
+        `survive: 1` does not hold: backup has no home, although nothing is lost: tape comes before (cluster.yaml:40:19)
+        `survive: 1` does not hold: tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n2 (cluster.yaml:35:19); Location tape-is-in-n1 keeps tape off n3 (cluster.yaml:35:19)"#]].assert_eq(&messages.join("\n"));
 
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster.yaml"), text).unwrap();
     let (spec, scenarios) = suite::read_spec_and_scenarios(dir.path(), dir.path()).unwrap();
     let suite = suite::run_scenarios(&spec, &whatif::healthy_state(&spec), &scenarios);
-    assert!(
-        suite.scenarios.iter().all(|scenario| scenario.differences.contains(&"tape has no home".to_owned())),
-        "{suite:#?}"
-    );
+    let differences: Vec<String> = suite
+        .scenarios
+        .iter()
+        .map(|scenario| format!("{}: {}", scenario.name, scenario.differences.join("; ")))
+        .collect();
+    expect![[r#"
+        hopeful: tape runs nowhere, expected on n2; backup has no home; tape has no home; n1 was not fenced; there is a quorum, expected none
+        sober: backup runs nowhere, expected on n2; tape runs nowhere, expected on n1; backup has no home; tape has no home"#]].assert_eq(&differences.join("\n"));
 }
 
 #[test]
@@ -237,8 +240,8 @@ fn an_attribute_is_set_on_the_command_line_and_in_a_scenario() {
         .replace("nodes: [n1], strength", "nodes: { rule: { key: site, operator: Equal, value: a } }, strength");
     let text = text.replace("nodeDown: [n1] }]", "attributes: { n2: { site: a } } }]");
     let spec = load_spec(&text);
-    let output = text::format_simulation(&simulate(&spec, &["--node-down", "n3"]));
-    assert!(output.contains("`--attribute site=VALUE@NODE`"), "{output}");
+    let view = simulate(&spec, &["--node-down", "n3"]);
+    expect_golden("simulate-unknown-attribute.txt", &text::format_simulation(&view));
     let view = simulate(&spec, &["--attribute", "site=a@n2"]);
     assert!(view.notes.is_empty());
     let node = view.homes.iter().find(|node| node.resource == "tape").map(|node| node.node.as_str());
@@ -260,10 +263,22 @@ fn faults_with_unknown_names_are_refused() {
     let spec = example_spec("quickstart");
     let error_for = |argv: &[&str]| parse_faults(argv).to_faults(&spec).unwrap_err();
     let error = error_for(&["--node-down", "m1"]);
-    assert_eq!((error.exit() as u8, error.hints[0].as_str()), (105, "did you mean `n1`?"));
+    assert_eq!(error.exit() as u8, 105);
+    expect![[r#"
+        error: the manifests have no node `m1`
+
+        hint: did you mean `n1`?
+    "#]]
+    .assert_eq(&error.plain_text());
     assert!(error_for(&["--device-down", "pda"]).hints[0].contains("pdu"));
-    assert_eq!(error_for(&["--link-down", "2"]).message, "there is no link 2: they are 0 to 1");
-    assert!(error_for(&["--fail", "web:stop@n1"]).hints.iter().any(|hint| hint.contains("web-ip, web-server")));
+    expect!["there is no link 2: they are 0 to 1"].assert_eq(&error_for(&["--link-down", "2"]).message);
+    expect![[r#"
+        error: the manifests have no resource `web`
+
+        hint: there are web-ip, web-server
+        hint: web stands for web-ip, web-server: name one of these
+    "#]]
+    .assert_eq(&error_for(&["--fail", "web:stop@n1"]).plain_text());
     let parse_error = |text: &str| text.parse::<faults::FailingOperationArg>().unwrap_err();
     assert_eq!(parse_error("db@n1"), faults::ParseFaultError::MalformedOperation);
     assert_eq!(parse_error("db:reload@n1"), faults::ParseFaultError::UnknownOperation("reload".into()));
@@ -276,7 +291,7 @@ fn malformed_faults_are_explained() {
         faults::ParseFaultError::MalformedOperation,
         faults::ParseFaultError::UnknownOperation("reload".into()),
     ];
-    expect_test::expect![[r#"
+    expect![[r#"
         write `NAME=VALUE@NODE`, such as `pingd=0@n1`
         write `RESOURCE:OPERATION@NODE`, such as `db:monitor@n1`
         `reload` is no operation that can fail here: monitor, start, stop, promote, demote"#]]

@@ -1,7 +1,7 @@
 //! Compares the text of a status with `golden/*.txt`. `UPDATE_EXPECT=1` rewrites these files.
 
 use super::*;
-use expect_test::expect_file;
+use expect_test::{expect, expect_file};
 use hafen_api::types::{
     AlarmView, AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, LinkView, MembershipView, NodeView,
     OverrideView, ResourceView, TargetView, TrustView, Verdict, VerdictView,
@@ -192,11 +192,7 @@ fn stale_information_is_shown_with_its_age() {
     let mut status = healthy_status();
     status.nodes[1].last_known_ms = Some(NOW_MS - 12_000);
     status.resources[0].last_known_ms = Some(NOW_MS - 12_000);
-    let plain = anstream::adapter::strip_str(&format_text(&status)).to_string();
-    assert!(plain.contains("n2  Voter  not heard  5h"), "{plain}");
-    assert!(plain.contains("Online as of 12s ago"), "{plain}");
-    assert!(plain.contains("may run, as of 12s ago") && plain.contains("unknown"), "{plain}");
-    assert!(!plain.contains("Started"), "{plain}");
+    expect_golden("status-stale.txt", &format_text(&status));
 }
 
 #[test]
@@ -223,9 +219,11 @@ fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
     let mut status = healthy_status();
     status.resources = vec![resource("db", Some("n1"), Some("Stopping"), Verdict::Blocked, "no node may run it")];
     status.resources[0].blocked_by = None;
-    assert_eq!(drain_condition.progress(&status), Progress::Missing("db still on n1".into()));
+    let Progress::Missing(reason) = drain_condition.progress(&status) else { panic!("the drain must be pending") };
+    expect!["db still on n1"].assert_eq(&reason);
     status.resources[0].blocked_by = Some("stop failed: timed out".into());
-    assert_eq!(drain_condition.progress(&status), Progress::Stuck("db is blocked: stop failed: timed out".into()));
+    let Progress::Stuck(reason) = drain_condition.progress(&status) else { panic!("the drain must be stuck") };
+    expect!["db is blocked: stop failed: timed out"].assert_eq(&reason);
     status.resources[0].phase = None;
     assert_eq!(drain_condition.progress(&status), Progress::Reached);
 }
