@@ -115,10 +115,8 @@ pub fn bodies(bytes: &[u8]) {
 pub fn entries(bytes: &[u8]) {
     let mut state = sample_state();
     let mut unread_bytes = bytes;
-    while let Some(([high_byte, low_byte], remaining)) =
-        unread_bytes.split_first_chunk().map(|(length, remaining)| (*length, remaining))
-    {
-        let length = usize::from(u16::from_be_bytes([high_byte, low_byte])).min(remaining.len());
+    while let Some((length_bytes, remaining)) = unread_bytes.split_first_chunk() {
+        let length = usize::from(u16::from_be_bytes(*length_bytes)).min(remaining.len());
         let (entry, following_bytes) = remaining.split_at(length);
         unread_bytes = following_bytes;
         let Ok(entry) = snapshot::decode_entry(entry) else { continue };
@@ -202,8 +200,14 @@ fn sample_state() -> State {
         let mut state = import_sample_cib().state;
         let spec = Digest::default();
         state.specs.insert(spec, sample_spec());
-        let (revision, by) = (Revision::new("0123456789"), "fuzz".to_owned());
-        state.target = Some(Target { revision, spec, accepted_at: LogIndex(1), accepted_ms: 1, by });
+
+        state.target = Some(Target {
+            revision: Revision::new("0123456789"),
+            spec,
+            accepted_at: LogIndex(1),
+            accepted_ms: 1,
+            by: "fuzz".to_owned(),
+        });
         state
     };
     SAMPLE.get_or_init(build_state).clone()

@@ -4,7 +4,6 @@ use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_daemon::{self as daemon, RecoverOptions};
-use std::io::IsTerminal;
 
 /// Continue with this node alone, after the other voters are lost for good
 ///
@@ -63,9 +62,7 @@ pub fn run(args: &RecoverArgs, context: &CliContext) -> Result<Exit, CliError> {
 /// Asks the operator to type the names of the nodes that are off, to prevent mistakes.
 fn ask_for_confirmation(args: &RecoverArgs) -> Result<(), CliError> {
     let expected_input = if args.off.is_empty() { "alone".to_owned() } else { args.off.join(" ") };
-    if !std::io::stdin().is_terminal() {
-        return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));
-    }
+    term::ensure_terminal_for_confirmation()?;
     term::print_stderr("This node becomes the only voter. The other nodes can only return by joining again.");
     if !args.off.is_empty() {
         let off_nodes_text = args.off.join(", ");

@@ -1,7 +1,7 @@
 //! `hafen man`: writes the manual pages.
 
 use super::groups;
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use clap_mangen::Man;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -22,9 +22,7 @@ pub struct ManArgs {
 pub fn run(args: &ManArgs, mut command: clap::Command) -> Result<Exit, CliError> {
     command.build();
     if let Some(dir) = &args.out {
-        write_all_pages(&command, dir).map_err(|error| {
-            CliError::new(CliErrorKind::ResultUnknown, format!("failed to write `{}`: {error}", dir.display()))
-        })?;
+        write_all_pages(&command, dir).map_err(|error| CliError::write_failed(dir, error))?;
         return Ok(Exit::Ok);
     }
     let text = match &args.command {

@@ -2,7 +2,8 @@
 //!
 //! Exit code 2: the file cannot be read.
 
-use crate::error::{CliError, CliErrorKind};
+use super::unreadable_file_error;
+use crate::error::CliError;
 use crate::print::term;
 use hafen_model::{Spec, text};
 use hafen_pacemaker::{self as pacemaker, CibImport, ImportError, MAX_XML_BYTES, manifests};
@@ -16,20 +17,18 @@ const CIBADMIN_HINT: &str = "on a node of the cluster, `cibadmin --query > cib.x
 
 /// Reads a CIB; `-` is standard input. `now` is the time for rules that depend on dates; default: the current time.
 pub fn read(path: &Path, now: Option<jiff::Timestamp>) -> Result<CibImport, CliError> {
-    let read_error =
-        |reason: &str| CliError::new(CliErrorKind::ResultUnknown, format!("`{}`: {reason}", path.display()));
     let bytes = read_and_decompress(path).map_err(|error| match error.kind() {
-        ErrorKind::IsADirectory => read_error("this is a folder, not a CIB").hint(CIBADMIN_HINT),
-        _ => read_error(&error.to_string()),
+        ErrorKind::IsADirectory => unreadable_file_error(path, "this is a folder, not a CIB").hint(CIBADMIN_HINT),
+        _ => unreadable_file_error(path, &error),
     })?;
     if bytes.starts_with(BZIP2_MAGIC) {
         let unpack_hint = format!("`bunzip2 -c {} > cib.xml` unpacks it", path.display());
-        return Err(read_error("it is compressed with bzip2").hint(unpack_hint));
+        return Err(unreadable_file_error(path, "it is compressed with bzip2").hint(unpack_hint));
     }
-    let text = text::decode(bytes).ok_or_else(|| read_error("this is no text"))?;
+    let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(path, "this is no text"))?;
     let now = now.unwrap_or_else(jiff::Timestamp::now).as_second();
     pacemaker::import(&text, Some(now)).map_err(|error| {
-        let cli_error = read_error(&error.to_string());
+        let cli_error = unreadable_file_error(path, &error);
         match error {
             ImportError::Xml(_) => cli_error,
             ImportError::Other { .. } | ImportError::NotACib { .. } | ImportError::NoConfiguration => {

@@ -5,7 +5,7 @@
 //!
 //! The safety checks that can refuse a push are not run, because nothing is pushed here.
 
-use super::{cib, manifest_dir, transition_view};
+use super::{cib, manifest_dir, transition_view, unreadable_file_error};
 use crate::error::{CliError, Exit};
 use crate::print::{diagnostics, term};
 use hafen_api::differences;
@@ -88,10 +88,6 @@ pub fn read_state_document(file: &Path) -> Result<StateDocument, CliError> {
     let bytes = std::fs::read(file).map_err(|error| unreadable_file_error(file, error))?;
     let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(file, "this is no text"))?;
     StateDocument::parse(&text).map_err(|error| unreadable_file_error(file, error))
-}
-
-fn unreadable_file_error(file: &Path, reason: impl std::fmt::Display) -> CliError {
-    CliError::result_unknown(format!("`{}`: {reason}", file.display()))
 }
 
 /// Like [`load_for_planning`], without the scenarios.

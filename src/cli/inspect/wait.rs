@@ -214,7 +214,8 @@ mod tests {
         for link in &mut status.nodes[1].links {
             // Just after the daemon that reports the status has started, a link counts as up although no heartbeat has
             // arrived on it.
-            (link.up, link.last_heard_ms) = (true, None);
+            link.up = true;
+            link.last_heard_ms = None;
         }
         expect!["n1 does not hear n2"]
             .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Synced], None).unwrap());
@@ -236,7 +237,8 @@ mod tests {
     #[test]
     fn an_idle_unhealthy_cluster_ends_the_wait() {
         let mut status = healthy_status();
-        (status.health, status.summary) = (Health::Degraded, "degraded: fencing never tested".into());
+        status.health = Health::Degraded;
+        status.summary = "degraded: fencing never tested".into();
         assert!(describe_unmet_condition(&status, &[WaitCondition::Healthy], None).is_some());
         assert!(is_cluster_idle(&status, None));
         assert!(!is_cluster_idle(&status, Some("bbbb")), "a push is still to come");

@@ -52,8 +52,7 @@ pub struct UndrainArgs {
 
 pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Drain { node: args.node.clone() };
-    let options = OperationOptions { force: args.force, wait: args.wait.timeout(), ..args.override_args.options() };
-    run_operation(context, operation, options).await
+    run_operation(context, operation, args.override_args.options_with_force_and_wait(args.force, &args.wait)).await
 }
 
 pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, CliError> {

@@ -206,7 +206,8 @@ mod tests {
     fn a_start_does_not_wait_for_a_service_that_another_stop_keeps_down() {
         let mut status = healthy_status();
         let row = &mut status.resources[0];
-        (row.phase, row.verdict.reason) = (None, "needs ip, which ann stopped".into());
+        row.phase = None;
+        row.verdict.reason = "needs ip, which ann stopped".into();
         let start_condition = WaitFor::Started { instances: vec!["db".into()] };
         expect!["db has no node: needs ip, which ann stopped"]
             .assert_eq(&start_condition.without_node(&status).unwrap());

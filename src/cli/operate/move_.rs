@@ -1,6 +1,6 @@
 //! `hafen move`: moves a resource to another node.
 
-use super::request::{OperationOptions, OverrideArgs, WaitForEffectArgs, run_operation};
+use super::request::{OverrideArgs, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -50,6 +50,5 @@ pub async fn run(args: &MoveArgs, context: &CliContext) -> Result<Exit, CliError
         (None, Some(node)) => Operation::Ban { resource, node: node.clone() },
         (None, None) => Operation::Unmove { resource },
     };
-    let options = OperationOptions { force: args.force, wait: args.wait.timeout(), ..args.override_args.options() };
-    run_operation(context, operation, options).await
+    run_operation(context, operation, args.override_args.options_with_force_and_wait(args.force, &args.wait)).await
 }

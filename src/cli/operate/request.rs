@@ -1,8 +1,6 @@
 //! Sends an operation to the daemon and reports its result. Most commands of this directory only choose the operation
 //! and its options, and call [`run_operation`].
 
-pub use super::effect::STATUS_POLL_INTERVAL;
-
 use super::effect::OperationEffectWaiter;
 use crate::CliContext;
 use crate::author::plan;
@@ -35,6 +33,11 @@ impl OverrideArgs {
             dry_run: self.dry_run,
             ..Default::default()
         }
+    }
+
+    /// Like [`OverrideArgs::options`], for a command that also has `--force` and waits for its effect.
+    pub fn options_with_force_and_wait(&self, force: bool, wait: &WaitForEffectArgs) -> OperationOptions<'_> {
+        OperationOptions { force, wait: wait.timeout(), ..self.options() }
     }
 }
 
@@ -85,6 +88,18 @@ pub struct OperationOptions<'a> {
     pub wait: Option<Duration>,
 }
 
+/// A request that has no expiry, is not forced, and is no dry run.
+pub fn basic_request(operation: Operation, reason: &str) -> OperateRequest {
+    OperateRequest {
+        operation,
+        reason: reason.to_owned(),
+        expires_ms: None,
+        lasts_ms: None,
+        dry_run: false,
+        force: false,
+    }
+}
+
 /// Sends an operation to the daemon, and waits until it takes effect if the options ask for that.
 pub async fn run_operation(
     context: &CliContext,
@@ -92,14 +107,8 @@ pub async fn run_operation(
     options: OperationOptions<'_>,
 ) -> Result<Exit, CliError> {
     let client = context.client()?;
-    let mut request = OperateRequest {
-        operation,
-        reason: options.reason.to_owned(),
-        expires_ms: None,
-        lasts_ms: None,
-        dry_run: options.dry_run,
-        force: options.force,
-    };
+    let mut request =
+        OperateRequest { dry_run: options.dry_run, force: options.force, ..basic_request(operation, options.reason) };
     if let Some(until) = options.until {
         request.expires_ms = Some(term::parse_expiry_time(until, &jiff::Zoned::now())?);
         // If `--until` is a duration, send the duration too. The expiry then does not depend on the clock of this
@@ -125,7 +134,7 @@ pub async fn run_operation(
 /// Warns about the services that will run nowhere because of an operation.
 pub fn warn_about_stopped_services(response: &OperationView) {
     for stop in &response.stops {
-        term::print_stderr(&format!("{}: {stop}", term::style_warning("warning")));
+        term::print_warning(stop);
     }
 }
 
@@ -168,14 +177,7 @@ mod tests {
             by: "ann".into(),
         };
         let state = State { target: Some(target("b")), last_good: Some(target("a")), ..State::default() };
-        let request = OperateRequest {
-            operation: Operation::Rollback,
-            reason: String::new(),
-            expires_ms: None,
-            lasts_ms: None,
-            dry_run: true,
-            force: false,
-        };
+        let request = OperateRequest { dry_run: true, ..basic_request(Operation::Rollback, "") };
         let prepared = hafen_api::operate::prepare(&state, &request, "ann").unwrap();
         expect![[r#"
             the cluster follows bbbbbbbbbb, and would return to aaaaaaaaaa; nothing was changed

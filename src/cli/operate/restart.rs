@@ -4,7 +4,7 @@
 //! killed leaves nothing stopped.
 
 use super::effect::{OperationEffectWaiter, timeout_error};
-use super::request::{OperationOptions, run_operation, warn_about_stopped_services};
+use super::request::{OperationOptions, basic_request, run_operation, warn_about_stopped_services};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -196,8 +196,7 @@ impl RestartOperation<'_> {
     }
 
     fn request(&self, operation: Operation) -> OperateRequest {
-        let reason = self.args.reason.clone();
-        OperateRequest { operation, reason, expires_ms: None, lasts_ms: None, dry_run: false, force: false }
+        basic_request(operation, &self.args.reason)
     }
 
     /// A request for an override that ends by itself if this command is killed.
@@ -253,7 +252,8 @@ mod tests {
         let stop_condition = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
         assert_eq!(only_node_before_stop(&status, &stop_condition).as_deref(), Some("n1"));
         let mut other_resource = status.resources[0].clone();
-        (other_resource.instance, other_resource.node) = ("ip".into(), Some("n2".into()));
+        other_resource.instance = "ip".into();
+        other_resource.node = Some("n2".into());
         status.resources.push(other_resource);
         assert_eq!(only_node_before_stop(&status, &stop_condition), None);
         status.resources.clear();

@@ -47,8 +47,7 @@ pub struct StartArgs {
 
 pub async fn stop(args: &StopArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Stop { resource: args.resource.clone() };
-    let options = OperationOptions { force: args.force, wait: args.wait.timeout(), ..args.override_args.options() };
-    run_operation(context, operation, options).await
+    run_operation(context, operation, args.override_args.options_with_force_and_wait(args.force, &args.wait)).await
 }
 
 pub async fn start(args: &StartArgs, context: &CliContext) -> Result<Exit, CliError> {

@@ -1,12 +1,12 @@
 //! Helpers for text output: styles, tables, times.
 //!
 //! Strings always get their ANSI styles when they are built. Printing strips the styles if the terminal, `--color` or
-//! `NO_COLOR` asks for it, so colour alone must never carry information. Only the `print…` functions and
-//! [`confirm_by_typing`] do I/O.
+//! `NO_COLOR` asks for it, so colour alone must never carry information. Only the functions that print or ask for a
+//! confirmation do I/O.
 
 use crate::error::CliError;
 use anstyle::{AnsiColor, Style};
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 fn styled(style: Style, text: &str) -> String {
@@ -185,6 +185,19 @@ pub fn pluralize(number: usize, singular: &str, plural: &str) -> String {
 /// Asks the operator to confirm by typing `expected_input`. Fails if the input differs.
 pub fn confirm_by_typing(expected_input: &str) -> Result<(), CliError> {
     print_stderr(&format!("Type this to go on ({expected_input}):"));
+    read_confirmation(expected_input)
+}
+
+/// Fails if standard input is not a terminal, because then nobody can type a confirmation.
+pub fn ensure_terminal_for_confirmation() -> Result<(), CliError> {
+    if !std::io::stdin().is_terminal() {
+        return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));
+    }
+    Ok(())
+}
+
+/// Reads one line from standard input, and fails unless it is `expected_input`.
+pub fn read_confirmation(expected_input: &str) -> Result<(), CliError> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     if line.trim() == expected_input { Ok(()) } else { Err(CliError::usage("not confirmed: nothing was done")) }

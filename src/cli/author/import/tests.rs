@@ -106,7 +106,8 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
     let import = import_cib(&CIB.replace("</constraints>", &format!("{manual_constraints}</constraints>")));
     assert_eq!(round_trip_spec(&import).locations, import_cib(CIB).spec.locations);
     assert_eq!(super::cib::spec_with_manifest_positions(&import).locations, import.spec.locations);
-    let (earlier_override_count, overrides) = (import.state.overrides.len(), import.state_with_overrides().overrides);
+    let earlier_override_count = import.state.overrides.len();
+    let overrides = import.state_with_overrides().overrides;
     let expiry_times: Vec<Option<u64>> =
         overrides.values().skip(earlier_override_count).map(|override_| override_.expires_ms).collect();
     assert_eq!(expiry_times, [None, Some(1_893_456_000_000)]);

@@ -4,7 +4,7 @@ mod text;
 
 pub use text::{format_text, planner_verdict_label};
 
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::Client;
@@ -46,9 +46,7 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
     let client = context.client()?;
     if let Some(file) = &args.export {
         let bytes = client.bytes("/v1/export").await?;
-        std::fs::write(file, bytes).map_err(|error| {
-            CliError::new(CliErrorKind::ResultUnknown, format!("failed to write `{}`: {error}", file.display()))
-        })?;
+        std::fs::write(file, bytes).map_err(|error| CliError::write_failed(file, error))?;
         return Ok(Exit::Ok);
     }
     if args.watch {

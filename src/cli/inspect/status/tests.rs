@@ -122,11 +122,13 @@ pub fn degraded_status() -> StatusView {
     fenced_node.notes = vec!["drained".into()];
     status.nodes.push(fenced_node);
     let mut absent_node = node("n4", MembershipView::Absent, true);
-    (absent_node.since_ms, absent_node.links) = (None, vec![]);
+    absent_node.since_ms = None;
+    absent_node.links = vec![];
     absent_node.notes = vec!["never joined: `hafen token` here, `hafen join` there".into()];
     status.nodes.push(absent_node);
     let mut failed_resource = resource("ip", Some("n1"), Some("Running"), Verdict::Keep, "runs where it should");
-    (failed_resource.fail_count, failed_resource.last_failure) = (2, Some("not running".into()));
+    failed_resource.fail_count = 2;
+    failed_resource.last_failure = Some("not running".into());
     status.resources = vec![
         resource("web:1", Some("n2"), Some("Stopping"), Verdict::Blocked, "stop failed on n2"),
         resource("backup", None, None, Verdict::Wait, "no node may run it: n3 was fenced"),
