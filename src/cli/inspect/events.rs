@@ -87,7 +87,7 @@ fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> 
 
 /// Formats an event as one line.
 pub fn format_event(event: &EventView) -> String {
-    let kind = format!("{:?}", event.kind);
+    let kind = term::json_variant_name(event.kind);
     let padded_kind = format!("{kind:<13}");
     let kind = match event.kind {
         EventKind::Failed | EventKind::Suspected | EventKind::FenceFailed | EventKind::Alarm => {

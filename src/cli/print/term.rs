@@ -177,6 +177,15 @@ pub fn parse_duration(text: &str) -> Result<Duration, hafen_model::ParseError> {
     hafen_model::duration::parse(text)
 }
 
+/// The name that a variant without fields has in JSON, such as `Online`. Text output uses this name and not `Debug`,
+/// so that renaming the variant in the code does not change what is printed.
+pub fn json_variant_name(variant: impl serde::Serialize) -> String {
+    match serde_json::to_value(variant) {
+        Ok(serde_json::Value::String(name)) => name,
+        other => unreachable!("a variant without fields is a string in JSON, not {other:?}"),
+    }
+}
+
 /// A number with its noun: `1 loss`, `2 losses`.
 pub fn pluralize(number: usize, singular: &str, plural: &str) -> String {
     if number == 1 { format!("1 {singular}") } else { format!("{number} {plural}") }

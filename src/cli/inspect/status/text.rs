@@ -79,7 +79,7 @@ fn describe_commit_trial(status: &StatusView) -> Option<String> {
 }
 
 fn node_row(node: &NodeView, status: &StatusView) -> Row {
-    let membership_name = format!("{:?}", node.membership);
+    let membership_name = term::json_variant_name(node.membership);
     let mut notes = Vec::new();
     if node.leader {
         notes.push("leader".to_owned());
@@ -98,7 +98,7 @@ fn node_row(node: &NodeView, status: &StatusView) -> Row {
     let links: Vec<String> = node.links.iter().map(describe_link).collect();
     vec![
         node.name.clone(),
-        node.role.map_or_else(|| "-".to_owned(), |role| format!("{role:?}")),
+        node.role.map_or_else(|| "-".to_owned(), term::json_variant_name),
         membership,
         node.since_ms.map(|since_ms| term::format_age(status.now_ms, since_ms)).unwrap_or_default(),
         links.join(", "),
