@@ -8,6 +8,7 @@
 //! This module does not decide whether the findings make a command fail; `validate` does.
 
 use super::term;
+use super::xml::escape_xml;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, normalize_untrusted_str};
 use hafen_manifest::codes;
 use hafen_manifest::{API_VERSION, SourceFile, Waived};
@@ -329,24 +330,6 @@ fn findings_as_junit_text(diagnostics: &[&Diagnostic]) -> String {
         let _ = writeln!(text, "{line}:{column}: {severity}[{code}]: {}", message_with_help(diagnostic));
     }
     escape_xml(&text)
-}
-
-/// Escapes text for XML 1.0. Most control characters are not allowed there, even escaped.
-fn escape_xml(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => escaped += "&amp;",
-            '<' => escaped += "&lt;",
-            '>' => escaped += "&gt;",
-            '"' => escaped += "&quot;",
-            '\n' => escaped += "&#10;",
-            '\u{fffe}' | '\u{ffff}' => escaped.push('\u{fffd}'),
-            c if c.is_control() => escaped.push('\u{fffd}'),
-            c => escaped.push(c),
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]

@@ -3,3 +3,4 @@
 pub(crate) mod changes;
 pub(crate) mod diagnostics;
 pub(crate) mod term;
+pub(crate) mod xml;

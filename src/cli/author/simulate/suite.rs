@@ -7,6 +7,7 @@ use super::{manifests, text, view};
 use crate::error::CliError;
 use crate::input::manifest_dir;
 use crate::print::term;
+use crate::print::xml::escape_xml;
 use hafen_api::types::{ScenarioView, SuiteView};
 use hafen_manifest::SourceFile;
 use hafen_model::scenario::Scenario;
@@ -106,20 +107,15 @@ pub fn format_junit(scenarios: &[Scenario], suite_view: &SuiteView) -> String {
         let Origin { file, line, .. } = &scenario.origin;
         text += &format!(
             "    <testcase classname=\"hafen.scenario\" name=\"{}\" file=\"{}\" line=\"{line}\"",
-            escape_xml_attribute(&scenario_view.name),
-            escape_xml_attribute(file)
+            escape_xml(&scenario_view.name),
+            escape_xml(file)
         );
         if scenario_view.passed {
             text += "/>\n";
         } else {
-            let message = escape_xml_attribute(&scenario_view.differences.join("\n"));
+            let message = escape_xml(&scenario_view.differences.join("\n"));
             text += &format!(">\n      <failure message=\"{message}\"/>\n    </testcase>\n");
         }
     }
     text + "  </testsuite>\n</testsuites>\n"
-}
-
-/// Escapes a string as the value of an XML attribute.
-fn escape_xml_attribute(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\n', "&#10;")
 }
