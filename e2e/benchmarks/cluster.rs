@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::measure::{RUNS, outage, row};
-use hafen_harness::cluster::{Cluster, SOON};
-use hafen_harness::manifests::{quickstart, with_many_fences};
+use crate::measure::{RUNS, measure_outage, print_row};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
+use hafen_harness::manifests::{quickstart, with_high_fence_limit};
 
-fn whole(cluster: &Cluster) {
-    cluster.lab.wait_until(SOON, "every node is back", || {
-        cluster.lab.nodes().iter().all(|node| node.is_up()) && cluster.online("n1").len() == 3
+fn wait_until_all_nodes_are_back(cluster: &Cluster) {
+    cluster.lab.wait_until(WAIT_TIMEOUT, "every node is back", || {
+        cluster.lab.nodes().iter().all(|node| node.is_up()) && cluster.online_nodes("n1").len() == 3
     });
     cluster.settle();
 }
@@ -16,53 +16,61 @@ fn whole(cluster: &Cluster) {
 #[test]
 fn bench_outages() {
     let cluster = Cluster::quickstart();
-    cluster.push("n1", &with_many_fences(quickstart()), "").ok();
+    cluster.push("n1", &with_high_fence_limit(quickstart()), "").ok();
     println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
-    for leads in [false, true] {
+    for cuts_leader in [false, true] {
         let mut gaps = Vec::new();
         while gaps.len() < RUNS {
-            let victim = cluster.served_by().expect("served");
+            let victim = cluster.serving_node().expect("served");
             let leader = cluster.leader("n1").expect("a leader");
-            if (leader == victim) != leads {
-                let to = if leads { leader } else { cluster.other_than(&victim) };
-                cluster.lab.node("n1").sh(&format!("hafen move web --to {to} --reason bench")).ok();
-                whole(&cluster);
+            if (leader == victim) != cuts_leader {
+                let destination_node = if cuts_leader { leader } else { cluster.other_running_node(&victim) };
+                cluster.lab.node("n1").sh(&format!("hafen move web --to {destination_node} --reason bench")).ok();
+                wait_until_all_nodes_are_back(&cluster);
                 continue;
             }
-            // The early look needs a device that has read "on" for this boot. That happens within seconds anyway.
+            // hafen notices a power cut sooner if a fencing device has read "on" during this boot of the node. Run the
+            // check now instead of waiting some seconds for the periodic one.
             for node in cluster.lab.nodes() {
                 node.sh("hafen fence check").ok();
             }
             // A lab node boots so fast that the service may return to it.
-            gaps.push(outage(&cluster, || cluster.lab.node(&victim).off(), || cluster.served_by().is_some()));
-            whole(&cluster);
+            gaps.push(measure_outage(
+                &cluster,
+                || cluster.lab.node(&victim).off(),
+                || cluster.serving_node().is_some(),
+            ));
+            wait_until_all_nodes_are_back(&cluster);
         }
-        let what = if leads { "power cut of the active node, which leads" } else { "power cut of the active node" };
-        row(what, gaps);
+        let label =
+            if cuts_leader { "power cut of the active node, which leads" } else { "power cut of the active node" };
+        print_row(label, gaps);
     }
     let mut gaps = Vec::new();
     for _ in 0..RUNS {
-        let node = cluster.served_by().expect("served");
-        let kill = || {
+        let node = cluster.serving_node().expect("served");
+        let kill_nginx = || {
             cluster.lab.node(&node).sh("kill -9 $(pidof nginx)").ok();
         };
-        gaps.push(outage(&cluster, kill, || cluster.served_by().is_some()));
+        gaps.push(measure_outage(&cluster, kill_nginx, || cluster.serving_node().is_some()));
         cluster.settle();
         cluster.lab.node("n1").sh("hafen cleanup web").ok();
         cluster.settle();
     }
-    row("all nginx processes killed", gaps);
+    print_row("all nginx processes killed", gaps);
     let mut gaps = Vec::new();
     for _ in 0..RUNS {
-        let from = cluster.served_by().expect("served");
-        let to = cluster.other_than(&from);
-        let go = || {
-            cluster.lab.node("n1").sh(&format!("hafen move web --to {to} --reason bench")).ok();
+        let source_node = cluster.serving_node().expect("served");
+        let destination_node = cluster.other_running_node(&source_node);
+        let move_service = || {
+            cluster.lab.node("n1").sh(&format!("hafen move web --to {destination_node} --reason bench")).ok();
         };
-        gaps.push(outage(&cluster, go, || cluster.served_by().as_deref() == Some(&to)));
+        gaps.push(measure_outage(&cluster, move_service, || {
+            cluster.serving_node().as_deref() == Some(&destination_node)
+        }));
         cluster.settle();
     }
-    row("hafen move (ocf:heartbeat:nginx sleeps 1 s in its stop)", gaps);
+    print_row("hafen move (ocf:heartbeat:nginx sleeps 1 s in its stop)", gaps);
 }
 
 #[test]
@@ -71,21 +79,21 @@ fn bench_cold_start() {
     let mut times = Vec::new();
     for _ in 0..3 {
         cluster.lab.nodes().iter().for_each(|node| node.off());
-        let begin = Instant::now();
+        let started_at = Instant::now();
         std::thread::scope(|scope| {
             for node in cluster.lab.nodes() {
                 scope.spawn(move || node.on());
             }
         });
-        cluster.lab.wait_until(SOON, "the service answers", || cluster.served_by().is_some());
-        times.push(begin.elapsed());
-        whole(&cluster);
+        cluster.lab.wait_until(WAIT_TIMEOUT, "the service answers", || cluster.serving_node().is_some());
+        times.push(started_at.elapsed());
+        wait_until_all_nodes_are_back(&cluster);
     }
-    row("cold start of three nodes to the first answer", times);
+    print_row("cold start of three nodes to the first answer", times);
 }
 
 /// Resources that do nothing, to measure how their number matters.
-fn dummies(count: usize) -> String {
+fn dummy_resources(count: usize) -> String {
     let dummy = |n| {
         format!(
             "---\napiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: d{n} }}\n\
@@ -101,21 +109,23 @@ fn logged_at(line: &str) -> Option<jiff::Timestamp> {
 }
 
 /// From the nodes' logs: how long after the newest target was applied the first and the last resource started.
-fn starts(cluster: &Cluster) -> Option<(Duration, Duration)> {
+fn first_and_last_start_delay(cluster: &Cluster) -> Option<(Duration, Duration)> {
     let logs: Vec<String> = cluster.lab.nodes().iter().map(|node| node.logs()).collect();
     let lines = || logs.iter().flat_map(|log| log.lines());
     // The newest target is the one that was logged last. Its time is that of the first node that logged it.
-    let told = |line: &&str| line.contains("a new target");
-    let newest = lines().filter(told).max_by_key(|line| logged_at(line))?.split("revision=").nth(1)?;
-    let target = lines().filter(told).filter(|line| line.contains(newest)).filter_map(logged_at).min()?;
-    let begun =
+    let is_target_line = |line: &&str| line.contains("a new target");
+    let newest_revision =
+        lines().filter(is_target_line).max_by_key(|line| logged_at(line))?.split("revision=").nth(1)?;
+    let target_applied_at =
+        lines().filter(is_target_line).filter(|line| line.contains(newest_revision)).filter_map(logged_at).min()?;
+    let start_delays =
         lines().filter(|line| line.contains("an agent ended") && line.contains("op=start")).filter_map(|line| {
-            let took: i64 = line.split(" ms=").nth(1)?.split_whitespace().next()?.parse().ok()?;
-            let begun = logged_at(line)?.as_millisecond() - took - target.as_millisecond();
-            u64::try_from(begun).ok().map(Duration::from_millis)
+            let duration_ms: i64 = line.split(" ms=").nth(1)?.split_whitespace().next()?.parse().ok()?;
+            let delay_ms = logged_at(line)?.as_millisecond() - duration_ms - target_applied_at.as_millisecond();
+            u64::try_from(delay_ms).ok().map(Duration::from_millis)
         });
-    let begun: Vec<Duration> = begun.collect();
-    Some((begun.iter().min().copied()?, begun.iter().max().copied()?))
+    let start_delays: Vec<Duration> = start_delays.collect();
+    Some((start_delays.iter().min().copied()?, start_delays.iter().max().copied()?))
 }
 
 #[test]
@@ -123,38 +133,40 @@ fn bench_pushes() {
     let cluster = Cluster::quickstart();
     println!("\n| what | runs | ms: median (least–most) |\n|---|---|---|");
     let mut manifests = quickstart();
-    let mut push = |count: usize| {
-        manifests.insert("dummies.yaml".into(), dummies(count));
+    let mut push_dummy_resources = |count: usize| {
+        manifests.insert("dummies.yaml".into(), dummy_resources(count));
         cluster.push("n1", &manifests, "").ok();
-        cluster.lab.wait_until(SOON, "all run", || {
+        cluster.lab.wait_until(WAIT_TIMEOUT, "all run", || {
             let status = cluster.status("n1").unwrap_or_default();
             let resources = status["resources"].as_array().cloned().unwrap_or_default();
             resources.iter().filter(|resource| resource["phase"] == "Running").count() == count + 2
         });
         cluster.settle();
-        starts(&cluster).expect("the logs tell")
+        first_and_last_start_delay(&cluster).expect("the logs tell")
     };
-    let first = (1..=RUNS).map(|count| push(count).0).collect();
-    row("one resource added by a push: applied to its start", first);
-    let (first, last) = push(100 + RUNS);
-    row("100 resources added by one push: applied to the first start", vec![first]);
-    row("100 resources added by one push: applied to the last start", vec![last]);
+    let single_start_delays = (1..=RUNS).map(|count| push_dummy_resources(count).0).collect();
+    print_row("one resource added by a push: applied to its start", single_start_delays);
+    let (first_start_delay, last_start_delay) = push_dummy_resources(100 + RUNS);
+    print_row("100 resources added by one push: applied to the first start", vec![first_start_delay]);
+    print_row("100 resources added by one push: applied to the last start", vec![last_start_delay]);
 }
 
-/// Processor time and wake-ups of a daemon so far, by thread name. A thread whose files cannot be read any more counts
-/// as zero.
-fn spent(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
-    let mut spent = std::collections::BTreeMap::new();
+/// The processor time in nanoseconds and the number of wake-ups of a daemon so far, by thread name. A thread whose
+/// files cannot be read any more counts as zero.
+fn usage_by_thread(pid: i32) -> std::collections::BTreeMap<String, (u64, u64)> {
+    let mut usage = std::collections::BTreeMap::new();
     for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
-        let read = |file: &str| std::fs::read_to_string(task.path().join(file)).unwrap_or_default();
-        let first = |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0u64);
-        let status = read("status");
-        let waits = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap_or_default();
-        let entry: &mut (u64, u64) = spent.entry(read("comm").trim().to_owned()).or_default();
-        entry.0 += first(&read("schedstat"));
-        entry.1 += first(waits);
+        let read_task_file = |file: &str| std::fs::read_to_string(task.path().join(file)).unwrap_or_default();
+        let first_number =
+            |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0u64);
+        let status = read_task_file("status");
+        let context_switches =
+            status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap_or_default();
+        let entry: &mut (u64, u64) = usage.entry(read_task_file("comm").trim().to_owned()).or_default();
+        entry.0 += first_number(&read_task_file("schedstat"));
+        entry.1 += first_number(context_switches);
     }
-    spent
+    usage
 }
 
 #[test]
@@ -162,30 +174,36 @@ fn bench_at_rest() {
     let cluster = Cluster::quickstart();
     println!("\n| at rest | % of a core | RSS | by thread: %, wake-ups a second |\n|---|---|---|---|");
     // The quickstart has two resources.
-    for resources in [3, 103] {
+    for resource_count in [3, 103] {
         let mut manifests = quickstart();
-        manifests.insert("dummies.yaml".into(), dummies(resources - 2));
+        manifests.insert("dummies.yaml".into(), dummy_resources(resource_count - 2));
         cluster.push("n1", &manifests, "").ok();
         cluster.settle();
         // Wait until the work after a push is done, such as reading metadata and writing git objects.
         std::thread::sleep(Duration::from_secs(5));
         let leader = cluster.leader("n1").unwrap_or_default();
         let pids = ["n1", "n2", "n3"].map(|name| (name, cluster.lab.node(name).daemon_pid().expect("it runs")));
-        let before = pids.map(|(_, pid)| (cpu_time(pid), spent(pid)));
-        let time = Duration::from_secs(30);
-        std::thread::sleep(time);
-        for ((name, pid), (cpu_before, before)) in pids.into_iter().zip(before) {
-            let share = (cpu_time(pid) - cpu_before).as_secs_f64() / time.as_secs_f64() * 100.0;
+        let usage_before = pids.map(|(_, pid)| (cpu_time(pid), usage_by_thread(pid)));
+        let measuring_time = Duration::from_secs(30);
+        std::thread::sleep(measuring_time);
+        for ((name, pid), (cpu_before, usage_before)) in pids.into_iter().zip(usage_before) {
+            let cpu_percent = (cpu_time(pid) - cpu_before).as_secs_f64() / measuring_time.as_secs_f64() * 100.0;
             let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it lives");
             let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default().trim();
-            let thread = |(thread, (ns, waits)): (String, (u64, u64))| {
-                let (ns_before, waits_before) = before.get(&thread).copied().unwrap_or_default();
-                let share = ns.saturating_sub(ns_before) as f64 / time.as_nanos() as f64 * 100.0;
-                format!("{thread} {share:.2} {:.0}", waits.saturating_sub(waits_before) as f64 / time.as_secs_f64())
+            let format_thread = |(thread, (ns, wakeups)): (String, (u64, u64))| {
+                let (ns_before, wakeups_before) = usage_before.get(&thread).copied().unwrap_or_default();
+                let cpu_percent = ns.saturating_sub(ns_before) as f64 / measuring_time.as_nanos() as f64 * 100.0;
+                format!(
+                    "{thread} {cpu_percent:.2} {:.0}",
+                    wakeups.saturating_sub(wakeups_before) as f64 / measuring_time.as_secs_f64()
+                )
             };
-            let threads: Vec<String> = spent(pid).into_iter().map(thread).collect();
-            let leads = if leader == name { ", leads" } else { "" };
-            println!("| {resources} resources, {name}{leads} | {share:.2} | {rss} | {} |", threads.join(" · "));
+            let thread_texts: Vec<String> = usage_by_thread(pid).into_iter().map(format_thread).collect();
+            let leader_note = if leader == name { ", leads" } else { "" };
+            println!(
+                "| {resource_count} resources, {name}{leader_note} | {cpu_percent:.2} | {rss} | {} |",
+                thread_texts.join(" · ")
+            );
         }
     }
 }

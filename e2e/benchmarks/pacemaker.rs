@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::measure::{RUNS, outage, row};
+use crate::measure::{RUNS, measure_outage, print_row};
 use hafen_harness::cluster::Cluster;
 use hafen_harness::lab::{Lab, services};
 
 /// A new cluster waits 20 s before it elects its controller.
-const PATIENCE: Duration = Duration::from_secs(180);
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[test]
 fn bench_pacemaker() {
@@ -18,20 +18,22 @@ fn bench_pacemaker() {
     }
     let lab = Lab::new(3);
     services::prepare_web(&lab);
-    lab.set_stack("/opt/lab/pacemaker.sh run");
+    lab.set_daemon_command("/opt/lab/pacemaker.sh run");
     lab.nodes().iter().for_each(|node| node.start_daemon());
     let cluster = Cluster { lab };
     let lab = &cluster.lab;
-    let rests = |asked: &str| lab.node(asked).sh("/opt/lab/pacemaker.sh rests").success();
-    lab.wait_until(PATIENCE, "all nodes are online", || rests("n1"));
+    let is_idle = |queried_node: &str| lab.node(queried_node).sh("/opt/lab/pacemaker.sh rests").success();
+    lab.wait_until(STEP_TIMEOUT, "all nodes are online", || is_idle("n1"));
     lab.node("n1").sh(&format!("/opt/lab/pacemaker.sh configure {}", services::WEB_CONF)).ok();
-    let (mut gaps, mut asked) = (Vec::new(), "n1".to_owned());
+    let (mut gaps, mut queried_node) = (Vec::new(), "n1".to_owned());
     for _ in 0..RUNS {
-        lab.wait_until(PATIENCE, "the cluster rests", || rests(&asked) && cluster.served_by().is_some());
-        let victim = cluster.served_by().expect("served");
-        asked = cluster.other_than(&victim);
-        let elsewhere = || cluster.served_by().is_some_and(|now| now != victim);
-        gaps.push(outage(&cluster, || lab.node(&victim).off(), elsewhere));
+        lab.wait_until(STEP_TIMEOUT, "the cluster rests", || {
+            is_idle(&queried_node) && cluster.serving_node().is_some()
+        });
+        let victim = cluster.serving_node().expect("served");
+        queried_node = cluster.other_running_node(&victim);
+        let is_served_elsewhere = || cluster.serving_node().is_some_and(|node| node != victim);
+        gaps.push(measure_outage(&cluster, || lab.node(&victim).off(), is_served_elsewhere));
     }
-    row("Pacemaker: power cut of the active node", gaps);
+    print_row("Pacemaker: power cut of the active node", gaps);
 }

@@ -1,34 +1,34 @@
 //! Questions and assertions about a cluster that the tests of several subjects share.
 
-use crate::cluster::{Cluster, SOON};
+use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::lab::Node;
 
 /// Asserts that a text contains a part.
 #[track_caller]
-pub fn has(text: &str, part: &str) {
+pub fn assert_contains(text: &str, part: &str) {
     assert!(text.contains(part), "`{part}` is not in:\n{text}");
 }
 
 /// Waits until a command succeeds on a node.
 #[track_caller]
-pub fn until(cluster: &Cluster, node: &str, command: &str) {
-    cluster.lab.wait_until(SOON, command, || cluster.lab.node(node).sh(command).success());
+pub fn wait_for_command(cluster: &Cluster, node: &str, command: &str) {
+    cluster.lab.wait_until(WAIT_TIMEOUT, command, || cluster.lab.node(node).sh(command).success());
 }
 
-/// Every path below /etc with its type, owner, mode and content.
-pub fn etc(node: Node<'_>) -> String {
+/// Checksums of the type, owner, mode and content of every path below /etc, to detect any change there.
+pub fn etc_checksum(node: Node<'_>) -> String {
     node.sh("find /etc -printf '%p %y %U %G %m %l\\n' | sort | sha256sum; find /etc -type f -print0 | sort -z | xargs -0 cat | sha256sum").ok()
 }
 
 /// How often daemons of a node have joined, according to another node.
-pub fn joins(cluster: &Cluster, seen_by: &str, node: &str) -> usize {
+pub fn join_count(cluster: &Cluster, seen_by: &str, node: &str) -> usize {
     cluster.events(seen_by).matches(&format!("{node} joined (boot")).count()
 }
 
 pub fn membership(cluster: &Cluster, seen_by: &str, node: &str) -> Option<String> {
     let status = cluster.status(seen_by)?;
-    let found = status["nodes"].as_array()?.iter().find(|n| n["name"] == node)?.clone();
-    found["membership"].as_str().map(str::to_owned)
+    let node_view = status["nodes"].as_array()?.iter().find(|n| n["name"] == node)?.clone();
+    node_view["membership"].as_str().map(str::to_owned)
 }
 
 pub fn was_fenced(cluster: &Cluster, seen_by: &str) -> bool {
@@ -36,7 +36,7 @@ pub fn was_fenced(cluster: &Cluster, seen_by: &str) -> bool {
 }
 
 /// The name of a node that is up and not one of these.
-pub fn neither(cluster: &Cluster, names: &[&str]) -> String {
-    let found = cluster.lab.nodes().into_iter().find(|node| !names.contains(&node.name()) && node.is_up());
-    found.expect("another node is up").name().to_owned()
+pub fn running_node_except(cluster: &Cluster, names: &[&str]) -> String {
+    let other_node = cluster.lab.nodes().into_iter().find(|node| !names.contains(&node.name()) && node.is_up());
+    other_node.expect("another node is up").name().to_owned()
 }

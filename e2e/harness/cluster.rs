@@ -12,13 +12,14 @@ pub const VIP: &str = "10.77.0.100";
 
 /// A gap shorter than this proves that the web server was not restarted, because its agent sleeps for a second when it
 /// stops the server. The benchmarks measure how short gaps really are; a machine that runs tests may be busy.
-pub const UNDISTURBED: Duration = Duration::from_millis(900);
+pub const MAX_UNDISTURBED_GAP: Duration = Duration::from_millis(900);
 
-/// Long enough for everything except a start of MariaDB, on a busy machine with two cores.
-pub const SOON: Duration = Duration::from_secs(60);
+/// How long a test waits for a condition. It is enough for everything except a start of MariaDB, on a busy machine with
+/// two cores.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command that starts the daemon on a node. The level `info` is enough: a failed test prints the end of the log.
-pub const STACK: &str = "hafen agent";
+pub const DAEMON_COMMAND: &str = "hafen agent";
 
 /// A lab with a cluster on it.
 pub struct Cluster {
@@ -29,14 +30,14 @@ impl Cluster {
     /// Nodes that have joined, without manifests.
     pub fn new(nodes: usize) -> Self {
         let lab = Lab::new(nodes);
-        lab.set_stack(STACK);
-        Self::found_in(lab)
+        lab.set_daemon_command(DAEMON_COMMAND);
+        Self::in_lab(lab)
     }
 
     /// Creates a cluster in a lab whose start command is already set.
-    pub fn found_in(lab: Lab) -> Self {
+    pub fn in_lab(lab: Lab) -> Self {
         let cluster = Self { lab };
-        cluster.found();
+        cluster.init_and_join_nodes();
         cluster
     }
 
@@ -46,24 +47,26 @@ impl Cluster {
         let lab = Lab::with_systemd(nodes);
         prepare(&lab);
         let cluster = Self { lab };
-        cluster.found();
+        cluster.init_and_join_nodes();
         cluster
     }
 
-    fn found(&self) {
+    fn init_and_join_nodes(&self) {
         services::prepare_web(&self.lab);
-        let first = self.lab.node("n1");
-        first.sh(&format!("hafen init --name n1 --addresses {} --cluster lab", addresses(first))).ok();
-        first.start_daemon();
-        self.lab.wait_until(SOON, "the first node leads", || self.status("n1").is_some_and(|s| !s["leader"].is_null()));
+        let first_node = self.lab.node("n1");
+        first_node.sh(&format!("hafen init --name n1 --addresses {} --cluster lab", addresses(first_node))).ok();
+        first_node.start_daemon();
+        self.lab.wait_until(WAIT_TIMEOUT, "the first node leads", || {
+            self.status("n1").is_some_and(|s| !s["leader"].is_null())
+        });
         for node in self.lab.nodes().into_iter().skip(1) {
-            let token = first.sh("hafen token").ok();
+            let token = first_node.sh("hafen token").ok();
             let name = node.name();
             node.sh(&format!("echo '{token}' | hafen join - --name {name} --addresses {}", addresses(node))).ok();
             node.start_daemon();
         }
-        let all = self.lab.nodes().len();
-        self.lab.wait_until(SOON, "all nodes have joined", || self.online("n1").len() == all);
+        let node_count = self.lab.nodes().len();
+        self.lab.wait_until(WAIT_TIMEOUT, "all nodes have joined", || self.online_nodes("n1").len() == node_count);
     }
 
     /// A cluster to which these manifests were pushed, on n1.
@@ -76,10 +79,10 @@ impl Cluster {
     /// A cluster that runs the quickstart. Its web server already answers.
     pub fn quickstart() -> Self {
         let cluster = Self::with(3, &quickstart());
-        cluster.lab.wait_until(SOON, "all nodes vote", || {
+        cluster.lab.wait_until(WAIT_TIMEOUT, "all nodes vote", || {
             cluster.status("n1").is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == 3))
         });
-        cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
+        cluster.lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
         cluster.settle();
         cluster
     }
@@ -101,8 +104,8 @@ impl Cluster {
         );
         for (name, text) in manifests {
             let folder = std::path::Path::new(name).parent().unwrap_or(std::path::Path::new("")).display();
-            let write = format!("cat >/root/manifests/{name} <<'MANIFEST'\n{text}\nMANIFEST");
-            node.sh(&format!("mkdir -p /root/manifests/{folder}\n{write}")).ok();
+            let write_command = format!("cat >/root/manifests/{name} <<'MANIFEST'\n{text}\nMANIFEST");
+            node.sh(&format!("mkdir -p /root/manifests/{folder}\n{write_command}")).ok();
         }
         node.sh("cd /root/manifests && git add -A && git commit -q --allow-empty -m change").ok();
     }
@@ -117,21 +120,21 @@ impl Cluster {
     }
 
     /// The names of the online nodes, according to one node.
-    pub fn online(&self, node: &str) -> Vec<String> {
+    pub fn online_nodes(&self, node: &str) -> Vec<String> {
         let nodes = self.status(node).and_then(|status| status["nodes"].as_array().cloned()).unwrap_or_default();
-        let online = nodes.iter().filter(|node| node["membership"] == "Online");
-        online.map(|node| node["name"].as_str().unwrap_or_default().to_owned()).collect()
+        let online_nodes = nodes.iter().filter(|node| node["membership"] == "Online");
+        online_nodes.map(|node| node["name"].as_str().unwrap_or_default().to_owned()).collect()
     }
 
     /// The node on which an instance runs, according to one node.
-    pub fn runs_on(&self, seen_by: &str, instance: &str) -> Option<String> {
+    pub fn node_running(&self, seen_by: &str, instance: &str) -> Option<String> {
         let status = self.status(seen_by)?;
-        let found = status["resources"].as_array()?.iter().find(|r| r["instance"] == instance)?.clone();
-        (found["phase"] == "Running").then(|| found["node"].as_str().map(str::to_owned))?
+        let resource = status["resources"].as_array()?.iter().find(|r| r["instance"] == instance)?.clone();
+        (resource["phase"] == "Running").then(|| resource["node"].as_str().map(str::to_owned))?
     }
 
     /// The node that answers on the virtual address.
-    pub fn served_by(&self) -> Option<String> {
+    pub fn serving_node(&self) -> Option<String> {
         self.lab.client_http(VIP).ok().map(|body| body.trim().to_owned())
     }
 
@@ -140,24 +143,29 @@ impl Cluster {
         self.lab.node(node).sh(&format!("hafen {arguments}"))
     }
 
-    /// The longest time for which the quickstart does not answer while `act` runs. Fails if two nodes hold its address
-    /// at the same time.
-    pub fn gap_while(&self, act: impl FnOnce(&Probe)) -> Duration {
-        let watch = self.lab.watch_vip(VIP);
+    /// The longest time for which the web server of the quickstart does not answer while `action` runs. Fails if two
+    /// nodes hold its address at the same time.
+    pub fn longest_outage_during(&self, action: impl FnOnce(&Probe)) -> Duration {
+        let vip_observer = self.lab.watch_vip(VIP);
         let probe = self.lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
         std::thread::sleep(Duration::from_millis(200));
-        act(&probe);
+        action(&probe);
         std::thread::sleep(Duration::from_millis(100));
-        let (report, sightings) = (probe.finish(), watch.finish());
-        assert_eq!(sightings.overlap, Duration::ZERO, "two nodes held {VIP} at once: {:?}", sightings.holders);
+        let (report, holder_history) = (probe.finish(), vip_observer.finish());
+        assert_eq!(
+            holder_history.overlap,
+            Duration::ZERO,
+            "two nodes held {VIP} at once: {:?}",
+            holder_history.holders
+        );
         assert!(report.answered() > 0, "nobody ever answered");
-        report.gap()
+        report.longest_gap()
     }
 
     /// The name of another node that is up.
-    pub fn other_than(&self, name: &str) -> String {
-        let other = self.lab.nodes().into_iter().find(|node| node.name() != name && node.is_up());
-        other.expect("another node is up").name().to_owned()
+    pub fn other_running_node(&self, name: &str) -> String {
+        let other_node = self.lab.nodes().into_iter().find(|node| node.name() != name && node.is_up());
+        other_node.expect("another node is up").name().to_owned()
     }
 
     pub fn leader(&self, seen_by: &str) -> Option<String> {
@@ -166,21 +174,23 @@ impl Cluster {
 
     /// Waits until there is nothing left to do: every node is online, and every resource is as desired.
     pub fn settle(&self) {
-        let all = self.lab.nodes().iter().filter(|node| node.is_on()).count();
-        self.lab.wait_until(SOON, "the cluster settles", || {
-            let Some(asked) = self.lab.nodes().into_iter().find(|node| node.is_up()) else { return false };
-            let Some(status) = self.status(asked.name()) else { return false };
+        let node_count = self.lab.nodes().iter().filter(|node| node.is_on()).count();
+        self.lab.wait_until(WAIT_TIMEOUT, "the cluster settles", || {
+            let Some(queried_node) = self.lab.nodes().into_iter().find(|node| node.is_up()) else { return false };
+            let Some(status) = self.status(queried_node.name()) else { return false };
             let resources = status["resources"].as_array().cloned().unwrap_or_default();
-            let kept = resources.iter().all(|r| r["verdict"]["verdict"] == "Keep");
-            kept && self.online(asked.name()).len() == all && !status["leader"].is_null()
+            let are_resources_settled = resources.iter().all(|r| r["verdict"]["verdict"] == "Keep");
+            are_resources_settled
+                && self.online_nodes(queried_node.name()).len() == node_count
+                && !status["leader"].is_null()
         });
     }
 
     /// The events after an index of the log, in the form of `hafen events -o json`.
     pub fn events_after(&self, node: &str, index: u64) -> Vec<Value> {
-        let found = self.lab.node(node).sh(&format!("hafen events -n 1000 --after {index} -o json")).stdout;
-        let found: Option<Value> = serde_json::from_str(&found).ok();
-        found.and_then(|found| found["events"].as_array().cloned()).unwrap_or_default()
+        let events_document = self.lab.node(node).sh(&format!("hafen events -n 1000 --after {index} -o json")).stdout;
+        let events_document: Option<Value> = serde_json::from_str(&events_document).ok();
+        events_document.and_then(|events_document| events_document["events"].as_array().cloned()).unwrap_or_default()
     }
 
     /// The events of the cluster, as text.
@@ -190,26 +200,32 @@ impl Cluster {
     }
 
     /// The node that has a file, and when the file was written. `None` if no running node has it.
-    pub fn file(&self, path: &str) -> Option<(String, String)> {
-        let made = |node: &Node<'_>| node.sh(&format!("stat -c %.9Y {path} 2>/dev/null")).stdout.trim().to_owned();
-        let mut found: Option<(String, String)> = None;
+    pub fn find_file(&self, path: &str) -> Option<(String, String)> {
+        let modified_time =
+            |node: &Node<'_>| node.sh(&format!("stat -c %.9Y {path} 2>/dev/null")).stdout.trim().to_owned();
+        let mut node_and_time: Option<(String, String)> = None;
         for node in self.lab.nodes().into_iter().filter(|node| node.is_up()) {
-            let time = made(&node);
+            let time = modified_time(&node);
             if time.is_empty() {
                 continue;
             }
             // The nodes are asked one after the other, so the resource may have moved in between. Then the first node
             // no longer has the file.
-            if let Some((first, _)) = &found {
-                assert_eq!(made(&self.lab.node(first)), "", "{path} is on {first} and {} at once", node.name());
+            if let Some((first_node, _)) = &node_and_time {
+                assert_eq!(
+                    modified_time(&self.lab.node(first_node)),
+                    "",
+                    "{path} is on {first_node} and {} at once",
+                    node.name()
+                );
             }
-            found = Some((node.name().to_owned(), time));
+            node_and_time = Some((node.name().to_owned(), time));
         }
-        found
+        node_and_time
     }
 
     /// Pushes these manifests, and waits until there is nothing left to do.
-    pub fn pushed(&self, manifests: &Manifests) {
+    pub fn push_and_settle(&self, manifests: &Manifests) {
         self.push("n1", manifests, "").ok();
         self.settle();
     }
@@ -221,26 +237,27 @@ impl Cluster {
     }
 
     /// The latest commit of `main` in a node's repository.
-    pub fn main(&self, node: &str) -> String {
+    pub fn main_commit(&self, node: &str) -> String {
         self.lab.node(node).sh("git -C /var/lib/hafen/repo.git rev-parse main").stdout.trim().to_owned()
     }
 
     /// Waits until all nodes follow the same commit and their repositories have it as `main`. Returns the commit.
-    pub fn agreed(&self) -> String {
+    pub fn wait_for_common_target(&self) -> String {
         let nodes = self.lab.nodes();
-        let mut seen = Vec::new();
-        self.lab.wait_until(SOON, "all nodes follow one target", || {
-            seen = nodes.iter().flat_map(|node| [self.target(node.name()), self.main(node.name())]).collect();
-            !seen[0].is_empty() && seen.iter().all(|revision| *revision == seen[0])
+        let mut revisions = Vec::new();
+        self.lab.wait_until(WAIT_TIMEOUT, "all nodes follow one target", || {
+            revisions =
+                nodes.iter().flat_map(|node| [self.target(node.name()), self.main_commit(node.name())]).collect();
+            !revisions[0].is_empty() && revisions.iter().all(|revision| *revision == revisions[0])
         });
-        seen[0].clone()
+        revisions[0].clone()
     }
 }
 
 /// A cluster whose nodes have systemd, and have run the shell command `prepare`.
 pub fn with_systemd(nodes: usize, prepare: &str) -> Cluster {
     Cluster::with_systemd(nodes, |lab| {
-        lab.set_stack(STACK);
+        lab.set_daemon_command(DAEMON_COMMAND);
         lab.nodes().iter().for_each(|node| _ = node.sh(prepare).ok());
     })
 }
@@ -248,9 +265,9 @@ pub fn with_systemd(nodes: usize, prepare: &str) -> Cluster {
 /// Pushes, waits until the cluster has followed, and returns the answer to the push.
 #[track_caller]
 pub fn deploy(cluster: &Cluster, node: &str, manifests: &Manifests) -> String {
-    let answer = cluster.push(node, manifests, "-o allow-removals").ok();
-    cluster.lab.node(node).sh_for("hafen wait --for synced --timeout 100s", 2 * SOON).ok();
-    answer
+    let push_output = cluster.push(node, manifests, "-o allow-removals").ok();
+    cluster.lab.node(node).sh_for("hafen wait --for synced --timeout 100s", 2 * WAIT_TIMEOUT).ok();
+    push_output
 }
 
 fn addresses(node: Node<'_>) -> String {

@@ -31,7 +31,7 @@ pub fn quickstart() -> Manifests {
 }
 
 /// The quickstart for tests that cut the power more often than `maxFences` allows by default.
-pub fn with_many_fences(mut quickstart: Manifests) -> Manifests {
+pub fn with_high_fence_limit(mut quickstart: Manifests) -> Manifests {
     let cluster = quickstart.get_mut("cluster.yaml").expect("the quickstart has it");
     *cluster = cluster.replace("spec: {}", "spec: { fencing: { maxFences: 100 } }");
     quickstart
@@ -54,17 +54,17 @@ pub fn mariadb() -> Manifests {
 }
 
 /// The quickstart without its service: only nodes and fencing.
-pub fn basis() -> Manifests {
+pub fn base_manifests() -> Manifests {
     let mut files = quickstart();
     files.retain(|_, text| !text.contains("kind: Resource"));
     files
 }
 
 /// A resource that consists of one file: its start creates the file, and its stop removes it.
-pub fn dummy(name: &str, state: &str, more: &str) -> String {
+pub fn dummy(name: &str, state_file: &str, extra_fields: &str) -> String {
     format!(
         "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: {name} }}\nspec:\n  \
-         agent: ocf:heartbeat:Dummy\n  params: {{ state: {state} }}\n{more}---\n"
+         agent: ocf:heartbeat:Dummy\n  params: {{ state: {state_file} }}\n{extra_fields}---\n"
     )
 }
 
@@ -82,10 +82,10 @@ pub fn edit(manifests: &mut Manifests, file: &str, from: &str, to: &str) {
 }
 
 /// Removes a node's document from the manifests.
-pub fn drop_node(tree: &mut Manifests, name: &str) {
-    for text in tree.values_mut() {
-        let without =
+pub fn remove_node(manifests: &mut Manifests, name: &str) {
+    for text in manifests.values_mut() {
+        let is_other_document =
             |document: &&str| !(document.contains("kind: Node") && document.contains(&format!("name: {name} ")));
-        *text = text.split("---\n").filter(without).collect::<Vec<_>>().join("---\n");
+        *text = text.split("---\n").filter(is_other_document).collect::<Vec<_>>().join("---\n");
     }
 }

@@ -10,8 +10,8 @@ pub fn repository_path(path: &str) -> PathBuf {
 
 /// The hafen program of the same build: it is beside a tool, and one directory above a test.
 pub fn hafen_binary() -> Option<PathBuf> {
-    let this = std::env::current_exe().ok()?;
-    this.ancestors().skip(1).take(2).map(|directory| directory.join("hafen")).find(|binary| binary.is_file())
+    let current_exe = std::env::current_exe().ok()?;
+    current_exe.ancestors().skip(1).take(2).map(|directory| directory.join("hafen")).find(|binary| binary.is_file())
 }
 
 /// The path of a tool that `make deps` installs into `target`. Panics if it is missing.

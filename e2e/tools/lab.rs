@@ -24,7 +24,7 @@ usage: lab up [NODES] [--systemd] [--stack COMMAND]     hold a lab until interru
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    match act(&args) {
+    match run(&args) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("error: {error}");
@@ -33,12 +33,12 @@ fn main() -> ExitCode {
     }
 }
 
-fn act(args: &[String]) -> Result<ExitCode, String> {
+fn run(args: &[String]) -> Result<ExitCode, String> {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words.as_slice() {
-        ["up" | "run", ..] => hold(&words),
-        ["sh", node] => enter(node, "exec bash"),
-        ["sh", node, command @ ..] => enter(node, &command.join(" ")),
+        ["up" | "run", ..] => run_lab(&words),
+        ["sh", node] => enter_node(node, "exec bash"),
+        ["sh", node, command @ ..] => enter_node(node, &command.join(" ")),
         ["client", command @ ..] if !command.is_empty() => {
             let lab = find_lab()?;
             let name = lab.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -58,15 +58,15 @@ fn act(args: &[String]) -> Result<ExitCode, String> {
     }
 }
 
-fn hold(words: &[&str]) -> Result<ExitCode, String> {
+fn run_lab(words: &[&str]) -> Result<ExitCode, String> {
     let (mut nodes, mut init, mut stack) = (3, Init::Plain, None);
-    let mut rest = words[1..].iter();
+    let mut remaining_words = words[1..].iter();
     let mut program: Vec<&str> = Vec::new();
-    while let Some(word) = rest.next() {
+    while let Some(word) = remaining_words.next() {
         match *word {
             "--systemd" => init = Init::Systemd,
-            "--stack" => stack = Some(*rest.next().ok_or("--stack needs a command")?),
-            "--" => program = rest.by_ref().copied().collect(),
+            "--stack" => stack = Some(*remaining_words.next().ok_or("--stack needs a command")?),
+            "--" => program = remaining_words.by_ref().copied().collect(),
             count => nodes = count.parse().map_err(|_| format!("`{count}` is no number of nodes\n{USAGE}"))?,
         }
     }
@@ -79,7 +79,7 @@ fn hold(words: &[&str]) -> Result<ExitCode, String> {
         Init::Systemd => Lab::with_systemd(nodes),
     };
     if let Some(command) = stack {
-        lab.set_stack(command);
+        lab.set_daemon_command(command);
         lab.nodes().iter().for_each(|node| node.start_daemon());
     }
     let [name, arguments @ ..] = program.as_slice() else {
@@ -94,7 +94,7 @@ fn hold(words: &[&str]) -> Result<ExitCode, String> {
     Ok(ExitCode::from(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
 
-fn enter(node: &str, command: &str) -> Result<ExitCode, String> {
+fn enter_node(node: &str, command: &str) -> Result<ExitCode, String> {
     let answer = ask(&find_lab()?, &format!("pid {node}"))?;
     let pid = answer.parse().map_err(|_| format!("unexpected answer `{answer}`"))?;
     let mut shell = lab::enter_node(pid, command);
@@ -117,7 +117,7 @@ fn find_lab() -> Result<PathBuf, String> {
     if let Some(dir) = std::env::var_os("HAFEN_LAB") {
         return Ok(dir.into());
     }
-    let mut labs = lab::living();
+    let mut labs = lab::running_lab_dirs();
     match (labs.pop(), labs.is_empty()) {
         (Some(lab), true) => Ok(lab),
         (Some(_), false) => Err("several labs are up: set HAFEN_LAB to the folder of one".into()),

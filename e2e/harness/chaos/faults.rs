@@ -11,33 +11,33 @@ use nix::unistd::Pid;
 
 use super::manifests;
 use super::observer::Observer;
-use super::schedule::{Action, Device, Devices, Fault, Trouble};
-use crate::lab::{Lab, Link, Loss, Node, PduMode, Relay};
+use super::schedule::{AgentAction, AgentFault, DeviceFault, Devices, Fault};
+use crate::lab::{Lab, Link, Node, PacketLoss, PduMode, Relay};
 
 /// Time limit for a short command on a node.
-const PATIENCE: Duration = Duration::from_secs(3);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// The library of Debian's package `faketime`, below the library folder of the machine's architecture.
-const FAKETIME: &str = "faketime/libfaketimeMT.so.1";
+const FAKETIME_LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
 /// Prepares the lab: the agents, the clocks and the command that starts the daemon.
 pub fn prepare(lab: &Lab) {
     fs::create_dir_all(lab.shared().join("chaos")).expect("the shared folder is writable");
     for node in lab.nodes() {
         set_clock(lab, node.name(), 0);
-        set_agents(lab, node.name(), true);
+        set_agents_available(lab, node.name(), true);
         let folder = format!("/srv/shared/chaos/{}.agents", node.name());
         node.sh(&format!("mkdir -p /usr/lib/ocf/resource.d && ln -sfn {folder} /usr/lib/ocf/resource.d/chaos")).ok();
     }
-    lab.set_stack(&stack());
+    lab.set_daemon_command(&daemon_command());
 }
 
 /// The command that starts the daemon. It lets the chaos test change the daemon's wall clock, but not its monotonic
 /// clocks.
-fn stack() -> String {
+fn daemon_command() -> String {
     let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
-    let library = folders.map(|folder| folder.path().join(FAKETIME)).find(|path| path.exists());
+    let library = folders.map(|folder| folder.path().join(FAKETIME_LIBRARY)).find(|path| path.exists());
     // Fail here: without the library, the report would count clock faults that never happened.
-    let library = library.unwrap_or_else(|| panic!("{FAKETIME} is missing: `make deps` installs it"));
+    let library = library.unwrap_or_else(|| panic!("{FAKETIME_LIBRARY} is missing: `make deps` installs it"));
     format!(
         "env LD_PRELOAD={} DONT_FAKE_MONOTONIC=1 FAKETIME_CACHE_DURATION=1 \
          FAKETIME_TIMESTAMP_FILE=/srv/shared/.lab/$(hostname).clock hafen agent",
@@ -46,12 +46,12 @@ fn stack() -> String {
 }
 
 /// Makes the folder with a node's agents available, or removes it, as if it were on a share that is not mounted.
-fn set_agents(lab: &Lab, node: &str, there: bool) {
+fn set_agents_available(lab: &Lab, node: &str, are_available: bool) {
     let folder = lab.shared().join(format!("chaos/{node}.agents"));
-    let away = folder.with_extension("away");
-    if !there {
-        let _ = fs::rename(folder, away);
-    } else if fs::rename(away, &folder).is_err() && !folder.exists() {
+    let hidden_folder = folder.with_extension("away");
+    if !are_available {
+        let _ = fs::rename(folder, hidden_folder);
+    } else if fs::rename(hidden_folder, &folder).is_err() && !folder.exists() {
         fs::create_dir(&folder).expect("the shared folder is writable");
         std::os::unix::fs::symlink("/opt/lab/Holder", folder.join("Holder")).expect("the folder is new");
     }
@@ -59,10 +59,10 @@ fn set_agents(lab: &Lab, node: &str, there: bool) {
 
 fn set_clock(lab: &Lab, node: &str, seconds: i64) {
     let path = lab.shared().join(format!(".lab/{node}.clock"));
-    let new = path.with_extension("new");
+    let temporary_path = path.with_extension("new");
     // Write a new file and rename it, so that the daemon never reads a half-written one.
-    if fs::write(&new, format!("{seconds:+}")).is_ok() {
-        let _ = fs::rename(new, path);
+    if fs::write(&temporary_path, format!("{seconds:+}")).is_ok() {
+        let _ = fs::rename(temporary_path, path);
     }
 }
 
@@ -70,14 +70,14 @@ fn set_clock(lab: &Lab, node: &str, seconds: i64) {
 pub struct Faults<'r> {
     lab: &'r Lab,
     observer: &'r Observer,
-    active: Vec<Active>,
+    active: Vec<ActiveFault>,
 }
 
-struct Active {
-    ends: Instant,
+struct ActiveFault {
+    ends_at: Instant,
     fault: Fault,
     /// The packets that the switch drops while the fault lasts.
-    losses: Vec<Loss>,
+    losses: Vec<PacketLoss>,
     /// The relays that delay packets. Dropping them ends the delay.
     relays: Vec<Relay>,
 }
@@ -87,92 +87,93 @@ impl<'r> Faults<'r> {
         Self { lab, observer, active: Vec::new() }
     }
 
-    pub fn begin(&mut self, fault: Fault, lasts: Duration) {
-        self.lab.note(&format!("begin {fault:?} for {lasts:?}"));
+    pub fn begin(&mut self, fault: Fault, duration: Duration) {
+        self.lab.note(&format!("begin {fault:?} for {duration:?}"));
         let losses = self.losses(fault);
         let mut relays = Vec::new();
         match fault {
-            Fault::KillDaemon { node } => drop(self.node(node).signal_stack(Signal::SIGKILL)),
-            Fault::StopDaemon { node } => drop(self.node(node).signal_stack(Signal::SIGTERM)),
-            Fault::PauseDaemon { node } => drop(self.node(node).signal_stack(Signal::SIGSTOP)),
+            Fault::KillDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGKILL)),
+            Fault::StopDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGTERM)),
+            Fault::PauseDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGSTOP)),
             Fault::Freeze { node } => drop(self.node(node).try_freeze(true)),
             Fault::PowerCut { node } => self.node(node).set_power(false),
             Fault::PowerCutAll => self.lab.nodes().iter().for_each(|node| node.set_power(false)),
             Fault::Rate { node, kbit } => self.set_rate(node, Some(kbit)),
             Fault::Delay { node, ms, jitter_ms } => {
                 let (delay, jitter) = (Duration::from_millis(ms.into()), Duration::from_millis(jitter_ms.into()));
-                let name = self.node(node).name();
+                let node_name = self.node(node).name();
                 // Do not add a second relay to the same cable: it would replace the first.
-                let busy = self
-                    .active
-                    .iter()
-                    .any(|one| matches!(one.fault, Fault::Delay { node: other, .. } if other == node));
-                if !busy {
-                    relays.extend(Link::BOTH.into_iter().filter_map(|link| self.lab.delay(name, link, delay, jitter)));
+                let is_already_delayed = self.active.iter().any(
+                    |active_fault| matches!(active_fault.fault, Fault::Delay { node: other, .. } if other == node),
+                );
+                if !is_already_delayed {
+                    relays.extend(
+                        Link::BOTH.into_iter().filter_map(|link| self.lab.delay(node_name, link, delay, jitter)),
+                    );
                 }
             }
             Fault::Clock { node, seconds } => set_clock(self.lab, self.node(node).name(), seconds),
-            Fault::Devices { which, how } => self.set_devices(which, Some(how)),
+            Fault::Devices { devices, behaviour } => self.set_devices(devices, Some(behaviour)),
             Fault::KillService { service } => self.kill_service(service),
-            Fault::Agent { service, action, how } => self.set_agent(service, action, Some(how)),
-            Fault::NoAgents { node } => set_agents(self.lab, self.node(node).name(), false),
+            Fault::Agent { service, action, behaviour } => self.set_agent_fault(service, action, Some(behaviour)),
+            Fault::NoAgents { node } => set_agents_available(self.lab, self.node(node).name(), false),
             Fault::Isolate { .. }
             | Fault::ClosePort { .. }
             | Fault::CutPair { .. }
             | Fault::OneWay { .. }
             | Fault::LoseNetwork { .. }
-            | Fault::Loss { .. } => {}
+            | Fault::PacketLoss { .. } => {}
         }
-        let changed = !losses.is_empty();
-        self.active.push(Active { ends: Instant::now() + lasts, fault, losses, relays });
-        if changed {
+        let has_packet_losses = !losses.is_empty();
+        self.active.push(ActiveFault { ends_at: Instant::now() + duration, fault, losses, relays });
+        if has_packet_losses {
             self.apply_losses();
         }
     }
 
-    pub fn end_those_due(&mut self) {
-        while let Some(place) = self.active.iter().position(|one| one.ends <= Instant::now()) {
-            let ended = self.active.swap_remove(place);
-            self.end(ended);
+    pub fn end_expired_faults(&mut self) {
+        while let Some(index) = self.active.iter().position(|active_fault| active_fault.ends_at <= Instant::now()) {
+            let ended_fault = self.active.swap_remove(index);
+            self.end(ended_fault);
         }
     }
 
     /// Ends all faults, and resets everything that they may have changed.
     pub fn end_all(&mut self) {
-        while let Some(ended) = self.active.pop() {
-            self.end(ended);
+        while let Some(ended_fault) = self.active.pop() {
+            self.end(ended_fault);
         }
         self.set_devices(Devices::Both, None);
         for node in self.lab.nodes() {
             set_clock(self.lab, node.name(), 0);
-            set_agents(self.lab, node.name(), true);
+            set_agents_available(self.lab, node.name(), true);
             node.try_freeze(false);
             node.set_power(true);
-            node.signal_stack(Signal::SIGCONT);
+            node.try_signal_daemon(Signal::SIGCONT);
             self.start_daemon(node);
         }
     }
 
-    fn end(&mut self, ended: Active) {
-        self.lab.note(&format!("end {:?}", ended.fault));
-        drop(ended.relays);
-        match ended.fault {
+    fn end(&mut self, ended_fault: ActiveFault) {
+        self.lab.note(&format!("end {:?}", ended_fault.fault));
+        drop(ended_fault.relays);
+        match ended_fault.fault {
             Fault::KillDaemon { node } | Fault::StopDaemon { node } => self.start_daemon(self.node(node)),
-            Fault::PauseDaemon { node } => drop(self.node(node).signal_stack(Signal::SIGCONT)),
+            Fault::PauseDaemon { node } => drop(self.node(node).try_signal_daemon(Signal::SIGCONT)),
             Fault::Freeze { node } => drop(self.node(node).try_freeze(false)),
             Fault::PowerCut { node } => self.node(node).set_power(true),
             Fault::PowerCutAll => self.lab.nodes().iter().for_each(|node| node.set_power(true)),
             Fault::Rate { node, .. } => self.set_rate(node, None),
             Fault::Clock { node, .. } => set_clock(self.lab, self.node(node).name(), 0),
-            Fault::Devices { which, .. } => self.set_devices(which, None),
-            Fault::Agent { service, action, .. } => self.set_agent(service, action, None),
-            Fault::NoAgents { node } => set_agents(self.lab, self.node(node).name(), true),
+            Fault::Devices { devices, .. } => self.set_devices(devices, None),
+            Fault::Agent { service, action, .. } => self.set_agent_fault(service, action, None),
+            Fault::NoAgents { node } => set_agents_available(self.lab, self.node(node).name(), true),
             Fault::Isolate { .. }
             | Fault::ClosePort { .. }
             | Fault::CutPair { .. }
             | Fault::OneWay { .. }
             | Fault::LoseNetwork { .. }
-            | Fault::Loss { .. } => self.apply_losses(),
+            | Fault::PacketLoss { .. } => self.apply_losses(),
             Fault::Delay { .. } | Fault::KillService { .. } => {}
         }
     }
@@ -182,25 +183,25 @@ impl<'r> Faults<'r> {
     }
 
     /// The packets that the switch drops for a fault.
-    fn losses(&self, fault: Fault) -> Vec<Loss> {
-        let name = |node: usize| Some(format!("n{}", node + 1));
-        let all = 0..self.lab.nodes().len();
-        let both = |a: usize, b: usize| [(a, b), (b, a)];
+    fn losses(&self, fault: Fault) -> Vec<PacketLoss> {
+        let node_name = |node: usize| Some(format!("n{}", node + 1));
+        let all_nodes = 0..self.lab.nodes().len();
+        let both_directions = |a: usize, b: usize| [(a, b), (b, a)];
         let pairs: Vec<(usize, usize)> = match fault {
             Fault::Isolate { node } | Fault::ClosePort { node } => {
-                all.filter(|other| *other != node).flat_map(|other| both(node, other)).collect()
+                all_nodes.filter(|other| *other != node).flat_map(|other| both_directions(node, other)).collect()
             }
-            Fault::CutPair { a, b } => both(a, b).into(),
+            Fault::CutPair { a, b } => both_directions(a, b).into(),
             Fault::OneWay { from, to } => vec![(from, to)],
             Fault::LoseNetwork { link } => {
                 let link = Some(Link::BOTH[link]);
-                return all
-                    .map(|node| Loss { from: name(node), to: None, link, percent: 100, only_tcp: false })
+                return all_nodes
+                    .map(|node| PacketLoss { from: node_name(node), to: None, link, percent: 100, only_tcp: false })
                     .collect();
             }
-            Fault::Loss { node, percent } => {
-                let side = |from, to| Loss { from, to, link: None, percent, only_tcp: false };
-                return vec![side(name(node), None), side(None, name(node))];
+            Fault::PacketLoss { node, percent } => {
+                let loss_between = |from, to| PacketLoss { from, to, link: None, percent, only_tcp: false };
+                return vec![loss_between(node_name(node), None), loss_between(None, node_name(node))];
             }
             Fault::KillDaemon { .. }
             | Fault::StopDaemon { .. }
@@ -217,12 +218,13 @@ impl<'r> Faults<'r> {
             | Fault::Agent { .. } => return Vec::new(),
         };
         let only_tcp = matches!(fault, Fault::ClosePort { .. });
-        let loss = |(from, to)| Loss { from: name(from), to: name(to), link: None, percent: 100, only_tcp };
+        let loss =
+            |(from, to)| PacketLoss { from: node_name(from), to: node_name(to), link: None, percent: 100, only_tcp };
         pairs.into_iter().map(loss).collect()
     }
 
     fn apply_losses(&self) {
-        let losses: Vec<Loss> = self.active.iter().flat_map(|one| one.losses.clone()).collect();
+        let losses: Vec<PacketLoss> = self.active.iter().flat_map(|active_fault| active_fault.losses.clone()).collect();
         self.lab.set_losses(&losses);
     }
 
@@ -232,47 +234,47 @@ impl<'r> Faults<'r> {
 
     fn start_daemon(&self, node: Node<'_>) {
         if node.is_up() {
-            node.sh_for("/opt/lab/stack.sh start", PATIENCE);
+            node.sh_for("/opt/lab/stack.sh start", COMMAND_TIMEOUT);
         }
     }
 
-    fn set_devices(&self, which: Devices, how: Option<Device>) {
-        let names: &[&str] = match which {
+    fn set_devices(&self, devices: Devices, behaviour: Option<DeviceFault>) {
+        let names: &[&str] = match devices {
             Devices::First => &["pdu-a"],
             Devices::Second => &["pdu-b"],
             Devices::Both => &["pdu-a", "pdu-b"],
         };
-        let mode = match how {
+        let mode = match behaviour {
             None => PduMode::Works,
-            Some(Device::Fails) => PduMode::Fails,
-            Some(Device::Hangs) => PduMode::Hangs,
-            Some(Device::Sticks) => PduMode::Sticks,
-            Some(Device::Late) => PduMode::Late,
+            Some(DeviceFault::Fails) => PduMode::Fails,
+            Some(DeviceFault::Hangs) => PduMode::Hangs,
+            Some(DeviceFault::Sticks) => PduMode::Sticks,
+            Some(DeviceFault::Late) => PduMode::Late,
         };
-        names.iter().for_each(|name| self.lab.set_pdu(name, mode));
+        names.iter().for_each(|pdu_name| self.lab.set_pdu(pdu_name, mode));
     }
 
     fn kill_service(&self, service: usize) {
         let lock = format!("{}.0", manifests::SERVICES[service].lock);
         if let Some(pid) = self.observer.holder(&lock) {
-            let killed = kill(Pid::from_raw(pid), Signal::SIGKILL);
-            self.lab.note(&format!("killed the holder of {lock}, pid {pid}: {killed:?}"));
+            let kill_result = kill(Pid::from_raw(pid), Signal::SIGKILL);
+            self.lab.note(&format!("killed the holder of {lock}, pid {pid}: {kill_result:?}"));
         }
     }
 
-    fn set_agent(&self, service: usize, action: Action, how: Option<Trouble>) {
+    fn set_agent_fault(&self, service: usize, action: AgentAction, behaviour: Option<AgentFault>) {
         let action = match action {
-            Action::Start => "start",
-            Action::Stop => "stop",
-            Action::Monitor => "monitor",
-            Action::Promote => "promote",
+            AgentAction::Start => "start",
+            AgentAction::Stop => "stop",
+            AgentAction::Monitor => "monitor",
+            AgentAction::Promote => "promote",
         };
         let path = self.lab.shared().join(format!("chaos/fault.{}.{action}", manifests::SERVICES[service].lock));
-        let _ = match how {
+        let _ = match behaviour {
             None => fs::remove_file(path),
-            Some(Trouble::Fails) => fs::write(path, "fail"),
-            Some(Trouble::Hangs) => fs::write(path, "hang"),
-            Some(Trouble::Slow) => fs::write(path, "slow 2"),
+            Some(AgentFault::Fails) => fs::write(path, "fail"),
+            Some(AgentFault::Hangs) => fs::write(path, "hang"),
+            Some(AgentFault::Slow) => fs::write(path, "slow 2"),
         };
     }
 }

@@ -1,5 +1,5 @@
-//! The services that run during chaos: some that leave a record of every run (`e2e/harness/lab/Holder`), and a web server with
-//! a virtual address.
+//! The services that run during the chaos test: some that leave a record of every run (`e2e/harness/lab/Holder`), and a
+//! web server with a virtual address.
 
 use crate::manifests::{Manifests, quickstart};
 
@@ -31,28 +31,28 @@ pub const SERVICES: &[Service] = &[
 ];
 
 impl Service {
-    pub fn copies(self, nodes: usize) -> usize {
+    pub fn copies(self, node_count: usize) -> usize {
         match self.copies {
             Copies::One => 1,
             Copies::Two => 2,
-            Copies::OnePerNode => nodes,
+            Copies::OnePerNode => node_count,
         }
     }
 }
 
 /// The names of all locks.
-pub fn locks(nodes: usize) -> Vec<String> {
-    let of = |service: &Service| {
-        let copies = (0..service.copies(nodes)).map(|copy| format!("{}.{copy}", service.lock));
+pub fn locks(node_count: usize) -> Vec<String> {
+    let locks_of_service = |service: &Service| {
+        let copies = (0..service.copies(node_count)).map(|copy| format!("{}.{copy}", service.lock));
         let promoted = service.promotable.then(|| format!("{}.promoted", service.lock));
         copies.chain(promoted).collect::<Vec<_>>()
     };
-    SERVICES.iter().flat_map(of).collect()
+    SERVICES.iter().flat_map(locks_of_service).collect()
 }
 
-/// The manifests of push `number`. `chance` decides what the push changes: a parameter of some service, or nothing that
-/// matters.
-pub fn tree(nodes: usize, number: u64, chance: u64) -> Manifests {
+/// The manifests of push `number`. `random_number` decides what the push changes: a parameter of one service, or only
+/// an annotation.
+pub fn tree(node_count: usize, number: u64, random_number: u64) -> Manifests {
     let mut tree = quickstart();
     tree.retain(|_, text| text.contains("kind: Group"));
     let defaults = "defaults: { failure: { threshold: 3, timeout: 5s } }";
@@ -60,25 +60,25 @@ pub fn tree(nodes: usize, number: u64, chance: u64) -> Manifests {
         "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: {{ name: chaos, annotations: {{ push: \"{number}\" }} }}\n\
          spec:\n  fencing: {{ timeout: 20s, maxFences: 1000000 }}\n  joinGrace: 20s\n  maxRemovals: 50\n  {defaults}\n"
     );
-    let devices = ["pdu-a", "pdu-b"].map(|pdu| {
+    let device_documents = ["pdu-a", "pdu-b"].map(|pdu| {
         format!(
             "---\napiVersion: hafen/v1alpha1\nkind: FencingDevice\nmetadata: {{ name: {pdu} }}\n\
              spec: {{ agent: fence_lab, params: {{ pdu: {pdu} }}, timeout: 4s, retries: 0, check: 30s }}\n"
         )
     });
-    let members = (1..=nodes).map(|n| {
+    let node_documents = (1..=node_count).map(|n| {
         format!(
             "---\napiVersion: hafen/v1alpha1\nkind: Node\nmetadata: {{ name: n{n} }}\n\
              spec: {{ addresses: [10.77.0.1{n}, 10.78.0.1{n}], fencing: [[pdu-a], [pdu-b]] }}\n"
         )
     });
-    tree.insert("cluster.yaml".into(), cluster + &devices.concat() + &members.collect::<String>());
+    tree.insert("cluster.yaml".into(), cluster + &device_documents.concat() + &node_documents.collect::<String>());
     // One push in three changes a parameter and so restarts a service.
-    let touched = chance.is_multiple_of(3).then(|| (chance / 3) as usize % SERVICES.len());
+    let changed_service_index = random_number.is_multiple_of(3).then(|| (random_number / 3) as usize % SERVICES.len());
     let mut services = String::new();
-    for (place, service) in SERVICES.iter().enumerate() {
-        let tag = if touched == Some(place) { number } else { 0 };
-        services += &document(service, nodes, tag);
+    for (index, service) in SERVICES.iter().enumerate() {
+        let tag = if changed_service_index == Some(index) { number } else { 0 };
+        services += &document(service, node_count, tag);
     }
     services += "apiVersion: hafen/v1alpha1\nkind: Order\nmetadata: { name: one-two }\n\
                  spec: { first: { resource: one }, then: { resource: two } }\n---\n\
@@ -90,14 +90,14 @@ pub fn tree(nodes: usize, number: u64, chance: u64) -> Manifests {
     tree
 }
 
-fn document(service: &Service, nodes: usize, tag: u64) -> String {
-    let copies = service.copies(nodes);
-    let inner = if copies == 1 { service.name.to_owned() } else { format!("{}-copy", service.name) };
+fn document(service: &Service, node_count: usize, tag: u64) -> String {
+    let copies = service.copies(node_count);
+    let resource_name = if copies == 1 { service.name.to_owned() } else { format!("{}-copy", service.name) };
     let promotable = if service.promotable { "yes" } else { "no" };
     let operations = "operations: { monitor: { interval: 3s, timeout: 5s }, start: { timeout: 6s }, stop: { timeout: 6s }, \
                       promote: { timeout: 6s }, demote: { timeout: 6s } }";
     let mut text = format!(
-        "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: {inner} }}\nspec:\n  agent: ocf:chaos:Holder\n  \
+        "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: {{ name: {resource_name} }}\nspec:\n  agent: ocf:chaos:Holder\n  \
          params: {{ name: {}, copies: \"{copies}\", promotable: \"{promotable}\", tag: \"{tag}\" }}\n  {operations}\n---\n",
         service.lock
     );
@@ -105,7 +105,7 @@ fn document(service: &Service, nodes: usize, tag: u64) -> String {
         let promotable = if service.promotable { ", promotable: { max: 1 }" } else { "" };
         text += &format!(
             "apiVersion: hafen/v1alpha1\nkind: Clone\nmetadata: {{ name: {} }}\n\
-             spec: {{ resource: {inner}, max: {copies}{promotable} }}\n---\n",
+             spec: {{ resource: {resource_name}, max: {copies}{promotable} }}\n---\n",
             service.name
         );
     }

@@ -1,12 +1,12 @@
 //! The chaos test: a real cluster under many faults at once, checked from outside.
 //!
-//! Input → output: a seed, a number of nodes, a length → [`Report`]. `schedule` decides when which fault happens,
-//! `faults` causes them in the lab, `operator` pushes and runs commands meanwhile, and `observer` checks what really
-//! runs.
+//! A run takes a seed, a number of nodes and a length, and returns a [`Report`]. `schedule` decides when which fault
+//! happens, `faults` causes them in the lab, `operator` pushes and runs commands meanwhile, and `observer` checks what
+//! really runs.
 //!
 //! The test proves three things. (i) At no moment do more copies of a service run than allowed. (ii) At the end, every
 //! write that was acknowledged to an operator is there. (iii) After the faults end, everything is healthy within
-//! [`RECOVERY`].
+//! [`RECOVERY_TIMEOUT`].
 //!
 //! The seed decides the faults and their times. Their effect also depends on the timing of the machine, so the same
 //! seed may end differently. After a violation the logs are kept, and the report names their folder.
@@ -27,18 +27,18 @@ use serde_json::Value;
 use crate::cluster::{Cluster, VIP};
 use crate::lab::{Lab, Node};
 use faults::Faults;
-use observer::{Observer, Seen};
+use observer::{Observations, Observer};
 use operator::{Operator, WriteOutcome};
-use schedule::{Chance, schedule};
+use schedule::{Rng, schedule};
 
 /// After the end of the faults, everything must be healthy within this time. It covers a boot, a fencing attempt with
 /// slow devices, and the run time of the agents, on a busy machine.
-const RECOVERY: Duration = Duration::from_secs(120);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two actions of the operator.
 const OPERATOR_PAUSE: Duration = Duration::from_secs(2);
 /// How long the first push may take until everything runs.
-const FIRST: Duration = Duration::from_secs(90);
-const TICK: Duration = Duration::from_millis(20);
+const FIRST_DEPLOY_TIMEOUT: Duration = Duration::from_secs(90);
+const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The settings of a run.
 #[derive(Debug, Clone, Copy)]
@@ -55,45 +55,45 @@ pub struct Report {
     /// The first violation; `None` if there was none.
     pub violation: Option<String>,
     pub faults: BTreeMap<&'static str, usize>,
-    pub seen: Seen,
-    pub answers: BTreeMap<(&'static str, WriteOutcome), usize>,
-    pub acknowledged: usize,
+    pub observations: Observations,
+    pub write_counts: BTreeMap<(&'static str, WriteOutcome), usize>,
+    pub acknowledged_count: usize,
     /// The time from the end of the faults until everything was healthy.
     pub recovered_after: Option<Duration>,
     /// The folder with the logs; only after a violation.
-    pub kept: Option<PathBuf>,
+    pub log_dir: Option<PathBuf>,
 }
 
 /// Runs the test once.
 pub fn run(settings: Settings) -> Report {
     let lab = Lab::new(settings.nodes);
     faults::prepare(&lab);
-    let cluster = Cluster::found_in(lab);
+    let cluster = Cluster::in_lab(lab);
     let lab = &cluster.lab;
     lab.note(&format!("chaos {settings:?}"));
     let mut operator = Operator::new(settings.seed, settings.nodes);
     operator.push(lab, lab.node("n1"));
-    lab.wait_until(FIRST, "all nodes vote", || {
+    lab.wait_until(FIRST_DEPLOY_TIMEOUT, "all nodes vote", || {
         let voters = cluster.status("n1").and_then(|status| status["voters"].as_array().map(Vec::len));
         voters == Some(settings.nodes)
     });
     let shared = lab.shared().join("chaos");
     let observer = Observer::start(&shared, &manifests::locks(settings.nodes));
-    let addresses = lab.watch_vip(VIP);
+    let vip_observer = lab.watch_vip(VIP);
     let mut run = Run { settings, cluster: &cluster, observer: &observer, problem: None };
-    run.wait_healthy(FIRST, "at first everything runs");
-    let faults = run.rain(&mut operator);
+    run.wait_healthy(FIRST_DEPLOY_TIMEOUT, "at first everything runs");
+    let faults = run.inject_faults(&mut operator);
     let recovered_after = run.recover(&mut operator);
     let mut problem = run.problem.take();
-    let sightings = addresses.finish();
-    if !sightings.overlap.is_zero() {
-        problem.get_or_insert(format!("two nodes held {VIP} for {:?}", sightings.overlap));
+    let holder_history = vip_observer.finish();
+    if !holder_history.overlap.is_zero() {
+        problem.get_or_insert(format!("two nodes held {VIP} for {:?}", holder_history.overlap));
     }
-    let seen = observer.finish();
-    let violation = seen.violations.first().cloned().or(problem);
-    let kept = violation.as_ref().map(|why| keep(lab, settings, why, &seen));
-    let (answers, acknowledged) = (operator.answers.clone(), operator.acknowledged());
-    Report { settings, violation, faults, seen, answers, acknowledged, recovered_after, kept }
+    let observations = observer.finish();
+    let violation = observations.violations.first().cloned().or(problem);
+    let log_dir = violation.as_ref().map(|violation| save_logs(lab, settings, violation, &observations));
+    let (write_counts, acknowledged_count) = (operator.write_counts.clone(), operator.acknowledged_count());
+    Report { settings, violation, faults, observations, write_counts, acknowledged_count, recovered_after, log_dir }
 }
 
 struct SetOnDrop<'f>(&'f AtomicBool);
@@ -113,63 +113,64 @@ struct Run<'r> {
 }
 
 impl Run<'_> {
-    fn over(&self) -> bool {
+    fn has_failed(&self) -> bool {
         self.problem.is_some() || self.observer.violation().is_some()
     }
 
     /// Causes faults and runs the operator until the time is over or something fails.
-    fn rain(&mut self, operator: &mut Operator) -> BTreeMap<&'static str, usize> {
+    fn inject_faults(&mut self, operator: &mut Operator) -> BTreeMap<&'static str, usize> {
         let Settings { seed, nodes, length } = self.settings;
         let (lab, observer) = (&self.cluster.lab, self.observer);
         let planned = schedule(seed, nodes, manifests::SERVICES.len(), length);
-        let mut counts = BTreeMap::new();
-        if self.over() {
-            return counts;
+        let mut counts_by_kind = BTreeMap::new();
+        if self.has_failed() {
+            return counts_by_kind;
         }
-        let done = AtomicBool::new(false);
-        let begin = Instant::now();
+        let should_stop = AtomicBool::new(false);
+        let started_at = Instant::now();
         std::thread::scope(|scope| {
-            let at_work = scope.spawn(|| {
-                while !done.load(Ordering::SeqCst) {
+            let operator_thread = scope.spawn(|| {
+                while !should_stop.load(Ordering::SeqCst) {
                     operator.act(lab);
                     std::thread::sleep(OPERATOR_PAUSE);
                 }
             });
             // Stop the operator's thread however this function ends, also after a panic.
-            let _end = SetOnDrop(&done);
+            let _stop_operator_on_drop = SetOnDrop(&should_stop);
             let mut faults = Faults::new(lab, observer);
-            let mut next = planned.into_iter().peekable();
-            while begin.elapsed() < length && observer.violation().is_none() {
-                faults.end_those_due();
-                while let Some(planned) = next.next_if(|planned| planned.at <= begin.elapsed()) {
-                    *counts.entry(planned.fault.kind()).or_default() += 1;
-                    faults.begin(planned.fault, planned.lasts);
+            let mut pending_faults = planned.into_iter().peekable();
+            while started_at.elapsed() < length && observer.violation().is_none() {
+                faults.end_expired_faults();
+                while let Some(planned) = pending_faults.next_if(|planned| planned.starts_after <= started_at.elapsed())
+                {
+                    *counts_by_kind.entry(planned.fault.kind()).or_default() += 1;
+                    faults.begin(planned.fault, planned.duration);
                 }
-                std::thread::sleep(TICK);
+                std::thread::sleep(FAULT_POLL_INTERVAL);
             }
-            done.store(true, Ordering::SeqCst);
+            should_stop.store(true, Ordering::SeqCst);
             faults.end_all();
-            if at_work.join().is_err() {
+            if operator_thread.join().is_err() {
                 lab.note("the operator panicked");
             }
         });
-        counts
+        counts_by_kind
     }
 
     /// After the end of the faults: measures how long the cluster needs until everything is healthy, and checks that no
     /// acknowledged write is lost.
     fn recover(&mut self, operator: &mut Operator) -> Option<Duration> {
-        if self.over() {
+        if self.has_failed() {
             return None;
         }
-        let begin = Instant::now();
+        let started_at = Instant::now();
         let lab = &self.cluster.lab;
         // Drains and maintenance are intended and not failures. Check first that the acknowledged ones exist, then end
         // them all.
         let (name, status) =
-            self.wait_for(RECOVERY, "a leader, and all nodes online", |run, status| run.all_online(status))?;
-        let lost = operator.lost(lab, lab.node(&name), &status);
-        if let Some(first) = lost.first() {
+            self.wait_for(RECOVERY_TIMEOUT, "a leader, and all nodes online", |run, status| run.all_online(status))?;
+        let lost_writes = operator.lost_writes(lab, lab.node(&name), &status);
+        if let Some(first) = lost_writes.first() {
             self.problem = Some(format!("an acknowledged write is lost: {first}"));
             return None;
         }
@@ -181,18 +182,21 @@ impl Run<'_> {
                 .sh(&format!("hafen maintenance off --resource {}; hafen move {} --clear", service.name, service.name));
         }
         lab.node(&name).sh("hafen cleanup --all");
-        self.wait_healthy(RECOVERY.saturating_sub(begin.elapsed()), "after the faults everything runs again");
-        (!self.over()).then(|| begin.elapsed())
+        self.wait_healthy(
+            RECOVERY_TIMEOUT.saturating_sub(started_at.elapsed()),
+            "after the faults everything runs again",
+        );
+        (!self.has_failed()).then(|| started_at.elapsed())
     }
 
-    fn wait_healthy(&mut self, limit: Duration, what: &str) {
+    fn wait_healthy(&mut self, limit: Duration, description: &str) {
         let observer = self.observer;
         let locks = manifests::locks(self.settings.nodes);
-        self.wait_for(limit, what, |run, status| {
+        self.wait_for(limit, description, |run, status| {
             let resources = status["resources"].as_array().cloned().unwrap_or_default();
-            let kept = resources.iter().all(|one| one["verdict"]["verdict"] == "Keep");
+            let is_settled = resources.iter().all(|resource| resource["verdict"]["verdict"] == "Keep");
             run.all_online(status)
-                && kept
+                && is_settled
                 && !resources.is_empty()
                 && locks.iter().all(|lock| observer.holder(lock).is_some())
         });
@@ -204,47 +208,47 @@ impl Run<'_> {
         online == self.settings.nodes && !status["leader"].is_null()
     }
 
-    /// Asks every node until `met` holds for all of their answers. Returns the last node and its status. After `limit`,
-    /// records the failure as the problem.
+    /// Asks every node for its status until `condition` holds for all of them. Returns the last node and its status. If
+    /// that takes longer than `limit`, records the failure in `problem`.
     fn wait_for(
         &mut self,
         limit: Duration,
-        what: &str,
-        met: impl Fn(&Self, &Value) -> bool,
+        description: &str,
+        condition: impl Fn(&Self, &Value) -> bool,
     ) -> Option<(String, Value)> {
-        let begin = Instant::now();
-        let mut last = Value::Null;
-        while begin.elapsed() < limit && !self.over() {
+        let started_at = Instant::now();
+        let mut last_status = Value::Null;
+        while started_at.elapsed() < limit && !self.has_failed() {
             let nodes: Vec<Node<'_>> = self.cluster.lab.nodes();
             let statuses: Vec<Option<Value>> = nodes.iter().map(|node| self.cluster.status(node.name())).collect();
-            if statuses.iter().all(|status| status.as_ref().is_some_and(|status| met(self, status))) {
+            if statuses.iter().all(|status| status.as_ref().is_some_and(|status| condition(self, status))) {
                 let name = nodes.last()?.name().to_owned();
                 return Some((name, statuses.into_iter().flatten().last()?));
             }
-            last = statuses.into_iter().flatten().next_back().unwrap_or(Value::Null);
+            last_status = statuses.into_iter().flatten().next_back().unwrap_or(Value::Null);
             std::thread::sleep(Duration::from_millis(200));
         }
-        if !self.over() {
-            let held: Vec<String> = manifests::locks(self.settings.nodes)
+        if !self.has_failed() {
+            let free_locks: Vec<String> = manifests::locks(self.settings.nodes)
                 .into_iter()
                 .filter(|lock| self.observer.holder(lock).is_none())
                 .collect();
-            self.problem = Some(format!("not within {limit:?}: {what}; nobody holds {held:?}"));
-            self.cluster.lab.note(&format!("the last status: {last}"));
+            self.problem = Some(format!("not within {limit:?}: {description}; nobody holds {free_locks:?}"));
+            self.cluster.lab.note(&format!("the last status: {last_status}"));
         }
         None
     }
 }
 
 /// Copies the logs and states of a failed run to a folder that stays.
-fn keep(lab: &Lab, settings: Settings, why: &str, seen: &Seen) -> PathBuf {
+fn save_logs(lab: &Lab, settings: Settings, violation: &str, observations: &Observations) -> PathBuf {
     let dir = std::env::temp_dir().join(format!("hafen-chaos.{}.{}", settings.seed, std::process::id()));
     let _ = std::fs::create_dir_all(&dir);
     let write = |name: &str, text: String| {
         let _ = std::fs::write(dir.join(name), text);
     };
-    write("violation", format!("{why}\n"));
-    write("records", seen.records.join("\n") + "\n");
+    write("violation", format!("{violation}\n"));
+    write("records", observations.records.join("\n") + "\n");
     write("lab.log", lab.events().join("\n") + "\n");
     for node in lab.nodes() {
         write(&format!("{}.log", node.name()), node.logs());
@@ -265,17 +269,18 @@ impl Report {
         let mut text = format!("chaos: {nodes} nodes, {} s, seed {seed}\n", length.as_secs());
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{count} x {kind}")).collect();
         text += &format!("  faults      {} ({})\n", self.faults.values().sum::<usize>(), faults.join(", "));
-        let count = |wanted| -> usize { self.answers.iter().filter(|((_, a), _)| *a == wanted).map(|(_, c)| c).sum() };
-        let pushes = self.answers.get(&("push", WriteOutcome::Done)).copied().unwrap_or(0);
+        let count_writes_with =
+            |outcome| -> usize { self.write_counts.iter().filter(|((_, a), _)| *a == outcome).map(|(_, c)| c).sum() };
+        let push_count = self.write_counts.get(&("push", WriteOutcome::Done)).copied().unwrap_or(0);
         text += &format!(
-            "  operators   {} acknowledged ({pushes} pushes), {} refused, {} without an answer\n",
-            self.acknowledged,
-            count(WriteOutcome::Refused),
-            count(WriteOutcome::Unknown)
+            "  operators   {} acknowledged ({push_count} pushes), {} refused, {} without an answer\n",
+            self.acknowledged_count,
+            count_writes_with(WriteOutcome::Refused),
+            count_writes_with(WriteOutcome::Unknown)
         );
-        let moved: usize = self.seen.failovers.values().sum();
-        text += &format!("  services    {} starts, {moved} times on another node\n", self.seen.starts);
-        if let Some((lock, outage)) = self.seen.longest_outage.iter().max_by_key(|(_, outage)| **outage) {
+        let failover_count: usize = self.observations.failovers.values().sum();
+        text += &format!("  services    {} starts, {failover_count} times on another node\n", self.observations.starts);
+        if let Some((lock, outage)) = self.observations.longest_outage.iter().max_by_key(|(_, outage)| **outage) {
             text += &format!(
                 "  outage      longest {:.1} s ({lock}; drains, maintenance and lost quorums included)\n",
                 outage.as_secs_f64()
@@ -288,24 +293,24 @@ impl Report {
             None => text += "  no limit exceeded, no acknowledged write lost\n",
             Some(violation) => text += &format!("  VIOLATION   {violation}\n"),
         }
-        if let Some(kept) = &self.kept {
-            text += &format!("  logs in {}; again: make chaos SEED={seed} NODES={nodes}\n", kept.display());
-            text += &timeline(kept);
+        if let Some(log_dir) = &self.log_dir {
+            text += &format!("  logs in {}; again: make chaos SEED={seed} NODES={nodes}\n", log_dir.display());
+            text += &timeline(log_dir);
         }
         text
     }
 }
 
 /// The last events of the lab, together with what the services recorded.
-fn timeline(kept: &Path) -> String {
-    const LINES: usize = 60;
-    let text = std::fs::read_to_string(kept.join("lab.log")).unwrap_or_default();
+fn timeline(log_dir: &Path) -> String {
+    const MAX_LINES: usize = 60;
+    let text = std::fs::read_to_string(log_dir.join("lab.log")).unwrap_or_default();
     let lines: Vec<&str> = text.lines().filter(|line| !line.contains("operator at")).collect();
-    lines[lines.len().saturating_sub(LINES)..].iter().map(|line| format!("    {line}\n")).collect()
+    lines[lines.len().saturating_sub(MAX_LINES)..].iter().map(|line| format!("    {line}\n")).collect()
 }
 
 /// A seed from the current time, so that each run is different.
 pub fn fresh_seed() -> u64 {
     let since_1970 = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Chance::new(since_1970.as_nanos() as u64).next() % 1_000_000
+    Rng::new(since_1970.as_nanos() as u64).next() % 1_000_000
 }

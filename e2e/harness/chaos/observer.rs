@@ -1,8 +1,9 @@
 //! Observes the services from outside the cluster: which node holds which lock, and what the agents recorded.
 //!
-//! The process of a service holds a lock on a file that all nodes share (`e2e/harness/lab/Holder`). All nodes run on the kernel
-//! of the host, so a lock becomes free the moment its holder ends. There are two violations: a copy found no free lock,
-//! so too many copies ran; or a service started with a lower epoch than an earlier start, so an old claim was used.
+//! The process of a service holds a lock on a file that all nodes share (`e2e/harness/lab/Holder`). All nodes run on
+//! the kernel of the host, so a lock becomes free the moment its holder ends. There are two violations. If a replica
+//! finds no free lock, too many replicas run. If a service starts with a lower epoch (the sequence number of its claim)
+//! than an earlier start, an old claim was used.
 
 #![allow(unsafe_code, reason = "nix has no safe form of these calls")]
 
@@ -20,11 +21,11 @@ use nix::libc;
 
 /// How often to look. The process that finds its lock taken records this itself, so the interval only decides how soon
 /// the test sees it, and how exactly it measures outages.
-const INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the observer has seen so far.
 #[derive(Debug, Clone, Default)]
-pub struct Seen {
+pub struct Observations {
     /// All violations. The first is the important one, because it may cause the others.
     pub violations: Vec<String>,
     /// For each lock, how often it moved to another node.
@@ -40,32 +41,32 @@ pub struct Seen {
 pub struct Observer {
     dir: PathBuf,
     stop: Arc<AtomicBool>,
-    seen: Arc<Mutex<Seen>>,
+    observations: Arc<Mutex<Observations>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Observer {
     /// Starts to watch these locks in a folder.
     pub fn start(dir: &Path, locks: &[String]) -> Observer {
-        let (stop, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Seen::default())));
-        let mut watch = Watch::new(dir, locks, Arc::clone(&seen));
+        let (stop, observations) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Observations::default())));
+        let mut poller = LockPoller::new(dir, locks, Arc::clone(&observations));
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
             while !stopped.load(Ordering::SeqCst) {
-                watch.look();
-                thread::sleep(INTERVAL);
+                poller.poll();
+                thread::sleep(POLL_INTERVAL);
             }
-            watch.look();
+            poller.poll();
         });
-        Observer { dir: dir.to_owned(), stop, seen, thread: Some(thread) }
+        Observer { dir: dir.to_owned(), stop, observations, thread: Some(thread) }
     }
 
-    pub fn seen(&self) -> Seen {
-        self.seen.lock().expect("no holder panics").clone()
+    pub fn observations(&self) -> Observations {
+        self.observations.lock().expect("no holder panics").clone()
     }
 
     pub fn violation(&self) -> Option<String> {
-        self.seen.lock().expect("no holder panics").violations.first().cloned()
+        self.observations.lock().expect("no holder panics").violations.first().cloned()
     }
 
     /// The process that holds a lock, as a pid of the host.
@@ -74,12 +75,12 @@ impl Observer {
     }
 
     /// Stops observing and returns what was seen.
-    pub fn finish(mut self) -> Seen {
+    pub fn finish(mut self) -> Observations {
         self.stop.store(true, Ordering::SeqCst);
         if let Some(thread) = self.thread.take() {
             thread.join().expect("observers do not panic");
         }
-        self.seen()
+        self.observations()
     }
 }
 
@@ -89,20 +90,20 @@ impl Drop for Observer {
     }
 }
 
-struct Watch {
+struct LockPoller {
     records: PathBuf,
-    read: u64,
-    rest: String,
+    bytes_read: u64,
+    incomplete_line: String,
     locks: Vec<(String, File)>,
     free_since: BTreeMap<String, Instant>,
     last_node: BTreeMap<String, String>,
-    /// For each lock: the highest epoch so far, and the node and line that had it.
+    /// For each lock: the highest epoch (sequence number of a claim) so far, and the recorded line that had it.
     epochs: BTreeMap<String, (u64, String)>,
-    seen: Arc<Mutex<Seen>>,
+    observations: Arc<Mutex<Observations>>,
 }
 
-impl Watch {
-    fn new(dir: &Path, locks: &[String], seen: Arc<Mutex<Seen>>) -> Self {
+impl LockPoller {
+    fn new(dir: &Path, locks: &[String], observations: Arc<Mutex<Observations>>) -> Self {
         let open = |lock: &String| {
             let file = File::options().read(true).write(true).create(true).truncate(false).open(dir.join(lock));
             (lock.clone(), file.expect("the shared folder is writable"))
@@ -110,20 +111,20 @@ impl Watch {
         let records = dir.join("records");
         Self {
             records,
-            read: 0,
-            rest: String::new(),
+            bytes_read: 0,
+            incomplete_line: String::new(),
             locks: locks.iter().map(open).collect(),
             free_since: BTreeMap::new(),
             last_node: BTreeMap::new(),
             epochs: BTreeMap::new(),
-            seen,
+            observations,
         }
     }
 
-    fn look(&mut self) {
+    fn poll(&mut self) {
         self.read_records();
         let now = Instant::now();
-        let mut seen = self.seen.lock().expect("no holder panics");
+        let mut observations = self.observations.lock().expect("no holder panics");
         for (lock, file) in &self.locks {
             match holder(file) {
                 // If several copies may run, it does not matter which copy holds which lock.
@@ -134,54 +135,54 @@ impl Watch {
                 // The service has not started yet, so this is no outage.
                 None if !self.last_node.contains_key(lock) => {}
                 None => {
-                    let free = now - *self.free_since.entry(lock.clone()).or_insert(now);
-                    let longest = seen.longest_outage.entry(lock.clone()).or_default();
-                    *longest = free.max(*longest);
+                    let free_duration = now - *self.free_since.entry(lock.clone()).or_insert(now);
+                    let longest = observations.longest_outage.entry(lock.clone()).or_default();
+                    *longest = free_duration.max(*longest);
                 }
             }
         }
     }
 
     fn read_records(&mut self) {
-        let mut bytes = String::new();
-        let read = File::open(&self.records).and_then(|mut file| {
-            file.seek(SeekFrom::Start(self.read))?;
-            file.read_to_string(&mut bytes)
+        let mut new_text = String::new();
+        let read_result = File::open(&self.records).and_then(|mut file| {
+            file.seek(SeekFrom::Start(self.bytes_read))?;
+            file.read_to_string(&mut new_text)
         });
-        let Ok(length) = read else { return };
-        self.read += length as u64;
-        self.rest += &bytes;
-        while let Some((line, rest)) = self.rest.clone().split_once('\n') {
-            self.rest = rest.to_owned();
-            self.judge(line);
+        let Ok(length) = read_result else { return };
+        self.bytes_read += length as u64;
+        self.incomplete_line += &new_text;
+        while let Some((line, remaining_text)) = self.incomplete_line.clone().split_once('\n') {
+            self.incomplete_line = remaining_text.to_owned();
+            self.check_record(line);
         }
     }
 
     /// Whether only one copy may run.
     fn is_exclusive(&self, lock: &str) -> bool {
-        let more = lock.strip_suffix(".0").map(|name| format!("{name}.1"));
-        more.is_none_or(|more| !self.locks.iter().any(|(lock, _)| *lock == more))
+        let second_lock = lock.strip_suffix(".0").map(|name| format!("{name}.1"));
+        second_lock.is_none_or(|second_lock| !self.locks.iter().any(|(lock, _)| *lock == second_lock))
     }
 
     /// Checks a recorded line: `UPTIME NODE NAME EPOCH held|dropped|CONFLICT|fault …`
-    fn judge(&mut self, line: &str) {
-        let mut seen = self.seen.lock().expect("no holder panics");
-        seen.records.push(line.to_owned());
+    fn check_record(&mut self, line: &str) {
+        let mut observations = self.observations.lock().expect("no holder panics");
+        observations.records.push(line.to_owned());
         let words: Vec<&str> = line.split(' ').collect();
-        let [_, node, name, epoch, what, kind, ..] = words.as_slice() else { return };
+        let [_, node, name, epoch, event, kind, ..] = words.as_slice() else { return };
         let lock = if *kind == "promoted" { format!("{name}.promoted") } else { format!("{name}.0") };
-        match *what {
-            "CONFLICT" => seen.violations.push(format!("a limit was exceeded: {line}")),
+        match *event {
+            "CONFLICT" => observations.violations.push(format!("a limit was exceeded: {line}")),
             "held" => {
-                seen.starts += 1;
+                observations.starts += 1;
                 if !self.is_exclusive(&lock) {
                     self.last_node.entry(lock).or_insert_with(|| (*node).to_owned());
                     return;
                 }
-                if let Some(before) = self.last_node.insert(lock.clone(), (*node).to_owned())
-                    && before != *node
+                if let Some(previous_node) = self.last_node.insert(lock.clone(), (*node).to_owned())
+                    && previous_node != *node
                 {
-                    *seen.failovers.entry(lock.clone()).or_default() += 1;
+                    *observations.failovers.entry(lock.clone()).or_default() += 1;
                 }
                 // Do not compare the epochs of promotions. A copy can be promoted under a claim that is older than that
                 // of the copy promoted before it.
@@ -190,8 +191,8 @@ impl Watch {
                 }
                 let Ok(epoch) = epoch.parse::<u64>() else { return };
                 match self.epochs.get(&lock) {
-                    Some((newest, by)) if epoch < *newest => {
-                        seen.violations.push(format!("an old claim acted: {line}, after {by}"));
+                    Some((newest_epoch, newest_line)) if epoch < *newest_epoch => {
+                        observations.violations.push(format!("an old claim acted: {line}, after {newest_line}"));
                     }
                     Some(_) | None => {
                         self.epochs.insert(lock, (epoch, line.to_owned()));
@@ -209,6 +210,6 @@ fn holder(file: &File) -> Option<i32> {
     let mut request: libc::flock = unsafe { std::mem::zeroed() };
     request.l_type = libc::F_WRLCK as libc::c_short;
     // SAFETY: the request lives as long as the call.
-    let asked = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLK, &raw mut request) };
-    (asked == 0 && request.l_type != libc::F_UNLCK as libc::c_short).then_some(request.l_pid)
+    let return_code = unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETLK, &raw mut request) };
+    (return_code == 0 && request.l_type != libc::F_UNLCK as libc::c_short).then_some(request.l_pid)
 }

@@ -1,18 +1,18 @@
 //! Decides which faults happen when: a pure function of a seed.
 //!
-//! Input → output: seed, number of nodes, length → [`Planned`] faults in order of time. Nodes are numbers from 0.
+//! The result is a list of [`PlannedFault`]s in order of time. Nodes are numbered from 0.
 //!
-//! The schedule consists of rounds. In the first [`ROUND`] of each, a handful of faults may be active at once. Then
-//! follows [`CALM`] without faults, so that the cluster can recover and make progress.
+//! The schedule consists of rounds. Each round begins with [`FAULT_PHASE`], in which a handful of faults may be active
+//! at once. Then follows [`CALM_PHASE`] without faults, so that the cluster can recover and make progress.
 
 use std::time::Duration;
 
 /// How long faults happen in each round, and how long the calm after them lasts.
-pub const ROUND: Duration = Duration::from_secs(60);
-pub const CALM: Duration = Duration::from_secs(15);
+pub const FAULT_PHASE: Duration = Duration::from_secs(60);
+pub const CALM_PHASE: Duration = Duration::from_secs(15);
 /// The time between the beginnings of two faults.
-const PAUSE_MS: std::ops::Range<u64> = 800..4_500;
-const LASTS_MS: std::ops::Range<u64> = 300..12_000;
+const FAULT_INTERVAL_MS: std::ops::Range<u64> = 800..4_500;
+const FAULT_DURATION_MS: std::ops::Range<u64> = 300..12_000;
 
 /// A fault. Nodes and services are numbers from 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub enum Fault {
     LoseNetwork {
         link: usize,
     },
-    Loss {
+    PacketLoss {
         node: usize,
         percent: u32,
     },
@@ -76,8 +76,8 @@ pub enum Fault {
         seconds: i64,
     },
     Devices {
-        which: Devices,
-        how: Device,
+        devices: Devices,
+        behaviour: DeviceFault,
     },
     /// Kills the process of a service with `kill -9`, on the node that runs it.
     KillService {
@@ -85,8 +85,8 @@ pub enum Fault {
     },
     Agent {
         service: usize,
-        action: Action,
-        how: Trouble,
+        action: AgentAction,
+        behaviour: AgentFault,
     },
     /// Removes the folder with all agents of a node.
     NoAgents {
@@ -103,7 +103,7 @@ pub enum Devices {
 
 /// How a fencing device misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Device {
+pub enum DeviceFault {
     Fails,
     Hangs,
     Sticks,
@@ -111,7 +111,7 @@ pub enum Device {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum AgentAction {
     Start,
     Stop,
     Monitor,
@@ -120,16 +120,16 @@ pub enum Action {
 
 /// How an agent misbehaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
+pub enum AgentFault {
     Fails,
     Hangs,
     Slow,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Planned {
-    pub at: Duration,
-    pub lasts: Duration,
+pub struct PlannedFault {
+    pub starts_after: Duration,
+    pub duration: Duration,
     pub fault: Fault,
 }
 
@@ -148,7 +148,7 @@ impl Fault {
             Self::CutPair { .. } => "link of two cut",
             Self::OneWay { .. } => "link cut one way",
             Self::LoseNetwork { .. } => "network lost",
-            Self::Loss { .. } => "packets lost",
+            Self::PacketLoss { .. } => "packets lost",
             Self::Rate { .. } => "rate limited",
             Self::Delay { .. } => "packets delayed",
             Self::Clock { .. } => "clock stepped",
@@ -162,9 +162,9 @@ impl Fault {
 
 /// Random numbers from a seed (SplitMix64).
 #[derive(Debug, Clone)]
-pub struct Chance(u64);
+pub struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -191,28 +191,32 @@ impl Chance {
 }
 
 /// The faults of a run.
-pub fn schedule(seed: u64, nodes: usize, services: usize, total: Duration) -> Vec<Planned> {
-    let mut chance = Chance::new(seed);
+pub fn schedule(seed: u64, nodes: usize, services: usize, run_length: Duration) -> Vec<PlannedFault> {
+    let mut rng = Rng::new(seed);
     let mut planned = Vec::new();
-    let mut at = Duration::from_secs(1);
-    while at < total {
-        let in_round = Duration::from_millis((at.as_millis() % (ROUND + CALM).as_millis()) as u64);
-        let Some(left) = ROUND.checked_sub(in_round).filter(|left| *left > Duration::from_secs(1)) else {
-            at += (ROUND + CALM) - in_round + Duration::from_millis(500);
+    let mut starts_after = Duration::from_secs(1);
+    while starts_after < run_length {
+        let time_in_round =
+            Duration::from_millis((starts_after.as_millis() % (FAULT_PHASE + CALM_PHASE).as_millis()) as u64);
+        let Some(remaining_time) =
+            FAULT_PHASE.checked_sub(time_in_round).filter(|remaining_time| *remaining_time > Duration::from_secs(1))
+        else {
+            starts_after += (FAULT_PHASE + CALM_PHASE) - time_in_round + Duration::from_millis(500);
             continue;
         };
-        let lasts = Duration::from_millis(chance.within(LASTS_MS)).min(left).min(total - at);
-        planned.push(Planned { at, lasts, fault: fault(&mut chance, nodes, services) });
-        at += Duration::from_millis(chance.within(PAUSE_MS));
+        let duration =
+            Duration::from_millis(rng.within(FAULT_DURATION_MS)).min(remaining_time).min(run_length - starts_after);
+        planned.push(PlannedFault { starts_after, duration, fault: random_fault(&mut rng, nodes, services) });
+        starts_after += Duration::from_millis(rng.within(FAULT_INTERVAL_MS));
     }
     planned
 }
 
-fn fault(chance: &mut Chance, nodes: usize, services: usize) -> Fault {
-    let node = chance.below(nodes);
-    let other = (node + 1 + chance.below(nodes - 1)) % nodes;
-    let service = chance.below(services);
-    match chance.below(100) {
+fn random_fault(rng: &mut Rng, nodes: usize, services: usize) -> Fault {
+    let node = rng.below(nodes);
+    let other_node = (node + 1 + rng.below(nodes - 1)) % nodes;
+    let service = rng.below(services);
+    match rng.below(100) {
         0..=9 => Fault::KillDaemon { node },
         10..=12 => Fault::StopDaemon { node },
         13..=19 => Fault::PauseDaemon { node },
@@ -221,23 +225,23 @@ fn fault(chance: &mut Chance, nodes: usize, services: usize) -> Fault {
         37 => Fault::PowerCutAll,
         38..=41 => Fault::Isolate { node },
         42..=44 => Fault::ClosePort { node },
-        45..=49 => Fault::CutPair { a: node, b: other },
-        50..=54 => Fault::OneWay { from: node, to: other },
-        55..=57 => Fault::LoseNetwork { link: chance.below(2) },
-        58..=62 => Fault::Loss { node, percent: chance.pick(&[5, 20, 50, 80]) },
-        63..=66 => Fault::Rate { node, kbit: chance.pick(&[64, 256, 2_000]) },
-        67..=71 => Fault::Delay { node, ms: chance.pick(&[20, 100, 400]), jitter_ms: chance.pick(&[10, 100, 500]) },
-        72..=76 => Fault::Clock { node, seconds: chance.pick(&[-86_400, -3_600, -5, 5, 3_600, 86_400, 40_000_000]) },
+        45..=49 => Fault::CutPair { a: node, b: other_node },
+        50..=54 => Fault::OneWay { from: node, to: other_node },
+        55..=57 => Fault::LoseNetwork { link: rng.below(2) },
+        58..=62 => Fault::PacketLoss { node, percent: rng.pick(&[5, 20, 50, 80]) },
+        63..=66 => Fault::Rate { node, kbit: rng.pick(&[64, 256, 2_000]) },
+        67..=71 => Fault::Delay { node, ms: rng.pick(&[20, 100, 400]), jitter_ms: rng.pick(&[10, 100, 500]) },
+        72..=76 => Fault::Clock { node, seconds: rng.pick(&[-86_400, -3_600, -5, 5, 3_600, 86_400, 40_000_000]) },
         77..=84 => Fault::Devices {
-            which: chance.pick(&[Devices::First, Devices::Second, Devices::Both]),
-            how: chance.pick(&[Device::Fails, Device::Hangs, Device::Sticks, Device::Late]),
+            devices: rng.pick(&[Devices::First, Devices::Second, Devices::Both]),
+            behaviour: rng.pick(&[DeviceFault::Fails, DeviceFault::Hangs, DeviceFault::Sticks, DeviceFault::Late]),
         },
         85..=88 => Fault::KillService { service },
         89..=91 => Fault::NoAgents { node },
         _ => Fault::Agent {
             service,
-            action: chance.pick(&[Action::Start, Action::Stop, Action::Monitor, Action::Promote]),
-            how: chance.pick(&[Trouble::Fails, Trouble::Hangs, Trouble::Slow]),
+            action: rng.pick(&[AgentAction::Start, AgentAction::Stop, AgentAction::Monitor, AgentAction::Promote]),
+            behaviour: rng.pick(&[AgentFault::Fails, AgentFault::Hangs, AgentFault::Slow]),
         },
     }
 }

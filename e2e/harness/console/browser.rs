@@ -1,6 +1,6 @@
 //! A headless Chromium on the client of a lab, driven over WebDriver.
 
-use crate::cluster::SOON;
+use crate::cluster::WAIT_TIMEOUT;
 use crate::lab::Lab;
 use crate::paths::installed_tool;
 use base64::Engine as _;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::time::{Duration, Instant};
 
-const PORT: u16 = 9515;
+const WEBDRIVER_PORT: u16 = 9515;
 pub const ENTER: &str = "\u{e007}";
 pub const LEFT: &str = "\u{e012}";
 
@@ -21,9 +21,11 @@ pub struct Browser<'a> {
 impl<'a> Browser<'a> {
     pub fn new(lab: &'a Lab) -> Self {
         let home = lab.dir().display();
-        let driver = lab.client_spawn(&format!("env HOME={home} TMPDIR={home} chromedriver --port={PORT}"));
+        let driver = lab.client_spawn(&format!("env HOME={home} TMPDIR={home} chromedriver --port={WEBDRIVER_PORT}"));
         let mut browser = Self { lab, driver, session: String::new() };
-        lab.wait_until(SOON, "chromedriver listens (`make deps` installs it)", || lab.client_connect(PORT).is_ok());
+        lab.wait_until(WAIT_TIMEOUT, "chromedriver listens (`make deps` installs it)", || {
+            lab.client_connect_local(WEBDRIVER_PORT).is_ok()
+        });
         let args = [
             "--headless",
             "--no-sandbox",
@@ -32,14 +34,15 @@ impl<'a> Browser<'a> {
             "--no-proxy-server",
             "--window-size=1440,1000",
         ];
-        let wanted = json!({ "acceptInsecureCerts": true, "goog:chromeOptions": { "args": args } });
-        let made = browser.call("", json!({ "capabilities": { "alwaysMatch": wanted } }));
-        browser.session = format!("/{}", made["sessionId"].as_str().expect("a session has an id"));
+        let capabilities = json!({ "acceptInsecureCerts": true, "goog:chromeOptions": { "args": args } });
+        let new_session = browser.call("", json!({ "capabilities": { "alwaysMatch": capabilities } }));
+        browser.session = format!("/{}", new_session["sessionId"].as_str().expect("a session has an id"));
         browser
     }
 
-    fn ask(&self, path: &str, body: Value) -> Result<Value, String> {
-        let (mut stream, body) = (self.lab.client_connect(PORT).expect("the driver runs"), body.to_string());
+    fn try_call(&self, path: &str, body: Value) -> Result<Value, String> {
+        let (mut stream, body) =
+            (self.lab.client_connect_local(WEBDRIVER_PORT).expect("the driver runs"), body.to_string());
         let request = format!(
             "POST /session{}{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
             self.session,
@@ -47,16 +50,20 @@ impl<'a> Browser<'a> {
         );
         stream.write_all(request.as_bytes()).expect("the driver reads");
         let mut reader = BufReader::new(stream);
-        let head: Vec<String> =
+        let header_lines: Vec<String> =
             reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
         let mut answer: Value =
             serde_json::Deserializer::from_reader(reader).into_iter().next().expect("an answer").expect("JSON");
-        if head[0].contains(" 200") { Ok(answer["value"].take()) } else { Err(answer["value"]["message"].to_string()) }
+        if header_lines[0].contains(" 200") {
+            Ok(answer["value"].take())
+        } else {
+            Err(answer["value"]["message"].to_string())
+        }
     }
 
     #[track_caller]
     fn call(&self, path: &str, body: Value) -> Value {
-        self.ask(path, body).expect(path)
+        self.try_call(path, body).expect(path)
     }
 
     fn devtools(&self, command: &str, params: Value) -> Value {
@@ -68,104 +75,106 @@ impl<'a> Browser<'a> {
         self.call("/execute/sync", json!({ "script": script, "args": [] }))
     }
 
-    /// A page may be loading or changing, so each step is tried until it works.
+    /// Repeats `step` until it succeeds, because the page may still be loading or changing. Panics after the time
+    /// limit.
     #[track_caller]
-    fn patiently<T>(&self, step: impl Fn() -> Result<T, String>) -> T {
-        let end = Instant::now() + SOON;
+    fn retry_until_success<T>(&self, step: impl Fn() -> Result<T, String>) -> T {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match step() {
-                Ok(done) => return done,
-                Err(why) if Instant::now() > end => {
-                    panic!("{why}\nthe page: {}", self.run("return document.body.innerText"))
+                Ok(value) => return value,
+                Err(error) if Instant::now() > deadline => {
+                    panic!("{error}\nthe page: {}", self.run("return document.body.innerText"))
                 }
                 Err(_) => std::thread::sleep(Duration::from_millis(100)),
             }
         }
     }
 
-    fn find(&self, css: &str) -> Result<Value, String> {
-        self.ask("/element", json!({ "using": "css selector", "value": css }))
+    fn find(&self, selector: &str) -> Result<Value, String> {
+        self.try_call("/element", json!({ "using": "css selector", "value": selector }))
     }
 
     #[track_caller]
-    fn on(&self, css: &str, action: &str, body: Value) {
-        self.patiently(|| {
-            let found = self.find(css)?;
-            let id = found.as_object().and_then(|only| only.values().next()?.as_str()).expect("an element has an id");
-            self.ask(&format!("/element/{id}/{action}"), body.clone())
+    fn act_on_element(&self, selector: &str, action: &str, body: Value) {
+        self.retry_until_success(|| {
+            let element = self.find(selector)?;
+            let id = element.as_object().and_then(|only| only.values().next()?.as_str()).expect("an element has an id");
+            self.try_call(&format!("/element/{id}/{action}"), body.clone())
         });
     }
 
-    /// `to` may be relative to the present page. A draft is dropped without a question.
-    pub fn open(&self, to: &str) {
+    /// Opens a URL, which may be relative to the current page. Unsaved changes in a form are dropped without a prompt.
+    pub fn open(&self, url: &str) {
         self.run("addEventListener('beforeunload', event => event.stopImmediatePropagation(), true)");
-        self.call("/url", json!({ "url": self.run(&format!("return new URL({to:?}, location).href")) }));
+        self.call("/url", json!({ "url": self.run(&format!("return new URL({url:?}, location).href")) }));
     }
 
     #[track_caller]
-    pub fn click(&self, css: &str) {
-        self.on(&format!("{css}:not(:disabled)"), "click", json!({}));
+    pub fn click(&self, selector: &str) {
+        self.act_on_element(&format!("{selector}:not(:disabled)"), "click", json!({}));
     }
 
     #[track_caller]
-    pub fn press(&self, css: &str, keys: &str) {
-        self.on(css, "value", json!({ "text": keys }));
+    pub fn press(&self, selector: &str, keys: &str) {
+        self.act_on_element(selector, "value", json!({ "text": keys }));
     }
 
-    /// Types over a word of a field.
+    /// Selects a word in a text field, and types `replacement` over it.
     #[track_caller]
-    pub fn replace(&self, css: &str, word: &str, with: &str) {
-        self.click(css);
+    pub fn replace(&self, selector: &str, word: &str, replacement: &str) {
+        self.click(selector);
         self.run(&format!(
             "const it = document.activeElement, at = it.value.indexOf({word:?}); it.setSelectionRange(at, at + {})",
             word.len()
         ));
-        self.devtools("Input.insertText", json!({ "text": with }));
+        self.devtools("Input.insertText", json!({ "text": replacement }));
     }
 
     pub fn drag(&self, from: &str, to: &str) {
-        let over = |css, x| json!({ "type": "pointerMove", "origin": self.patiently(|| self.find(css)), "x": x, "y": 0, "duration": 100 });
-        let button = |what| json!({ "type": what, "button": 0 });
+        let pointer_move = |selector, x| json!({ "type": "pointerMove", "origin": self.retry_until_success(|| self.find(selector)), "x": x, "y": 0, "duration": 100 });
+        let button_action = |action_type| json!({ "type": action_type, "button": 0 });
         let actions = [
-            over(from, 0),
-            button("pointerDown"),
-            over(from, 9),
-            over(to, 9),
-            over(to, 4),
-            over(to, 0),
-            button("pointerUp"),
+            pointer_move(from, 0),
+            button_action("pointerDown"),
+            pointer_move(from, 9),
+            pointer_move(to, 9),
+            pointer_move(to, 4),
+            pointer_move(to, 0),
+            button_action("pointerUp"),
         ];
         self.call("/actions", json!({ "actions": [{ "type": "pointer", "id": "mouse", "actions": actions }] }));
     }
 
-    /// Waits until the first such element has this text. Returns its whole text.
+    /// Waits until the first element that matches `selector` contains the text `part`. Returns its whole text.
     #[track_caller]
-    pub fn shows(&self, css: &str, part: &str) -> String {
-        self.patiently(|| {
-            let text = self.ask(
+    pub fn wait_for_text(&self, selector: &str, part: &str) -> String {
+        self.retry_until_success(|| {
+            let text = self.try_call(
                 "/execute/sync",
-                json!({ "script": format!("return document.querySelector({css:?}).textContent"), "args": [] }),
+                json!({ "script": format!("return document.querySelector({selector:?}).textContent"), "args": [] }),
             )?;
             text.as_str()
                 .filter(|text| text.contains(part))
                 .map(str::to_owned)
-                .ok_or(format!("{css} is {text}, without {part:?}"))
+                .ok_or(format!("{selector} is {text}, without {part:?}"))
         })
     }
 
-    pub fn set_script(&self, on: bool) {
-        self.devtools("Emulation.setScriptExecutionDisabled", json!({ "value": !on }));
+    pub fn enable_javascript(&self, is_enabled: bool) {
+        self.devtools("Emulation.setScriptExecutionDisabled", json!({ "value": !is_enabled }));
     }
 
-    /// Checks the page with axe, and that it fits its window. With `CONSOLE_SHOTS=DIR` it does so in all sizes and both
-    /// schemes, and saves pictures.
+    /// Checks the page with the accessibility checker axe, and checks that it fits its window. With `CONSOLE_SHOTS=DIR`
+    /// it does so for all window sizes and both colour schemes, and saves screenshots.
     #[track_caller]
-    pub fn inspect(&self, name: &str) {
+    pub fn check_accessibility(&self, name: &str) {
         let axe = std::fs::read_to_string(installed_tool("axe.min.js")).expect("it is text");
         self.run(&axe);
-        let shots = std::env::var("CONSOLE_SHOTS").ok();
-        let looks = [(390, "light"), (1024, "light"), (1024, "dark"), (1440, "dark"), (390, "dark"), (1440, "light")];
-        for (width, scheme) in &looks[if shots.is_some() { 0 } else { 4 }..] {
+        let screenshot_dir = std::env::var("CONSOLE_SHOTS").ok();
+        let widths_and_schemes =
+            [(390, "light"), (1024, "light"), (1024, "dark"), (1440, "dark"), (390, "dark"), (1440, "light")];
+        for (width, scheme) in &widths_and_schemes[if screenshot_dir.is_some() { 0 } else { 4 }..] {
             self.devtools(
                 "Emulation.setDeviceMetricsOverride",
                 json!({ "width": width, "height": 860, "deviceScaleFactor": 1, "mobile": false }),
@@ -174,17 +183,18 @@ impl<'a> Browser<'a> {
                 "Emulation.setEmulatedMedia",
                 json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] }),
             );
-            if let Some(folder) = &shots {
-                let shot = self.devtools("Page.captureScreenshot", json!({}));
-                let bytes = base64::engine::general_purpose::STANDARD.decode(shot["data"].as_str().expect("a picture"));
+            if let Some(folder) = &screenshot_dir {
+                let screenshot = self.devtools("Page.captureScreenshot", json!({}));
+                let bytes =
+                    base64::engine::general_purpose::STANDARD.decode(screenshot["data"].as_str().expect("a picture"));
                 std::fs::write(format!("{folder}/{name}-{width}-{scheme}.png"), bytes.expect("base64"))
                     .expect("the folder is there");
             }
-            let found = self.run(
+            let violations = self.run(
                 "return axe.run({ preload: false }).then(result => result.violations.map(one => one.id + ': ' + one.nodes[0].html)
                     .concat(document.documentElement.scrollWidth > innerWidth ? ['it is too wide'] : []))",
             );
-            assert_eq!(found, json!([]), "{name} at {width} pixels, {scheme}");
+            assert_eq!(violations, json!([]), "{name} at {width} pixels, {scheme}");
         }
         let log = self.call("/se/log", json!({ "type": "browser" })).to_string();
         assert!(!log.contains("Uncaught") && !log.contains("Content Security Policy"), "{name}: {log}");

@@ -1,18 +1,20 @@
 //! Virtual machines on hosts made of namespaces, each with its own libvirtd. The guests are emulated.
 //!
-//! Their program is `writer.s`: it numbers its writes, and notices if somebody else writes to its disk. So the disk tells
-//! the truth about a guest, whatever hafen says.
+//! Each guest runs the program `writer.s`, which numbers its writes and notices if somebody else writes to its disk. A
+//! test can therefore read from the disk whether a guest runs, has rebooted or ran twice, independently of what hafen
+//! reports.
 
-use crate::checks::until;
-use crate::cluster::{Cluster, SOON, STACK, deploy};
+use crate::checks::wait_for_command;
+use crate::cluster::{Cluster, DAEMON_COMMAND, WAIT_TIMEOUT, deploy};
 use crate::lab::Lab;
 use crate::manifests::{Manifests, document, edit, example};
 use crate::paths::repository_path;
 use std::path::PathBuf;
 
-const BLOCK: usize = 512;
-/// The writer's blocks follow the boot sector, and its alarm follows them.
-const BLOCKS: usize = 64;
+const BLOCK_BYTES: usize = 512;
+/// The number of blocks after the boot sector that the guest writes in turn. The guest marks the next block if it sees
+/// a write that is not its own.
+const DATA_BLOCK_COUNT: usize = 64;
 
 pub struct Hosts {
     pub cluster: Cluster,
@@ -21,30 +23,35 @@ pub struct Hosts {
 
 /// The newest write on a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Written {
+pub struct DiskWrite {
     pub number: u32,
     pub boot: u32,
 }
 
-/// A guest with the writer in a shared folder.
-pub fn guest(name: &str, more: &str) -> String {
+/// The document of a guest that runs `writer.s` from a disk in the shared folder.
+pub fn guest(name: &str, extra_fields: &str) -> String {
     let disks = "disks: { root: { image: writer, size: 2MiB, folder: /srv/shared } }";
-    document("VirtualMachine", name, &format!("memory: 32MiB, driver: Emulated, shutdownTimeout: 4s, {disks}{more}"))
+    document(
+        "VirtualMachine",
+        name,
+        &format!("memory: 32MiB, driver: Emulated, shutdownTimeout: 4s, {disks}{extra_fields}"),
+    )
 }
 
 impl Hosts {
     /// Three hosts without guests. `settings`: more fields of the Cluster.
     pub fn new(settings: &str) -> Self {
         let lab = Lab::new(3);
-        let here = repository_path("e2e/harness/guests");
+        let scripts_dir = repository_path("e2e/harness/guests");
         for file in ["host.sh", "virsh"] {
-            std::fs::copy(here.join(file), lab.shared().join(file)).expect("it can be copied");
+            std::fs::copy(scripts_dir.join(file), lab.shared().join(file)).expect("it can be copied");
         }
         let image = lab.shared().join("writer.img");
-        let sha256 =
-            lab.client_sh(&format!("{:?} {image:?} && sha256sum <{image:?} | cut -c-64", here.join("writer.sh"))).ok();
-        lab.set_stack(&format!("sh -c '/srv/shared/host.sh; exec {STACK}'"));
-        let (cluster, mut manifests) = (Cluster::found_in(lab), example("quickstart"));
+        let sha256 = lab
+            .client_sh(&format!("{:?} {image:?} && sha256sum <{image:?} | cut -c-64", scripts_dir.join("writer.sh")))
+            .ok();
+        lab.set_daemon_command(&format!("sh -c '/srv/shared/host.sh; exec {DAEMON_COMMAND}'"));
+        let (cluster, mut manifests) = (Cluster::in_lab(lab), example("quickstart"));
         manifests.remove("web.yaml");
         let image = |from: &str| format!("{{ {from}/writer.img, sha256: \"{sha256}\" }}");
         let images = format!(
@@ -55,21 +62,21 @@ impl Hosts {
         let hosts = "hosts: { link: 1, connect: Tcp }, fencing: { maxFences: 100 }";
         edit(&mut manifests, "cluster.yaml", "spec: {}", &format!("spec: {{ {images}, {hosts}{settings} }}"));
         edit(&mut manifests, "nodes.yaml", "  fencing:", "  capacity: { memory: 2048 }\n  fencing:");
-        ["n1", "n2", "n3"].iter().for_each(|node| until(&cluster, node, "virsh capabilities"));
+        ["n1", "n2", "n3"].iter().for_each(|node| wait_for_command(&cluster, node, "virsh capabilities"));
         Self { cluster, manifests }
     }
 
-    /// Pushes with this file, and waits until the cluster has followed.
+    /// Adds this file to the manifests, pushes them, and waits until the cluster has applied them.
     #[track_caller]
     pub fn deploy(&mut self, file: &str, text: &str) -> String {
         self.manifests.insert(file.into(), text.into());
         deploy(&self.cluster, "n1", &self.manifests)
     }
 
-    /// Runs a command that must succeed, and returns all that it says.
+    /// Runs a command that must succeed, and returns its stdout and stderr.
     #[track_caller]
     pub fn sh(&self, node: &str, command: &str) -> String {
-        self.cluster.lab.node(node).sh_for(&format!("{{ {command}\n}} 2>&1"), 2 * SOON).ok()
+        self.cluster.lab.node(node).sh_for(&format!("{{ {command}\n}} 2>&1"), 2 * WAIT_TIMEOUT).ok()
     }
 
     pub fn disk(&self, guest: &str) -> PathBuf {
@@ -77,47 +84,53 @@ impl Hosts {
     }
 
     /// The newest write, and whether the guest has seen a block that it did not write.
-    pub fn read(&self, guest: &str) -> (Written, bool) {
+    pub fn read_disk(&self, guest: &str) -> (DiskWrite, bool) {
         let bytes = std::fs::read(self.disk(guest)).unwrap_or_default();
-        let word =
-            |block: &[u8], at: usize| u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]);
-        let written = |block: &[u8]| Written { number: word(block, 0), boot: word(block, BLOCK - 4) };
-        let newest = bytes.chunks(BLOCK).skip(1).take(BLOCKS).map(written).max().unwrap_or_default();
-        (newest, bytes.get((BLOCKS + 1) * BLOCK) == Some(&b'X'))
+        let read_u32 = |block: &[u8], offset: usize| {
+            u32::from_le_bytes([block[offset], block[offset + 1], block[offset + 2], block[offset + 3]])
+        };
+        let disk_write =
+            |block: &[u8]| DiskWrite { number: read_u32(block, 0), boot: read_u32(block, BLOCK_BYTES - 4) };
+        let newest_write =
+            bytes.chunks(BLOCK_BYTES).skip(1).take(DATA_BLOCK_COUNT).map(disk_write).max().unwrap_or_default();
+        (newest_write, bytes.get((DATA_BLOCK_COUNT + 1) * BLOCK_BYTES) == Some(&b'X'))
     }
 
     /// Waits until the guest writes, and returns the id of its boot.
     #[track_caller]
-    pub fn boot_of(&self, guest: &str) -> u32 {
-        let before = self.read(guest).0.number;
-        self.cluster.lab.wait_until(SOON, "the guest writes", || self.read(guest).0.number > before + 2);
-        let (written, alarm) = self.read(guest);
-        assert!(!alarm, "two copies of {guest} have written to its disk");
-        written.boot
+    pub fn wait_for_boot_id(&self, guest: &str) -> u32 {
+        let earlier_write_number = self.read_disk(guest).0.number;
+        self.cluster
+            .lab
+            .wait_until(WAIT_TIMEOUT, "the guest writes", || self.read_disk(guest).0.number > earlier_write_number + 2);
+        let (disk_write, saw_foreign_write) = self.read_disk(guest);
+        assert!(!saw_foreign_write, "two copies of {guest} have written to its disk");
+        disk_write.boot
     }
 
     /// The hosts that have a process of the guest.
-    pub fn hosts_of(&self, guest: &str) -> Vec<String> {
-        let up = self.cluster.lab.nodes().into_iter().filter(|node| node.is_up());
-        up.filter(|node| node.sh(&format!("pgrep -f 'gues[t]={guest},'")).success())
+    pub fn hosts_running(&self, guest: &str) -> Vec<String> {
+        let running_nodes = self.cluster.lab.nodes().into_iter().filter(|node| node.is_up());
+        running_nodes
+            .filter(|node| node.sh(&format!("pgrep -f 'gues[t]={guest},'")).success())
             .map(|node| node.name().into())
             .collect()
     }
 
     /// Waits until one host has the guest and hafen knows that, and returns that host.
     #[track_caller]
-    pub fn host_of(&self, guest: &str) -> String {
-        let mut found = None;
-        self.cluster.lab.wait_until(2 * SOON, "the guest rests on one host", || {
-            let [host] = &self.hosts_of(guest)[..] else { return false };
-            let rests = self.cluster.hafen(host, "wait --for synced --timeout 1s").success();
-            found = self.cluster.runs_on(host, guest).filter(|node| rests && node == host);
-            found.is_some()
+    pub fn wait_for_host(&self, guest: &str) -> String {
+        let mut settled_host = None;
+        self.cluster.lab.wait_until(2 * WAIT_TIMEOUT, "the guest rests on one host", || {
+            let [host] = &self.hosts_running(guest)[..] else { return false };
+            let is_synced = self.cluster.hafen(host, "wait --for synced --timeout 1s").success();
+            settled_host = self.cluster.node_running(host, guest).filter(|node| is_synced && node == host);
+            settled_host.is_some()
         });
-        found.expect("it was found")
+        settled_host.expect("it was found")
     }
 
-    pub fn fenced(&self) -> usize {
+    pub fn power_off_request_count(&self) -> usize {
         self.cluster.lab.events().iter().filter(|event| event.contains("asked: off")).count()
     }
 
@@ -127,20 +140,20 @@ impl Hosts {
 
     pub fn start_libvirt(&self, node: &str) {
         self.sh(node, "/srv/shared/host.sh");
-        until(&self.cluster, node, "virsh list");
+        wait_for_command(&self.cluster, node, "virsh list");
     }
 }
 
 /// The command with which an admin moves a guest by hand.
-pub fn by_hand(guest: &str, to: &str) -> String {
+pub fn virsh_migrate_command(guest: &str, to: &str) -> String {
     let address = format!("10.78.0.1{}", &to[1..]);
     format!(
         "virsh migrate --live --p2p --unsafe --auto-converge --migrateuri tcp://{address} {guest} qemu+tcp://{address}/system"
     )
 }
 
-/// A domain whose disk has no lock, and its document.
-pub fn unlocked(hosts: &mut Hosts, name: &str) -> String {
+/// Prepares a guest whose disk QEMU does not lock, so that two processes could write to it. Returns its document.
+pub fn guest_without_disk_lock(hosts: &mut Hosts, name: &str) -> String {
     hosts.sh("n1", &format!("cp /srv/shared/writer.img /srv/shared/{name}-root.raw"));
     hosts.manifests.insert(format!("{name}.xml.j2"), include_str!("domain.xml.j2").replace("NAME", name));
     let disks = format!("disks: {{ root: {{ device: /srv/shared/{name}-root.raw }} }}");

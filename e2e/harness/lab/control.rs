@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 use super::pdu::{PduMode, listen};
 use super::switch::{Cable, Link};
-use super::{Node, World};
+use super::{LabState, Node};
 
-pub fn serve(world: &Arc<World>) {
-    listen(world, &world.dir.join("control.sock"), |world, mut stream| {
+pub fn serve(lab_state: &Arc<LabState>) {
+    listen(lab_state, &lab_state.dir.join("control.sock"), |lab_state, mut stream| {
         let mut line = String::new();
         if stream.set_nonblocking(false).is_err() || BufReader::new(&stream).read_line(&mut line).is_err() {
             return;
         }
-        let answer = obey(world, line.trim()).unwrap_or_else(|error| format!("error: {error}"));
+        let answer = execute_command(lab_state, line.trim()).unwrap_or_else(|error| format!("error: {error}"));
         let _ = writeln!(stream, "{answer}");
     });
 }
@@ -33,40 +33,44 @@ pub fn ask(lab: &std::path::Path, line: &str) -> std::io::Result<String> {
     Ok(answer.trim_end().to_owned())
 }
 
-fn obey(world: &World, line: &str) -> Result<String, String> {
+fn execute_command(lab_state: &LabState, line: &str) -> Result<String, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match words.as_slice() {
-        ["on", node] => known(world, node)?.on(),
-        ["off", node] => known(world, node)?.off(),
+        ["on", node] => find_node(lab_state, node)?.on(),
+        ["off", node] => find_node(lab_state, node)?.off(),
         ["pid", node] => {
-            return known(world, node)?.pid().map(|pid| pid.to_string()).ok_or(format!("{node} is off"));
+            return find_node(lab_state, node)?.pid().map(|pid| pid.to_string()).ok_or(format!("{node} is off"));
         }
-        ["link", node, which, state] => {
+        ["link", node, link_name, state] => {
             let cable = match *state {
                 "up" => Cable::Plugged,
                 "down" => Cable::Pulled,
                 _ => return Err("a link goes up or down".into()),
             };
-            let links: &[Link] = match *which {
+            let links: &[Link] = match *link_name {
                 "eth0" => &[Link::Eth0],
                 "eth1" => &[Link::Eth1],
                 "both" => &Link::BOTH,
                 _ => return Err("the links are eth0, eth1 or both".into()),
             };
-            let node = known(world, node)?;
+            let node = find_node(lab_state, node)?;
             links.iter().for_each(|link| node.set_cable(*link, cable));
         }
         ["cut", a, b] => {
             for host in [a, b].into_iter().filter(|host| **host != "client") {
-                known(world, host)?;
+                find_node(lab_state, host)?;
             }
-            world.cut(a, b, &Link::BOTH);
+            lab_state.cut(a, b, &Link::BOTH);
         }
         ["isolate", node] => {
-            known(world, node)?;
-            world.machines.keys().filter(|other| other != node).for_each(|other| world.cut(node, other, &Link::BOTH));
+            find_node(lab_state, node)?;
+            lab_state
+                .machines
+                .keys()
+                .filter(|other| other != node)
+                .for_each(|other| lab_state.cut(node, other, &Link::BOTH));
         }
-        ["heal"] => world.heal(),
+        ["heal"] => lab_state.heal(),
         ["pdu", name, mode] => {
             let mode = match *mode {
                 "works" => PduMode::Works,
@@ -77,15 +81,15 @@ fn obey(world: &World, line: &str) -> Result<String, String> {
                 "late" => PduMode::Late,
                 _ => return Err("a PDU works, fails, hangs, lies, sticks or is late".into()),
             };
-            world.pdus.iter().find(|pdu| pdu.name == *name).ok_or("the PDUs are pdu-a and pdu-b")?.set_mode(mode);
-            world.note(&format!("{name} mode {mode:?}"));
+            lab_state.pdus.iter().find(|pdu| pdu.name == *name).ok_or("the PDUs are pdu-a and pdu-b")?.set_mode(mode);
+            lab_state.note(&format!("{name} mode {mode:?}"));
         }
-        ["events"] => return std::fs::read_to_string(world.dir.join("lab.log")).map_err(|error| error.to_string()),
+        ["events"] => return std::fs::read_to_string(lab_state.dir.join("lab.log")).map_err(|error| error.to_string()),
         _ => return Err(format!("unknown command `{line}`")),
     }
     Ok("ok".into())
 }
 
-fn known<'lab>(world: &'lab World, name: &str) -> Result<Node<'lab>, String> {
-    if world.machines.contains_key(name) { Ok(world.node(name)) } else { Err(format!("no node `{name}`")) }
+fn find_node<'lab>(lab_state: &'lab LabState, name: &str) -> Result<Node<'lab>, String> {
+    if lab_state.machines.contains_key(name) { Ok(lab_state.node(name)) } else { Err(format!("no node `{name}`")) }
 }

@@ -33,12 +33,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 pub use control::ask;
 pub use node::{Node, Output, enter_node, run as run_command};
-pub use observe::{DirectoryWatch, Sightings, VipWatch};
-pub use pdu::{Feeds, PduMode};
+pub use observe::{DirectoryObserver, HolderHistory, VipObserver};
+pub use pdu::{PduMode, PowerWiring};
 pub use probe::{Probe, ProbeKind, ProbeReport, http_get};
 pub use relay::Relay;
-pub use rows::{Acknowledged, Rows};
-pub use switch::{CLIENT, Cable, Link, Loss, client_command};
+pub use rows::{AcknowledgedRows, RowInserter};
+pub use switch::{CLIENT_ADDRESS, Cable, Link, PacketLoss, client_command};
 
 use crate::paths::hafen_binary;
 use crate::paths::repository_path;
@@ -46,15 +46,15 @@ use node::Machine;
 use pdu::Pdu;
 use switch::Switch;
 
-/// Addresses end in 1X, which allows up to nine nodes. No test needs more than five voters.
-pub const NODES_MAX: usize = 5;
+/// The address of node N ends in `.1N`, which allows up to nine nodes. No test needs more than five voters.
+pub const MAX_NODES: usize = 5;
 /// How many log lines to print per node when a test fails: enough for one failover.
 const LOG_TAIL_LINES: usize = 60;
 
 /// A test process runs only one lab at a time, because `cargo test` would start one for each processor. Under
 /// nextest every test is a process, and `.config/nextest.toml` limits them.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-static LABS_MADE: AtomicU32 = AtomicU32::new(0);
+static SINGLE_LAB_LOCK: Mutex<()> = Mutex::new(());
+static LAB_COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// The program that runs as PID 1 of the nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,22 +67,23 @@ pub enum Init {
 
 /// A running lab. Dropping it stops and removes everything.
 pub struct Lab {
-    world: Arc<World>,
+    lab_state: Arc<LabState>,
+    /// The process `janitor.sh`, which removes the lab when its standard input is closed.
     janitor: Child,
-    _turn: MutexGuard<'static, ()>,
+    _exclusive_guard: MutexGuard<'static, ()>,
 }
 
 /// The parts of the lab. The threads that serve the PDUs and the control socket share them.
-struct World {
+struct LabState {
     dir: PathBuf,
     init: Init,
     cgroups: Option<PathBuf>,
     switch: Switch,
     machines: BTreeMap<String, Machine>,
     pdus: [Pdu; 2],
-    feeds: Mutex<Feeds>,
+    power_wiring: Mutex<PowerWiring>,
     log: Mutex<File>,
-    closing: AtomicBool,
+    is_closing: AtomicBool,
     _owner_lock: File,
 }
 
@@ -99,11 +100,11 @@ impl Lab {
     }
 
     fn with_init(nodes: usize, init: Init) -> Lab {
-        assert!((1..=NODES_MAX).contains(&nodes), "a lab has 1 to {NODES_MAX} nodes, not {nodes}");
+        assert!((1..=MAX_NODES).contains(&nodes), "a lab has 1 to {MAX_NODES} nodes, not {nodes}");
         if let Err(reason) = check_host() {
             panic!("{reason}");
         }
-        let turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let exclusive_guard = SINGLE_LAB_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         wipe();
         let (dir, owner_lock) = make_lab_dir();
         let janitor = Command::new(script("janitor.sh"))
@@ -115,21 +116,21 @@ impl Lab {
             .expect("janitor.sh runs");
         let lab_name = dir.file_name().expect("made above").to_string_lossy().into_owned();
         let names: Vec<String> = (1..=nodes).map(|index| format!("n{index}")).collect();
-        let world = Arc::new(World {
+        let lab_state = Arc::new(LabState {
             init,
             cgroups: cgroup2_mount(),
             switch: Switch::new(&lab_name),
             machines: names.iter().enumerate().map(|(i, name)| (name.clone(), Machine::new(name, i + 1))).collect(),
             pdus: [Pdu::new("pdu-a", &names), Pdu::new("pdu-b", &names)],
-            feeds: Mutex::new(Feeds::EitherCuts),
+            power_wiring: Mutex::new(PowerWiring::EitherPduCutsPower),
             log: Mutex::new(File::create(dir.join("lab.log")).expect("the lab's folder is writable")),
-            closing: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
             _owner_lock: owner_lock,
             dir,
         });
-        let lab = Lab { world, janitor, _turn: turn };
-        pdu::serve(&lab.world);
-        control::serve(&lab.world);
+        let lab = Lab { lab_state, janitor, _exclusive_guard: exclusive_guard };
+        pdu::serve(&lab.lab_state);
+        control::serve(&lab.lab_state);
         std::thread::scope(|scope| {
             for node in lab.nodes() {
                 scope.spawn(move || {
@@ -145,28 +146,28 @@ impl Lab {
 
     /// The node called `name`. Panics if there is none.
     pub fn node(&self, name: &str) -> Node<'_> {
-        self.world.node(name)
+        self.lab_state.node(name)
     }
 
     /// All nodes in order.
     pub fn nodes(&self) -> Vec<Node<'_>> {
-        self.world.machines.keys().map(|name| self.world.node(name)).collect()
+        self.lab_state.machines.keys().map(|name| self.lab_state.node(name)).collect()
     }
 
     /// The lab's folder on the host: `shared/`, `lab.log`, `nX/disk`, `nX/console.log`.
     pub fn dir(&self) -> &Path {
-        &self.world.dir
+        &self.lab_state.dir
     }
 
     /// The path of `/srv/shared` on the host.
     pub fn shared(&self) -> PathBuf {
-        self.world.dir.join("shared")
+        self.lab_state.dir.join("shared")
     }
 
     /// Sets the command line that `start_daemon` runs, on every node. It also runs at every later power-on.
-    pub fn set_stack(&self, command: &str) {
+    pub fn set_daemon_command(&self, command: &str) {
         for node in self.nodes() {
-            node.set_stack(command);
+            node.set_daemon_command(command);
         }
     }
 
@@ -179,131 +180,131 @@ impl Lab {
 
     /// Drops all packets between two hosts (a node, or `client`), in both directions and on both networks.
     pub fn cut(&self, a: &str, b: &str) {
-        self.world.cut(a, b, &Link::BOTH);
+        self.lab_state.cut(a, b, &Link::BOTH);
     }
 
     /// Like `cut`, but on one network only.
     pub fn cut_link(&self, a: &str, b: &str, link: Link) {
-        self.world.cut(a, b, &[link]);
+        self.lab_state.cut(a, b, &[link]);
     }
 
     /// Cuts a node off from all other nodes. Clients still reach it.
     pub fn isolate(&self, name: &str) {
-        for other in self.world.machines.keys().filter(|other| *other != name) {
+        for other in self.lab_state.machines.keys().filter(|other| *other != name) {
             self.cut(name, other);
         }
     }
 
     /// Undoes every cut.
     pub fn heal(&self) {
-        self.world.heal();
+        self.lab_state.heal();
     }
 
     /// Replaces all cuts and packet losses with these.
-    pub fn set_losses(&self, losses: &[Loss]) {
-        self.world.switch.set_losses(losses);
-        self.world.note(&format!("losses {losses:?}"));
+    pub fn set_losses(&self, losses: &[PacketLoss]) {
+        self.lab_state.switch.set_losses(losses);
+        self.lab_state.note(&format!("losses {losses:?}"));
     }
 
     /// Limits the rate at which a node receives on a link. The limit lasts until it is set to `None` or the node loses
     /// its power.
     pub fn set_rate(&self, name: &str, link: Link, kbit: Option<u32>) {
-        self.world.switch.set_rate(name, link, kbit);
-        self.world.note(&format!("rate {name} {link:?} {kbit:?}"));
+        self.lab_state.switch.set_rate(name, link, kbit);
+        self.lab_state.note(&format!("rate {name} {link:?} {kbit:?}"));
     }
 
     /// Delays the packets in a node's cable, in both directions. This lasts until the relay is dropped or the node
     /// loses its power.
     pub fn delay(&self, name: &str, link: Link, delay: Duration, jitter: Duration) -> Option<Relay> {
-        self.world.note(&format!("delay {name} {link:?} {delay:?} {jitter:?}"));
-        self.world.switch.relay(name, link, delay, jitter)
+        self.lab_state.note(&format!("delay {name} {link:?} {delay:?} {jitter:?}"));
+        self.lab_state.switch.relay(name, link, delay, jitter)
     }
 
     /// Sets how the outlets of the two PDUs supply the nodes.
-    pub fn set_feeds(&self, feeds: Feeds) {
-        *self.world.feeds.lock().expect("no holder panics") = feeds;
+    pub fn set_power_wiring(&self, power_wiring: PowerWiring) {
+        *self.lab_state.power_wiring.lock().expect("no holder panics") = power_wiring;
     }
 
     /// Sets how `pdu-a` or `pdu-b` behaves from now on.
     pub fn set_pdu(&self, name: &str, mode: PduMode) {
-        self.world.pdu(name).set_mode(mode);
-        self.world.note(&format!("{name} mode {mode:?}"));
+        self.lab_state.pdu(name).set_mode(mode);
+        self.lab_state.note(&format!("{name} mode {mode:?}"));
     }
 
     /// Sends one HTTP request to `IP` or `IP:PORT` from the client host. Returns the body or the error. Waits for at
     /// most a second.
     pub fn client_http(&self, address: &str) -> Result<String, String> {
-        self.world.switch.in_client(|| probe::http_get(address, Duration::from_secs(1)))
+        self.lab_state.switch.in_client(|| probe::http_get(address, Duration::from_secs(1)))
     }
 
     /// Opens a listening port on the client host.
     pub fn client_listen(&self, port: u16) -> std::net::TcpListener {
-        let bound = self.world.switch.in_client(|| std::net::TcpListener::bind((CLIENT, port)));
-        bound.expect("the client's network is this lab's own")
+        let listener = self.lab_state.switch.in_client(|| std::net::TcpListener::bind((CLIENT_ADDRESS, port)));
+        listener.expect("the client's network is this lab's own")
     }
 
     /// Connects from the client to an address of the lab.
-    pub fn client_dial(&self, address: &str) -> std::io::Result<std::net::TcpStream> {
-        self.world.switch.in_client(|| std::net::TcpStream::connect(address))
+    pub fn client_connect_to(&self, address: &str) -> std::io::Result<std::net::TcpStream> {
+        self.lab_state.switch.in_client(|| std::net::TcpStream::connect(address))
     }
 
     /// Connects to a port of the client itself.
-    pub fn client_connect(&self, port: u16) -> std::io::Result<std::net::TcpStream> {
-        self.client_dial(&format!("127.0.0.1:{port}"))
+    pub fn client_connect_local(&self, port: u16) -> std::io::Result<std::net::TcpStream> {
+        self.client_connect_to(&format!("127.0.0.1:{port}"))
     }
 
     /// Starts a program on the client. All that it starts ends with it, and it ends with this thread.
     pub fn client_spawn(&self, program: &str) -> std::process::Child {
         let command =
             format!("exec setpriv --pdeathsig KILL unshare --pid --mount-proc --kill-child {program} >/dev/null 2>&1");
-        client_command(&self.world.name(), &command).spawn().expect("nsenter is installed")
+        client_command(&self.lab_state.name(), &command).spawn().expect("nsenter is installed")
     }
 
     /// Runs a shell command on the client host, which has the files of the real host and the network of the client.
     pub fn client_sh(&self, command: &str) -> Output {
-        node::run(client_command(&self.world.name(), command), &self.world.dir, node::SH_TIMEOUT)
+        node::run(client_command(&self.lab_state.name(), command), &self.lab_state.dir, node::SH_TIMEOUT)
     }
 
     /// Starts to send a request to `address` (`IP:PORT`) from the client host every 5 ms.
     pub fn probe(&self, address: &str, kind: ProbeKind) -> Probe {
-        Probe::start(Some(self.world.switch.client_netns()), address, kind)
+        Probe::start(Some(self.lab_state.switch.client_netns()), address, kind)
     }
 
     /// Starts to insert rows into a table (with the one column `id`) through `address` (`IP:PORT`) from the client host.
-    pub fn insert_rows(&self, address: &str, user: &'static str, table: &'static str) -> Rows {
-        Rows::start(self.world.switch.client_netns(), address, user, table)
+    pub fn insert_rows(&self, address: &str, user: &'static str, table: &'static str) -> RowInserter {
+        RowInserter::start(self.lab_state.switch.client_netns(), address, user, table)
     }
 
     /// Starts to record, every 10 ms, which powered nodes hold `vip`.
-    pub fn watch_vip(&self, vip: &str) -> VipWatch {
-        VipWatch::start(Arc::clone(&self.world), vip)
+    pub fn watch_vip(&self, vip: &str) -> VipObserver {
+        VipObserver::start(Arc::clone(&self.lab_state), vip)
     }
 
     /// Starts to record, every 20 ms, on which nodes a process called `name` works in `folder` below `/srv/shared`.
-    pub fn watch_directory(&self, name: &str, folder: &str) -> DirectoryWatch {
-        DirectoryWatch::start(self.shared().join(folder), name)
+    pub fn watch_directory(&self, name: &str, folder: &str) -> DirectoryObserver {
+        DirectoryObserver::start(self.shared().join(folder), name)
     }
 
     /// Everything that the lab did so far: power, cables, PDU requests and answers. One line each, with the time in
     /// seconds since 1970.
     pub fn events(&self) -> Vec<String> {
-        let text = fs::read_to_string(self.world.dir.join("lab.log")).unwrap_or_default();
+        let text = fs::read_to_string(self.lab_state.dir.join("lab.log")).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
-    /// Calls `done` every 10 ms until it is true. Panics with `what` after `deadline`; the end of the test then prints
-    /// the nodes' logs.
-    pub fn wait_until(&self, deadline: Duration, what: &str, mut done: impl FnMut() -> bool) {
-        let begin = Instant::now();
-        while !done() {
-            assert!(begin.elapsed() < deadline, "not within {deadline:?}: {what}");
+    /// Calls `condition` every 10 ms until it is true. Panics with `description` after `timeout`; the end of the test
+    /// then prints the nodes' logs.
+    pub fn wait_until(&self, timeout: Duration, description: &str, mut condition: impl FnMut() -> bool) {
+        let started_at = Instant::now();
+        while !condition() {
+            assert!(started_at.elapsed() < timeout, "not within {timeout:?}: {description}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
     /// Writes a line to the lab's log.
     pub fn note(&self, text: &str) {
-        self.world.note(text);
+        self.lab_state.note(text);
     }
 
     fn print_logs(&self) {
@@ -311,9 +312,9 @@ impl Lab {
         self.events().iter().for_each(|line| eprintln!("{line}"));
         for node in self.nodes() {
             let logs = node.logs();
-            let skipped = logs.lines().count().saturating_sub(LOG_TAIL_LINES);
+            let skipped_line_count = logs.lines().count().saturating_sub(LOG_TAIL_LINES);
             eprintln!("--- {} ({}), last {LOG_TAIL_LINES} lines", node.name(), if node.is_on() { "on" } else { "off" });
-            logs.lines().skip(skipped).for_each(|line| eprintln!("{line}"));
+            logs.lines().skip(skipped_line_count).for_each(|line| eprintln!("{line}"));
         }
     }
 }
@@ -323,18 +324,18 @@ impl Drop for Lab {
         if std::thread::panicking() {
             self.print_logs();
         }
-        self.world.closing.store(true, Ordering::SeqCst);
+        self.lab_state.is_closing.store(true, Ordering::SeqCst);
         drop(self.janitor.stdin.take());
         if let Err(error) = self.janitor.wait() {
             eprintln!("the lab's janitor was lost: {error}");
         }
-        for machine in self.world.machines.values() {
+        for machine in self.lab_state.machines.values() {
             machine.reap();
         }
     }
 }
 
-impl World {
+impl LabState {
     fn node(&self, name: &str) -> Node<'_> {
         let machine = self.machines.get(name).unwrap_or_else(|| panic!("the lab has no node {name}"));
         Node::new(self, machine)
@@ -360,7 +361,7 @@ impl World {
     }
 
     fn is_closing(&self) -> bool {
-        self.closing.load(Ordering::SeqCst)
+        self.is_closing.load(Ordering::SeqCst)
     }
 
     /// Writes one line to the lab's log.
@@ -374,12 +375,12 @@ impl World {
 
 /// Removes what is left of labs whose owner is dead.
 pub fn wipe() {
-    let wiped = Command::new(script("janitor.sh")).arg("wipe").status().expect("janitor.sh runs");
-    assert!(wiped.success(), "leftovers of dead labs could not be removed");
+    let status = Command::new(script("janitor.sh")).arg("wipe").status().expect("janitor.sh runs");
+    assert!(status.success(), "leftovers of dead labs could not be removed");
 }
 
 /// The folders of the labs that run on this host.
-pub fn living() -> Vec<PathBuf> {
+pub fn running_lab_dirs() -> Vec<PathBuf> {
     let entries = fs::read_dir(labs_root()).into_iter().flatten().flatten();
     let labs = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("hafen-lab."));
     labs.map(|entry| entry.path())
@@ -403,13 +404,13 @@ pub fn check_host() -> Result<(), String> {
         return Err("the lab needs root".into());
     }
     for tool in ["ip", "nft", "unshare", "nsenter", "setsid", "perl"] {
-        let found = ["/usr/sbin", "/usr/bin"].iter().any(|dir| Path::new(dir).join(tool).exists());
-        if !found {
+        let is_installed = ["/usr/sbin", "/usr/bin"].iter().any(|dir| Path::new(dir).join(tool).exists());
+        if !is_installed {
             return Err(format!("the lab needs `{tool}` (see `make deps`)"));
         }
     }
-    let tried = Command::new("unshare").args(["-m", "-n", "-p", "-u", "-i", "-C", "--fork", "true"]).output();
-    match tried {
+    let unshare_result = Command::new("unshare").args(["-m", "-n", "-p", "-u", "-i", "-C", "--fork", "true"]).output();
+    match unshare_result {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => Err(format!("the lab needs namespaces: {}", String::from_utf8_lossy(&output.stderr).trim())),
         Err(error) => Err(format!("the lab needs namespaces: {error}")),
@@ -421,17 +422,20 @@ pub fn check_host() -> Result<(), String> {
 /// remove the folder.
 fn make_lab_dir() -> (PathBuf, File) {
     let root = labs_root();
-    for lower in ["/usr", "/etc", "/var"] {
-        assert!(!root.starts_with(lower), "HAFEN_LAB_ROOT must not be below {lower}: an overlay cannot contain itself");
+    for system_dir in ["/usr", "/etc", "/var"] {
+        assert!(
+            !root.starts_with(system_dir),
+            "HAFEN_LAB_ROOT must not be below {system_dir}: an overlay cannot contain itself"
+        );
     }
-    let number = LABS_MADE.fetch_add(1, Ordering::SeqCst);
+    let number = LAB_COUNT.fetch_add(1, Ordering::SeqCst);
     let name = format!("hafen-lab.{}.{number}", std::process::id());
-    let (unnamed, named) = (root.join(format!(".{name}")), root.join(&name));
-    fs::create_dir_all(unnamed.join("shared/.lab")).expect("the lab's root folder is writable");
-    let lock = File::create(unnamed.join("lock")).expect("the lab's folder is writable");
+    let (temporary_dir, lab_dir) = (root.join(format!(".{name}")), root.join(&name));
+    fs::create_dir_all(temporary_dir.join("shared/.lab")).expect("the lab's root folder is writable");
+    let lock = File::create(temporary_dir.join("lock")).expect("the lab's folder is writable");
     lock.try_lock().expect("a new lock file is free");
-    fs::rename(&unnamed, &named).expect("no lab has this process id and number");
-    (named, lock)
+    fs::rename(&temporary_dir, &lab_dir).expect("no lab has this process id and number");
+    (lab_dir, lock)
 }
 
 /// Where cgroup v2 is mounted. On hosts that also use v1 it is often `/sys/fs/cgroup/unified`.

@@ -1,4 +1,4 @@
-//! One machine of the lab: its power, its cables, commands on it, and its stack, which is the daemon under test.
+//! One machine of the lab: its power, its cables, commands on it, and the daemon under test.
 //!
 //! Power off: the switch takes both ports of the node down, then PID 1 gets SIGKILL. The node is off when the kernel
 //! has ended all its processes. Power on: a new boot on the same disk, with a new boot id. A power cut does not change
@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use std::os::unix::process::CommandExt;
 
 use super::switch::{Cable, Link};
-use super::{Init, World, script};
+use super::{Init, LabState, script};
 
 /// The time limit of `sh`: longer than any action of an agent in the tests, and short enough that a hanging command
 /// soon fails its test.
@@ -24,7 +24,7 @@ pub const SH_TIMEOUT: Duration = Duration::from_secs(30);
 /// A boot takes a fraction of a second, with systemd two seconds. This limit is ten times as long, for a busy machine.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 
-static COMMANDS_RUN: AtomicU64 = AtomicU64::new(0);
+static COMMAND_COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// The result of a command on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,11 +51,11 @@ impl Output {
 pub struct Machine {
     name: String,
     index: usize,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<BootProcesses>>,
     cables: Mutex<[Cable; 2]>,
 }
 
-struct Running {
+struct BootProcesses {
     /// The process `unshare`. It ends when PID 1 and all other processes of the node have ended.
     parent: Child,
     pid1: Pid,
@@ -82,13 +82,13 @@ impl Machine {
 /// A reference to one machine of a lab.
 #[derive(Clone, Copy)]
 pub struct Node<'lab> {
-    world: &'lab World,
+    lab_state: &'lab LabState,
     machine: &'lab Machine,
 }
 
 impl<'lab> Node<'lab> {
-    pub(super) fn new(world: &'lab World, machine: &'lab Machine) -> Node<'lab> {
-        Node { world, machine }
+    pub(super) fn new(lab_state: &'lab LabState, machine: &'lab Machine) -> Node<'lab> {
+        Node { lab_state, machine }
     }
 
     pub fn name(&self) -> &'lab str {
@@ -100,27 +100,27 @@ impl<'lab> Node<'lab> {
         format!("10.{}.0.1{}", 77 + link.number(), self.machine.index)
     }
 
-    /// Switches the power on, and waits until the node has booted and has started its stack, if one is set.
+    /// Switches the power on, and waits until the node has booted and has started its daemon, if one is set.
     pub fn on(&self) {
-        self.world.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), true));
+        self.lab_state.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), true));
         self.power_on();
-        let begin = Instant::now();
+        let started_at = Instant::now();
         while !self.is_up() {
             assert!(self.is_on(), "{} died while booting: {}", self.name(), self.console());
-            assert!(begin.elapsed() < BOOT_TIMEOUT, "{} is not up: {}", self.name(), self.console());
+            assert!(started_at.elapsed() < BOOT_TIMEOUT, "{} is not up: {}", self.name(), self.console());
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
     /// Cuts the power, and returns when every process of the node has ended.
     pub fn off(&self) {
-        self.world.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), false));
+        self.lab_state.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), false));
         self.power_off();
     }
 
     /// Switches the power, without waiting for the boot. Does nothing if the power already has this state.
     pub fn set_power(&self, on: bool) {
-        self.world.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), on));
+        self.lab_state.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), on));
         if on { self.power_on() } else { self.power_off() }
     }
 
@@ -152,9 +152,9 @@ impl<'lab> Node<'lab> {
     pub fn set_cable(&self, link: Link, cable: Cable) {
         self.machine.cables.lock().expect("no holder panics")[link.number()] = cable;
         if self.is_on() {
-            self.world.switch.set_cable(self.name(), link, cable);
+            self.lab_state.switch.set_cable(self.name(), link, cable);
         }
-        self.world.note(&format!("cable {} {link:?} {cable:?}", self.name()));
+        self.lab_state.note(&format!("cable {} {link:?} {cable:?}", self.name()));
     }
 
     /// Pulls both cables.
@@ -178,80 +178,81 @@ impl<'lab> Node<'lab> {
         let Some(pid) = self.pid() else {
             return Output { status: None, stdout: String::new(), stderr: format!("{} is off", self.name()) };
         };
-        run(enter_node(pid, command), &self.world.dir, timeout)
+        run(enter_node(pid, command), &self.lab_state.dir, timeout)
     }
 
-    /// Sets the command line of the stack. `start_daemon` and every later power-on run it.
-    pub fn set_stack(&self, command: &str) {
+    /// Sets the command line of the daemon. `start_daemon` and every later power-on run it.
+    pub fn set_daemon_command(&self, command: &str) {
         fs::write(self.lab_file("stack"), command).expect("the lab's folder is writable");
     }
 
     /// Puts a binary at `/opt/hafen/hafen`. Running processes keep the old one.
     pub fn install(&self, binary: &Path) {
         let dir = self.dir().join("bin");
-        let next = dir.join(".hafen.next");
+        let temporary_path = dir.join(".hafen.next");
         fs::create_dir_all(&dir).expect("the lab's folder is writable");
-        let _ = fs::remove_file(&next);
-        if fs::hard_link(binary, &next).is_err() {
-            fs::copy(binary, &next).unwrap_or_else(|error| panic!("failed to copy {}: {error}", binary.display()));
+        let _ = fs::remove_file(&temporary_path);
+        if fs::hard_link(binary, &temporary_path).is_err() {
+            fs::copy(binary, &temporary_path)
+                .unwrap_or_else(|error| panic!("failed to copy {}: {error}", binary.display()));
         }
-        fs::rename(&next, dir.join("hafen")).expect("same folder");
+        fs::rename(&temporary_path, dir.join("hafen")).expect("same folder");
     }
 
-    /// Starts the stack. Does nothing if it already runs.
+    /// Starts the daemon. Does nothing if it already runs.
     pub fn start_daemon(&self) {
         self.sh("/opt/lab/stack.sh start").ok();
     }
 
-    /// Ends the stack with SIGTERM, and waits until it has ended.
+    /// Ends the daemon with SIGTERM, and waits until it has ended.
     pub fn stop_daemon(&self) {
         self.sh("/opt/lab/stack.sh stop").ok();
     }
 
-    /// Kills the stack's process (not its children) with SIGKILL.
+    /// Kills the daemon's process (not its children) with SIGKILL.
     pub fn kill_daemon(&self) {
         let pid = self.daemon_pid().unwrap_or_else(|| panic!("no stack runs on {}", self.name()));
         kill(Pid::from_raw(pid), Signal::SIGKILL).expect("the process was there a moment ago");
-        // Wait until PID 1 has reaped the process. Until then it looks alive, and a new stack would not start.
-        let begin = Instant::now();
+        // Wait until PID 1 has reaped the process. Until then it looks alive, and a new daemon would not start.
+        let started_at = Instant::now();
         while Path::new(&format!("/proc/{pid}")).exists() {
-            assert!(begin.elapsed() < BOOT_TIMEOUT, "the stack of {} does not die", self.name());
+            assert!(started_at.elapsed() < BOOT_TIMEOUT, "the stack of {} does not die", self.name());
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.world.note(&format!("killed the stack of {}", self.name()));
+        self.lab_state.note(&format!("killed the stack of {}", self.name()));
     }
 
-    /// Stops the stack's process with SIGSTOP, like a long pause of the process.
+    /// Stops the daemon's process with SIGSTOP, like a long pause of the process.
     pub fn pause_daemon(&self) {
         self.signal_daemon(Signal::SIGSTOP);
     }
 
-    /// Continues a paused stack with SIGCONT.
+    /// Continues a paused daemon with SIGCONT.
     pub fn resume_daemon(&self) {
         self.signal_daemon(Signal::SIGCONT);
     }
 
-    /// Sends a signal to the stack's process. Returns false if it does not run.
-    pub fn signal_stack(&self, signal: Signal) -> bool {
-        let sent = self.daemon_pid().is_some_and(|pid| kill(Pid::from_raw(pid), signal).is_ok());
-        self.world.note(&format!(
+    /// Sends a signal to the daemon's process. Returns false if it does not run.
+    pub fn try_signal_daemon(&self, signal: Signal) -> bool {
+        let was_sent = self.daemon_pid().is_some_and(|pid| kill(Pid::from_raw(pid), signal).is_ok());
+        self.lab_state.note(&format!(
             "{signal} to the stack of {}: {}",
             self.name(),
-            if sent { "sent" } else { "not there" }
+            if was_sent { "sent" } else { "not there" }
         ));
-        sent
+        was_sent
     }
 
     /// Like `freeze` and `thaw`, for a node that may lose its power at any time. Returns false if the node is off. Does
     /// not wait until the processes are frozen.
-    pub fn try_freeze(&self, frozen: bool) -> bool {
+    pub fn try_freeze(&self, should_freeze: bool) -> bool {
         // While this lock is held, nothing can switch the power.
         let mut running = self.running();
         let is_on = running.as_mut().is_some_and(|running| matches!(running.parent.try_wait(), Ok(None)));
         let Some(cgroup) = self.cgroup().filter(|_| is_on) else { return false };
-        let done = fs::write(cgroup.join("cgroup.freeze"), if frozen { "1" } else { "0" }).is_ok();
-        self.world.note(&format!("{} freeze {frozen}: {done}", self.name()));
-        done
+        let was_written = fs::write(cgroup.join("cgroup.freeze"), if should_freeze { "1" } else { "0" }).is_ok();
+        self.lab_state.note(&format!("{} freeze {should_freeze}: {was_written}", self.name()));
+        was_written
     }
 
     /// Freezes every process of the node, like a paused virtual machine, except that the node still answers pings.
@@ -265,20 +266,20 @@ impl<'lab> Node<'lab> {
         self.set_frozen("0");
     }
 
-    /// The pid of the stack's process on the host. `None` if it does not run.
+    /// The pid of the daemon's process on the host. `None` if it does not run.
     pub fn daemon_pid(&self) -> Option<i32> {
         let pid1 = self.pid()?;
-        let inner = fs::read_to_string(format!("/proc/{pid1}/root/run/stack.pid")).ok()?;
+        let pid_in_node = fs::read_to_string(format!("/proc/{pid1}/root/run/stack.pid")).ok()?;
         let namespace = fs::read_link(format!("/proc/{pid1}/ns/pid")).ok()?;
         let processes = fs::read_dir("/proc").ok()?.flatten();
         let mut pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
         pids.find(|pid| {
-            let in_node = fs::read_link(format!("/proc/{pid}/ns/pid")).is_ok_and(|found| found == namespace);
-            in_node && inner_pid(*pid).as_deref() == Some(inner.trim())
+            let is_in_node = fs::read_link(format!("/proc/{pid}/ns/pid")).is_ok_and(|found| found == namespace);
+            is_in_node && inner_pid(*pid).as_deref() == Some(pid_in_node.trim())
         })
     }
 
-    /// The console of the node, followed by the log of the stack.
+    /// The console of the node, followed by the log of the daemon.
     pub fn logs(&self) -> String {
         let log = fs::read(self.dir().join("disk/var/log/hafen.log")).unwrap_or_default();
         self.console() + &String::from_utf8_lossy(&log)
@@ -289,20 +290,20 @@ impl<'lab> Node<'lab> {
         if running.as_mut().is_some_and(|running| matches!(running.parent.try_wait(), Ok(None))) {
             return;
         }
-        let (name, dir, lab) = (self.name(), self.dir(), &self.world.dir);
+        let (name, dir, lab) = (self.name(), self.dir(), &self.lab_state.dir);
         fs::create_dir_all(dir.join("bin")).expect("the lab's folder is writable");
         let _ = fs::remove_file(dir.join("pid"));
         let _ = fs::remove_file(self.lab_file("up"));
-        self.world.switch.disconnect(name);
+        self.lab_state.switch.disconnect(name);
         let mut parent = self.boot_command().spawn().expect("the shell exists");
-        let begin = Instant::now();
+        let started_at = Instant::now();
         let pid1 = loop {
             if let Some(pid) = fs::read_to_string(dir.join("pid")).ok().and_then(|text| text.trim().parse().ok()) {
                 break pid;
             }
-            let ended = !matches!(parent.try_wait(), Ok(None));
+            let has_ended = !matches!(parent.try_wait(), Ok(None));
             assert!(
-                !ended && begin.elapsed() < BOOT_TIMEOUT,
+                !has_ended && started_at.elapsed() < BOOT_TIMEOUT,
                 "{name} of {} did not start: {}",
                 lab.display(),
                 self.console()
@@ -310,29 +311,29 @@ impl<'lab> Node<'lab> {
             std::thread::sleep(Duration::from_millis(1));
         };
         let cables = *self.machine.cables.lock().expect("no holder panics");
-        self.world.switch.connect(name, self.machine.index, pid1, cables);
-        *running = Some(Running { parent, pid1: Pid::from_raw(pid1) });
-        self.world.note(&format!("on {name} pid {pid1}"));
+        self.lab_state.switch.connect(name, self.machine.index, pid1, cables);
+        *running = Some(BootProcesses { parent, pid1: Pid::from_raw(pid1) });
+        self.lab_state.note(&format!("on {name} pid {pid1}"));
     }
 
     pub(super) fn power_off(&self) {
-        let mut slot = self.running();
-        let Some(mut running) = slot.take() else {
-            self.world.note(&format!("off {} (was off)", self.name()));
+        let mut running_guard = self.running();
+        let Some(mut running) = running_guard.take() else {
+            self.lab_state.note(&format!("off {} (was off)", self.name()));
             return;
         };
         if matches!(running.parent.try_wait(), Ok(None)) {
-            self.world.switch.silence(self.name());
+            self.lab_state.switch.silence(self.name());
             // Ignore an error: the node may have ended by itself after the check above.
             let _ = kill(running.pid1, Signal::SIGKILL);
             self.release_frozen();
-            self.world.note(&format!("off {} killed pid {}", self.name(), running.pid1));
+            self.lab_state.note(&format!("off {} killed pid {}", self.name(), running.pid1));
         }
         running.parent.wait().expect("unshare is our child");
         let _ = fs::remove_file(self.dir().join("pid"));
         let _ = fs::remove_file(self.lab_file("up"));
-        self.world.switch.disconnect(self.name());
-        self.world.note(&format!("off {} confirmed", self.name()));
+        self.lab_state.switch.disconnect(self.name());
+        self.lab_state.note(&format!("off {} confirmed", self.name()));
     }
 
     fn boot_command(&self) -> Command {
@@ -341,20 +342,20 @@ impl<'lab> Node<'lab> {
         if let Some(cgroup) = &cgroup {
             fs::create_dir_all(cgroup).expect("root may make cgroups");
         }
-        let kind = match self.world.init {
+        let kind = match self.lab_state.init {
             Init::Plain => "PLAIN",
             Init::Systemd => "SYSTEMD",
         };
-        let join_then_boot = r#"[ -z "$0" ] || echo $$ >"$0/cgroup.procs" || exit 1; exec setsid unshare \
+        let boot_script = r#"[ -z "$0" ] || echo $$ >"$0/cgroup.procs" || exit 1; exec setsid unshare \
             --net --mount --uts --ipc --pid --cgroup --fork --kill-child --propagation private -- "$@""#;
         let console = File::options().create(true).append(true).open(dir.join("console.log")).expect("writable");
         let mut command = Command::new("bash");
         command
-            .args(["-c", join_then_boot])
+            .args(["-c", boot_script])
             .arg(cgroup.unwrap_or_default())
             .arg(script("init.sh"))
-            .args([self.world.dir.as_os_str(), name.as_ref(), kind.as_ref()])
-            .args(self.world.machines.values().map(|peer| format!("{}={}", peer.name, peer.index)))
+            .args([self.lab_state.dir.as_os_str(), name.as_ref(), kind.as_ref()])
+            .args(self.lab_state.machines.values().map(|peer| format!("{}={}", peer.name, peer.index)))
             .stdin(Stdio::null())
             .stdout(console.try_clone().expect("a file can be cloned"))
             .stderr(console);
@@ -363,19 +364,19 @@ impl<'lab> Node<'lab> {
 
     /// The node's cgroup on the host. `None` if cgroup v2 is not mounted.
     fn cgroup(&self) -> Option<PathBuf> {
-        self.world.cgroups.as_ref().map(|mount| mount.join(format!("{}.{}", self.world.name(), self.name())))
+        self.lab_state.cgroups.as_ref().map(|mount| mount.join(format!("{}.{}", self.lab_state.name(), self.name())))
     }
 
     fn set_frozen(&self, state: &str) {
         let cgroup = self.cgroup().expect("freezing a node needs cgroup v2");
         fs::write(cgroup.join("cgroup.freeze"), state).expect("the cgroup of a node that is on exists");
-        let wanted = format!("frozen {state}");
-        let begin = Instant::now();
-        while !fs::read_to_string(cgroup.join("cgroup.events")).unwrap_or_default().contains(&wanted) {
-            assert!(begin.elapsed() < BOOT_TIMEOUT, "{} does not become {wanted}", self.name());
+        let expected_event = format!("frozen {state}");
+        let started_at = Instant::now();
+        while !fs::read_to_string(cgroup.join("cgroup.events")).unwrap_or_default().contains(&expected_event) {
+            assert!(started_at.elapsed() < BOOT_TIMEOUT, "{} does not become {expected_event}", self.name());
             std::thread::sleep(Duration::from_millis(1));
         }
-        self.world.note(&format!("{} {wanted}", self.name()));
+        self.lab_state.note(&format!("{} {expected_event}", self.name()));
     }
 
     /// Thaws a node that was frozen when it was killed. The signal ends its processes, but `unshare` is frozen with
@@ -393,15 +394,15 @@ impl<'lab> Node<'lab> {
     fn signal_daemon(&self, signal: Signal) {
         let pid = self.daemon_pid().unwrap_or_else(|| panic!("no stack runs on {}", self.name()));
         kill(Pid::from_raw(pid), signal).expect("the process was there a moment ago");
-        self.world.note(&format!("{signal} to the stack of {}", self.name()));
+        self.lab_state.note(&format!("{signal} to the stack of {}", self.name()));
     }
 
-    fn running(&self) -> std::sync::MutexGuard<'_, Option<Running>> {
+    fn running(&self) -> std::sync::MutexGuard<'_, Option<BootProcesses>> {
         self.machine.running.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     fn dir(&self) -> PathBuf {
-        self.world.dir.join(self.name())
+        self.lab_state.dir.join(self.name())
     }
 
     fn console(&self) -> String {
@@ -409,19 +410,19 @@ impl<'lab> Node<'lab> {
     }
 
     fn lab_file(&self, suffix: &str) -> PathBuf {
-        self.world.dir.join("shared/.lab").join(format!("{}.{suffix}", self.name()))
+        self.lab_state.dir.join("shared/.lab").join(format!("{}.{suffix}", self.name()))
     }
 }
 
 /// A command that runs `shell` inside the node of `pid`, in the node's own cgroup. It refuses to run outside a node.
 pub fn enter_node(pid: i32, shell: &str) -> Command {
-    let guarded = format!(
+    let guarded_script = format!(
         "[ -e /.hafen-lab-root ] || {{ echo 'not inside of a node' >&2; exit 125; }}\n\
          [ ! -e /sys/fs/cgroup/shell ] || echo 0 >/sys/fs/cgroup/shell/cgroup.procs\ncd /root\n{shell}"
     );
     let mut command = Command::new("nsenter");
     command
-        .args(["-t", &pid.to_string(), "-m", "-n", "-u", "-i", "-p", "-C", "--", "bash", "-c", &guarded])
+        .args(["-t", &pid.to_string(), "-m", "-n", "-u", "-i", "-p", "-C", "--", "bash", "-c", &guarded_script])
         .env_clear()
         .env("PATH", "/opt/hafen:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
         .env("HOME", "/root")
@@ -432,9 +433,9 @@ pub fn enter_node(pid: i32, shell: &str) -> Command {
 }
 
 /// Runs a command with a time limit. Its output goes to files, because a service that it starts would keep a pipe open.
-pub fn run(mut command: Command, scratch: &Path, timeout: Duration) -> Output {
-    let number = COMMANDS_RUN.fetch_add(1, Ordering::SeqCst);
-    let files = ["out", "err"].map(|kind| scratch.join(format!("command-{number}.{kind}")));
+pub fn run(mut command: Command, scratch_dir: &Path, timeout: Duration) -> Output {
+    let number = COMMAND_COUNT.fetch_add(1, Ordering::SeqCst);
+    let files = ["out", "err"].map(|kind| scratch_dir.join(format!("command-{number}.{kind}")));
     let [stdout, stderr] = files.each_ref().map(|path| File::create(path).expect("the lab's folder is writable"));
     let mut child = command
         .stdin(Stdio::null())
@@ -443,11 +444,11 @@ pub fn run(mut command: Command, scratch: &Path, timeout: Duration) -> Output {
         .process_group(0)
         .spawn()
         .unwrap_or_else(|error| panic!("failed to run {command:?}: {error}"));
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let status = loop {
         match child.try_wait().expect("the command is our child") {
             Some(status) => break status.code(),
-            None if begin.elapsed() > timeout => {
+            None if started_at.elapsed() > timeout => {
                 let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
                 let _ = child.wait();
                 break None;

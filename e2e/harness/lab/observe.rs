@@ -1,6 +1,6 @@
 //! Observers that see from outside the nodes what really happens, whatever the cluster reports.
 //!
-//! `VipWatch` reads the addresses of each running node from `/proc/PID/net/fib_trie`. `DirectoryWatch` looks for
+//! `VipObserver` reads the addresses of each running node from `/proc/PID/net/fib_trie`. `DirectoryObserver` looks for
 //! processes whose working directory is a given folder, as a database works in its data folder. Both measure for how
 //! long more than one node did so at the same time.
 
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::World;
+use super::LabState;
 
 const VIP_INTERVAL: Duration = Duration::from_millis(10);
 /// One check reads every process of the host, which takes a millisecond or two.
@@ -21,7 +21,7 @@ const DIRECTORY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The results of an observer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sightings {
+pub struct HolderHistory {
     /// The total time with more than one holder.
     pub overlap: Duration,
     /// The holders over time: one set for each change. The first set may be empty.
@@ -29,78 +29,78 @@ pub struct Sightings {
 }
 
 /// Records which nodes hold an address.
-pub struct VipWatch(Watch);
+pub struct VipObserver(ObserverThread);
 
 /// Records on which nodes a program works in a folder. The pid namespace of a process identifies its node.
-pub struct DirectoryWatch(Watch);
+pub struct DirectoryObserver(ObserverThread);
 
-struct Watch {
+struct ObserverThread {
     stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Sightings>>,
+    thread: Option<JoinHandle<HolderHistory>>,
 }
 
-impl VipWatch {
-    pub(super) fn start(world: Arc<World>, vip: &str) -> VipWatch {
+impl VipObserver {
+    pub(super) fn start(lab_state: Arc<LabState>, vip: &str) -> VipObserver {
         let line = format!("|-- {vip}");
-        VipWatch(Watch::start(VIP_INTERVAL, move || {
-            let powered = world.machines.keys().filter_map(|name| Some((name, world.node(name).pid()?)));
-            powered.filter(|(_, pid)| holds_address(*pid, &line)).map(|(name, _)| name.clone()).collect()
+        VipObserver(ObserverThread::start(VIP_INTERVAL, move || {
+            let powered_nodes = lab_state.machines.keys().filter_map(|name| Some((name, lab_state.node(name).pid()?)));
+            powered_nodes.filter(|(_, pid)| holds_address(*pid, &line)).map(|(name, _)| name.clone()).collect()
         }))
     }
 
     /// Stops observing and returns the results.
-    pub fn finish(self) -> Sightings {
+    pub fn finish(self) -> HolderHistory {
         self.0.finish()
     }
 }
 
-impl DirectoryWatch {
-    pub(super) fn start(folder: PathBuf, program: &str) -> DirectoryWatch {
+impl DirectoryObserver {
+    pub(super) fn start(folder: PathBuf, program: &str) -> DirectoryObserver {
         let program = program.to_owned();
-        DirectoryWatch(Watch::start(DIRECTORY_INTERVAL, move || nodes_working_in(&folder, &program)))
+        DirectoryObserver(ObserverThread::start(DIRECTORY_INTERVAL, move || nodes_working_in(&folder, &program)))
     }
 
     /// Stops observing and returns the results.
-    pub fn finish(self) -> Sightings {
+    pub fn finish(self) -> HolderHistory {
         self.0.finish()
     }
 }
 
-impl Watch {
-    fn start(interval: Duration, look: impl Fn() -> BTreeSet<String> + Send + 'static) -> Watch {
+impl ObserverThread {
+    fn start(interval: Duration, find_holders: impl Fn() -> BTreeSet<String> + Send + 'static) -> ObserverThread {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
-            let mut seen = Sightings { overlap: Duration::ZERO, holders: Vec::new() };
-            let mut last_look = Instant::now();
+            let mut history = HolderHistory { overlap: Duration::ZERO, holders: Vec::new() };
+            let mut last_poll = Instant::now();
             loop {
-                let is_last_look = stopped.load(Ordering::SeqCst);
-                let holders = look();
+                let is_last_poll = stopped.load(Ordering::SeqCst);
+                let holders = find_holders();
                 let now = Instant::now();
                 if holders.len() > 1 {
-                    seen.overlap += now - last_look;
+                    history.overlap += now - last_poll;
                 }
-                last_look = now;
-                if seen.holders.last() != Some(&holders) {
-                    seen.holders.push(holders);
+                last_poll = now;
+                if history.holders.last() != Some(&holders) {
+                    history.holders.push(holders);
                 }
-                if is_last_look {
-                    return seen;
+                if is_last_poll {
+                    return history;
                 }
                 thread::sleep(interval);
             }
         });
-        Watch { stop, thread: Some(thread) }
+        ObserverThread { stop, thread: Some(thread) }
     }
 
-    fn finish(mut self) -> Sightings {
+    fn finish(mut self) -> HolderHistory {
         self.stop.store(true, Ordering::SeqCst);
         let thread = self.thread.take().expect("finish is called once, it takes self");
         thread.join().expect("observers do not panic")
     }
 }
 
-impl Drop for Watch {
+impl Drop for ObserverThread {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
     }
@@ -110,8 +110,8 @@ impl Drop for Watch {
 fn holds_address(pid: i32, line: &str) -> bool {
     let table = fs::read_to_string(format!("/proc/{pid}/net/fib_trie")).unwrap_or_default();
     let mut lines = table.lines().map(str::trim);
-    while let Some(found) = lines.next() {
-        if found == line && lines.next().is_some_and(|kind| kind.starts_with("/32 host LOCAL")) {
+    while let Some(table_line) = lines.next() {
+        if table_line == line && lines.next().is_some_and(|kind| kind.starts_with("/32 host LOCAL")) {
             return true;
         }
     }
@@ -119,13 +119,13 @@ fn holds_address(pid: i32, line: &str) -> bool {
 }
 
 fn nodes_working_in(folder: &Path, program: &str) -> BTreeSet<String> {
-    let Ok(wanted) = fs::metadata(folder).map(|meta| (meta.dev(), meta.ino())) else {
+    let Ok(folder_id) = fs::metadata(folder).map(|meta| (meta.dev(), meta.ino())) else {
         return BTreeSet::new();
     };
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter(|entry| entry.file_name().as_encoded_bytes()[0].is_ascii_digit());
     pids.filter(|pid| fs::read_to_string(pid.path().join("comm")).is_ok_and(|comm| comm.trim() == program))
-        .filter(|pid| fs::metadata(pid.path().join("cwd")).is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == wanted))
+        .filter(|pid| fs::metadata(pid.path().join("cwd")).is_ok_and(|cwd| (cwd.dev(), cwd.ino()) == folder_id))
         .filter_map(|pid| Some(fs::read_link(pid.path().join("ns/pid")).ok()?.to_string_lossy().into_owned()))
         .collect()
 }

@@ -12,13 +12,13 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::World;
+use super::LabState;
 
 /// How often listeners and hanging requests check whether the lab is closing.
-const CLOSING_POLL: Duration = Duration::from_millis(5);
+const CLOSING_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The delay of a late PDU: longer than even a patient fence agent waits.
-const LATE: Duration = Duration::from_secs(7);
+const LATE_RESPONSE_DELAY: Duration = Duration::from_secs(7);
 
 /// How a PDU behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,17 +32,17 @@ pub enum PduMode {
     Lies,
     /// Does nothing, but confirms the request. Reports the true state.
     Sticks,
-    /// Executes each request, but only [`LATE`] after it arrives.
+    /// Executes each request, but only [`LATE_RESPONSE_DELAY`] after it arrives.
     Late,
 }
 
 /// How the two PDUs supply a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Feeds {
+pub enum PowerWiring {
     /// Each PDU can switch the machine off alone, like two BMCs.
-    EitherCuts,
+    EitherPduCutsPower,
     /// The machine has two power supplies, one at each PDU. It runs while any outlet is on.
-    BothNeeded,
+    BothPdusCutPower,
 }
 
 pub struct Pdu {
@@ -55,7 +55,7 @@ struct PduState {
     /// For each outlet, whether it is on.
     outlets: BTreeMap<String, bool>,
     /// For each outlet, the state that a lying PDU reports.
-    claimed: BTreeMap<String, bool>,
+    reported_states: BTreeMap<String, bool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,13 +69,13 @@ enum Request {
 impl Pdu {
     pub fn new(name: &'static str, nodes: &[String]) -> Pdu {
         let outlets = nodes.iter().map(|node| (node.clone(), false)).collect();
-        Pdu { name, state: Mutex::new(PduState { mode: PduMode::Works, outlets, claimed: BTreeMap::new() }) }
+        Pdu { name, state: Mutex::new(PduState { mode: PduMode::Works, outlets, reported_states: BTreeMap::new() }) }
     }
 
     pub fn set_mode(&self, mode: PduMode) {
         let mut state = self.state();
         state.mode = mode;
-        state.claimed.clear();
+        state.reported_states.clear();
     }
 
     pub fn set_outlet(&self, node: &str, on: bool) {
@@ -96,68 +96,68 @@ impl Pdu {
 }
 
 /// Opens the sockets of both PDUs and serves them until the lab closes.
-pub fn serve(world: &Arc<World>) {
-    for index in 0..world.pdus.len() {
-        let path = world.dir.join("shared").join(format!("{}.sock", world.pdus[index].name));
-        listen(world, &path, move |world, stream| answer(world, &world.pdus[index], stream));
+pub fn serve(lab_state: &Arc<LabState>) {
+    for index in 0..lab_state.pdus.len() {
+        let path = lab_state.dir.join("shared").join(format!("{}.sock", lab_state.pdus[index].name));
+        listen(lab_state, &path, move |lab_state, stream| serve_connection(lab_state, &lab_state.pdus[index], stream));
     }
 }
 
 /// Accepts connections on `path` until the lab closes. Each connection has its own thread.
 pub fn listen(
-    world: &Arc<World>,
+    lab_state: &Arc<LabState>,
     path: &std::path::Path,
-    handle: impl Fn(&World, UnixStream) + Clone + Send + 'static,
+    handle: impl Fn(&LabState, UnixStream) + Clone + Send + 'static,
 ) {
     let listener =
         UnixListener::bind(path).unwrap_or_else(|error| panic!("failed to bind {}: {error}", path.display()));
     listener.set_nonblocking(true).expect("a socket can be non-blocking");
-    let world = Arc::clone(world);
+    let lab_state = Arc::clone(lab_state);
     thread::spawn(move || {
-        while !world.is_closing() {
+        while !lab_state.is_closing() {
             match listener.accept() {
                 Ok((stream, _)) => {
-                    let (world, handle) = (Arc::clone(&world), handle.clone());
-                    thread::spawn(move || handle(&world, stream));
+                    let (lab_state, handle) = (Arc::clone(&lab_state), handle.clone());
+                    thread::spawn(move || handle(&lab_state, stream));
                 }
-                Err(_) => thread::sleep(CLOSING_POLL),
+                Err(_) => thread::sleep(CLOSING_POLL_INTERVAL),
             }
         }
     });
 }
 
-fn answer(world: &World, pdu: &Pdu, mut stream: UnixStream) {
+fn serve_connection(lab_state: &LabState, pdu: &Pdu, mut stream: UnixStream) {
     let mut line = String::new();
     if stream.set_nonblocking(false).is_err() || BufReader::new(&stream).read_line(&mut line).is_err() {
         return;
     }
-    world.note(&format!("{} asked: {}", pdu.name, line.trim()));
+    lab_state.note(&format!("{} asked: {}", pdu.name, line.trim()));
     if pdu.mode() == PduMode::Hangs {
-        while pdu.mode() == PduMode::Hangs && !world.is_closing() {
-            thread::sleep(CLOSING_POLL);
+        while pdu.mode() == PduMode::Hangs && !lab_state.is_closing() {
+            thread::sleep(CLOSING_POLL_INTERVAL);
         }
         return;
     }
-    let asked = Instant::now();
-    while pdu.mode() == PduMode::Late && asked.elapsed() < LATE && !world.is_closing() {
-        thread::sleep(CLOSING_POLL);
+    let received_at = Instant::now();
+    while pdu.mode() == PduMode::Late && received_at.elapsed() < LATE_RESPONSE_DELAY && !lab_state.is_closing() {
+        thread::sleep(CLOSING_POLL_INTERVAL);
     }
-    let text = decide(world, pdu, line.trim()).unwrap_or_else(|error| format!("error: {error}"));
-    world.note(&format!("{} answered: {text}", pdu.name));
+    let text = execute_request(lab_state, pdu, line.trim()).unwrap_or_else(|error| format!("error: {error}"));
+    lab_state.note(&format!("{} answered: {text}", pdu.name));
     // Ignore a failed write: the client may have given up, but the power was switched.
     let _ = writeln!(stream, "{text}");
 }
 
-fn decide(world: &World, pdu: &Pdu, line: &str) -> Result<String, String> {
+fn execute_request(lab_state: &LabState, pdu: &Pdu, line: &str) -> Result<String, String> {
     let mode = pdu.mode();
     if mode == PduMode::Fails {
         return Err("outlet controller does not respond".into());
     }
     let (action, plug) = line.split_once(' ').ok_or("expected `ACTION PLUG`")?;
     if action == "list" {
-        return Ok(world.machines.keys().cloned().collect::<Vec<_>>().join(" "));
+        return Ok(lab_state.machines.keys().cloned().collect::<Vec<_>>().join(" "));
     }
-    if !world.machines.contains_key(plug) {
+    if !lab_state.machines.contains_key(plug) {
         return Err(format!("no outlet `{plug}`"));
     }
     let request = match action {
@@ -167,55 +167,55 @@ fn decide(world: &World, pdu: &Pdu, line: &str) -> Result<String, String> {
         "status" => Request::Status,
         other => return Err(format!("unknown action `{other}`")),
     };
-    let on_off = |on: bool| Ok(if on { "on" } else { "off" }.to_owned());
+    let power_state_text = |on: bool| Ok(if on { "on" } else { "off" }.to_owned());
     match (mode, request) {
         (PduMode::Lies, Request::Status) => {
-            let claimed = pdu.state().claimed.get(plug).copied();
-            on_off(claimed.unwrap_or_else(|| true_state(world, pdu, plug)))
+            let reported_state = pdu.state().reported_states.get(plug).copied();
+            power_state_text(reported_state.unwrap_or_else(|| is_actually_on(lab_state, pdu, plug)))
         }
-        (_, Request::Status) => on_off(true_state(world, pdu, plug)),
+        (_, Request::Status) => power_state_text(is_actually_on(lab_state, pdu, plug)),
         (PduMode::Lies, Request::On | Request::Off | Request::Reboot) => {
-            pdu.state().claimed.insert(plug.to_owned(), request != Request::Off);
+            pdu.state().reported_states.insert(plug.to_owned(), request != Request::Off);
             Ok("ok".into())
         }
         (PduMode::Sticks, Request::On | Request::Off | Request::Reboot) => Ok("ok".into()),
         (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late, Request::On) => {
-            switch(world, pdu, plug, &[true])
+            switch_outlet(lab_state, pdu, plug, &[true])
         }
         (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late, Request::Off) => {
-            switch(world, pdu, plug, &[false])
+            switch_outlet(lab_state, pdu, plug, &[false])
         }
         (PduMode::Works | PduMode::Fails | PduMode::Hangs | PduMode::Late, Request::Reboot) => {
-            switch(world, pdu, plug, &[false, true])
+            switch_outlet(lab_state, pdu, plug, &[false, true])
         }
     }
 }
 
-fn true_state(world: &World, pdu: &Pdu, plug: &str) -> bool {
-    match *world.feeds.lock().expect("no holder panics") {
-        Feeds::EitherCuts => world.node(plug).is_on(),
-        Feeds::BothNeeded => pdu.is_outlet_on(plug),
+fn is_actually_on(lab_state: &LabState, pdu: &Pdu, plug: &str) -> bool {
+    match *lab_state.power_wiring.lock().expect("no holder panics") {
+        PowerWiring::EitherPduCutsPower => lab_state.node(plug).is_on(),
+        PowerWiring::BothPdusCutPower => pdu.is_outlet_on(plug),
     }
 }
 
-fn switch(world: &World, pdu: &Pdu, plug: &str, states: &[bool]) -> Result<String, String> {
-    let node = world.node(plug);
+fn switch_outlet(lab_state: &LabState, pdu: &Pdu, plug: &str, states: &[bool]) -> Result<String, String> {
+    let node = lab_state.node(plug);
     for on in states.iter().copied() {
-        if world.is_closing() {
+        if lab_state.is_closing() {
             return Err("the lab is closing".into());
         }
-        let feeds = *world.feeds.lock().expect("no holder panics");
-        let powered = match feeds {
-            Feeds::EitherCuts => {
-                world.pdus.iter().for_each(|pdu| pdu.set_outlet(plug, on));
+        let power_wiring = *lab_state.power_wiring.lock().expect("no holder panics");
+        let is_powered = match power_wiring {
+            PowerWiring::EitherPduCutsPower => {
+                lab_state.pdus.iter().for_each(|pdu| pdu.set_outlet(plug, on));
                 on
             }
-            Feeds::BothNeeded => {
+            PowerWiring::BothPdusCutPower => {
                 pdu.set_outlet(plug, on);
-                world.pdus.iter().any(|pdu| pdu.is_outlet_on(plug))
+                lab_state.pdus.iter().any(|pdu| pdu.is_outlet_on(plug))
             }
         };
-        if powered {
+        if is_powered {
             node.power_on();
         } else {
             node.power_off();

@@ -22,7 +22,7 @@ use super::switch::enter;
 
 /// The time between two connections, and so the precision of the gap. The figures of other cluster managers were
 /// measured with the same interval.
-const INTERVAL: Duration = Duration::from_millis(5);
+const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
 /// A connection without an answer after this time has failed. It is much shorter than the second after which TCP
 /// repeats its first packet.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -38,10 +38,10 @@ pub enum ProbeKind {
 /// The result of one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConnectionResult {
-    pub sent: Instant,
-    pub done: Instant,
+    pub opened_at: Instant,
+    pub finished_at: Instant,
     /// The name of the node that answered; `None` without an answer.
-    pub who: Option<String>,
+    pub responder: Option<String>,
 }
 
 /// A running prober.
@@ -55,7 +55,7 @@ pub struct Probe {
 #[derive(Debug)]
 pub struct ProbeReport {
     pub answers: Vec<ConnectionResult>,
-    pub ended: Instant,
+    pub ended_at: Instant,
 }
 
 impl Probe {
@@ -68,27 +68,27 @@ impl Probe {
         let address: SocketAddr = address.parse().expect("the address of a probe is IP:PORT");
         let stop = Arc::new(AtomicBool::new(false));
         let latest = Arc::new(std::sync::Mutex::new(None));
-        let (stopped, newest) = (Arc::clone(&stop), Arc::clone(&latest));
+        let (stopped, latest_of_thread) = (Arc::clone(&stop), Arc::clone(&latest));
         let thread = thread::spawn(move || {
             if let Some(netns) = netns {
                 enter(&netns);
             }
-            ask_until(&stopped, &newest, address, kind)
+            probe_until_stopped(&stopped, &latest_of_thread, address, kind)
         });
         Probe { stop, thread: Some(thread), latest }
     }
 
     /// The name in the newest answer, if its connection was opened after `moment`.
-    pub fn who_after(&self, moment: Instant) -> Option<String> {
+    pub fn responder_after(&self, moment: Instant) -> Option<String> {
         let latest = self.latest.lock().expect("no holder panics");
-        latest.as_ref().filter(|answer| answer.sent >= moment)?.who.clone()
+        latest.as_ref().filter(|answer| answer.opened_at >= moment)?.responder.clone()
     }
 
     /// Stops the prober and returns its results.
     pub fn finish(mut self) -> ProbeReport {
         self.stop.store(true, Ordering::SeqCst);
         let thread = self.thread.take().expect("finish is called once, it takes self");
-        ProbeReport { answers: thread.join().expect("the prober does not panic"), ended: Instant::now() }
+        ProbeReport { answers: thread.join().expect("the prober does not panic"), ended_at: Instant::now() }
     }
 }
 
@@ -101,10 +101,10 @@ impl Drop for Probe {
 impl ProbeReport {
     /// The longest time between two answers, or from the last answer to the end if that is longer. Zero without any
     /// answer.
-    pub fn gap(&self) -> Duration {
-        let mut times: Vec<Instant> = self.good().map(|answer| answer.done).collect();
+    pub fn longest_gap(&self) -> Duration {
+        let mut times: Vec<Instant> = self.answered_connections().map(|answer| answer.finished_at).collect();
         times.sort();
-        times.extend(times.last().is_some().then_some(self.ended));
+        times.extend(times.last().is_some().then_some(self.ended_at));
         times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
     }
 
@@ -113,22 +113,25 @@ impl ProbeReport {
         self.answered_after(moment, |_| true)
     }
 
-    /// Like `served_after`, but only counts answers whose name fits `by`.
-    pub fn answered_after(&self, moment: Instant, by: impl Fn(&str) -> bool) -> Option<Duration> {
-        let fits = |answer: &&ConnectionResult| answer.sent >= moment && answer.who.as_deref().is_some_and(&by);
-        self.good().filter(fits).map(|answer| answer.done - moment).min()
+    /// Like `served_after`, but only counts answers whose name satisfies `is_expected_responder`.
+    pub fn answered_after(&self, moment: Instant, is_expected_responder: impl Fn(&str) -> bool) -> Option<Duration> {
+        let is_match = |answer: &&ConnectionResult| {
+            answer.opened_at >= moment && answer.responder.as_deref().is_some_and(&is_expected_responder)
+        };
+        self.answered_connections().filter(is_match).map(|answer| answer.finished_at - moment).min()
     }
 
     /// The names in the answers, in order and without repetitions.
-    pub fn who(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.good().filter_map(|answer| answer.who.clone()).collect();
+    pub fn responders(&self) -> Vec<String> {
+        let mut names: Vec<String> =
+            self.answered_connections().filter_map(|answer| answer.responder.clone()).collect();
         names.dedup();
         names
     }
 
     /// How many connections got an answer.
     pub fn answered(&self) -> usize {
-        self.good().count()
+        self.answered_connections().count()
     }
 
     /// How many connections got no answer.
@@ -136,8 +139,8 @@ impl ProbeReport {
         self.answers.len() - self.answered()
     }
 
-    fn good(&self) -> impl Iterator<Item = &ConnectionResult> {
-        self.answers.iter().filter(|answer| answer.who.is_some())
+    fn answered_connections(&self) -> impl Iterator<Item = &ConnectionResult> {
+        self.answers.iter().filter(|answer| answer.responder.is_some())
     }
 }
 
@@ -158,43 +161,43 @@ pub fn http_get(address: &str, timeout: Duration) -> Result<String, String> {
     Ok(body.trim_end().to_owned())
 }
 
-struct Open {
+struct OpenConnection {
     socket: Socket,
-    sent: Instant,
-    connected: bool,
+    opened_at: Instant,
+    is_connected: bool,
 }
 
-fn ask_until(
+fn probe_until_stopped(
     stop: &AtomicBool,
     latest: &std::sync::Mutex<Option<ConnectionResult>>,
     address: SocketAddr,
     kind: ProbeKind,
 ) -> Vec<ConnectionResult> {
     let mut answers = Vec::new();
-    let mut open: Vec<Open> = Vec::new();
-    let mut next = Instant::now();
+    let mut open: Vec<OpenConnection> = Vec::new();
+    let mut next_connect_at = Instant::now();
     while !stop.load(Ordering::SeqCst) {
         let now = Instant::now();
-        if now >= next {
-            next += INTERVAL;
+        if now >= next_connect_at {
+            next_connect_at += CONNECT_INTERVAL;
             match connect(address) {
-                Ok(socket) => open.push(Open { socket, sent: now, connected: false }),
-                Err(_) => answers.push(ConnectionResult { sent: now, done: now, who: None }),
+                Ok(socket) => open.push(OpenConnection { socket, opened_at: now, is_connected: false }),
+                Err(_) => answers.push(ConnectionResult { opened_at: now, finished_at: now, responder: None }),
             }
         }
-        wait_for_any(&open, next.saturating_duration_since(Instant::now()));
+        wait_for_any(&open, next_connect_at.saturating_duration_since(Instant::now()));
         let mut still_open = Vec::with_capacity(open.len());
-        for mut one in open {
-            let who = match advance(&mut one, kind) {
-                Step::Waiting if one.sent.elapsed() < ANSWER_TIMEOUT => {
-                    still_open.push(one);
+        for mut connection in open {
+            let responder = match advance(&mut connection, kind) {
+                ConnectionProgress::Waiting if connection.opened_at.elapsed() < ANSWER_TIMEOUT => {
+                    still_open.push(connection);
                     continue;
                 }
-                Step::Waiting | Step::Failed => None,
-                Step::Answered(who) => Some(who),
+                ConnectionProgress::Waiting | ConnectionProgress::Failed => None,
+                ConnectionProgress::Answered(responder) => Some(responder),
             };
-            let answer = ConnectionResult { sent: one.sent, done: Instant::now(), who };
-            if answer.who.is_some() {
+            let answer = ConnectionResult { opened_at: connection.opened_at, finished_at: Instant::now(), responder };
+            if answer.responder.is_some() {
                 *latest.lock().expect("no holder panics") = Some(answer.clone());
             }
             answers.push(answer);
@@ -215,12 +218,12 @@ fn connect(address: SocketAddr) -> std::io::Result<Socket> {
     }
 }
 
-fn wait_for_any(open: &[Open], limit: Duration) {
+fn wait_for_any(open: &[OpenConnection], limit: Duration) {
     let mut fds: Vec<PollFd> = open
         .iter()
-        .map(|one| {
-            let flags = if one.connected { PollFlags::POLLIN } else { PollFlags::POLLOUT };
-            PollFd::new(one.socket.as_fd(), flags)
+        .map(|connection| {
+            let flags = if connection.is_connected { PollFlags::POLLIN } else { PollFlags::POLLOUT };
+            PollFd::new(connection.socket.as_fd(), flags)
         })
         .collect();
     let millis = u16::try_from(limit.as_millis()).unwrap_or(1).max(1);
@@ -228,35 +231,35 @@ fn wait_for_any(open: &[Open], limit: Duration) {
     let _ = poll(&mut fds, PollTimeout::from(millis));
 }
 
-enum Step {
+enum ConnectionProgress {
     Waiting,
     Failed,
     Answered(String),
 }
 
 /// Continues a connection as far as possible without waiting.
-fn advance(one: &mut Open, kind: ProbeKind) -> Step {
-    if !one.connected {
-        if !matches!(one.socket.take_error(), Ok(None)) {
-            return Step::Failed;
+fn advance(connection: &mut OpenConnection, kind: ProbeKind) -> ConnectionProgress {
+    if !connection.is_connected {
+        if !matches!(connection.socket.take_error(), Ok(None)) {
+            return ConnectionProgress::Failed;
         }
-        if one.socket.peer_addr().is_err() {
-            return Step::Waiting;
+        if connection.socket.peer_addr().is_err() {
+            return ConnectionProgress::Waiting;
         }
-        one.connected = true;
-        if kind == ProbeKind::Http && one.socket.send(b"GET / HTTP/1.0\r\n\r\n").is_err() {
-            return Step::Failed;
+        connection.is_connected = true;
+        if kind == ProbeKind::Http && connection.socket.send(b"GET / HTTP/1.0\r\n\r\n").is_err() {
+            return ConnectionProgress::Failed;
         }
     }
     let mut buffer = [MaybeUninit::<u8>::uninit(); 4096];
-    match one.socket.recv(&mut buffer) {
-        Ok(0) => Step::Failed,
-        Ok(length) => Step::Answered(match kind {
+    match connection.socket.recv(&mut buffer) {
+        Ok(0) => ConnectionProgress::Failed,
+        Ok(length) => ConnectionProgress::Answered(match kind {
             ProbeKind::Greeting => "greeting".to_owned(),
             ProbeKind::Http => last_line(&buffer[..length]),
         }),
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => Step::Waiting,
-        Err(_) => Step::Failed,
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => ConnectionProgress::Waiting,
+        Err(_) => ConnectionProgress::Failed,
     }
 }
 

@@ -17,61 +17,61 @@ use std::time::{Duration, Instant};
 use super::switch::enter;
 
 /// Enough connections that the server commits several rows together, and few enough for two cores.
-const CONNECTIONS: usize = 4;
+const CONNECTION_COUNT: usize = 4;
 /// The time limit for connecting: shorter than the second after which TCP repeats its first packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The time limit for an answer: much longer than the slowest commit seen, so only a dead server exceeds it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two attempts to connect.
-const RETRY: Duration = Duration::from_millis(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 /// The largest packet accepted. Greetings, OK packets and errors are much smaller.
-const PACKET_LIMIT: usize = 64 * 1024;
+const MAX_PACKET_BYTES: usize = 64 * 1024;
 
 /// `CLIENT_PROTOCOL_41 | CLIENT_TRANSACTIONS | CLIENT_SECURE_CONNECTION`.
 const CAPABILITIES: u32 = 0x0200 | 0x2000 | 0x8000;
 const COM_QUERY: u8 = 3;
 
 /// A running client.
-pub struct Rows {
-    shared: Arc<Shared>,
+pub struct RowInserter {
+    shared: Arc<InserterState>,
     threads: Vec<JoinHandle<()>>,
 }
 
-struct Shared {
+struct InserterState {
     stop: AtomicBool,
-    next: AtomicU64,
-    acknowledged: Mutex<Acknowledged>,
+    next_id: AtomicU64,
+    acknowledged: Mutex<AcknowledgedRows>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Acknowledged {
+pub struct AcknowledgedRows {
     pub rows: BTreeSet<u64>,
     /// The times of the acknowledgements, in order.
-    pub at: Vec<Instant>,
+    pub times: Vec<Instant>,
 }
 
-impl Rows {
+impl RowInserter {
     /// Starts to insert rows with increasing `id`s into `table`, as `user`, who has no password.
-    pub(super) fn start(netns: PathBuf, address: &str, user: &'static str, table: &'static str) -> Rows {
+    pub(super) fn start(netns: PathBuf, address: &str, user: &'static str, table: &'static str) -> RowInserter {
         let address: SocketAddr = address.parse().expect("the address of a database is IP:PORT");
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(InserterState {
             stop: AtomicBool::new(false),
-            next: AtomicU64::new(1),
-            acknowledged: Mutex::new(Acknowledged::default()),
+            next_id: AtomicU64::new(1),
+            acknowledged: Mutex::new(AcknowledgedRows::default()),
         });
-        let one = |_| {
+        let spawn_inserter = |_| {
             let (shared, netns) = (Arc::clone(&shared), netns.clone());
             thread::spawn(move || {
                 enter(&netns);
                 while !shared.stop.load(Ordering::SeqCst) {
                     // Ignore an error and connect again: the test is about lost connections.
                     let _ = insert(&shared, address, user, table);
-                    thread::sleep(RETRY);
+                    thread::sleep(RECONNECT_DELAY);
                 }
             })
         };
-        let threads = (0..CONNECTIONS).map(one).collect();
-        Rows { shared, threads }
+        let threads = (0..CONNECTION_COUNT).map(spawn_inserter).collect();
+        RowInserter { shared, threads }
     }
 
     /// How many rows were acknowledged so far.
@@ -83,19 +83,19 @@ impl Rows {
     /// the first one.
     pub fn gap_since(&self, moment: Instant) -> Duration {
         let acknowledged = self.shared.acknowledged.lock().expect("no holder panics");
-        let first = acknowledged.at.partition_point(|at| *at < moment);
-        let times = &acknowledged.at[first.saturating_sub(1)..];
+        let first_index = acknowledged.times.partition_point(|time| *time < moment);
+        let times = &acknowledged.times[first_index.saturating_sub(1)..];
         times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
     }
 
     /// Whether rows were acknowledged in the last 100 ms.
-    pub fn flows(&self) -> bool {
+    pub fn is_inserting(&self) -> bool {
         let acknowledged = self.shared.acknowledged.lock().expect("no holder panics");
-        acknowledged.at.last().is_some_and(|at| at.elapsed() < Duration::from_millis(100))
+        acknowledged.times.last().is_some_and(|time| time.elapsed() < Duration::from_millis(100))
     }
 
     /// Stops the client and returns the acknowledged rows.
-    pub fn finish(self) -> Acknowledged {
+    pub fn finish(self) -> AcknowledgedRows {
         self.shared.stop.store(true, Ordering::SeqCst);
         self.threads.into_iter().for_each(|thread| thread.join().expect("clients do not panic"));
         self.shared.acknowledged.lock().expect("no holder panics").clone()
@@ -103,27 +103,27 @@ impl Rows {
 }
 
 /// Connects, and inserts rows until the connection is lost or the client must stop.
-fn insert(shared: &Shared, address: SocketAddr, user: &str, table: &str) -> Result<()> {
+fn insert(shared: &InserterState, address: SocketAddr, user: &str, table: &str) -> Result<()> {
     let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
     stream.set_nodelay(true)?;
     log_in(&mut stream, user)?;
     while !shared.stop.load(Ordering::SeqCst) {
-        let id = shared.next.fetch_add(1, Ordering::SeqCst);
+        let id = shared.next_id.fetch_add(1, Ordering::SeqCst);
         let mut query = vec![COM_QUERY];
         query.extend_from_slice(format!("INSERT INTO {table} (id) VALUES ({id})").as_bytes());
         send(&mut stream, 0, &query)?;
         expect_ok(&mut stream)?;
         let mut acknowledged = shared.acknowledged.lock().expect("no holder panics");
         acknowledged.rows.insert(id);
-        acknowledged.at.push(Instant::now());
+        acknowledged.times.push(Instant::now());
     }
     Ok(())
 }
 
 fn log_in(stream: &mut TcpStream, user: &str) -> Result<()> {
-    let (number, greeting) = receive(stream)?;
+    let (sequence_number, greeting) = receive(stream)?;
     if greeting.first() != Some(&10) {
         return Err(Error::new(ErrorKind::InvalidData, "no greeting"));
     }
@@ -135,7 +135,7 @@ fn log_in(stream: &mut TcpStream, user: &str) -> Result<()> {
     answer.extend_from_slice(user.as_bytes());
     // The end of the user name, and an empty password.
     answer.extend_from_slice(&[0, 0]);
-    send(stream, number.wrapping_add(1), &answer)?;
+    send(stream, sequence_number.wrapping_add(1), &answer)?;
     expect_ok(stream)
 }
 
@@ -147,9 +147,9 @@ fn expect_ok(stream: &mut TcpStream) -> Result<()> {
     }
 }
 
-fn send(stream: &mut TcpStream, number: u8, payload: &[u8]) -> Result<()> {
+fn send(stream: &mut TcpStream, sequence_number: u8, payload: &[u8]) -> Result<()> {
     let length = u32::try_from(payload.len()).expect("a query is short").to_le_bytes();
-    let mut packet = vec![length[0], length[1], length[2], number];
+    let mut packet = vec![length[0], length[1], length[2], sequence_number];
     packet.extend_from_slice(payload);
     stream.write_all(&packet)
 }
@@ -158,7 +158,7 @@ fn receive(stream: &mut TcpStream) -> Result<(u8, Vec<u8>)> {
     let mut header = [0; 4];
     stream.read_exact(&mut header)?;
     let length = u32::from_le_bytes([header[0], header[1], header[2], 0]) as usize;
-    if length > PACKET_LIMIT {
+    if length > MAX_PACKET_BYTES {
         return Err(Error::new(ErrorKind::InvalidData, "a packet is too long"));
     }
     let mut payload = vec![0; length];

@@ -15,7 +15,7 @@ use nix::sched::{CloneFlags, setns};
 use super::relay::Relay;
 
 /// The client's address on the first network.
-pub const CLIENT: &str = "10.77.0.200";
+pub const CLIENT_ADDRESS: &str = "10.77.0.200";
 
 /// One of the two networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum Cable {
 }
 
 impl Cable {
-    fn word(self) -> &'static str {
+    fn link_state(self) -> &'static str {
         match self {
             Cable::Plugged => "up",
             Cable::Pulled => "down",
@@ -53,7 +53,7 @@ impl Cable {
 
 /// Describes the frames that the switch drops.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Loss {
+pub struct PacketLoss {
     /// The sender; `None`: every host. At least one of `from` and `to` is set.
     pub from: Option<String>,
     pub to: Option<String>,
@@ -75,7 +75,7 @@ impl Switch {
     pub fn new(lab_name: &str) -> Switch {
         let switch = Switch { netns: format!("{lab_name}-sw"), client: format!("{lab_name}-cl") };
         for netns in [&switch.netns, &switch.client] {
-            feed(Command::new("ip").args(["netns", "add", netns]), "");
+            run_with_input(Command::new("ip").args(["netns", "add", netns]), "");
         }
         let client = &switch.client;
         let mut setup = String::new();
@@ -86,7 +86,7 @@ impl Switch {
             );
         }
         switch.ip(&setup);
-        feed(
+        run_with_input(
             Command::new("ip").args(["-n", client, "-batch", "-"]),
             "link set lo up\nlink set eth0 up\nlink set eth1 up\n\
              addr add 10.77.0.200/24 dev eth0\naddr add 10.78.0.200/24 dev eth1\n",
@@ -103,7 +103,7 @@ impl Switch {
             batch += &format!(
                 "link add {name}e{n} type veth peer name eth{n} address 02:77:00:00:0{n}:0{index} netns {pid}\n\
                  link set {name}e{n} master br{n} {}\n",
-                cable.word()
+                cable.link_state()
             );
         }
         self.ip(&batch);
@@ -126,7 +126,7 @@ impl Switch {
     }
 
     pub fn set_cable(&self, name: &str, link: Link, cable: Cable) {
-        self.ip(&format!("link set {name}e{} {}\n", link.number(), cable.word()));
+        self.ip(&format!("link set {name}e{} {}\n", link.number(), cable.link_state()));
     }
 
     pub fn cut(&self, a: &str, b: &str, links: &[Link]) {
@@ -144,23 +144,23 @@ impl Switch {
     }
 
     /// Replaces all cuts and losses with these, in one step.
-    pub fn set_losses(&self, losses: &[Loss]) {
+    pub fn set_losses(&self, losses: &[PacketLoss]) {
         let mut rules = "flush chain bridge lab cuts\n".to_owned();
         for loss in losses {
             let links: &[Link] = loss.link.as_ref().map_or(&Link::BOTH, std::slice::from_ref);
             for n in links.iter().map(|link| link.number()) {
                 // While a relay is in the cable, the bridge port is `Xd0` instead of `Xe0`.
-                let side = |word: &str, host: &Option<String>| match host {
-                    Some(host) => format!(" {word} {{ \"{host}e{n}\", \"{host}d{n}\" }}"),
+                let port_filter = |keyword: &str, host: &Option<String>| match host {
+                    Some(host) => format!(" {keyword} {{ \"{host}e{n}\", \"{host}d{n}\" }}"),
                     None => String::new(),
                 };
-                let chance = match loss.percent {
+                let probability_filter = match loss.percent {
                     100.. => String::new(),
                     percent => format!(" numgen random mod 100 < {percent}"),
                 };
-                let (from, to) = (side("iifname", &loss.from), side("oifname", &loss.to));
-                let what = if loss.only_tcp { " ip protocol tcp" } else { "" };
-                rules += &format!("add rule bridge lab cuts{from}{to}{what}{chance} drop\n");
+                let (from, to) = (port_filter("iifname", &loss.from), port_filter("oifname", &loss.to));
+                let protocol_filter = if loss.only_tcp { " ip protocol tcp" } else { "" };
+                rules += &format!("add rule bridge lab cuts{from}{to}{protocol_filter}{probability_filter} drop\n");
             }
         }
         self.nft(&rules);
@@ -203,11 +203,14 @@ impl Switch {
     }
 
     fn ip(&self, batch: &str) {
-        feed(Command::new("ip").args(["-n", &self.netns, "-batch", "-"]), batch);
+        run_with_input(Command::new("ip").args(["-n", &self.netns, "-batch", "-"]), batch);
     }
 
     fn nft(&self, rules: &str) {
-        feed(Command::new("nsenter").arg(format!("--net=/run/netns/{}", self.netns)).args(["nft", "-f", "-"]), rules);
+        run_with_input(
+            Command::new("nsenter").arg(format!("--net=/run/netns/{}", self.netns)).args(["nft", "-f", "-"]),
+            rules,
+        );
     }
 }
 
@@ -225,11 +228,11 @@ pub fn enter(netns: &std::path::Path) {
 }
 
 /// Runs `command` with `input` on stdin. Panics with its error output if it fails.
-fn feed(command: &mut Command, input: &str) {
+fn run_with_input(command: &mut Command, input: &str) {
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the tool exists");
     child.stdin.take().expect("piped above").write_all(input.as_bytes()).expect("the tool reads its stdin");
     let output = child.wait_with_output().expect("the tool is our child");
-    let words = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?} failed: {words}\n{input}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?} failed: {stderr}\n{input}");
 }

@@ -1,9 +1,9 @@
 //! Three "machines" without root: processes of one user, on addresses in 127.0.0.0/8.
 //!
 //! A machine consists of all processes whose home is its folder (see the script `machine`). The fence agent
-//! `fence_demo` kills them all, and starts them again as a new boot. Real are hafen, its log, git, TLS between the
-//! nodes, fencing by an agent, and the service. The machines, their network and their disks are not real, so a test in
-//! the lab (`lab`) proves more.
+//! `fence_demo` kills them all, and starts them again as a new boot. hafen, its log, git, TLS between the nodes,
+//! fencing by an agent, and the service are real. The machines, their network and their disks are not, so a test in the
+//! lab (`lab`) proves more.
 //!
 //! Invariant: at the end everything that was made is removed, even if the owner was killed (`janitor.sh` waits for
 //! that).
@@ -26,12 +26,12 @@ const SH_TIMEOUT: Duration = Duration::from_secs(30);
 /// hafen's usual port, and alternatives if another program uses it.
 const NODE_PORTS: std::ops::Range<u16> = 7443..7463;
 const WEB_PORTS: std::ops::Range<u16> = 8080..8100;
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
+const NODE_NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const WEB_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 100);
 /// A process reserves a node port and its web port by listening on the node port at this address.
 const RESERVATION_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 99);
 
-static MADE: AtomicU32 = AtomicU32::new(0);
+static INSTANCE_COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// The machines. Dropping this stops and removes everything.
 pub struct Rootless {
@@ -46,12 +46,13 @@ impl Rootless {
     /// Creates the machines' folders, and starts nothing. The error names what is missing on this host.
     pub fn new() -> Result<Self, String> {
         for tool in ["git", "perl", "setsid"] {
-            let found = ["/usr/bin", "/bin", "/usr/local/bin"].iter().any(|dir| Path::new(dir).join(tool).exists());
-            if !found {
+            let is_installed =
+                ["/usr/bin", "/bin", "/usr/local/bin"].iter().any(|dir| Path::new(dir).join(tool).exists());
+            if !is_installed {
                 return Err(format!("needs `{tool}`"));
             }
         }
-        let number = MADE.fetch_add(1, Ordering::SeqCst);
+        let number = INSTANCE_COUNT.fetch_add(1, Ordering::SeqCst);
         let (node_port, web_port, reservation) = reserve_ports().ok_or("no ports are free on 127.0.0.0/8")?;
         let binary = hafen_binary().ok_or("needs the program: `cargo build`")?;
         let root = std::env::temp_dir();
@@ -64,12 +65,14 @@ impl Rootless {
             .map_err(|error| format!("failed to run janitor.sh: {error}"))?;
         // Create the folder only after the janitor runs, so that it is removed in any case.
         fs::create_dir(&dir).map_err(|error| format!("failed to make {}: {error}", dir.display()))?;
-        let made = Self { dir, node_port, web_port, janitor, _reservation: reservation };
-        made.furnish(&binary).map_err(|error| format!("failed to fill {}: {error}", made.dir.display()))?;
-        Ok(made)
+        let machines = Self { dir, node_port, web_port, janitor, _reservation: reservation };
+        machines
+            .install_files(&binary)
+            .map_err(|error| format!("failed to fill {}: {error}", machines.dir.display()))?;
+        Ok(machines)
     }
 
-    fn furnish(&self, binary: &Path) -> std::io::Result<()> {
+    fn install_files(&self, binary: &Path) -> std::io::Result<()> {
         for folder in ["bin", "sbin", "ocf/resource.d/demo", "ocf/lib/heartbeat", "admin", "n1", "n2", "n3"] {
             fs::create_dir_all(self.dir.join(folder))?;
         }
@@ -83,7 +86,7 @@ impl Rootless {
     }
 
     pub fn nodes(&self) -> [&'static str; 3] {
-        NAMES
+        NODE_NAMES
     }
 
     pub fn address(&self, node: &str) -> String {
@@ -166,7 +169,7 @@ impl Rootless {
 impl Drop for Rootless {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for node in NAMES {
+            for node in NODE_NAMES {
                 eprintln!("--- {node}\n{}", self.log(node));
             }
         }
@@ -182,7 +185,7 @@ impl Drop for Rootless {
 fn reserve_ports() -> Option<(u16, u16, TcpListener)> {
     for (node_port, web_port) in NODE_PORTS.zip(WEB_PORTS) {
         let Ok(reservation) = TcpListener::bind((RESERVATION_ADDRESS, node_port)) else { continue };
-        let nodes_are_free = (1..=3).all(|last| is_free(Ipv4Addr::new(127, 0, 0, last), node_port));
+        let nodes_are_free = (1..=3).all(|last_octet| is_free(Ipv4Addr::new(127, 0, 0, last_octet), node_port));
         if nodes_are_free && is_free(WEB_ADDRESS, web_port) {
             return Some((node_port, web_port, reservation));
         }

@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use hafen_harness::lab::{Cable, Feeds, Lab, Link, PduMode, ProbeKind, services};
+use hafen_harness::lab::{Cable, Lab, Link, PduMode, PowerWiring, ProbeKind, services};
 
 const VIP: &str = "10.77.0.100";
 
 #[test]
 fn nodes_boot_and_see_each_other_on_both_networks() {
     let lab = Lab::new(3);
-    let begin = Instant::now();
+    let started_at = Instant::now();
     lab.node("n1").off();
-    let off = begin.elapsed();
-    let begin = Instant::now();
+    let power_off_time = started_at.elapsed();
+    let started_at = Instant::now();
     lab.node("n1").on();
-    let on = begin.elapsed();
-    eprintln!("power off {off:?}, on {on:?}");
-    assert!(on < Duration::from_secs(5), "a boot took {on:?}");
+    let power_on_time = started_at.elapsed();
+    eprintln!("power off {power_off_time:?}, on {power_on_time:?}");
+    assert!(power_on_time < Duration::from_secs(5), "a boot took {power_on_time:?}");
     assert_eq!(lab.node("n2").sh("hostname").ok(), "n2");
     for link in Link::BOTH {
         for peer in ["n2", "n3"] {
@@ -43,8 +43,8 @@ fn a_node_has_its_own_processes_files_devices_and_cgroup() {
     }
     node.sh("(sleep 0.01 &) ; sleep 0.1").ok();
     assert_eq!(node.sh("cat /proc/[0-9]*/stat | grep -c ') Z '").stdout, "0\n", "PID 1 does not reap orphans");
-    let timed_out = node.sh_for("echo begun; sleep 60", Duration::from_millis(200));
-    assert_eq!((timed_out.status, timed_out.stdout.as_str()), (None, "begun\n"));
+    let timed_out_output = node.sh_for("echo begun; sleep 60", Duration::from_millis(200));
+    assert_eq!((timed_out_output.status, timed_out_output.stdout.as_str()), (None, "begun\n"));
 }
 
 #[test]
@@ -76,28 +76,30 @@ fn a_power_cut_kills_everything_keeps_the_disk_and_changes_the_boot() {
 fn a_stack_starts_at_power_on_and_lives_and_dies_on_its_own() {
     let lab = Lab::new(1);
     let node = lab.node("n1");
-    node.set_stack("bash -c 'trap \"echo stopped; exit\" TERM; echo started on $(cat $HAFEN_BOOT_ID_FILE); while :; do sleep 0.01; done'");
+    node.set_daemon_command("bash -c 'trap \"echo stopped; exit\" TERM; echo started on $(cat $HAFEN_BOOT_ID_FILE); while :; do sleep 0.01; done'");
     assert_eq!(node.daemon_pid(), None);
     node.start_daemon();
     lab.wait_until(Duration::from_secs(5), "the stack logs", || node.logs().contains("started on"));
-    let first = node.daemon_pid().expect("runs");
+    let first_pid = node.daemon_pid().expect("runs");
     node.start_daemon();
-    assert_eq!(node.daemon_pid(), Some(first), "a second one was started");
+    assert_eq!(node.daemon_pid(), Some(first_pid), "a second one was started");
     node.stop_daemon();
     assert_eq!(node.daemon_pid(), None);
     assert!(node.logs().contains("stopped"));
 
     node.start_daemon();
-    let started = || node.logs().matches("started on").count();
-    lab.wait_until(Duration::from_secs(5), "the stack logs again", || started() == 2);
+    let start_count = || node.logs().matches("started on").count();
+    lab.wait_until(Duration::from_secs(5), "the stack logs again", || start_count() == 2);
     node.freeze();
-    let lines = node.logs().lines().count();
+    let line_count = node.logs().lines().count();
     let pid = node.daemon_pid().expect("a frozen process is there");
     kill(Pid::from_raw(pid), Signal::SIGTERM).expect("is there");
     std::thread::sleep(Duration::from_millis(100));
-    assert_eq!(node.logs().lines().count(), lines, "a frozen node did something");
+    assert_eq!(node.logs().lines().count(), line_count, "a frozen node did something");
     node.thaw();
-    lab.wait_until(Duration::from_secs(5), "the signal arrives after the thaw", || node.logs().lines().count() > lines);
+    lab.wait_until(Duration::from_secs(5), "the signal arrives after the thaw", || {
+        node.logs().lines().count() > line_count
+    });
     lab.wait_until(Duration::from_secs(5), "the stack ends", || node.daemon_pid().is_none());
 
     node.start_daemon();
@@ -113,24 +115,26 @@ fn a_stack_starts_at_power_on_and_lives_and_dies_on_its_own() {
 #[test]
 fn cables_and_cuts_separate_exactly_what_they_name() {
     let lab = Lab::new(3);
-    let at = |name: &str, link| lab.node(name).address(link);
+    let address_of = |name: &str, link| lab.node(name).address(link);
     lab.node("n1").set_cable(Link::Eth0, Cable::Pulled);
-    assert!(!reaches(&lab, "n2", &at("n1", Link::Eth0)));
-    assert!(reaches(&lab, "n2", &at("n1", Link::Eth1)));
+    assert!(!reaches(&lab, "n2", &address_of("n1", Link::Eth0)));
+    assert!(reaches(&lab, "n2", &address_of("n1", Link::Eth1)));
     lab.node("n1").plug_cables();
-    lab.wait_until(Duration::from_secs(5), "the cable works again", || reaches(&lab, "n2", &at("n1", Link::Eth0)));
+    lab.wait_until(Duration::from_secs(5), "the cable works again", || {
+        reaches(&lab, "n2", &address_of("n1", Link::Eth0))
+    });
 
     lab.cut("n1", "n2");
     for link in Link::BOTH {
-        assert!(!reaches(&lab, "n1", &at("n2", link)));
-        assert!(reaches(&lab, "n1", &at("n3", link)));
-        assert!(lab.client_sh(&format!("ping -c1 -W1 {}", at("n1", link))).success());
+        assert!(!reaches(&lab, "n1", &address_of("n2", link)));
+        assert!(reaches(&lab, "n1", &address_of("n3", link)));
+        assert!(lab.client_sh(&format!("ping -c1 -W1 {}", address_of("n1", link))).success());
     }
     lab.heal();
     lab.cut_link("n1", "client", Link::Eth0);
-    assert!(reaches(&lab, "n1", &at("n2", Link::Eth0)));
-    assert!(!lab.client_sh(&format!("ping -c1 -W1 {}", at("n1", Link::Eth0))).success());
-    assert!(lab.client_sh(&format!("ping -c1 -W1 {}", at("n1", Link::Eth1))).success());
+    assert!(reaches(&lab, "n1", &address_of("n2", Link::Eth0)));
+    assert!(!lab.client_sh(&format!("ping -c1 -W1 {}", address_of("n1", Link::Eth0))).success());
+    assert!(lab.client_sh(&format!("ping -c1 -W1 {}", address_of("n1", Link::Eth1))).success());
 }
 
 #[test]
@@ -141,9 +145,9 @@ fn the_fence_agent_switches_power_and_reports_it() {
     assert_eq!(n1.sh("echo action=list | fence_lab").ok(), "n1,\nn2,");
     assert_eq!(fence(&lab, "action=monitor"), Some(0));
     assert_eq!(fence(&lab, "action=status plug=n2"), Some(0));
-    let begin = Instant::now();
+    let started_at = Instant::now();
     assert_eq!(fence(&lab, "action=off plug=n2"), Some(0));
-    eprintln!("fence_lab off took {:?}", begin.elapsed());
+    eprintln!("fence_lab off took {:?}", started_at.elapsed());
     assert!(!n2.is_on());
     assert_eq!(fence(&lab, "action=status plug=n2"), Some(2));
     assert_eq!(fence(&lab, "action=on plug=n2 pdu=pdu-b"), Some(0));
@@ -164,8 +168,8 @@ fn a_pdu_fails_hangs_lies_and_sticks_when_told() {
     assert_eq!(fence(&lab, "action=off plug=n2"), Some(1));
     assert_eq!(fence(&lab, "action=status plug=n2"), Some(1));
     lab.set_pdu("pdu-a", PduMode::Hangs);
-    let hung = lab.node("n1").sh_for("printf 'action=off\\nplug=n2\\n' | fence_lab", Duration::from_millis(300));
-    assert_eq!(hung.status, None);
+    let hung_output = lab.node("n1").sh_for("printf 'action=off\\nplug=n2\\n' | fence_lab", Duration::from_millis(300));
+    assert_eq!(hung_output.status, None);
     lab.set_pdu("pdu-a", PduMode::Lies);
     assert_eq!(fence(&lab, "action=off plug=n2"), Some(0));
     assert_eq!(fence(&lab, "action=status plug=n2"), Some(2));
@@ -175,7 +179,7 @@ fn a_pdu_fails_hangs_lies_and_sticks_when_told() {
     assert!(n2.is_on(), "a PDU that does not work has switched");
     lab.set_pdu("pdu-a", PduMode::Works);
 
-    lab.set_feeds(Feeds::BothNeeded);
+    lab.set_power_wiring(PowerWiring::BothPdusCutPower);
     assert_eq!(fence(&lab, "action=off plug=n2"), Some(0));
     assert_eq!(fence(&lab, "action=status plug=n2"), Some(2));
     assert!(n2.is_on(), "one of two power supplies is enough");
@@ -191,21 +195,21 @@ fn the_prober_and_the_observer_measure_a_move_of_the_address() {
     lab.node("n2").sh(&format!("ip addr del {VIP}/24 dev eth0")).ok();
     lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).as_deref() == Ok("n1"));
     let probe = lab.probe("10.77.0.100:80", ProbeKind::Http);
-    let watch = lab.watch_vip(VIP);
+    let observer = lab.watch_vip(VIP);
     std::thread::sleep(Duration::from_millis(200));
     lab.node("n1").sh(&format!("ip addr del {VIP}/24 dev eth0; sleep 0.4")).ok();
-    let begin = Instant::now();
+    let started_at = Instant::now();
     take_address(&lab, "n2");
-    lab.wait_until(Duration::from_secs(5), "n2 answers", || probe.who_after(begin).as_deref() == Some("n2"));
+    lab.wait_until(Duration::from_secs(5), "n2 answers", || probe.responder_after(started_at).as_deref() == Some("n2"));
     lab.node("n1").sh(&format!("ip addr add {VIP}/24 dev eth0; sleep 0.3; ip addr del {VIP}/24 dev eth0")).ok();
-    let (report, seen) = (probe.finish(), watch.finish());
-    eprintln!("gap {:?}, overlap {:?}, {} answers", report.gap(), seen.overlap, report.answered());
-    assert!((400..1500).contains(&report.gap().as_millis()), "gap {:?}", report.gap());
-    assert_eq!(report.who()[..2], ["n1", "n2"]);
+    let (report, holder_history) = (probe.finish(), observer.finish());
+    eprintln!("gap {:?}, overlap {:?}, {} answers", report.longest_gap(), holder_history.overlap, report.answered());
+    assert!((400..1500).contains(&report.longest_gap().as_millis()), "gap {:?}", report.longest_gap());
+    assert_eq!(report.responders()[..2], ["n1", "n2"]);
     assert!(report.failed() > 0);
-    assert!((250..1500).contains(&seen.overlap.as_millis()), "overlap {:?}", seen.overlap);
-    let counts: Vec<usize> = seen.holders.iter().map(|holders| holders.len()).collect();
-    assert_eq!(counts, [1, 0, 1, 2, 1]);
+    assert!((250..1500).contains(&holder_history.overlap.as_millis()), "overlap {:?}", holder_history.overlap);
+    let holder_counts: Vec<usize> = holder_history.holders.iter().map(|holders| holders.len()).collect();
+    assert_eq!(holder_counts, [1, 0, 1, 2, 1]);
 }
 
 #[test]
@@ -213,37 +217,37 @@ fn a_database_on_shared_storage_starts_stops_and_is_seen_when_it_runs_twice() {
     let lab = Lab::new(2);
     let n1 = lab.node("n1");
     services::prepare_mariadb(&lab);
-    let watch = lab.watch_directory("mariadbd", "mysql");
+    let observer = lab.watch_directory("mariadbd", "mysql");
     let probe = lab.probe("10.77.0.11:3306", ProbeKind::Greeting);
-    let mysql = |action| {
-        let begin = Instant::now();
+    let run_mysql_agent = |action| {
+        let started_at = Instant::now();
         let output = services::ocf(n1, "mysql", services::MARIADB, action);
-        eprintln!("mysql {action} took {:?}", begin.elapsed());
+        eprintln!("mysql {action} took {:?}", started_at.elapsed());
         output.status
     };
-    assert_eq!(mysql("monitor"), Some(7));
-    let begin = Instant::now();
-    assert_eq!(mysql("start"), Some(0));
-    assert_eq!(mysql("monitor"), Some(0));
+    assert_eq!(run_mysql_agent("monitor"), Some(7));
+    let started_at = Instant::now();
+    assert_eq!(run_mysql_agent("start"), Some(0));
+    assert_eq!(run_mysql_agent("monitor"), Some(0));
     // For an observer, this process looks like a second copy of the database on another node: same name, same folder.
-    let copy = "cp /usr/bin/sleep /tmp/mariadbd && cd /srv/shared/mysql && timeout 0.3 /tmp/mariadbd 5";
-    assert_eq!(lab.node("n2").sh(copy).status, Some(124));
-    assert_eq!(mysql("stop"), Some(0));
-    assert_eq!(mysql("monitor"), Some(7));
+    let fake_server_command = "cp /usr/bin/sleep /tmp/mariadbd && cd /srv/shared/mysql && timeout 0.3 /tmp/mariadbd 5";
+    assert_eq!(lab.node("n2").sh(fake_server_command).status, Some(124));
+    assert_eq!(run_mysql_agent("stop"), Some(0));
+    assert_eq!(run_mysql_agent("monitor"), Some(7));
     let report = probe.finish();
-    eprintln!("first greeting {:?} after start began", report.served_after(begin));
+    eprintln!("first greeting {:?} after start began", report.served_after(started_at));
     assert!(report.answered() > 100);
-    let seen = watch.finish();
-    assert!((150..1000).contains(&seen.overlap.as_millis()), "overlap {:?}", seen.overlap);
-    assert_eq!(seen.holders.iter().map(|nodes| nodes.len()).max(), Some(2));
-    assert_eq!(seen.holders.last().map(|nodes| nodes.len()), Some(0));
+    let holder_history = observer.finish();
+    assert!((150..1000).contains(&holder_history.overlap.as_millis()), "overlap {:?}", holder_history.overlap);
+    assert_eq!(holder_history.holders.iter().map(|nodes| nodes.len()).max(), Some(2));
+    assert_eq!(holder_history.holders.last().map(|nodes| nodes.len()), Some(0));
 }
 
 #[test]
 fn a_node_may_have_systemd_as_pid_1_with_units_and_d_bus() {
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let lab = Lab::with_systemd(2);
-    eprintln!("two nodes with systemd up after {:?}", begin.elapsed());
+    eprintln!("two nodes with systemd up after {:?}", started_at.elapsed());
     let n1 = lab.node("n1");
     assert_eq!(n1.sh("cat /proc/1/comm").ok(), "systemd");
     let unit = "[Service]\\nExecStart=/bin/sleep 1000\\n";
@@ -288,8 +292,8 @@ fn processes_in(namespace: &Path) -> usize {
     pids.filter(|pid| pid_namespace(*pid).as_deref() == Some(namespace)).count()
 }
 
-fn reaches(lab: &Lab, from: &str, address: &str) -> bool {
-    lab.node(from).sh(&format!("ping -c1 -W1 {address}")).success()
+fn reaches(lab: &Lab, source_node: &str, address: &str) -> bool {
+    lab.node(source_node).sh(&format!("ping -c1 -W1 {address}")).success()
 }
 
 /// Runs `fence_lab` on n1 with these space-separated parameters.

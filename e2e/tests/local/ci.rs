@@ -18,8 +18,8 @@ use std::process::{Command, Output};
 const SERVICE: &str = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: shop-ip }\nspec:\n  agent: ocf:heartbeat:IPaddr2\n  \
                        params: { ip: 192.0.2.50, cidr_netmask: \"24\" }\n";
 const SCENARIO: &str = "apiVersion: hafen/v1alpha1\nkind: Scenario\nmetadata: { name: a-node-is-lost }\nspec:\n  steps: [{ nodeDown: [n1] }]\n  expect: { homeless: [] }\n";
-/// Environment variables that the repository's host would set.
-const MAIL: [(&str, &str); 4] = [
+/// The git identity, which the CI service would set.
+const GIT_IDENTITY_VARIABLES: [(&str, &str); 4] = [
     ("GIT_AUTHOR_NAME", "a"),
     ("GIT_AUTHOR_EMAIL", "a@x"),
     ("GIT_COMMITTER_NAME", "a"),
@@ -74,9 +74,9 @@ impl Repository {
         let read =
             |name: &str| SourceFile { path: name.into(), bytes: std::fs::read(self.path("work").join(name)).unwrap() };
         let files = [read("base.yaml"), read("shop.yaml")];
-        let named = hafen::manifest::referenced_agents(&files);
+        let agent_names = hafen::manifest::referenced_agents(&files);
         let spec =
-            load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &named)).spec.expect("it is valid");
+            load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &agent_names)).spec.expect("it is valid");
         let (digest, _) = spec_to_chunks(&spec);
         let mut state: State = hafen::whatif::healthy_state(&spec);
         state.target = Some(Target {
@@ -102,7 +102,7 @@ impl Repository {
         std::fs::read_to_string(self.path(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 
-    fn commit(&self, service: &str) {
+    fn write_service(&self, service: &str) {
         std::fs::write(self.path("work/shop.yaml"), service).unwrap();
     }
 
@@ -113,7 +113,7 @@ impl Repository {
             .args(["--noprofile", "--norc", "-eo", "pipefail", "-c", script])
             .current_dir(self.path("work"))
             .env_clear()
-            .envs(MAIL)
+            .envs(GIT_IDENTITY_VARIABLES)
             .env("PATH", path)
             .env("HOME", self.path("temp"))
             .env("RUNNER_TEMP", self.path("temp"))
@@ -131,21 +131,25 @@ impl Repository {
 }
 
 /// The variables of a recipe, with some changed values.
-fn variables(of: &Value, changed: &[(&str, &str)]) -> Vec<(String, String)> {
-    let settings =
-        of.as_object().unwrap().iter().map(|(name, value)| (name.clone(), value.as_str().unwrap_or("").to_owned()));
-    settings.chain(changed.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))).collect()
+fn variables(defaults: &Value, overrides: &[(&str, &str)]) -> Vec<(String, String)> {
+    let settings = defaults
+        .as_object()
+        .unwrap()
+        .iter()
+        .map(|(name, value)| (name.clone(), value.as_str().unwrap_or("").to_owned()));
+    settings.chain(overrides.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))).collect()
 }
 
 /// Serves a pull request with the comment of another bot, which cannot be changed. A new comment goes to a file.
 fn github_api(comment: PathBuf) -> (tokio::runtime::Runtime, String) {
     use axum::{Json, Router, routing::get};
-    let others = async || Json(serde_json::json!([{ "id": 1, "body": "coverage: 91 %" }]));
-    let new = move |Json(new): Json<Value>| async move {
+    let list_comments = async || Json(serde_json::json!([{ "id": 1, "body": "coverage: 91 %" }]));
+    let create_comment = move |Json(new): Json<Value>| async move {
         std::fs::write(comment, new["body"].as_str().unwrap()).unwrap();
         Json(serde_json::json!({ "id": 2 }))
     };
-    let routes = Router::new().route("/api/v3/repos/ops/cluster/issues/7/comments", get(others).post(new));
+    let routes =
+        Router::new().route("/api/v3/repos/ops/cluster/issues/7/comments", get(list_comments).post(create_comment));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -155,44 +159,45 @@ fn github_api(comment: PathBuf) -> (tokio::runtime::Runtime, String) {
 
 /// Runs the workflow's job on a pull request, and obeys the conditions of its steps. Returns the name and exit code of
 /// each named step that ran.
-fn github(repository: &Repository, workflow: &Value, changed: &[(&str, &str)]) -> Vec<(String, i32)> {
+fn run_github_workflow(repository: &Repository, workflow: &Value, overrides: &[(&str, &str)]) -> Vec<(String, i32)> {
     let (_runtime, url) = github_api(repository.path("temp/comment.md"));
-    let job = [
+    let job_variables = [
         ("GITHUB_ACTIONS", "true"),
         ("GITHUB_SERVER_URL", url.as_str()),
         ("GITHUB_REPOSITORY", "ops/cluster"),
         ("GITHUB_REF", "refs/pull/7/merge"),
         ("GITHUB_TOKEN", "token"),
     ];
-    let variables = variables(&workflow["env"], &[changed, &job].concat());
-    let mut ran: Vec<(String, i32)> = Vec::new();
+    let variables = variables(&workflow["env"], &[overrides, &job_variables].concat());
+    let mut exit_codes: Vec<(String, i32)> = Vec::new();
     for step in workflow["jobs"]["hafen"]["steps"].as_array().unwrap() {
         let Some(script) = step["run"].as_str() else { continue };
         let condition = step["if"].as_str().unwrap_or("success()");
-        let failed = ran.iter().any(|(_, code)| *code != 0);
-        let known = std::fs::read_to_string(repository.path("temp/output")).unwrap_or_default().contains("known=yes");
-        let wanted = match condition {
+        let has_failed = exit_codes.iter().any(|(_, code)| *code != 0);
+        let is_state_known =
+            std::fs::read_to_string(repository.path("temp/output")).unwrap_or_default().contains("known=yes");
+        let should_run = match condition {
             "always()" => true,
-            "success()" => !failed,
-            condition if condition.contains("steps.state.outputs.known == 'yes'") => known && !failed,
+            "success()" => !has_failed,
+            condition if condition.contains("steps.state.outputs.known == 'yes'") => is_state_known && !has_failed,
             other => panic!("a condition that this test does not know: {other}"),
         };
-        if wanted {
+        if should_run {
             let output = repository.sh(script, &variables);
             let name = step["name"].as_str().unwrap().to_owned();
             eprintln!("{name}: {:?}\n{}{}", output.status.code(), text(&output.stdout), text(&output.stderr));
-            ran.push((name, output.status.code().unwrap()));
+            exit_codes.push((name, output.status.code().unwrap()));
         }
     }
-    ran
+    exit_codes
 }
 
-fn failed(ran: &[(String, i32)]) -> Vec<(&str, i32)> {
-    ran.iter().filter(|(_, code)| *code != 0).map(|(name, code)| (name.as_str(), *code)).collect()
+fn failed_steps(exit_codes: &[(String, i32)]) -> Vec<(&str, i32)> {
+    exit_codes.iter().filter(|(_, code)| *code != 0).map(|(name, code)| (name.as_str(), *code)).collect()
 }
 
 /// The service with another address. Pushing this change stops the service for a moment.
-fn moved() -> String {
+fn service_with_new_address() -> String {
     SERVICE.replace("192.0.2.50", "192.0.2.60")
 }
 
@@ -200,18 +205,18 @@ fn moved() -> String {
 fn the_workflow_passes_what_is_good_and_says_what_a_push_would_do() {
     let workflow = recipe("github.yml");
     let repository = Repository::new(SERVICE).with_state();
-    let ran = github(&repository, &workflow, &[]);
-    assert_eq!(failed(&ran), []);
-    assert_eq!(ran.len(), 8, "{ran:?}");
+    let exit_codes = run_github_workflow(&repository, &workflow, &[]);
+    assert_eq!(failed_steps(&exit_codes), []);
+    assert_eq!(exit_codes.len(), 8, "{exit_codes:?}");
     let sarif: Value = serde_json::from_str(&repository.read("work/hafen.sarif")).unwrap();
     assert_eq!((&sarif["version"], &sarif["runs"][0]["results"]), (&"2.1.0".into(), &serde_json::json!([])));
     assert!(repository.read("temp/comment.md").contains(repository.read("work/plan.md").trim()));
     assert_eq!(repository.read("temp/summary.md"), repository.read("work/plan.md"));
 
     // The cluster still runs the old address.
-    repository.commit(&moved());
-    let ran = github(&repository, &workflow, &[]);
-    assert_eq!(failed(&ran), [("Nothing may go down", 1)]);
+    repository.write_service(&service_with_new_address());
+    let exit_codes = run_github_workflow(&repository, &workflow, &[]);
+    assert_eq!(failed_steps(&exit_codes), [("Nothing may go down", 1)]);
     let comment = repository.read("temp/comment.md");
     assert!(comment.contains("shop-ip") && comment.contains("192.0.2.60"), "{comment}");
 }
@@ -220,53 +225,53 @@ fn the_workflow_passes_what_is_good_and_says_what_a_push_would_do() {
 fn the_workflow_plans_nothing_where_nobody_says_how_the_cluster_is() {
     let workflow = recipe("github.yml");
     let repository = Repository::new(SERVICE);
-    let ran = github(&repository, &workflow, &[]);
-    assert_eq!(failed(&ran), []);
-    assert!(!ran.iter().any(|(name, _)| name == "Plan"), "{ran:?}");
+    let exit_codes = run_github_workflow(&repository, &workflow, &[]);
+    assert_eq!(failed_steps(&exit_codes), []);
+    assert!(!exit_codes.iter().any(|(name, _)| name == "Plan"), "{exit_codes:?}");
 }
 
 #[test]
 fn the_workflow_stops_what_is_wrong_and_tells_it_from_what_it_cannot_read() {
     let workflow = recipe("github.yml");
     let repository = Repository::new(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
-    let ran = github(&repository, &workflow, &[]);
-    assert_eq!(failed(&ran), [("Check", 1)]);
+    let exit_codes = run_github_workflow(&repository, &workflow, &[]);
+    assert_eq!(failed_steps(&exit_codes), [("Check", 1)]);
     let sarif: Value = serde_json::from_str(&repository.read("work/hafen.sarif")).unwrap();
-    let place = &sarif["runs"][0]["results"][0]["locations"][0]["physicalLocation"];
-    assert_eq!(place["artifactLocation"]["uri"], "shop.yaml", "{sarif:#}");
-    assert_eq!(place["region"]["startLine"], 6);
-    let ran = github(&repository, &workflow, &[("MANIFESTS", "nowhere")]);
-    assert_eq!(failed(&ran), [("Check", 2), ("Write the findings down", 1)]);
+    let location = &sarif["runs"][0]["results"][0]["locations"][0]["physicalLocation"];
+    assert_eq!(location["artifactLocation"]["uri"], "shop.yaml", "{sarif:#}");
+    assert_eq!(location["region"]["startLine"], 6);
+    let exit_codes = run_github_workflow(&repository, &workflow, &[("MANIFESTS", "nowhere")]);
+    assert_eq!(failed_steps(&exit_codes), [("Check", 2), ("Write the findings down", 1)]);
 }
 
 /// Runs the template's jobs that have a script. Returns their names and exit codes.
-fn gitlab(repository: &Repository, template: &Value, changed: &[(&str, &str)]) -> Vec<(String, i32)> {
-    let variables = variables(&template["variables"], changed);
+fn run_gitlab_jobs(repository: &Repository, template: &Value, overrides: &[(&str, &str)]) -> Vec<(String, i32)> {
+    let variables = variables(&template["variables"], overrides);
     let lines = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().map(|line| line.as_str().unwrap().to_owned()).collect()
     };
-    let before = lines(&template[".hafen"]["before_script"]);
-    let mut ran = Vec::new();
+    let before_script = lines(&template[".hafen"]["before_script"]);
+    let mut exit_codes = Vec::new();
     for (name, job) in template.as_object().unwrap().iter().filter(|(name, _)| name.starts_with("hafen:")) {
-        let script = [before.clone(), lines(&job["script"])].concat().join("\n");
+        let script = [before_script.clone(), lines(&job["script"])].concat().join("\n");
         let output = repository.sh(&script, &variables);
         eprintln!("{name}: {:?}\n{}{}", output.status.code(), text(&output.stdout), text(&output.stderr));
-        ran.push((name.clone(), output.status.code().unwrap()));
+        exit_codes.push((name.clone(), output.status.code().unwrap()));
     }
-    ran
+    exit_codes
 }
 
 /// Checks the fields that GitLab's documentation requires in a code quality report, and returns the findings.
 fn code_quality(report: &str) -> Vec<Value> {
     let findings: Vec<Value> = serde_json::from_str(report).unwrap();
-    for found in &findings {
+    for finding in &findings {
         for field in ["description", "check_name", "fingerprint"] {
-            assert!(found[field].as_str().is_some_and(|text| !text.is_empty()), "{field}: {found}");
+            assert!(finding[field].as_str().is_some_and(|text| !text.is_empty()), "{field}: {finding}");
         }
-        let severity = found["severity"].as_str().unwrap();
-        assert!(["info", "minor", "major", "critical", "blocker"].contains(&severity), "{found}");
-        assert!(found["location"]["lines"]["begin"].as_u64().is_some_and(|line| line > 0), "{found}");
-        assert!(!found["location"]["path"].as_str().unwrap().starts_with(['/', '.']), "{found}");
+        let severity = finding["severity"].as_str().unwrap();
+        assert!(["info", "minor", "major", "critical", "blocker"].contains(&severity), "{finding}");
+        assert!(finding["location"]["lines"]["begin"].as_u64().is_some_and(|line| line > 0), "{finding}");
+        assert!(!finding["location"]["path"].as_str().unwrap().starts_with(['/', '.']), "{finding}");
     }
     findings
 }
@@ -277,12 +282,13 @@ fn junit(report: &str) -> (usize, usize) {
     assert!(["testsuites", "testsuite"].contains(&document.root_element().tag_name().name()));
     let count = |name: &str| document.descendants().filter(|node| node.has_tag_name(name)).count();
     for suite in document.descendants().filter(|node| node.has_tag_name("testsuite")) {
-        let inside = |name: &str| suite.descendants().filter(|node| node.has_tag_name(name)).count().to_string();
-        assert_eq!(suite.attribute("tests"), Some(inside("testcase").as_str()), "{report}");
-        assert_eq!(suite.attribute("failures"), Some(inside("failure").as_str()), "{report}");
+        let count_in_suite =
+            |name: &str| suite.descendants().filter(|node| node.has_tag_name(name)).count().to_string();
+        assert_eq!(suite.attribute("tests"), Some(count_in_suite("testcase").as_str()), "{report}");
+        assert_eq!(suite.attribute("failures"), Some(count_in_suite("failure").as_str()), "{report}");
     }
-    for case in document.descendants().filter(|node| node.has_tag_name("testcase")) {
-        assert!(case.attribute("name").is_some() && case.attribute("classname").is_some(), "{report}");
+    for test_case in document.descendants().filter(|node| node.has_tag_name("testcase")) {
+        assert!(test_case.attribute("name").is_some() && test_case.attribute("classname").is_some(), "{report}");
     }
     (count("testcase"), count("failure"))
 }
@@ -291,28 +297,30 @@ fn junit(report: &str) -> (usize, usize) {
 fn the_template_writes_reports_that_say_what_is_wrong_and_plans_without_credentials() {
     let template = recipe("gitlab.yml");
     let repository = Repository::new(SERVICE).with_state();
-    let ran = gitlab(&repository, &template, &[]);
-    assert_eq!((ran.len(), failed(&ran)), (3, vec![]));
+    let exit_codes = run_gitlab_jobs(&repository, &template, &[]);
+    assert_eq!((exit_codes.len(), failed_steps(&exit_codes)), (3, vec![]));
     assert_eq!(code_quality(&repository.read("work/gl-code-quality-report.json")).len(), 0);
     assert_eq!(junit(&repository.read("work/hafen-findings.xml")).1, 0);
     assert_eq!(junit(&repository.read("work/hafen-scenarios.xml")), (1, 0));
     assert!(!repository.read("work/plan.md").is_empty());
 
-    repository.commit(&moved());
-    let ran = gitlab(&repository, &template, &[]);
-    assert_eq!(failed(&ran), [("hafen:plan", 1)]);
+    repository.write_service(&service_with_new_address());
+    let exit_codes = run_gitlab_jobs(&repository, &template, &[]);
+    assert_eq!(failed_steps(&exit_codes), [("hafen:plan", 1)]);
     assert!(repository.read("work/plan.md").contains("shop-ip"));
-    let ran = gitlab(&repository, &template, &[("ALLOW_OUTAGE", "yes")]);
-    assert_eq!(failed(&ran), []);
+    let exit_codes = run_gitlab_jobs(&repository, &template, &[("ALLOW_OUTAGE", "yes")]);
+    assert_eq!(failed_steps(&exit_codes), []);
 
-    repository.commit(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
-    let ran = gitlab(&repository, &template, &[]);
-    assert!(failed(&ran).contains(&("hafen:validate", 1)), "{ran:?}");
+    repository.write_service(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
+    let exit_codes = run_gitlab_jobs(&repository, &template, &[]);
+    assert!(failed_steps(&exit_codes).contains(&("hafen:validate", 1)), "{exit_codes:?}");
     let findings = code_quality(&repository.read("work/gl-code-quality-report.json"));
-    assert!(findings.iter().any(|found| found["check_name"] == "HA0603" && found["location"]["path"] == "shop.yaml"));
+    assert!(
+        findings.iter().any(|finding| finding["check_name"] == "HA0603" && finding["location"]["path"] == "shop.yaml")
+    );
     assert_eq!(junit(&repository.read("work/hafen-findings.xml")), (3, 1), "one case for each file");
-    let ran = gitlab(&repository, &template, &[("MANIFESTS", "nowhere")]);
-    assert!(ran.iter().all(|(_, code)| *code != 0), "{ran:?}");
+    let exit_codes = run_gitlab_jobs(&repository, &template, &[("MANIFESTS", "nowhere")]);
+    assert!(exit_codes.iter().all(|(_, code)| *code != 0), "{exit_codes:?}");
 }
 
 #[test]
@@ -325,13 +333,13 @@ fn the_hosts_own_schemas_know_the_recipes() {
         let output = check(&repository_path(file));
         assert!(output.status.success(), "{}", text(&output.stdout));
         // Check that the tool finds errors at all.
-        let wrong = tempfile::NamedTempFile::with_suffix(".yml").unwrap();
-        let broken = std::fs::read_to_string(repository_path(file))
+        let invalid_file = tempfile::NamedTempFile::with_suffix(".yml").unwrap();
+        let invalid_text = std::fs::read_to_string(repository_path(file))
             .unwrap()
             .replace("steps:", "stps:")
             .replace("script:", "scrpt:");
-        std::fs::write(wrong.path(), broken).unwrap();
-        assert!(!check(wrong.path()).status.success(), "{schema}");
+        std::fs::write(invalid_file.path(), invalid_text).unwrap();
+        assert!(!check(invalid_file.path()).status.success(), "{schema}");
     }
 }
 
@@ -343,19 +351,19 @@ fn the_hook_of_git_looks_at_what_is_staged() {
     let commit =
         |variables: &[(String, String)]| repository.sh("git commit -qm change", variables).status.code().unwrap();
     // An invalid file that is not part of the commit must not stop it.
-    repository.commit(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
+    repository.write_service(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
     std::fs::write(repository.path("work/note.md"), "good").unwrap();
     repository.ok("git add note.md");
     assert_eq!(commit(&[]), 0);
     repository.ok("git add shop.yaml");
     // The file on disk is valid, but the version to commit is not.
-    repository.commit(SERVICE);
+    repository.write_service(SERVICE);
     assert_eq!(commit(&[]), 1);
     let output = repository.sh(".git/hooks/pre-commit", &[]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stdout).contains("shop.yaml:6:"), "{}", text(&output.stdout));
-    let elsewhere = [("HAFEN_MANIFESTS".to_owned(), "nowhere".to_owned())];
-    assert_eq!(repository.sh(".git/hooks/pre-commit", &elsewhere).status.code(), Some(2));
+    let missing_dir_variables = [("HAFEN_MANIFESTS".to_owned(), "nowhere".to_owned())];
+    assert_eq!(repository.sh(".git/hooks/pre-commit", &missing_dir_variables).status.code(), Some(2));
     // The hook removes its copy of the staged files.
     let temporary = tempfile::tempdir().unwrap();
     assert_eq!(commit(&[("TMPDIR".to_owned(), temporary.path().display().to_string())]), 1);
@@ -378,11 +386,14 @@ fn pre_commit_itself_runs_the_hook() {
     let config = config.replace("https://example.com/hafen.git", hooks.to_str().unwrap()).replace("main", "v1");
     std::fs::write(repository.path("work/.pre-commit-config.yaml"), config.replace("[manifests]", "[.]")).unwrap();
     repository.ok("pre-commit validate-config && git add . && pre-commit install");
-    let good = repository.sh("git commit -qm 'with hooks'", &[]);
-    assert!(good.status.success(), "{}{}", text(&good.stdout), text(&good.stderr));
-    repository.commit(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
-    let bad = repository.sh("git commit -qam wrong", &[]);
-    let said = text(&bad.stdout) + &text(&bad.stderr);
-    assert_eq!(bad.status.code(), Some(1), "{said}");
-    assert!(said.contains("HA0603") && said.contains("shop.yaml:6:") && said.contains("exit code: 1"), "{said}");
+    let valid_commit = repository.sh("git commit -qm 'with hooks'", &[]);
+    assert!(valid_commit.status.success(), "{}{}", text(&valid_commit.stdout), text(&valid_commit.stderr));
+    repository.write_service(&SERVICE.replace("cidr_netmask", "cidr_netmsk"));
+    let invalid_commit = repository.sh("git commit -qam wrong", &[]);
+    let output_text = text(&invalid_commit.stdout) + &text(&invalid_commit.stderr);
+    assert_eq!(invalid_commit.status.code(), Some(1), "{output_text}");
+    assert!(
+        output_text.contains("HA0603") && output_text.contains("shop.yaml:6:") && output_text.contains("exit code: 1"),
+        "{output_text}"
+    );
 }

@@ -1,4 +1,4 @@
-//! Tests that need no root: see `rootless`.
+//! Tests a cluster of three nodes that are processes of one user (`hafen_harness::rootless`), so they need no root.
 
 use std::time::{Duration, Instant};
 
@@ -7,28 +7,28 @@ use serde_json::Value;
 use hafen_harness::lab::{Probe, ProbeKind};
 use hafen_harness::rootless::Rootless;
 
-const SOON: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn status(demo: &Rootless, node: &str) -> Value {
     serde_json::from_str(&demo.sh(node, "hafen status -o json").stdout).unwrap_or_default()
 }
 
-fn online(demo: &Rootless, node: &str) -> usize {
+fn online_count(demo: &Rootless, node: &str) -> usize {
     let status = status(demo, node);
     let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     nodes.iter().filter(|node| node["membership"] == "Online").count()
 }
 
-fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < SOON, "not within {SOON:?}: {what}");
+fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
+    while !condition() {
+        assert!(started_at.elapsed() < WAIT_TIMEOUT, "not within {WAIT_TIMEOUT:?}: {description}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
 /// Starts a cluster of all three nodes, which runs the web server.
-fn found(demo: &Rootless) {
+fn start_cluster(demo: &Rootless) {
     let port = demo.node_port();
     demo.sh("n1", &format!("hafen init --name n1 --addresses {} --listen {port}", demo.address("n1"))).ok();
     demo.on("n1");
@@ -39,7 +39,7 @@ fn found(demo: &Rootless) {
         demo.sh(node, &format!("hafen join {token} --name {node} --addresses {address} --listen {port}")).ok();
         demo.on(node);
     }
-    wait_until("all are online", || online(demo, "n1") == 3);
+    wait_until("all are online", || online_count(demo, "n1") == 3);
     push(demo, |text| text);
 }
 
@@ -57,22 +57,22 @@ fn push(demo: &Rootless, edit: impl Fn(String) -> String) {
 #[test]
 fn without_root_a_killed_node_is_fenced_its_service_moves_and_it_comes_back() {
     let demo = Rootless::new().unwrap();
-    found(&demo);
+    start_cluster(&demo);
 
     let probe = Probe::local(&demo.web(), ProbeKind::Http);
-    let start = Instant::now();
-    wait_until("the service answers", || probe.who_after(start).is_some());
-    let victim = probe.who_after(start).unwrap_or_default();
+    let probe_started_at = Instant::now();
+    wait_until("the service answers", || probe.responder_after(probe_started_at).is_some());
+    let victim = probe.responder_after(probe_started_at).unwrap_or_default();
     let survivor = if victim == "n1" { "n2" } else { "n1" };
     wait_until("all vote", || status(&demo, survivor)["voters"].as_array().map(Vec::len) == Some(3));
-    let cut = Instant::now();
+    let cut_at = Instant::now();
     demo.off(&victim);
     assert!(!demo.is_on(&victim), "nothing of {victim} runs");
-    wait_until("another node answers", || probe.who_after(cut).is_some_and(|who| who != victim));
-    eprintln!("{victim} was killed, {} ms until another node answered", cut.elapsed().as_millis());
-    wait_until("the victim is back", || online(&demo, survivor) == 3);
-    let who = probe.finish().who();
-    assert_eq!(who.len(), 2, "the service moved once: {who:?}");
+    wait_until("another node answers", || probe.responder_after(cut_at).is_some_and(|responder| responder != victim));
+    eprintln!("{victim} was killed, {} ms until another node answered", cut_at.elapsed().as_millis());
+    wait_until("the victim is back", || online_count(&demo, survivor) == 3);
+    let responder = probe.finish().responders();
+    assert_eq!(responder.len(), 2, "the service moved once: {responder:?}");
     let events = demo.sh(survivor, "hafen events").ok();
     assert!(events.contains("FenceSucceeded"), "{events}");
 
@@ -83,33 +83,34 @@ fn without_root_a_killed_node_is_fenced_its_service_moves_and_it_comes_back() {
 
 fn membership(demo: &Rootless, node: &str) -> Option<String> {
     let status = status(demo, "n1");
-    let found = status["nodes"].as_array()?.iter().find(|found| found["name"] == node)?.clone();
-    found["membership"].as_str().map(str::to_owned)
+    let node_view = status["nodes"].as_array()?.iter().find(|node_view| node_view["name"] == node)?.clone();
+    node_view["membership"].as_str().map(str::to_owned)
 }
 
 #[test]
 fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
     let demo = Rootless::new().unwrap();
-    found(&demo);
-    let all_vote = || online(&demo, "n1") == 3 && status(&demo, "n1")["voters"].as_array().map(Vec::len) == Some(3);
+    start_cluster(&demo);
+    let all_vote =
+        || online_count(&demo, "n1") == 3 && status(&demo, "n1")["voters"].as_array().map(Vec::len) == Some(3);
     wait_until("all vote", all_vote);
-    // Nothing fences a node that runs nothing.
+    // Drain n3 first: the cluster does not fence a node that runs nothing, so n3 stays suspect.
     demo.sh("n1", "hafen drain n3").ok();
     demo.off("n3");
     wait_until("n3 is missed", || membership(&demo, "n3").as_deref() == Some("Suspect"));
     demo.sh("n3", "mv data old").ok();
     let token = demo.sh("n1", "hafen token").ok();
     let (address, port) = (demo.address("n3"), demo.node_port());
-    let join = format!("hafen join {token} --name n3 --addresses {address} --listen {port} 2>&1");
-    let refused = demo.sh("n3", &join);
-    assert!(!refused.success() && refused.stdout.contains("on n1, `hafen fence n3`"), "{refused:#?}");
+    let join_command = format!("hafen join {token} --name n3 --addresses {address} --listen {port} 2>&1");
+    let refused_join = demo.sh("n3", &join_command);
+    assert!(!refused_join.success() && refused_join.stdout.contains("on n1, `hafen fence n3`"), "{refused_join:#?}");
     // Its device cannot switch it on again, so only a person can prove that it is off.
     demo.sh("n1", "hafen fence confirm n3 --reason 'it burnt down' --yes").ok();
-    let told = demo.sh("n3", &join).ok();
-    assert!(told.contains("takes the place of n3"), "{told}");
-    // It did not start yet, so the same join may begin anew.
-    let told = demo.sh("n3", &join).ok();
-    assert!(told.contains("the earlier join is in"), "{told}");
+    let output = demo.sh("n3", &join_command).ok();
+    assert!(output.contains("takes the place of n3"), "{output}");
+    // The daemon of the new machine has not started yet, so the same join can be repeated.
+    let output = demo.sh("n3", &join_command).ok();
+    assert!(output.contains("the earlier join is in"), "{output}");
     demo.on("n3");
     wait_until("the new machine votes", all_vote);
 
@@ -130,8 +131,8 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
 #[test]
 fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
     let demo = Rootless::new().unwrap();
-    found(&demo);
-    wait_until("all are online", || online(&demo, "n1") == 3);
+    start_cluster(&demo);
+    wait_until("all are online", || online_count(&demo, "n1") == 3);
     push(&demo, |text| text.replace("[127.0.0.3]", "[127.0.0.13]"));
     wait_until("n3 has moved", || {
         demo.sh("n3", "grep -A1 '\"addresses\"' data/node.json").stdout.contains("127.0.0.13")
@@ -144,9 +145,9 @@ fn nodes_move_to_new_addresses_by_a_push_and_all_at_once_without_one() {
     }
     demo.nodes().iter().for_each(|node| demo.on(node));
     demo.sh("n1", "hafen wait --for synced --timeout 20s").ok();
-    wait_until("all are online", || online(&demo, "n1") == 3);
-    let reminds = || demo.sh("n1", "hafen status").stdout.contains("`hafen renumber` was told");
-    wait_until("status reminds of git", reminds);
+    wait_until("all are online", || online_count(&demo, "n1") == 3);
+    let status_mentions_renumber = || demo.sh("n1", "hafen status").stdout.contains("`hafen renumber` was told");
+    wait_until("status reminds of git", status_mentions_renumber);
     push(&demo, |text| text.replace("[127.0.0.", "[127.0.0.2"));
-    wait_until("git says the same", || !reminds());
+    wait_until("git says the same", || !status_mentions_renumber());
 }

@@ -14,7 +14,7 @@ const COMMAND_LINE_OF_SIM: &[&str] = &["sim/command.rs", "sim/main.rs"];
 
 /// Names that a pure module must not contain. `std::io::Read` is allowed, because decompressors read from memory with
 /// it.
-const IMPURE: &[&str] = &[
+const IMPURE_NAMES: &[&str] = &[
     "std::fs",
     "std::process",
     "std::net::Tcp",
@@ -121,13 +121,13 @@ fn contains_word(line: &str, word: &str) -> bool {
 }
 
 fn may_use(crates: &BTreeMap<String, Layer>, user: &str, used: &str) -> bool {
-    crates[user].builds_on.iter().any(|below| below == used || may_use(crates, below, used))
+    crates[user].builds_on.iter().any(|dependency| dependency == used || may_use(crates, dependency, used))
 }
 
 #[test]
 fn crates_depend_only_on_what_the_code_map_allows() {
     let crates = code_map();
-    let mut seen = 0;
+    let mut dependency_count = 0;
     for name in crates.keys() {
         let manifest = std::fs::read_to_string(repository_path(&format!("src/{name}/Cargo.toml"))).unwrap();
         for line in manifest.lines().take_while(|line| *line != "[dev-dependencies]") {
@@ -135,27 +135,27 @@ fn crates_depend_only_on_what_the_code_map_allows() {
                 continue;
             };
             assert!(may_use(&crates, name, used), "ARCHITECTURE.md does not let {name} depend on {used}");
-            seen += 1;
+            dependency_count += 1;
         }
     }
-    assert!(seen > crates.len(), "only {seen} dependencies were found");
+    assert!(dependency_count > crates.len(), "only {dependency_count} dependencies were found");
 }
 
 #[test]
 fn pure_modules_name_no_effect() {
-    let mut wrong = Vec::new();
-    let table = code_map();
+    let mut violations = Vec::new();
+    let crates = code_map();
     for CodeFile { crate_name, path, lines } in code_files() {
-        if !table[&crate_name].is_pure || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
+        if !crates[&crate_name].is_pure || COMMAND_LINE_OF_SIM.iter().any(|file| path == Path::new(file)) {
             continue;
         }
         for (number, line) in lines.iter().enumerate() {
-            for word in IMPURE.iter().filter(|word| contains_word(line, word)) {
-                wrong.push(format!("src/{}:{}: `{word}` in a pure module", path.display(), number + 1));
+            for word in IMPURE_NAMES.iter().filter(|word| contains_word(line, word)) {
+                violations.push(format!("src/{}:{}: `{word}` in a pure module", path.display(), number + 1));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
@@ -184,13 +184,13 @@ fn pure_crates_depend_neither_on_tokio_nor_on_an_impure_crate() {
 #[test]
 fn every_module_says_what_it_is_for() {
     let files = rust_files(&repository_path("src"));
-    let silent: Vec<_> = files
+    let files_without_header: Vec<_> = files
         .iter()
         .filter(|path| path.file_name().is_some_and(|name| name != "main.rs"))
         .filter(|path| !std::fs::read_to_string(path).unwrap().starts_with("//!"))
         .map(|path| path.display().to_string())
         .collect();
-    assert!(silent.is_empty(), "without a header:\n{}", silent.join("\n"));
+    assert!(files_without_header.is_empty(), "without a header:\n{}", files_without_header.join("\n"));
 }
 
 #[test]
@@ -200,9 +200,9 @@ fn layers_of_api_use_only_lower_layers() {
         let directory = Path::new("api").join(layer);
         assert!(files.iter().any(|file| file.path.starts_with(&directory)), "{layer} has no files");
         for file in files.iter().filter(|file| file.path.starts_with(&directory)) {
-            for higher in &API_LAYERS[position + 1..] {
-                let uses_higher = file.lines.iter().any(|line| contains_word(line, &format!("{higher}::")));
-                assert!(!uses_higher, "src/{} uses {higher}", file.path.display());
+            for higher_layer in &API_LAYERS[position + 1..] {
+                let uses_higher_layer = file.lines.iter().any(|line| contains_word(line, &format!("{higher_layer}::")));
+                assert!(!uses_higher_layer, "src/{} uses {higher_layer}", file.path.display());
             }
         }
     }

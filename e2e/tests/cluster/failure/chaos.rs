@@ -13,6 +13,6 @@ fn a_minute_of_everything_at_once_exceeds_no_limit_and_loses_no_acknowledged_wri
     let report = run(settings);
     eprint!("{}", report.text());
     assert_eq!(report.violation, None);
-    assert!(report.faults.values().sum::<usize>() > 10 && report.seen.starts > 10, "nothing happened");
-    assert!(report.acknowledged > 0, "nothing was acknowledged");
+    assert!(report.faults.values().sum::<usize>() > 10 && report.observations.starts > 10, "nothing happened");
+    assert!(report.acknowledged_count > 0, "nothing was acknowledged");
 }

@@ -1,16 +1,16 @@
 //! Tests problems with the daemon's disk: it is full, it is read-only, or it was restored from an old copy.
 
-use hafen_harness::checks::{joins, membership, neither, was_fenced};
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::checks::{join_count, membership, running_node_except, was_fenced};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::lab::Node;
 
-const DATA: &str = "/var/lib/hafen";
+const DATA_DIR: &str = "/var/lib/hafen";
 
 /// Moves a node's data directory to a small file system of its own. It lasts until the next power cut.
-fn own_disk(node: &Node<'_>) {
+fn move_data_to_small_disk(node: &Node<'_>) {
     node.stop_daemon();
     node.sh(&format!(
-        "set -e; cp -a {DATA} /tmp/kept; mount -t tmpfs -o size=40m,mode=711 small {DATA}; cp -a /tmp/kept/. {DATA}/"
+        "set -e; cp -a {DATA_DIR} /tmp/kept; mount -t tmpfs -o size=40m,mode=711 small {DATA_DIR}; cp -a /tmp/kept/. {DATA_DIR}/"
     ))
     .ok();
     node.start_daemon();
@@ -18,17 +18,17 @@ fn own_disk(node: &Node<'_>) {
 
 /// Waits until another node lists this node as a voter. Before that, the node has acknowledged nothing that it could
 /// lose.
-fn votes(cluster: &Cluster, asked: &str, name: &str) {
-    cluster.lab.wait_until(SOON, "it votes", || {
-        let voters = cluster.status(asked).map(|status| status["voters"].to_string());
+fn wait_until_voter(cluster: &Cluster, queried_node: &str, name: &str) {
+    cluster.lab.wait_until(WAIT_TIMEOUT, "it votes", || {
+        let voters = cluster.status(queried_node).map(|status| status["voters"].to_string());
         voters.is_some_and(|voters| voters.contains(&format!("\"{name}\"")))
     });
 }
 
-/// Repeats `act` until the node's daemon ends, and returns its log.
-fn last_words(cluster: &Cluster, node: &Node<'_>, mut act: impl FnMut()) -> String {
-    cluster.lab.wait_until(SOON, "its daemon ends", || {
-        act();
+/// Repeats `action` until the node's daemon ends, and returns its log.
+fn repeat_until_daemon_ends(cluster: &Cluster, node: &Node<'_>, mut action: impl FnMut()) -> String {
+    cluster.lab.wait_until(WAIT_TIMEOUT, "its daemon ends", || {
+        action();
         node.daemon_pid().is_none()
     });
     node.logs()
@@ -38,84 +38,87 @@ fn last_words(cluster: &Cluster, node: &Node<'_>, mut act: impl FnMut()) -> Stri
 fn disk_that_is_full_or_read_only_stops_its_node_with_words_and_loses_nothing() {
     let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
-    let active = cluster.served_by().expect("served");
-    let name = neither(&cluster, &[&active]);
-    let asked = neither(&cluster, &[&name]);
-    let node = lab.node(&name);
-    votes(&cluster, &asked, &name);
-    own_disk(&node);
-    lab.wait_until(SOON, "it is back", || joins(&cluster, &asked, &name) >= 2);
-    lab.wait_until(SOON, "it says that there is little room", || {
-        cluster.status(&name).is_some_and(|status| status["problems"].to_string().contains("nearly full"))
+    let active_node = cluster.serving_node().expect("served");
+    let victim = running_node_except(&cluster, &[&active_node]);
+    let queried_node = running_node_except(&cluster, &[&victim]);
+    let node = lab.node(&victim);
+    wait_until_voter(&cluster, &queried_node, &victim);
+    move_data_to_small_disk(&node);
+    lab.wait_until(WAIT_TIMEOUT, "it is back", || join_count(&cluster, &queried_node, &victim) >= 2);
+    lab.wait_until(WAIT_TIMEOUT, "it says that there is little room", || {
+        cluster.status(&victim).is_some_and(|status| status["problems"].to_string().contains("nearly full"))
     });
 
-    node.sh(&format!("dd if=/dev/zero of={DATA}/fill bs=64k; true"));
+    node.sh(&format!("dd if=/dev/zero of={DATA_DIR}/fill bs=64k; true"));
     // The log file still has some free space inside. Fill it with entries of 60 KB.
-    let long = "\"$(head -c 60000 /dev/zero | tr '\\0' x)\"";
-    let said = last_words(&cluster, &node, || {
-        cluster.hafen(&asked, &format!("drain {name} --no-wait --force --reason {long}"));
-        cluster.hafen(&asked, &format!("undrain {name}"));
+    let long_reason = "\"$(head -c 60000 /dev/zero | tr '\\0' x)\"";
+    let daemon_log = repeat_until_daemon_ends(&cluster, &node, || {
+        cluster.hafen(&queried_node, &format!("drain {victim} --no-wait --force --reason {long_reason}"));
+        cluster.hafen(&queried_node, &format!("undrain {victim}"));
     });
-    assert!(said.contains("is full: this node acknowledges nothing any more"), "{said}");
-    assert!(cluster.served_by().is_some(), "the service runs on");
-    assert!(!was_fenced(&cluster, &asked), "nothing depended on it");
-    let told = node.sh("timeout 10 hafen agent");
-    eprintln!("started on a full disk: exit {:?}\n{}", told.status, told.stderr);
-    assert_ne!(told.status, Some(0));
+    assert!(daemon_log.contains("is full: this node acknowledges nothing any more"), "{daemon_log}");
+    assert!(cluster.serving_node().is_some(), "the service runs on");
+    assert!(!was_fenced(&cluster, &queried_node), "nothing depended on it");
+    let output = node.sh("timeout 10 hafen agent");
+    eprintln!("started on a full disk: exit {:?}\n{}", output.status, output.stderr);
+    assert_ne!(output.status, Some(0));
     // The daemon may have joined before it ended because of the full disk, so count its joins.
-    let before = joins(&cluster, &asked, &name);
-    node.sh(&format!("rm {DATA}/fill")).ok();
+    let join_count_before = join_count(&cluster, &queried_node, &victim);
+    node.sh(&format!("rm {DATA_DIR}/fill")).ok();
     node.start_daemon();
-    lab.wait_until(SOON, "with room it is back", || {
-        membership(&cluster, &asked, &name).as_deref() == Some("Online") && joins(&cluster, &asked, &name) > before
+    lab.wait_until(WAIT_TIMEOUT, "with room it is back", || {
+        membership(&cluster, &queried_node, &victim).as_deref() == Some("Online")
+            && join_count(&cluster, &queried_node, &victim) > join_count_before
     });
 
     node.stop_daemon();
-    node.sh(&format!("mount -o remount,ro {DATA}")).ok();
-    let told = cluster.hafen(&name, "agent");
-    assert!(told.status != Some(0) && told.stderr.contains("cannot be written (read-only"), "{told:#?}");
-    let before = joins(&cluster, &asked, &name);
-    node.sh(&format!("mount -o remount,rw {DATA}")).ok();
+    node.sh(&format!("mount -o remount,ro {DATA_DIR}")).ok();
+    let output = cluster.hafen(&victim, "agent");
+    assert!(output.status != Some(0) && output.stderr.contains("cannot be written (read-only"), "{output:#?}");
+    let join_count_before = join_count(&cluster, &queried_node, &victim);
+    node.sh(&format!("mount -o remount,rw {DATA_DIR}")).ok();
     node.start_daemon();
-    lab.wait_until(SOON, "once it can be written it is back", || joins(&cluster, &asked, &name) > before);
+    lab.wait_until(WAIT_TIMEOUT, "once it can be written it is back", || {
+        join_count(&cluster, &queried_node, &victim) > join_count_before
+    });
 }
 
 #[test]
 fn disk_that_was_restored_from_a_copy_is_refused_with_what_to_do() {
     let cluster = Cluster::quickstart();
     let lab = &cluster.lab;
-    let active = cluster.served_by().expect("served");
-    let name = neither(&cluster, &[&active]);
-    let asked = neither(&cluster, &[&name]);
-    let node = lab.node(&name);
-    votes(&cluster, &asked, &name);
+    let active_node = cluster.serving_node().expect("served");
+    let victim = running_node_except(&cluster, &[&active_node]);
+    let queried_node = running_node_except(&cluster, &[&victim]);
+    let node = lab.node(&victim);
+    wait_until_voter(&cluster, &queried_node, &victim);
     node.stop_daemon();
-    node.sh(&format!("cp -a {DATA} /var/copy")).ok();
+    node.sh(&format!("cp -a {DATA_DIR} /var/copy")).ok();
     node.start_daemon();
-    lab.wait_until(SOON, "it is back", || joins(&cluster, &asked, &name) >= 2);
-    cluster.hafen(&asked, &format!("drain {name}")).ok();
-    cluster.hafen(&asked, &format!("undrain {name}")).ok();
+    lab.wait_until(WAIT_TIMEOUT, "it is back", || join_count(&cluster, &queried_node, &victim) >= 2);
+    cluster.hafen(&queried_node, &format!("drain {victim}")).ok();
+    cluster.hafen(&queried_node, &format!("undrain {victim}")).ok();
     // An old copy is only noticed if it lacks entries that the node had acknowledged. So wait until the node has the
     // newest one.
-    let index = |of: &str| cluster.status(of).and_then(|status| status["index"].as_u64());
-    let newest = index(&asked);
-    assert!(newest.is_some());
-    lab.wait_until(SOON, "it has followed", || index(&name) >= newest);
+    let log_index_of = |name: &str| cluster.status(name).and_then(|status| status["index"].as_u64());
+    let newest_index = log_index_of(&queried_node);
+    assert!(newest_index.is_some());
+    lab.wait_until(WAIT_TIMEOUT, "it has followed", || log_index_of(&victim) >= newest_index);
     node.stop_daemon();
-    node.sh(&format!("set -e; rm -rf {DATA}; cp -a /var/copy {DATA}")).ok();
+    node.sh(&format!("set -e; rm -rf {DATA_DIR}; cp -a /var/copy {DATA_DIR}")).ok();
     let boot = node.boot_id();
     node.start_daemon();
     // After this start the others cannot know what the node still runs, so they fence it.
-    lab.wait_until(SOON, "it is fenced and up again", || {
-        let now = node.sh("cat /run/hafen-boot-id").stdout.trim().to_owned();
-        node.is_up() && !now.is_empty() && now != boot
+    lab.wait_until(WAIT_TIMEOUT, "it is fenced and up again", || {
+        let current_boot = node.sh("cat /run/hafen-boot-id").stdout.trim().to_owned();
+        node.is_up() && !current_boot.is_empty() && current_boot != boot
     });
-    lab.wait_until(SOON, "its daemon ends", || node.daemon_pid().is_none());
-    let said = node.logs();
-    assert!(said.contains("has gone back in time"), "{said}");
-    assert!(said.contains("join this node under a new name"), "{said}");
-    let told = cluster.hafen(&name, "agent");
-    eprintln!("started again: exit {:?}\n{}", told.status, told.stderr);
-    assert!(told.status != Some(0) && told.stderr.contains("gone back in time"), "{told:#?}");
-    assert!(cluster.served_by().is_some(), "the others go on");
+    lab.wait_until(WAIT_TIMEOUT, "its daemon ends", || node.daemon_pid().is_none());
+    let daemon_log = node.logs();
+    assert!(daemon_log.contains("has gone back in time"), "{daemon_log}");
+    assert!(daemon_log.contains("join this node under a new name"), "{daemon_log}");
+    let output = cluster.hafen(&victim, "agent");
+    eprintln!("started again: exit {:?}\n{}", output.status, output.stderr);
+    assert!(output.status != Some(0) && output.stderr.contains("gone back in time"), "{output:#?}");
+    assert!(cluster.serving_node().is_some(), "the others go on");
 }

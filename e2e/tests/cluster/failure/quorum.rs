@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use hafen_harness::checks::{membership, neither, was_fenced};
-use hafen_harness::cluster::{Cluster, SOON, UNDISTURBED};
+use hafen_harness::checks::{membership, running_node_except, was_fenced};
+use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
 use hafen_harness::lab::{PduMode, ProbeKind};
 use hafen_harness::manifests::{Manifests, quickstart};
 
@@ -17,179 +17,192 @@ fn quickstart_with(line: &str) -> Manifests {
     files
 }
 
-fn held_by(cluster: &Cluster, node: &str) -> bool {
+fn holds_vip(cluster: &Cluster, node: &str) -> bool {
     cluster.lab.node(node).sh(&format!("ip -4 addr show | grep -q {VIP}/")).success()
 }
 
 /// A cluster that runs these manifests, and the name of the node that serves.
-fn serving(manifests: &Manifests) -> (Cluster, String) {
+fn start_serving_cluster(manifests: &Manifests) -> (Cluster, String) {
     let cluster = Cluster::with(3, manifests);
-    cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
     cluster.settle();
-    let active = cluster.served_by().expect("served");
-    (cluster, active)
+    let active_node = cluster.serving_node().expect("served");
+    (cluster, active_node)
 }
 
 #[test]
 fn without_a_quorum_a_service_stops_and_comes_back_with_it() {
-    let (cluster, active) = serving(&quickstart());
+    let (cluster, active_node) = start_serving_cluster(&quickstart());
     let lab = &cluster.lab;
-    let watch = lab.watch_vip(VIP);
-    let others: Vec<_> = lab.nodes().into_iter().filter(|node| node.name() != active).collect();
-    let cut = Instant::now();
-    others.iter().for_each(|node| node.off());
-    lab.wait_until(SOON, "the service is stopped", || !held_by(&cluster, &active));
-    eprintln!("quorum lost: stopped after {} ms", cut.elapsed().as_millis());
-    let back = Instant::now();
-    others.iter().for_each(|node| node.on());
-    lab.wait_until(SOON, "it serves again", || cluster.served_by().is_some());
-    eprintln!("quorum back: served after {} ms", back.elapsed().as_millis());
+    let observer = lab.watch_vip(VIP);
+    let other_nodes: Vec<_> = lab.nodes().into_iter().filter(|node| node.name() != active_node).collect();
+    let cut_at = Instant::now();
+    other_nodes.iter().for_each(|node| node.off());
+    lab.wait_until(WAIT_TIMEOUT, "the service is stopped", || !holds_vip(&cluster, &active_node));
+    eprintln!("quorum lost: stopped after {} ms", cut_at.elapsed().as_millis());
+    let powered_on_at = Instant::now();
+    other_nodes.iter().for_each(|node| node.on());
+    lab.wait_until(WAIT_TIMEOUT, "it serves again", || cluster.serving_node().is_some());
+    eprintln!("quorum back: served after {} ms", powered_on_at.elapsed().as_millis());
     cluster.settle();
-    assert_eq!(watch.finish().overlap, Duration::ZERO);
+    assert_eq!(observer.finish().overlap, Duration::ZERO);
 }
 
 #[test]
 fn without_a_quorum_a_frozen_service_goes_on_and_nobody_takes_it_over_unproven() {
-    let (cluster, active) = serving(&quickstart_with("quorumLoss: Freeze"));
+    let (cluster, active_node) = start_serving_cluster(&quickstart_with("quorumLoss: Freeze"));
     let lab = &cluster.lab;
-    let others: Vec<_> = lab.nodes().into_iter().filter(|node| node.name() != active).collect();
+    let other_nodes: Vec<_> = lab.nodes().into_iter().filter(|node| node.name() != active_node).collect();
     let probe = lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
-    others.iter().for_each(|node| node.off());
+    other_nodes.iter().for_each(|node| node.off());
     std::thread::sleep(Duration::from_secs(4));
-    assert!(held_by(&cluster, &active));
-    let gap = probe.finish().gap();
+    assert!(holds_vip(&cluster, &active_node));
+    let gap = probe.finish().longest_gap();
     eprintln!("quorum lost with Freeze: gap {} ms", gap.as_millis());
-    assert!(gap < UNDISTURBED, "a frozen service was disturbed: {gap:?}");
+    assert!(gap < MAX_UNDISTURBED_GAP, "a frozen service was disturbed: {gap:?}");
     // A node without quorum restarts a failed service in place: this needs no permission from the log.
-    lab.node(&active).sh("kill -9 $(pgrep -x nginx)").ok();
-    lab.wait_until(SOON, "it is restarted alone", || cluster.served_by().as_deref() == Some(active.as_str()));
-    others.iter().for_each(|node| node.on());
-    lab.wait_until(SOON, "all are online", || cluster.online(&active).len() == 3);
+    lab.node(&active_node).sh("kill -9 $(pgrep -x nginx)").ok();
+    lab.wait_until(WAIT_TIMEOUT, "it is restarted alone", || {
+        cluster.serving_node().as_deref() == Some(active_node.as_str())
+    });
+    other_nodes.iter().for_each(|node| node.on());
+    lab.wait_until(WAIT_TIMEOUT, "all are online", || cluster.online_nodes(&active_node).len() == 3);
     cluster.settle();
-    assert_eq!(cluster.served_by().as_deref(), Some(active.as_str()));
+    assert_eq!(cluster.serving_node().as_deref(), Some(active_node.as_str()));
 
     // The minority side keeps the service. The majority cannot prove that node off, so it starts nothing.
     for pdu in ["pdu-a", "pdu-b"] {
         lab.set_pdu(pdu, PduMode::Fails);
     }
-    let watch = lab.watch_vip(VIP);
-    lab.isolate(&active);
-    let other = neither(&cluster, &[&active]);
-    lab.wait_until(SOON, "fencing fails", || was_fenced_in_vain(&cluster, &other));
+    let observer = lab.watch_vip(VIP);
+    lab.isolate(&active_node);
+    let other_node = running_node_except(&cluster, &[&active_node]);
+    lab.wait_until(WAIT_TIMEOUT, "fencing fails", || has_failed_fencing_attempt(&cluster, &other_node));
     std::thread::sleep(Duration::from_secs(2));
-    assert!(held_by(&cluster, &active));
-    assert_eq!(cluster.runs_on(&other, "web-ip").unwrap_or_else(|| active.clone()), active);
-    let holders = watch.finish();
-    assert_eq!(holders.overlap, Duration::ZERO, "{:?}", holders.holders);
+    assert!(holds_vip(&cluster, &active_node));
+    assert_eq!(cluster.node_running(&other_node, "web-ip").unwrap_or_else(|| active_node.clone()), active_node);
+    let holder_history = observer.finish();
+    assert_eq!(holder_history.overlap, Duration::ZERO, "{:?}", holder_history.holders);
     for pdu in ["pdu-a", "pdu-b"] {
         lab.set_pdu(pdu, PduMode::Works);
     }
     lab.heal();
-    lab.wait_until(SOON, "all are online", || cluster.online(&other).len() == 3);
+    lab.wait_until(WAIT_TIMEOUT, "all are online", || cluster.online_nodes(&other_node).len() == 3);
     cluster.settle();
-    assert!(cluster.served_by().is_some());
+    assert!(cluster.serving_node().is_some());
 }
 
-fn was_fenced_in_vain(cluster: &Cluster, seen_by: &str) -> bool {
+fn has_failed_fencing_attempt(cluster: &Cluster, seen_by: &str) -> bool {
     let attempts = cluster.status(seen_by).and_then(|status| status["fencing"].as_array().cloned());
     attempts.unwrap_or_default().iter().any(|attempt| attempt["outcome"] == "Failed")
 }
 
 #[test]
 fn a_short_stall_is_forgiven_and_a_long_one_is_fenced() {
-    let (cluster, active) = serving(&quickstart());
+    let (cluster, active_node) = start_serving_cluster(&quickstart());
     let lab = &cluster.lab;
-    let other = neither(&cluster, &[&active]);
+    let other_node = running_node_except(&cluster, &[&active_node]);
 
-    let node = lab.node(&active);
+    let node = lab.node(&active_node);
     node.pause_daemon();
     std::thread::sleep(Duration::from_secs(1));
     node.resume_daemon();
     std::thread::sleep(Duration::from_millis(500));
     cluster.settle();
-    assert!(!was_fenced(&cluster, &other), "a stall of 1 s was fenced: {}", cluster.events(&other));
+    assert!(!was_fenced(&cluster, &other_node), "a stall of 1 s was fenced: {}", cluster.events(&other_node));
 
     // Only the daemon stalls. The service keeps running until the node is fenced.
-    let replaced = |what: &str, stall: &dyn Fn(), wake: &dyn Fn()| {
-        let victim = cluster.served_by().expect("served");
-        let other = neither(&cluster, &[&victim]);
-        let led = cluster.leader(&other).as_deref() == Some(&victim);
-        let watch = lab.watch_vip(VIP);
+    let assert_taken_over_after = |description: &str, stall: &dyn Fn(), wake: &dyn Fn()| {
+        let victim = cluster.serving_node().expect("served");
+        let other_node = running_node_except(&cluster, &[&victim]);
+        let was_leader = cluster.leader(&other_node).as_deref() == Some(&victim);
+        let observer = lab.watch_vip(VIP);
         let probe = lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
         std::thread::sleep(Duration::from_millis(50));
         let boot = lab.node(&victim).boot_id();
-        let began = Instant::now();
+        let started_at = Instant::now();
         stall();
-        lab.wait_until(SOON, "it serves elsewhere", || probe.who_after(began).is_some_and(|who| who.trim() != victim));
-        let gap = probe.finish().gap();
+        lab.wait_until(WAIT_TIMEOUT, "it serves elsewhere", || {
+            probe.responder_after(started_at).is_some_and(|responder| responder.trim() != victim)
+        });
+        let gap = probe.finish().longest_gap();
         eprintln!(
-            "{what} of {victim} (leader: {led}): taken over after {} ms, outage {} ms",
-            began.elapsed().as_millis(),
+            "{description} of {victim} (leader: {was_leader}): taken over after {} ms, outage {} ms",
+            started_at.elapsed().as_millis(),
             gap.as_millis()
         );
         wake();
-        lab.wait_until(SOON, "the victim is back", || {
-            lab.node(&victim).is_up() && membership(&cluster, &other, &victim).as_deref() == Some("Online")
+        lab.wait_until(WAIT_TIMEOUT, "the victim is back", || {
+            lab.node(&victim).is_up() && membership(&cluster, &other_node, &victim).as_deref() == Some("Online")
         });
         cluster.settle();
         assert_ne!(lab.node(&victim).boot_id(), boot, "it was not rebooted");
-        let seen = watch.finish();
-        assert_eq!(seen.overlap, Duration::ZERO, "{:?}", seen.holders);
+        let holder_history = observer.finish();
+        assert_eq!(holder_history.overlap, Duration::ZERO, "{:?}", holder_history.holders);
     };
-    let victim = lab.node(&active);
-    replaced("stall of the daemon", &|| victim.pause_daemon(), &|| {});
-    let victim = cluster.served_by().expect("served");
+    let victim = lab.node(&active_node);
+    assert_taken_over_after("stall of the daemon", &|| victim.pause_daemon(), &|| {});
+    let victim = cluster.serving_node().expect("served");
     let victim = lab.node(&victim);
-    replaced("freeze of the node", &|| victim.freeze(), &|| {});
+    assert_taken_over_after("freeze of the node", &|| victim.freeze(), &|| {});
 
     // Freeze the current leader. It may or may not run the service at this moment.
-    let leader = cluster.leader(&neither(&cluster, &[])).expect("led");
-    let other = neither(&cluster, &[&leader]);
+    let leader = cluster.leader(&running_node_except(&cluster, &[])).expect("led");
+    let other_node = running_node_except(&cluster, &[&leader]);
     let probe = lab.probe(&format!("{VIP}:80"), ProbeKind::Http);
-    let served = cluster.served_by().as_deref() == Some(&leader);
-    let began = Instant::now();
+    let was_serving = cluster.serving_node().as_deref() == Some(&leader);
+    let started_at = Instant::now();
     lab.node(&leader).freeze();
-    lab.wait_until(SOON, "another leads", || cluster.leader(&other).is_some_and(|now| now != leader));
-    eprintln!("leader {leader} frozen (served: {served}): another leads after {} ms", began.elapsed().as_millis());
-    std::thread::sleep(Duration::from_secs(4).saturating_sub(began.elapsed()));
-    if lab.node(&leader).is_on() && !served {
+    lab.wait_until(WAIT_TIMEOUT, "another leads", || {
+        cluster.leader(&other_node).is_some_and(|current_leader| current_leader != leader)
+    });
+    eprintln!(
+        "leader {leader} frozen (served: {was_serving}): another leads after {} ms",
+        started_at.elapsed().as_millis()
+    );
+    std::thread::sleep(Duration::from_secs(4).saturating_sub(started_at.elapsed()));
+    if lab.node(&leader).is_on() && !was_serving {
         lab.node(&leader).thaw();
     }
-    lab.wait_until(SOON, "all are online", || cluster.online(&other).len() == 3);
+    lab.wait_until(WAIT_TIMEOUT, "all are online", || cluster.online_nodes(&other_node).len() == 3);
     cluster.settle();
-    eprintln!("leader frozen for 4 s: gap {} ms", probe.finish().gap().as_millis());
+    eprintln!("leader frozen for 4 s: gap {} ms", probe.finish().longest_gap().as_millis());
 }
 
 #[test]
 fn a_boot_that_was_declared_off_and_lives_raises_an_alarm_and_runs_nothing() {
-    let (cluster, active) = serving(&quickstart_with("quorumLoss: Freeze"));
+    let (cluster, active_node) = start_serving_cluster(&quickstart_with("quorumLoss: Freeze"));
     let lab = &cluster.lab;
     for pdu in ["pdu-a", "pdu-b"] {
         lab.set_pdu(pdu, PduMode::Lies);
     }
-    let other = neither(&cluster, &[&active]);
-    lab.isolate(&active);
-    lab.wait_until(SOON, "another has it", || cluster.runs_on(&other, "web-ip").is_some_and(|node| node != active));
-    assert!(held_by(&cluster, &active), "the victim lives and serves: that is the harm of a lying device");
-    let began = Instant::now();
+    let other_node = running_node_except(&cluster, &[&active_node]);
+    lab.isolate(&active_node);
+    lab.wait_until(WAIT_TIMEOUT, "another has it", || {
+        cluster.node_running(&other_node, "web-ip").is_some_and(|node| node != active_node)
+    });
+    assert!(holds_vip(&cluster, &active_node), "the victim lives and serves: that is the harm of a lying device");
+    let started_at = Instant::now();
     lab.heal();
-    lab.wait_until(SOON, "the victim stops what it runs", || !held_by(&cluster, &active));
-    eprintln!("declared off, heard again: it stops everything after {} ms", began.elapsed().as_millis());
-    let alarm = |text: &str| {
-        let status = cluster.status(&other).unwrap_or_default();
+    lab.wait_until(WAIT_TIMEOUT, "the victim stops what it runs", || !holds_vip(&cluster, &active_node));
+    eprintln!("declared off, heard again: it stops everything after {} ms", started_at.elapsed().as_millis());
+    let has_alarm = |text: &str| {
+        let status = cluster.status(&other_node).unwrap_or_default();
         status["alarms"]
             .as_array()
-            .is_some_and(|all| all.iter().any(|a| a["text"].as_str().unwrap_or_default().contains(text)))
+            .is_some_and(|alarms| alarms.iter().any(|a| a["text"].as_str().unwrap_or_default().contains(text)))
     };
-    lab.wait_until(SOON, "the alarm is shown", || alarm("was proven off, but its boot"));
-    eprintln!("the alarm is shown after {} ms", began.elapsed().as_millis());
-    assert_eq!(membership(&cluster, &other, &active).as_deref(), Some("Suspect"));
+    lab.wait_until(WAIT_TIMEOUT, "the alarm is shown", || has_alarm("was proven off, but its boot"));
+    eprintln!("the alarm is shown after {} ms", started_at.elapsed().as_millis());
+    assert_eq!(membership(&cluster, &other_node, &active_node).as_deref(), Some("Suspect"));
     // The cluster accepts the node again only after a reboot.
     for pdu in ["pdu-a", "pdu-b"] {
         lab.set_pdu(pdu, PduMode::Works);
     }
-    lab.node(&active).off();
-    lab.node(&active).on();
-    lab.wait_until(SOON, "it is let in", || membership(&cluster, &other, &active).as_deref() == Some("Online"));
+    lab.node(&active_node).off();
+    lab.node(&active_node).on();
+    lab.wait_until(WAIT_TIMEOUT, "it is let in", || {
+        membership(&cluster, &other_node, &active_node).as_deref() == Some("Online")
+    });
     cluster.settle();
 }

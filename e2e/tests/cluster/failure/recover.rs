@@ -3,20 +3,21 @@
 use std::time::{Duration, Instant};
 
 use hafen_harness::checks::membership;
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::quickstart;
 
 const VIP: &str = "10.77.0.100";
 
 /// A cluster that runs the quickstart, with one node for each of these roles.
-fn with_roles(roles: &[&str]) -> Cluster {
+fn cluster_with_roles(roles: &[&str]) -> Cluster {
     let mut files = quickstart();
     for text in files.values_mut() {
         let documents: Vec<String> = text
             .split("\n---\n")
             .filter(|document| {
-                let beyond = (roles.len() + 1..10).any(|n| document.contains(&format!("metadata: {{ name: n{n} }}")));
-                !(document.contains("kind: Node") && beyond)
+                let is_surplus_node =
+                    (roles.len() + 1..10).any(|n| document.contains(&format!("metadata: {{ name: n{n} }}")));
+                !(document.contains("kind: Node") && is_surplus_node)
             })
             .map(|document| {
                 let role = (1..=roles.len()).find(|n| document.contains(&format!("metadata: {{ name: n{n} }}")));
@@ -29,113 +30,127 @@ fn with_roles(roles: &[&str]) -> Cluster {
         *text = documents.join("\n---\n");
     }
     let cluster = Cluster::with(roles.len(), &files);
-    cluster.lab.wait_until(SOON, "all nodes vote", || {
+    cluster.lab.wait_until(WAIT_TIMEOUT, "all nodes vote", || {
         cluster.status("n1").is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == roles.len()))
     });
-    cluster.lab.wait_until(SOON, "the web server answers", || cluster.served_by().is_some());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
     cluster.settle();
     cluster
 }
 
-fn held_by(cluster: &Cluster, node: &str) -> bool {
+fn holds_vip(cluster: &Cluster, node: &str) -> bool {
     cluster.lab.node(node).sh(&format!("ip -4 addr show | grep -q {VIP}/")).success()
 }
 
 #[test]
 fn with_a_witness_either_of_two_nodes_may_be_lost_and_a_node_alone_stops() {
-    let cluster = with_roles(&["Voter", "Voter", "Witness"]);
+    let cluster = cluster_with_roles(&["Voter", "Voter", "Witness"]);
     let lab = &cluster.lab;
-    let watch = lab.watch_vip(VIP);
+    let observer = lab.watch_vip(VIP);
     for round in 0..2 {
-        let active = cluster.served_by().expect("served");
-        assert_ne!(active, "n3", "a witness runs nothing");
-        let began = Instant::now();
-        lab.node(&active).off();
-        lab.wait_until(SOON, "the other one takes over", || cluster.served_by().is_some_and(|now| now != active));
-        eprintln!("round {round}: {active} was lost, served again after {} ms", began.elapsed().as_millis());
-        assert_ne!(cluster.served_by().as_deref(), Some("n3"));
-        lab.node(&active).on();
+        let active_node = cluster.serving_node().expect("served");
+        assert_ne!(active_node, "n3", "a witness runs nothing");
+        let started_at = Instant::now();
+        lab.node(&active_node).off();
+        lab.wait_until(WAIT_TIMEOUT, "the other one takes over", || {
+            cluster.serving_node().is_some_and(|node| node != active_node)
+        });
+        eprintln!("round {round}: {active_node} was lost, served again after {} ms", started_at.elapsed().as_millis());
+        assert_ne!(cluster.serving_node().as_deref(), Some("n3"));
+        lab.node(&active_node).on();
         cluster.settle();
     }
     // Without the witness and the idle node, the remaining node has no majority.
-    let active = cluster.served_by().expect("served");
-    let idle = if active == "n1" { "n2" } else { "n1" };
+    let active_node = cluster.serving_node().expect("served");
+    let idle_node = if active_node == "n1" { "n2" } else { "n1" };
     lab.node("n3").off();
-    lab.node(idle).off();
-    lab.wait_until(SOON, "the service is stopped", || !held_by(&cluster, &active));
+    lab.node(idle_node).off();
+    lab.wait_until(WAIT_TIMEOUT, "the service is stopped", || !holds_vip(&cluster, &active_node));
     lab.node("n3").on();
-    lab.wait_until(SOON, "with the witness it goes on", || cluster.served_by().is_some());
-    assert_eq!(watch.finish().overlap, Duration::ZERO);
+    lab.wait_until(WAIT_TIMEOUT, "with the witness it goes on", || cluster.serving_node().is_some());
+    assert_eq!(observer.finish().overlap, Duration::ZERO);
 }
 
 #[test]
 fn an_operator_lets_a_node_go_on_alone_and_the_other_one_comes_back_anew() {
-    let cluster = with_roles(&["Voter", "Voter"]);
+    let cluster = cluster_with_roles(&["Voter", "Voter"]);
     let lab = &cluster.lab;
-    let lost = cluster.served_by().expect("served");
-    let left = if lost == "n1" { "n2" } else { "n1" };
-    let (gone, survivor) = (lab.node(&lost), lab.node(left));
-    gone.off();
+    let lost_name = cluster.serving_node().expect("served");
+    let survivor_name = if lost_name == "n1" { "n2" } else { "n1" };
+    let (lost_node, survivor) = (lab.node(&lost_name), lab.node(survivor_name));
+    lost_node.off();
     std::thread::sleep(Duration::from_secs(3));
-    assert!(!held_by(&cluster, left), "one of two has no majority");
+    assert!(!holds_vip(&cluster, survivor_name), "one of two has no majority");
 
-    let refused = survivor.sh(&format!("hafen recover --alone --off {lost} --reason test --yes 2>&1"));
-    assert!(!refused.success(), "the daemon runs: {}", refused.stdout);
+    let output_while_running =
+        survivor.sh(&format!("hafen recover --alone --off {lost_name} --reason test --yes 2>&1"));
+    assert!(!output_while_running.success(), "the daemon runs: {}", output_while_running.stdout);
     survivor.stop_daemon();
-    let own = survivor.sh(&format!("hafen recover --alone --off {left} --reason test --yes 2>&1"));
-    assert!(!own.success() && own.stdout.contains("is not off"), "{}", own.stdout);
-    let unasked = survivor.sh(&format!("hafen recover --alone --off {lost} --reason test </dev/null 2>&1"));
-    assert!(!unasked.success() && unasked.stdout.contains("not confirmed"), "{}", unasked.stdout);
-    let done = survivor.sh(&format!("hafen recover --alone --off {lost} --reason 'it burnt down' --yes 2>&1")).ok();
-    assert!(done.contains("generation 1"), "{done}");
-    let began = Instant::now();
+    let output_for_own_name =
+        survivor.sh(&format!("hafen recover --alone --off {survivor_name} --reason test --yes 2>&1"));
+    assert!(
+        !output_for_own_name.success() && output_for_own_name.stdout.contains("is not off"),
+        "{}",
+        output_for_own_name.stdout
+    );
+    let unconfirmed_output =
+        survivor.sh(&format!("hafen recover --alone --off {lost_name} --reason test </dev/null 2>&1"));
+    assert!(
+        !unconfirmed_output.success() && unconfirmed_output.stdout.contains("not confirmed"),
+        "{}",
+        unconfirmed_output.stdout
+    );
+    let recover_output =
+        survivor.sh(&format!("hafen recover --alone --off {lost_name} --reason 'it burnt down' --yes 2>&1")).ok();
+    assert!(recover_output.contains("generation 1"), "{recover_output}");
+    let started_at = Instant::now();
     survivor.start_daemon();
-    lab.wait_until(SOON, "the service runs again", || cluster.served_by().as_deref() == Some(left));
-    eprintln!("recovered: served after {} ms", began.elapsed().as_millis());
-    assert_eq!(membership(&cluster, left, &lost).as_deref(), Some("Fenced"));
-    assert!(cluster.events(left).contains("it burnt down"));
+    lab.wait_until(WAIT_TIMEOUT, "the service runs again", || cluster.serving_node().as_deref() == Some(survivor_name));
+    eprintln!("recovered: served after {} ms", started_at.elapsed().as_millis());
+    assert_eq!(membership(&cluster, survivor_name, &lost_name).as_deref(), Some("Fenced"));
+    assert!(cluster.events(survivor_name).contains("it burnt down"));
 
     // The node that was declared lost returns.
-    let watch = lab.watch_vip(VIP);
-    gone.on();
-    lab.wait_until(SOON, "it says that it was left behind", || {
-        cluster.hafen(&lost, "status 2>&1").stdout.contains("goes on in generation 1, without this node")
+    let observer = lab.watch_vip(VIP);
+    lost_node.on();
+    lab.wait_until(WAIT_TIMEOUT, "it says that it was left behind", || {
+        cluster.hafen(&lost_name, "status 2>&1").stdout.contains("goes on in generation 1, without this node")
     });
-    assert!(!held_by(&cluster, &lost));
-    gone.stop_daemon();
-    gone.sh("mv /var/lib/hafen /var/lib/hafen.old").ok();
+    assert!(!holds_vip(&cluster, &lost_name));
+    lost_node.stop_daemon();
+    lost_node.sh("mv /var/lib/hafen /var/lib/hafen.old").ok();
     let token = survivor.sh("hafen token 2>/dev/null").ok();
-    let address = gone.address(hafen_harness::lab::Link::Eth0);
-    gone.sh(&format!("echo '{token}' | hafen join - --name {lost} --addresses {address}")).ok();
-    gone.start_daemon();
-    lab.wait_until(SOON, "both vote again", || {
-        cluster.status(left).is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == 2))
+    let address = lost_node.address(hafen_harness::lab::Link::Eth0);
+    lost_node.sh(&format!("echo '{token}' | hafen join - --name {lost_name} --addresses {address}")).ok();
+    lost_node.start_daemon();
+    lab.wait_until(WAIT_TIMEOUT, "both vote again", || {
+        cluster.status(survivor_name).is_some_and(|s| s["voters"].as_array().is_some_and(|voters| voters.len() == 2))
     });
     cluster.settle();
-    assert_eq!(cluster.served_by().as_deref(), Some(left));
-    assert_eq!(watch.finish().overlap, Duration::ZERO);
+    assert_eq!(cluster.serving_node().as_deref(), Some(survivor_name));
+    assert_eq!(observer.finish().overlap, Duration::ZERO);
 }
 
 #[test]
 fn an_old_majority_that_returns_leaves_the_one_that_went_on_alone_in_peace() {
-    let cluster = with_roles(&["Voter", "Voter", "Voter"]);
+    let cluster = cluster_with_roles(&["Voter", "Voter", "Voter"]);
     let lab = &cluster.lab;
-    let (old, survivor) = (["n1", "n2"], lab.node("n3"));
-    old.iter().for_each(|name| lab.node(name).off());
+    let (old_voters, survivor) = (["n1", "n2"], lab.node("n3"));
+    old_voters.iter().for_each(|name| lab.node(name).off());
     survivor.stop_daemon();
     survivor.sh("hafen recover --alone --off n1 --off n2 --reason 'no power' --yes 2>&1").ok();
     survivor.start_daemon();
-    lab.wait_until(SOON, "the service runs there", || cluster.served_by().as_deref() == Some("n3"));
-    let (boot, watch) = (survivor.boot_id(), lab.watch_vip(VIP));
-    old.iter().for_each(|name| lab.node(name).on());
-    for name in old {
-        lab.wait_until(SOON, "it says that it was left behind", || {
+    lab.wait_until(WAIT_TIMEOUT, "the service runs there", || cluster.serving_node().as_deref() == Some("n3"));
+    let (boot, observer) = (survivor.boot_id(), lab.watch_vip(VIP));
+    old_voters.iter().for_each(|name| lab.node(name).on());
+    for name in old_voters {
+        lab.wait_until(WAIT_TIMEOUT, "it says that it was left behind", || {
             cluster.hafen(name, "status 2>&1").stdout.contains("goes on in generation 1, without this node")
         });
     }
     // Wait long enough for an election, a suspicion and a fencing attempt.
     std::thread::sleep(Duration::from_secs(10));
     assert_eq!(survivor.boot_id(), boot, "it was fenced");
-    assert_eq!(cluster.served_by().as_deref(), Some("n3"));
-    assert_eq!(watch.finish().overlap, Duration::ZERO);
+    assert_eq!(cluster.serving_node().as_deref(), Some("n3"));
+    assert_eq!(observer.finish().overlap, Duration::ZERO);
 }

@@ -3,20 +3,20 @@
 
 use std::time::Instant;
 
-use hafen_harness::cluster::{Cluster, SOON};
-use hafen_harness::manifests::{Manifests, basis, dummy};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
+use hafen_harness::manifests::{Manifests, base_manifests, dummy};
 
 const UPSTREAM: &str = "/srv/shared/upstream.git";
 
 /// The base manifests and these resources, in a cluster that follows a URL.
-fn following(url: &str, interval: &str, dummies: &str) -> Manifests {
-    let mut tree = basis();
-    for text in tree.values_mut() {
+fn manifests_following(url: &str, interval: &str, dummies: &str) -> Manifests {
+    let mut manifests = base_manifests();
+    for text in manifests.values_mut() {
         let source = format!("spec: {{ source: {{ url: \"{url}\", branch: main, interval: {interval} }} }}");
         *text = text.replace("spec: {}", &source);
     }
-    tree.insert("dummies.yaml".into(), dummies.into());
-    tree
+    manifests.insert("dummies.yaml".into(), dummies.into());
+    manifests
 }
 
 /// Commits manifests to the upstream repository, and returns the commit.
@@ -40,29 +40,29 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
         cluster.lab.node(other).sh("git config --system --add safe.directory '*'").ok();
     }
     // The interval is an hour, so a quick reaction proves that the cluster watches the local path.
-    let first = following(UPSTREAM, "1h", &dummy("d0", "/run/d0", ""));
-    let pushed = commit_upstream(&cluster, &first);
-    cluster.push("n1", &first, "").ok();
+    let first_manifests = manifests_following(UPSTREAM, "1h", &dummy("d0", "/run/d0", ""));
+    let first_commit = commit_upstream(&cluster, &first_manifests);
+    cluster.push("n1", &first_manifests, "").ok();
     cluster.settle();
-    assert_eq!(cluster.agreed(), cluster.target("n1"));
+    assert_eq!(cluster.wait_for_common_target(), cluster.target("n1"));
 
-    let begin = Instant::now();
-    let commit = commit_upstream(&cluster, &following(UPSTREAM, "1h", &dummy("d1", "/run/d1", "")));
-    assert_ne!(commit, pushed);
-    cluster.lab.wait_until(SOON, "a commit upstream is followed", || cluster.target("n2") == commit);
-    eprintln!("notify: followed after {} ms", begin.elapsed().as_millis());
-    cluster.lab.wait_until(SOON, "and acted upon", || cluster.file("/run/d1").is_some());
+    let started_at = Instant::now();
+    let commit = commit_upstream(&cluster, &manifests_following(UPSTREAM, "1h", &dummy("d1", "/run/d1", "")));
+    assert_ne!(commit, first_commit);
+    cluster.lab.wait_until(WAIT_TIMEOUT, "a commit upstream is followed", || cluster.target("n2") == commit);
+    eprintln!("notify: followed after {} ms", started_at.elapsed().as_millis());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "and acted upon", || cluster.find_file("/run/d1").is_some());
 
     // An invalid commit changes nothing. Every node shows the error and its line.
-    let broken = dummy("d1", "/run/d1", "").replace("  params:", "  parms:");
-    commit_upstream(&cluster, &following(UPSTREAM, "1h", &broken));
+    let broken_resource = dummy("d1", "/run/d1", "").replace("  params:", "  parms:");
+    commit_upstream(&cluster, &manifests_following(UPSTREAM, "1h", &broken_resource));
     for name in ["n1", "n2", "n3"] {
-        cluster
-            .lab
-            .wait_until(SOON, "status names the line", || problems_of(&cluster, name).contains("dummies.yaml:6:3"));
+        cluster.lab.wait_until(WAIT_TIMEOUT, "status names the line", || {
+            problems_of(&cluster, name).contains("dummies.yaml:6:3")
+        });
     }
     eprintln!("a wrong commit: {}", problems_of(&cluster, "n2"));
-    assert_eq!(cluster.agreed(), commit);
+    assert_eq!(cluster.wait_for_common_target(), commit);
 
     // The upstream repository cannot be read. This changes nothing.
     node.sh(&format!("mv {UPSTREAM} {UPSTREAM}.away")).ok();
@@ -72,31 +72,33 @@ fn the_cluster_follows_a_repository_and_says_when_it_cannot() {
         cluster.lab.node(name).sh("curl -sk -X POST https://10.77.0.12:7443/v1/webhook").ok();
     }
     for name in ["n1", "n2", "n3"] {
-        cluster.lab.wait_until(SOON, "status says so", || problems_of(&cluster, name).contains("cannot be read since"));
+        cluster.lab.wait_until(WAIT_TIMEOUT, "status says so", || {
+            problems_of(&cluster, name).contains("cannot be read since")
+        });
     }
     eprintln!("unreadable: {}", problems_of(&cluster, "n3"));
-    assert_eq!(cluster.agreed(), commit);
-    assert!(cluster.file("/run/d1").is_some());
+    assert_eq!(cluster.wait_for_common_target(), commit);
+    assert!(cluster.find_file("/run/d1").is_some());
 
     // The repository can be read again and has a new commit. A webhook at any node makes the cluster find it.
     node.sh(&format!("mv {UPSTREAM}.away {UPSTREAM}")).ok();
-    let fixed = commit_upstream(&cluster, &following(UPSTREAM, "1h", &dummy("d2", "/run/d2", "")));
-    let begin = Instant::now();
-    let code = "curl -sk -o /dev/null -w '%{http_code}' -X POST https://10.77.0.13:7443/v1/webhook";
-    let answered = cluster.lab.node("n2").sh(code).ok();
-    assert!(answered.starts_with('2'), "the webhook answered {answered}");
-    cluster.lab.wait_until(SOON, "the webhook makes it look", || cluster.target("n3") == fixed);
-    eprintln!("webhook: followed after {} ms", begin.elapsed().as_millis());
-    cluster.lab.wait_until(SOON, "nothing is wrong any more", || {
+    let fixed_commit = commit_upstream(&cluster, &manifests_following(UPSTREAM, "1h", &dummy("d2", "/run/d2", "")));
+    let started_at = Instant::now();
+    let webhook_command = "curl -sk -o /dev/null -w '%{http_code}' -X POST https://10.77.0.13:7443/v1/webhook";
+    let http_status = cluster.lab.node("n2").sh(webhook_command).ok();
+    assert!(http_status.starts_with('2'), "the webhook answered {http_status}");
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the webhook makes it look", || cluster.target("n3") == fixed_commit);
+    eprintln!("webhook: followed after {} ms", started_at.elapsed().as_millis());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "nothing is wrong any more", || {
         ["n1", "n2", "n3"].iter().all(|name| !problems_of(&cluster, name).contains("upstream"))
     });
 
     // For this form of URL the cluster does not watch the folder, so it finds the commit by polling.
     let url = "file://localhost/srv/shared/./upstream.git";
-    let slow = following(url, "2s", &dummy("d2", "/run/d2", ""));
-    cluster.push("n2", &slow, "").ok();
+    let polling_manifests = manifests_following(url, "2s", &dummy("d2", "/run/d2", ""));
+    cluster.push("n2", &polling_manifests, "").ok();
     // n1 makes the next commit on top of its own repository, so wait until that has the last one.
-    cluster.agreed();
-    let commit = commit_upstream(&cluster, &following(url, "2s", &dummy("d3", "/run/d3", "")));
-    cluster.lab.wait_until(SOON, "the interval finds it", || cluster.target("n1") == commit);
+    cluster.wait_for_common_target();
+    let commit = commit_upstream(&cluster, &manifests_following(url, "2s", &dummy("d3", "/run/d3", "")));
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the interval finds it", || cluster.target("n1") == commit);
 }

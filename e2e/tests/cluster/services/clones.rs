@@ -1,11 +1,11 @@
 //! Tests clones and promotable clones with Debian's own agents: one copy per node, one promoted copy, and a service
 //! that follows it.
 
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
 /// A promotable clone of `Stateful` on three nodes, and a service that runs where the clone is promoted.
-fn promotable() -> Manifests {
+fn promotable_manifests() -> Manifests {
     let mut files = example("quickstart");
     files.remove("web.yaml");
     let text = r#"
@@ -44,39 +44,42 @@ spec: { resource: front, with: { resource: dbs, role: Promoted } }
 }
 
 /// The nodes on which a copy of `db` has this role, according to the agent's own state files.
-fn with_role(cluster: &Cluster, role: &str) -> Vec<String> {
+fn nodes_with_role(cluster: &Cluster, role: &str) -> Vec<String> {
     let nodes = cluster.lab.nodes().into_iter().filter(|node| node.is_up());
     nodes.filter(|node| node.sh("cat /run/db.state").stdout.trim() == role).map(|n| n.name().to_owned()).collect()
 }
 
 #[test]
 fn one_copy_is_promoted_what_follows_it_runs_there_and_both_move_when_its_node_dies() {
-    let cluster = Cluster::with(3, &promotable());
-    let together = |cluster: &Cluster, seen_by: &str| {
-        let promoted = with_role(cluster, "master");
-        promoted.len() == 1 && cluster.runs_on(seen_by, "front").as_deref() == Some(&promoted[0])
+    let cluster = Cluster::with(3, &promotable_manifests());
+    let is_address_with_primary = |cluster: &Cluster, seen_by: &str| {
+        let promoted_nodes = nodes_with_role(cluster, "master");
+        promoted_nodes.len() == 1 && cluster.node_running(seen_by, "front").as_deref() == Some(&promoted_nodes[0])
     };
-    cluster.lab.wait_until(SOON, "a copy is promoted and the address is with it", || together(&cluster, "n1"));
-    cluster.lab.wait_until(SOON, "every node has a copy", || with_role(&cluster, "slave").len() == 2);
-    let events = cluster.events("n1");
-    let at = |what: &str| events.find(what).unwrap_or_else(|| panic!("no `{what}` in\n{events}"));
-    assert!(at("promoted in") < at("front@"), "the address came before the promotion:\n{events}");
-
-    let victim = with_role(&cluster, "master").remove(0);
-    let watch = cluster.lab.watch_vip("10.77.0.100");
-    cluster.lab.node(&victim).off();
-    let witness = cluster.other_than(&victim);
-    cluster.lab.wait_until(SOON, "another copy is promoted", || {
-        with_role(&cluster, "master").first().is_some_and(|now| *now != victim) && together(&cluster, &witness)
+    cluster.lab.wait_until(WAIT_TIMEOUT, "a copy is promoted and the address is with it", || {
+        is_address_with_primary(&cluster, "n1")
     });
-    assert_eq!(watch.finish().overlap, std::time::Duration::ZERO);
-    cluster.lab.wait_until(SOON, "the victim has a copy again", || {
-        with_role(&cluster, "master").len() == 1 && with_role(&cluster, "slave").len() == 2
+    cluster.lab.wait_until(WAIT_TIMEOUT, "every node has a copy", || nodes_with_role(&cluster, "slave").len() == 2);
+    let events = cluster.events("n1");
+    let position_of = |what: &str| events.find(what).unwrap_or_else(|| panic!("no `{what}` in\n{events}"));
+    assert!(position_of("promoted in") < position_of("front@"), "the address came before the promotion:\n{events}");
+
+    let victim = nodes_with_role(&cluster, "master").remove(0);
+    let observer = cluster.lab.watch_vip("10.77.0.100");
+    cluster.lab.node(&victim).off();
+    let survivor = cluster.other_running_node(&victim);
+    cluster.lab.wait_until(WAIT_TIMEOUT, "another copy is promoted", || {
+        nodes_with_role(&cluster, "master").first().is_some_and(|node| *node != victim)
+            && is_address_with_primary(&cluster, &survivor)
+    });
+    assert_eq!(observer.finish().overlap, std::time::Duration::ZERO);
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the victim has a copy again", || {
+        nodes_with_role(&cluster, "master").len() == 1 && nodes_with_role(&cluster, "slave").len() == 2
     });
     cluster.settle();
 
-    let drained = with_role(&cluster, "master").remove(0);
-    cluster.lab.node(&witness).sh(&format!("hafen drain {drained} --reason test")).ok();
-    assert!(!cluster.lab.node(&drained).sh("test -e /run/db.state").success(), "a copy is left on {drained}");
-    cluster.lab.wait_until(SOON, "the promotion moved", || together(&cluster, &witness));
+    let drained_node = nodes_with_role(&cluster, "master").remove(0);
+    cluster.lab.node(&survivor).sh(&format!("hafen drain {drained_node} --reason test")).ok();
+    assert!(!cluster.lab.node(&drained_node).sh("test -e /run/db.state").success(), "a copy is left on {drained_node}");
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the promotion moved", || is_address_with_primary(&cluster, &survivor));
 }

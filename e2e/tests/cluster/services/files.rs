@@ -1,6 +1,6 @@
-//! Rendered files on a single machine, on which things go wrong.
+//! Tests rendered files on a single machine, under failed checks, edits by hand, a full disk and crashes.
 
-use hafen_harness::checks::{etc, has, until};
+use hafen_harness::checks::{assert_contains, etc_checksum, wait_for_command};
 use hafen_harness::cluster::{Cluster, deploy, with_systemd};
 use hafen_harness::manifests::{Manifests, document, edit};
 
@@ -10,16 +10,16 @@ fn manifests(word: &str) -> Manifests {
 }
 
 #[track_caller]
-fn refused(cluster: &Cluster, manifests: &Manifests, why: &str) {
-    let answer = cluster.push("n1", manifests, "");
-    assert!(!answer.success());
-    has(&answer.stdout, why);
+fn assert_refused(cluster: &Cluster, manifests: &Manifests, reason: &str) {
+    let push_output = cluster.push("n1", manifests, "");
+    assert!(!push_output.success());
+    assert_contains(&push_output.stdout, reason);
 }
 
-/// Waits until the files say this, and the service has read them.
+/// Waits until the rendered files contain `word`, and the service has read them.
 #[track_caller]
-fn agree(cluster: &Cluster, word: &str) {
-    until(
+fn wait_until_service_has_read(cluster: &Cluster, word: &str) {
+    wait_for_command(
         cluster,
         "n1",
         &format!(
@@ -29,8 +29,8 @@ fn agree(cluster: &Cluster, word: &str) {
 }
 
 #[track_caller]
-fn told(cluster: &Cluster, words: &str) {
-    until(cluster, "n1", &format!("{{ hafen status; :; }} | grep -q '{words}'"));
+fn wait_until_status_contains(cluster: &Cluster, words: &str) {
+    wait_for_command(cluster, "n1", &format!("{{ hafen status; :; }} | grep -q '{words}'"));
 }
 
 #[test]
@@ -39,71 +39,73 @@ fn files_and_service_agree_whatever_happens_to_a_single_machine() {
         "echo sesame >/var/key; echo mine >/etc/issue; mkdir /mnt/small; mount -t tmpfs -o size=64k small /mnt/small";
     let cluster = with_systemd(1, prepare);
     let node = cluster.lab.node("n1");
-    let before = etc(node);
-    for (from, to, why) in [
+    let etc_before = etc_checksum(node);
+    for (from, to, reason) in [
         (", adopt: true", "", "/etc/issue is there and differs"),
         ("{{ params.image", "{{ params.imag", "app.yaml:34:"),
         ("word: first", "word: typo", "fails: typo (hidden)"),
     ] {
-        let mut wrong = manifests("first");
-        edit(&mut wrong, "app.yaml", from, to);
-        refused(&cluster, &wrong, why);
+        let mut invalid_manifests = manifests("first");
+        edit(&mut invalid_manifests, "app.yaml", from, to);
+        assert_refused(&cluster, &invalid_manifests, reason);
     }
-    assert_eq!(etc(node), before);
+    assert_eq!(etc_checksum(node), etc_before);
 
-    has(&deploy(&cluster, "n1", &manifests("first")), "~ a file that lies there is replaced, and kept");
-    agree(&cluster, "sesame");
+    assert_contains(&deploy(&cluster, "n1", &manifests("first")), "~ a file that lies there is replaced, and kept");
+    wait_until_service_has_read(&cluster, "sesame");
     assert_eq!(node.sh("stat -c '%U %a' /mnt/small/b /etc/app").ok(), "nobody 600\nroot 755");
-    has(&node.sh("ip address").ok(), "10.77.0.105/24");
-    has(&node.sh("cat /etc/containers/systemd/wiki.container").ok(), "PublishPort=10.77.0.105:80:8080");
-    has(&node.sh("hafen why /etc/issue").ok(), "Resource/app (app.yaml:4:");
+    assert_contains(&node.sh("ip address").ok(), "10.77.0.105/24");
+    assert_contains(&node.sh("cat /etc/containers/systemd/wiki.container").ok(), "PublishPort=10.77.0.105:80:8080");
+    assert_contains(&node.sh("hafen why /etc/issue").ok(), "Resource/app (app.yaml:4:");
 
-    // The node notices both by itself, while a push hangs in its check.
+    // Renew a secret and edit a rendered file by hand. The node notices both by itself, even while a push hangs in the
+    // check of its files.
     node.sh("echo renewed >/var/key; echo edit >>/etc/containers/systemd/wiki.container").ok();
-    refused(&cluster, &manifests("hang"), "it did not end in time");
-    agree(&cluster, "renewed");
-    told(&cluster, "edited by hand; `hafen cleanup wiki --node n1`");
+    assert_refused(&cluster, &manifests("hang"), "it did not end in time");
+    wait_until_service_has_read(&cluster, "renewed");
+    wait_until_status_contains(&cluster, "edited by hand; `hafen cleanup wiki --node n1`");
     node.sh(
         "hafen cleanup wiki --node n1 && hafen wait --for synced && grep -qx edit /var/lib/hafen/files/edits/wiki.*",
     )
     .ok();
-    has(&cluster.events("n1"), "the edit is kept as");
+    assert_contains(&cluster.events("n1"), "the edit is kept as");
 
     cluster.push("n1", &manifests("poison"), "").ok();
-    told(&cluster, "were refused, and the former ones are back");
-    agree(&cluster, "first");
+    wait_until_status_contains(&cluster, "were refused, and the former ones are back");
+    wait_until_service_has_read(&cluster, "first");
 
     node.sh("cat /dev/zero >/mnt/small/filler");
     cluster.push("n1", &manifests("roomy"), "").ok();
-    told(&cluster, "No space left");
-    agree(&cluster, "first");
-    // The owner of the folder tries to have root write elsewhere.
+    wait_until_status_contains(&cluster, "No space left");
+    wait_until_service_has_read(&cluster, "first");
+    // The owner of the folder puts symbolic links into it. hafen runs as root, and must not write through them.
     node.sh("rm /mnt/small/filler; ln -sf /etc/hostname /mnt/small/b; ln -s /etc/hostname /mnt/small/.b.hafen~; hafen cleanup app").ok();
-    agree(&cluster, "roomy");
+    wait_until_service_has_read(&cluster, "roomy");
 
-    for (word, pause) in [("early", 0), ("midway", 150), ("late", 400)] {
+    for (word, pause_ms) in [("early", 0), ("midway", 150), ("late", 400)] {
         cluster.push("n1", &manifests(word), "").ok();
-        std::thread::sleep(std::time::Duration::from_millis(pause));
+        std::thread::sleep(std::time::Duration::from_millis(pause_ms));
         node.kill_daemon();
         node.start_daemon();
-        agree(&cluster, word);
-        until(&cluster, "n1", "hafen wait --for synced --timeout 5s");
+        wait_until_service_has_read(&cluster, word);
+        wait_for_command(&cluster, "n1", "hafen wait --for synced --timeout 5s");
     }
     cluster.push("n1", &manifests("dark"), "").ok();
     node.off();
     node.on();
-    agree(&cluster, "dark");
+    wait_until_service_has_read(&cluster, "dark");
 
     // /lib is a link to /usr/lib, so both paths are one file.
     for path in ["/lib/app.conf", "/usr/lib/app.conf"] {
-        let mut linked = manifests("dark");
-        linked.insert("lib.yaml".into(), document("Files", "lib", &format!("files: {{ {path}: {{ text: one }} }}")));
-        deploy(&cluster, "n1", &linked);
+        let mut manifests_with_link = manifests("dark");
+        manifests_with_link
+            .insert("lib.yaml".into(), document("Files", "lib", &format!("files: {{ {path}: {{ text: one }} }}")));
+        deploy(&cluster, "n1", &manifests_with_link);
         assert_eq!(node.sh("cat /usr/lib/app.conf").ok(), "one");
     }
 
-    let mut none = manifests("");
-    none.remove("app.yaml");
-    deploy(&cluster, "n1", &none);
-    assert_eq!(etc(node), before);
+    let mut manifests_without_app = manifests("");
+    manifests_without_app.remove("app.yaml");
+    deploy(&cluster, "n1", &manifests_without_app);
+    assert_eq!(etc_checksum(node), etc_before);
 }

@@ -1,7 +1,7 @@
 //! Tests live migration: a resource moves without a stop, and the cluster finds a safe state if a node dies during the
 //! move.
 
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
 /// An agent that plays a virtual machine. A file says on which node the machine runs, and the agent on the source node
@@ -69,23 +69,37 @@ spec: { first: { resource: vm }, then: { resource: client } }
     files
 }
 
-fn done(cluster: &Cluster) -> Vec<String> {
-    cluster.lab.node(&cluster.other_than("")).sh("cat /srv/shared/guest").stdout.lines().map(str::to_owned).collect()
+fn agent_actions(cluster: &Cluster) -> Vec<String> {
+    cluster
+        .lab
+        .node(&cluster.other_running_node(""))
+        .sh("cat /srv/shared/guest")
+        .stdout
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
-fn forget(cluster: &Cluster) {
-    cluster.lab.node(&cluster.other_than("")).sh(": >/srv/shared/guest").ok();
+fn clear_agent_actions(cluster: &Cluster) {
+    cluster.lab.node(&cluster.other_running_node("")).sh(": >/srv/shared/guest").ok();
 }
 
 /// Starts to move the machine and returns while it is still moving. Returns its source and its target.
-fn under_way(cluster: &Cluster) -> (String, String) {
-    let from = cluster.runs_on(&cluster.other_than(""), "vm").expect("it runs");
-    let to = cluster.other_than(&from);
-    let third = cluster.lab.nodes().into_iter().map(|node| node.name().to_owned());
-    let third = third.into_iter().find(|name| *name != from && *name != to).expect("there are three");
-    cluster.lab.node(&third).sh(&format!("touch /srv/shared/slow; hafen move vm --to {to} >/tmp/move 2>&1 &")).ok();
-    cluster.lab.wait_until(SOON, "it is on its way", || done(cluster) == [format!("migrate_to {from}")]);
-    (from, to)
+fn start_slow_migration(cluster: &Cluster) -> (String, String) {
+    let source_node = cluster.node_running(&cluster.other_running_node(""), "vm").expect("it runs");
+    let destination_node = cluster.other_running_node(&source_node);
+    let third_node = cluster.lab.nodes().into_iter().map(|node| node.name().to_owned());
+    let third_node =
+        third_node.into_iter().find(|name| *name != source_node && *name != destination_node).expect("there are three");
+    cluster
+        .lab
+        .node(&third_node)
+        .sh(&format!("touch /srv/shared/slow; hafen move vm --to {destination_node} >/tmp/move 2>&1 &"))
+        .ok();
+    cluster.lab.wait_until(WAIT_TIMEOUT, "it is on its way", || {
+        agent_actions(cluster) == [format!("migrate_to {source_node}")]
+    });
+    (source_node, destination_node)
 }
 
 #[test]
@@ -97,8 +111,8 @@ fn what_moves_while_it_runs_is_not_stopped_and_is_settled_where_a_node_dies_mean
         node.sh("chmod 755 /usr/lib/ocf/resource.d/test/guest").ok();
     }
     cluster.push("n1", &manifests(), "").ok();
-    cluster.lab.wait_until(SOON, "the machine runs", || cluster.runs_on("n1", "vm").is_some());
-    cluster.lab.wait_until(SOON, "what needs it runs", || cluster.runs_on("n1", "client").is_some());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the machine runs", || cluster.node_running("n1", "vm").is_some());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "what needs it runs", || cluster.node_running("n1", "client").is_some());
     cluster.settle();
     it_is_moved_without_a_stop(&cluster);
     a_failed_move_leaves_it_where_it_runs(&cluster);
@@ -108,23 +122,27 @@ fn what_moves_while_it_runs_is_not_stopped_and_is_settled_where_a_node_dies_mean
 }
 
 fn it_is_moved_without_a_stop(cluster: &Cluster) {
-    forget(cluster);
+    clear_agent_actions(cluster);
     for name in ["vm", "dummy"] {
-        let from = cluster.runs_on("n1", name).expect("it runs");
-        let to = cluster.other_than(&from);
-        let told = cluster.hafen("n1", &format!("move {name} --to {to} --dry-run"));
-        assert!(told.stdout.contains("live-migrate"), "{told:#?}");
-        cluster.hafen("n1", &format!("move {name} --to {to}")).ok();
+        let source_node = cluster.node_running("n1", name).expect("it runs");
+        let destination_node = cluster.other_running_node(&source_node);
+        let output = cluster.hafen("n1", &format!("move {name} --to {destination_node} --dry-run"));
+        assert!(output.stdout.contains("live-migrate"), "{output:#?}");
+        cluster.hafen("n1", &format!("move {name} --to {destination_node}")).ok();
         cluster.settle();
-        assert_eq!(cluster.runs_on("n1", name), Some(to.clone()));
+        assert_eq!(cluster.node_running("n1", name), Some(destination_node.clone()));
         let events = cluster.events("n1");
-        assert!(events.contains(&format!("{name}@{to} has arrived, running")), "{events}");
-        assert!(!events.contains(&format!("{name}@{to} started")), "it was started there:\n{events}");
+        assert!(events.contains(&format!("{name}@{destination_node} has arrived, running")), "{events}");
+        assert!(!events.contains(&format!("{name}@{destination_node} started")), "it was started there:\n{events}");
         if name == "vm" {
             // After the migration, the source must still run a stop, although the machine is no longer there.
             assert_eq!(
-                done(cluster),
-                [format!("migrate_to {from}"), format!("migrate_from {to}"), format!("stop {from}")]
+                agent_actions(cluster),
+                [
+                    format!("migrate_to {source_node}"),
+                    format!("migrate_from {destination_node}"),
+                    format!("stop {source_node}")
+                ]
             );
         }
     }
@@ -132,72 +150,74 @@ fn it_is_moved_without_a_stop(cluster: &Cluster) {
 }
 
 fn a_failed_move_leaves_it_where_it_runs(cluster: &Cluster) {
-    forget(cluster);
-    let from = cluster.runs_on("n1", "vm").expect("it runs");
-    let to = cluster.other_than(&from);
-    let boots = || cluster.lab.nodes().into_iter().map(|node| node.boot_id()).collect::<Vec<_>>();
-    let before = boots();
+    clear_agent_actions(cluster);
+    let source_node = cluster.node_running("n1", "vm").expect("it runs");
+    let destination_node = cluster.other_running_node(&source_node);
+    let boot_ids = || cluster.lab.nodes().into_iter().map(|node| node.boot_id()).collect::<Vec<_>>();
+    let boots_before = boot_ids();
     cluster.lab.node("n1").sh("touch /srv/shared/deaf").ok();
-    let told = cluster.hafen("n1", &format!("move vm --to {to}"));
-    assert_eq!(told.status, Some(1), "{told:#?}");
-    assert!(told.stderr.contains("vm was not moved: migrate_to of vm"), "{told:#?}");
-    assert!(told.stderr.contains(&format!("it runs on {from}")), "{told:#?}");
+    let output = cluster.hafen("n1", &format!("move vm --to {destination_node}"));
+    assert_eq!(output.status, Some(1), "{output:#?}");
+    assert!(output.stderr.contains("vm was not moved: migrate_to of vm"), "{output:#?}");
+    assert!(output.stderr.contains(&format!("it runs on {source_node}")), "{output:#?}");
     cluster.lab.node("n1").sh("rm /srv/shared/deaf").ok();
     cluster.settle();
-    assert_eq!(cluster.runs_on("n1", "vm"), Some(from.clone()));
-    assert_eq!(done(cluster), [format!("migrate_to {from}")], "it was neither stopped nor started");
-    assert_eq!(boots(), before, "nobody was fenced");
+    assert_eq!(cluster.node_running("n1", "vm"), Some(source_node.clone()));
+    assert_eq!(agent_actions(cluster), [format!("migrate_to {source_node}")], "it was neither stopped nor started");
+    assert_eq!(boot_ids(), boots_before, "nobody was fenced");
     cluster.hafen("n1", "cleanup vm").ok();
     cluster.settle();
 }
 
 fn a_drain_sends_it_away_live(cluster: &Cluster) {
-    forget(cluster);
-    let from = cluster.runs_on("n1", "vm").expect("it runs");
-    cluster.hafen(&cluster.other_than(&from), &format!("drain {from}")).ok();
+    clear_agent_actions(cluster);
+    let source_node = cluster.node_running("n1", "vm").expect("it runs");
+    cluster.hafen(&cluster.other_running_node(&source_node), &format!("drain {source_node}")).ok();
     cluster.settle();
-    let all = done(cluster);
-    assert!(all.iter().all(|line| !line.starts_with("start")), "{all:?}");
-    assert!(all.contains(&format!("migrate_to {from}")), "{all:?}");
-    cluster.hafen(&cluster.other_than(&from), &format!("undrain {from}")).ok();
+    let actions = agent_actions(cluster);
+    assert!(actions.iter().all(|line| !line.starts_with("start")), "{actions:?}");
+    assert!(actions.contains(&format!("migrate_to {source_node}")), "{actions:?}");
+    cluster.hafen(&cluster.other_running_node(&source_node), &format!("undrain {source_node}")).ok();
     cluster.settle();
 }
 
 fn its_source_dies(cluster: &Cluster) {
-    forget(cluster);
-    let (from, to) = under_way(cluster);
-    cluster.lab.node(&from).off();
+    clear_agent_actions(cluster);
+    let (source_node, destination_node) = start_slow_migration(cluster);
+    cluster.lab.node(&source_node).off();
     // The machine existed only in the memory of its source, so remove it, and let the migration end.
-    cluster.lab.node(&to).sh(&format!("rm -f /srv/shared/vm-on-{from} /srv/shared/slow")).ok();
-    let started = || done(cluster).iter().any(|line| line.starts_with("start "));
-    cluster.lab.wait_until(SOON, "it is started again", || started() && cluster.runs_on(&to, "vm").is_some());
-    runs_once_when_all_are_back(cluster, &from, &to);
+    cluster.lab.node(&destination_node).sh(&format!("rm -f /srv/shared/vm-on-{source_node} /srv/shared/slow")).ok();
+    let has_started = || agent_actions(cluster).iter().any(|line| line.starts_with("start "));
+    cluster.lab.wait_until(WAIT_TIMEOUT, "it is started again", || {
+        has_started() && cluster.node_running(&destination_node, "vm").is_some()
+    });
+    runs_once_when_all_are_back(cluster, &source_node, &destination_node);
 }
 
 /// The target node dies and boots again before the machine arrives. No claim covers the machine on the new boot, but
 /// the cluster must not assume that it is stopped.
 fn its_target_dies(cluster: &Cluster) {
-    forget(cluster);
-    let (from, to) = under_way(cluster);
-    let boot = cluster.lab.node(&to).boot_id();
-    cluster.lab.node(&to).off();
-    cluster.lab.wait_until(SOON, "the target is back", || {
-        let node = cluster.lab.node(&to);
-        node.is_up() && node.boot_id() != boot && cluster.online(&from).len() == 3
+    clear_agent_actions(cluster);
+    let (source_node, destination_node) = start_slow_migration(cluster);
+    let boot = cluster.lab.node(&destination_node).boot_id();
+    cluster.lab.node(&destination_node).off();
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the target is back", || {
+        let node = cluster.lab.node(&destination_node);
+        node.is_up() && node.boot_id() != boot && cluster.online_nodes(&source_node).len() == 3
     });
-    cluster.lab.node(&from).sh("rm -f /srv/shared/slow").ok();
-    runs_once_when_all_are_back(cluster, &to, &from);
+    cluster.lab.node(&source_node).sh("rm -f /srv/shared/slow").ok();
+    runs_once_when_all_are_back(cluster, &destination_node, &source_node);
 }
 
-fn runs_once_when_all_are_back(cluster: &Cluster, lost: &str, seen_by: &str) {
-    cluster.lab.wait_until(SOON, "the lost node is back", || {
-        cluster.lab.node(lost).is_up() && cluster.online(seen_by).len() == 3
+fn runs_once_when_all_are_back(cluster: &Cluster, lost_node: &str, seen_by: &str) {
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the lost node is back", || {
+        cluster.lab.node(lost_node).is_up() && cluster.online_nodes(seen_by).len() == 3
     });
-    cluster.lab.wait_until(SOON, "it runs", || cluster.runs_on(seen_by, "vm").is_some());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "it runs", || cluster.node_running(seen_by, "vm").is_some());
     cluster.settle();
-    let all = done(cluster);
-    assert!(!all.contains(&"twice".to_owned()), "it was started while it ran elsewhere: {all:?}");
+    let actions = agent_actions(cluster);
+    assert!(!actions.contains(&"twice".to_owned()), "it was started while it ran elsewhere: {actions:?}");
     let files = cluster.lab.node(seen_by).sh("ls /srv/shared | grep vm-on-").stdout;
-    let home = cluster.runs_on(seen_by, "vm").expect("it runs");
-    assert_eq!(files.trim(), format!("vm-on-{home}"), "{all:?}");
+    let host_node = cluster.node_running(seen_by, "vm").expect("it runs");
+    assert_eq!(files.trim(), format!("vm-on-{host_node}"), "{actions:?}");
 }

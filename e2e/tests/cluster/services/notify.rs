@@ -1,7 +1,7 @@
 //! Tests clones with `notify: true`. Agents are notified before and after each operation, in Pacemaker's order and with
 //! Pacemaker's lists. An agent that hangs delays the cluster only until its time-out.
 
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
 /// An agent with two roles. All its copies record their actions in one shared file.
@@ -53,23 +53,23 @@ spec: { resource: db, promotable: { max: 1 }, notify: true, interleave: true }
     files
 }
 
-fn promoted(cluster: &Cluster) -> Option<String> {
+fn primary_node(cluster: &Cluster) -> Option<String> {
     let nodes = cluster.lab.nodes().into_iter().filter(|node| node.is_up());
-    let mut promoted = nodes.filter(|node| node.sh("cat /run/told.state").stdout.trim() == "master");
-    promoted.next().map(|node| node.name().to_owned())
+    let mut primary_node = nodes.filter(|node| node.sh("cat /run/told.state").stdout.trim() == "master");
+    primary_node.next().map(|node| node.name().to_owned())
 }
 
 /// The actions recorded since the last call.
-fn take(cluster: &Cluster) -> Vec<String> {
+fn take_agent_actions(cluster: &Cluster) -> Vec<String> {
     let text = cluster.lab.node("n1").sh("cat /srv/shared/told; : >/srv/shared/told").stdout;
     text.lines().map(str::to_owned).collect()
 }
 
-/// The index of the line that begins with `what`. Fails unless there is exactly one.
-fn at(lines: &[String], what: &str) -> usize {
-    let found: Vec<usize> = (0..lines.len()).filter(|place| lines[*place].starts_with(what)).collect();
-    assert_eq!(found.len(), 1, "`{what}` is there {} times in\n{}", found.len(), lines.join("\n"));
-    found[0]
+/// The index of the line that begins with `prefix`. Fails unless there is exactly one.
+fn line_index(lines: &[String], prefix: &str) -> usize {
+    let indexes: Vec<usize> = (0..lines.len()).filter(|index| lines[*index].starts_with(prefix)).collect();
+    assert_eq!(indexes.len(), 1, "`{prefix}` is there {} times in\n{}", indexes.len(), lines.join("\n"));
+    indexes[0]
 }
 
 #[test]
@@ -81,53 +81,67 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
         node.sh("chmod 755 /usr/lib/ocf/resource.d/test/told; : >>/srv/shared/told").ok();
     }
     cluster.push("n1", &manifests(), "").ok();
-    cluster.lab.wait_until(SOON, "a copy is promoted", || promoted(&cluster).is_some());
+    cluster.lab.wait_until(WAIT_TIMEOUT, "a copy is promoted", || primary_node(&cluster).is_some());
     cluster.settle();
-    let (lines, first) = (take(&cluster), promoted(&cluster).expect("it was"));
+    let (lines, first_primary) = (take_agent_actions(&cluster), primary_node(&cluster).expect("it was"));
     eprintln!("{}", lines.join("\n"));
-    let promote = at(&lines, &format!("{first} promote"));
+    let promote_index = line_index(&lines, &format!("{first_primary} promote"));
     // Every copy that was active at this time was notified before and after. A copy that was still starting was not.
-    let told = &lines[at(&lines, &format!("{first} pre-promote"))];
-    let part = |name: &str| told.split(name).nth(1).and_then(|rest| rest.split(']').next()).unwrap_or("").to_owned();
-    assert!(part("of [").contains(&first), "{told}");
-    let active: Vec<String> = part("active [").split_whitespace().map(str::to_owned).collect();
-    assert!(active.contains(&first), "{told}");
-    for node in active {
-        let start = at(&lines, &format!("{node} start"));
-        let (before, after) = (at(&lines, &format!("{node} pre-promote")), at(&lines, &format!("{node} post-promote")));
-        assert!(start < before && before < promote && promote < after, "{}", lines.join("\n"));
+    let notification = &lines[line_index(&lines, &format!("{first_primary} pre-promote"))];
+    let list_after =
+        |name: &str| notification.split(name).nth(1).and_then(|rest| rest.split(']').next()).unwrap_or("").to_owned();
+    assert!(list_after("of [").contains(&first_primary), "{notification}");
+    let active_nodes: Vec<String> = list_after("active [").split_whitespace().map(str::to_owned).collect();
+    assert!(active_nodes.contains(&first_primary), "{notification}");
+    for node in active_nodes {
+        let start_index = line_index(&lines, &format!("{node} start"));
+        let (pre_promote_index, post_promote_index) =
+            (line_index(&lines, &format!("{node} pre-promote")), line_index(&lines, &format!("{node} post-promote")));
+        assert!(
+            start_index < pre_promote_index && pre_promote_index < promote_index && promote_index < post_promote_index,
+            "{}",
+            lines.join("\n")
+        );
     }
-    let started = lines.iter().filter(|line| line.contains("post-start")).count();
-    assert!(started >= 2, "every copy was told of the starts:\n{}", lines.join("\n"));
+    let post_start_count = lines.iter().filter(|line| line.contains("post-start")).count();
+    assert!(post_start_count >= 2, "every copy was told of the starts:\n{}", lines.join("\n"));
 
     // The promoted role moves: demote, stop, promote elsewhere. Meanwhile one copy hangs in every notification.
-    let witness = cluster.other_than(&first);
-    cluster.lab.node(&witness).sh("touch /run/told.hangs").ok();
-    cluster.lab.node(&witness).sh(&format!("hafen drain {first} --reason test")).ok();
-    cluster.lab.wait_until(SOON, "another copy is promoted", || promoted(&cluster).is_some_and(|now| now != first));
+    let hanging_node = cluster.other_running_node(&first_primary);
+    cluster.lab.node(&hanging_node).sh("touch /run/told.hangs").ok();
+    cluster.lab.node(&hanging_node).sh(&format!("hafen drain {first_primary} --reason test")).ok();
+    cluster.lab.wait_until(WAIT_TIMEOUT, "another copy is promoted", || {
+        primary_node(&cluster).is_some_and(|node| node != first_primary)
+    });
     cluster.settle();
-    let (lines, second) = (take(&cluster), promoted(&cluster).expect("it was"));
+    let (lines, second_primary) = (take_agent_actions(&cluster), primary_node(&cluster).expect("it was"));
     eprintln!("{}", lines.join("\n"));
-    let other = ["n1", "n2", "n3"].into_iter().find(|node| *node != first && *node != witness).expect("three nodes");
-    let order = [
-        format!("{other} pre-demote"),
-        format!("{first} demote"),
-        format!("{other} post-demote"),
-        format!("{other} pre-stop"),
-        format!("{first} stop"),
-        format!("{other} post-stop"),
+    let other_node = ["n1", "n2", "n3"]
+        .into_iter()
+        .find(|node| *node != first_primary && *node != hanging_node)
+        .expect("three nodes");
+    let expected_order = [
+        format!("{other_node} pre-demote"),
+        format!("{first_primary} demote"),
+        format!("{other_node} post-demote"),
+        format!("{other_node} pre-stop"),
+        format!("{first_primary} stop"),
+        format!("{other_node} post-stop"),
     ];
-    let places: Vec<usize> = order.iter().map(|line| at(&lines, line)).collect();
-    assert!(places.is_sorted(), "{}", lines.join("\n"));
-    assert!(lines[places[0]].contains(&format!("promoted [{first}{first}]")), "{}", lines[places[0]]);
-    assert!(at(&lines, &format!("{other} pre-promote")) < at(&lines, &format!("{second} promote")));
+    let indexes: Vec<usize> = expected_order.iter().map(|line| line_index(&lines, line)).collect();
+    assert!(indexes.is_sorted(), "{}", lines.join("\n"));
+    assert!(lines[indexes[0]].contains(&format!("promoted [{first_primary}{first_primary}]")), "{}", lines[indexes[0]]);
     assert!(
-        !lines.iter().any(|line| line.starts_with(&format!("{first} post-stop"))),
+        line_index(&lines, &format!("{other_node} pre-promote"))
+            < line_index(&lines, &format!("{second_primary} promote"))
+    );
+    assert!(
+        !lines.iter().any(|line| line.starts_with(&format!("{first_primary} post-stop"))),
         "a stopped copy is told nothing"
     );
-    let events = cluster.events(&witness);
+    let events = cluster.events(&hanging_node);
     assert!(events.contains("notify before demote of db:"), "{events}");
     assert!(events.contains("timed out"), "{events}");
-    let status = cluster.status(&witness).expect("it answers");
+    let status = cluster.status(&hanging_node).expect("it answers");
     assert_eq!(status["resources"].as_array().map_or(0, Vec::len), 2, "{status}");
 }

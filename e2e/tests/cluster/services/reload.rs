@@ -1,7 +1,7 @@
 //! Tests changes of parameters that an agent can apply while its service runs. The change needs no restart, also if the
 //! daemon is killed during it. If the reload fails, the service is stopped and started.
 
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
 /// An agent that records every action together with its parameter.
@@ -50,35 +50,38 @@ fn a_reloadable_parameter_is_taken_over_in_place_and_a_failed_reload_restarts() 
         node.sh(&format!("cat >/usr/lib/ocf/resource.d/test/sized <<'AGENT'\n{AGENT}AGENT")).ok();
         node.sh("chmod 755 /usr/lib/ocf/resource.d/test/sized").ok();
     }
-    let done = || cluster.lab.node("n1").sh("cat /srv/shared/sized").stdout.lines().collect::<Vec<_>>().join(", ");
-    let follows = |size: &str, name: &str, wanted: &str| {
-        let told = cluster.push("n1", &manifests(size, name), "").ok();
-        cluster.lab.wait_until(SOON, wanted, || {
-            let done = done();
-            assert!(wanted.starts_with(&done), "{done} instead of {wanted}");
-            done == wanted
+    let agent_actions =
+        || cluster.lab.node("n1").sh("cat /srv/shared/sized").stdout.lines().collect::<Vec<_>>().join(", ");
+    let push_and_expect_actions = |size: &str, name: &str, expected_actions: &str| {
+        let output = cluster.push("n1", &manifests(size, name), "").ok();
+        cluster.lab.wait_until(WAIT_TIMEOUT, expected_actions, || {
+            let actions = agent_actions();
+            assert!(expected_actions.starts_with(&actions), "{actions} instead of {expected_actions}");
+            actions == expected_actions
         });
         cluster.settle();
         cluster.lab.node("n1").sh(": >/srv/shared/sized").ok();
-        told
+        output
     };
     // Before the first start, nodes may stop the resource to be sure that it does not run. Ignore these stops here.
-    follows("one", "a", "start one");
-    let told = follows("two", "a", "reload-agent two");
-    assert!(told.contains("reload"), "the plan at the push says it:\n{told}");
-    follows("three", "b", "stop two, start three");
-    follows("broken", "b", "reload-agent broken, stop three, start broken");
+    push_and_expect_actions("one", "a", "start one");
+    let output = push_and_expect_actions("two", "a", "reload-agent two");
+    assert!(output.contains("reload"), "the plan at the push says it:\n{output}");
+    push_and_expect_actions("three", "b", "stop two, start three");
+    push_and_expect_actions("broken", "b", "reload-agent broken, stop three, start broken");
 
     // Kill the daemon during a reload. The next daemon finds out the state, and repeats the reload.
-    let owner = cluster.runs_on("n1", "db").expect("it runs");
+    let owner = cluster.node_running("n1", "db").expect("it runs");
     let node = cluster.lab.node(&owner);
     cluster.push("n1", &manifests("slow", "b"), "").ok();
-    cluster.lab.wait_until(SOON, "the reload has begun", || done() == "reload-agent slow");
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the reload has begun", || agent_actions() == "reload-agent slow");
     node.kill_daemon();
     node.start_daemon();
-    cluster.lab.wait_until(SOON, "the reload is done again", || done() == "reload-agent slow, reload-agent slow");
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the reload is done again", || {
+        agent_actions() == "reload-agent slow, reload-agent slow"
+    });
     cluster.settle();
-    assert_eq!(cluster.runs_on("n1", "db").as_deref(), Some(owner.as_str()));
-    assert_eq!(done(), "reload-agent slow, reload-agent slow", "nothing was stopped");
+    assert_eq!(cluster.node_running("n1", "db").as_deref(), Some(owner.as_str()));
+    assert_eq!(agent_actions(), "reload-agent slow, reload-agent slow", "nothing was stopped");
     assert!(cluster.events("n1").contains("db@") && cluster.events("n1").contains("reloaded in"));
 }

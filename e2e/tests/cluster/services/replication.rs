@@ -1,11 +1,11 @@
-//! A replica that falls behind, and an operator who accepts the loss.
+//! Tests that a replica which has fallen behind is promoted only if an operator accepts the loss of writes.
 
-use hafen_harness::checks::{has, until};
+use hafen_harness::checks::{assert_contains, wait_for_command};
 use hafen_harness::cluster::Cluster;
-use hafen_harness::manifests::{Manifests, basis, document, edit};
+use hafen_harness::manifests::{Manifests, base_manifests, document, edit};
 
 /// A database on n1 and n2. Its replica lags while `/srv/shared/lags` exists.
-fn database(name: &str) -> Manifests {
+fn database_manifests(name: &str) -> Manifests {
     let resource = "agent: \"ocf:heartbeat:Stateful\", params: { state: /run/db.state }, \
         promoteIf: [test, \"!\", -e, /srv/shared/lags], rejoin: [touch, /run/rejoined], \
         operations: { monitor: { interval: 1s } }";
@@ -15,47 +15,47 @@ fn database(name: &str) -> Manifests {
         document("Location", "nodes", "resource: pair, nodes: [n1, n2], strength: Required"),
         document("Location", "first", "resource: pair, nodes: [n1], role: Promoted, strength: Preferred, weight: 10"),
     ];
-    let mut manifests = basis();
+    let mut manifests = base_manifests();
     edit(&mut manifests, "cluster.yaml", "spec: {}", "spec: { fencing: { action: \"Off\" } }");
     manifests.insert("db.yaml".into(), documents.concat());
     manifests
 }
 
-const IS_PRIMARY: &str = "grep -qi '^master\\|^promoted' /run/db.state";
+const PRIMARY_CHECK_COMMAND: &str = "grep -qi '^master\\|^promoted' /run/db.state";
 
-fn until_status_has(cluster: &Cluster, words: &str) {
-    until(cluster, "n3", &format!("{{ hafen status; :; }} | grep -q '{words}'"));
+fn wait_until_status_contains(cluster: &Cluster, words: &str) {
+    wait_for_command(cluster, "n3", &format!("{{ hafen status; :; }} | grep -q '{words}'"));
 }
 
 #[test]
 fn a_replica_that_is_behind_is_promoted_only_by_an_operator_and_the_primary_keeps_its_data() {
-    let cluster = Cluster::with(3, &database("db"));
+    let cluster = Cluster::with(3, &database_manifests("db"));
     let [n1, n2, n3] = ["n1", "n2", "n3"].map(|name| cluster.lab.node(name));
-    until(&cluster, "n3", "hafen events -n 1000 | grep -q 'has caught up'");
+    wait_for_command(&cluster, "n3", "hafen events -n 1000 | grep -q 'has caught up'");
     cluster.hafen("n3", "promote pair --on n1").ok();
-    until(&cluster, "n1", IS_PRIMARY);
+    wait_for_command(&cluster, "n1", PRIMARY_CHECK_COMMAND);
 
-    // The record of who is behind follows a rename.
+    // The cluster must still know which replica is behind after the resource is renamed.
     n3.sh("touch /srv/shared/lags").ok();
-    cluster.push("n3", &database("orders"), "").ok();
-    until_status_has(&cluster, "orders on n2 could not be promoted");
-    n1.sh(IS_PRIMARY).ok();
+    cluster.push("n3", &database_manifests("orders"), "").ok();
+    wait_until_status_contains(&cluster, "orders on n2 could not be promoted");
+    n1.sh(PRIMARY_CHECK_COMMAND).ok();
     assert_eq!(cluster.hafen("n3", "promote pair --on n2 --accept-loss").status, Some(107), "n1 still serves");
 
     n1.off();
-    until_status_has(&cluster, "n1 .*Fenced");
-    until_status_has(&cluster, "orders is not promoted: the newest data is on n1");
+    wait_until_status_contains(&cluster, "n1 .*Fenced");
+    wait_until_status_contains(&cluster, "orders is not promoted: the newest data is on n1");
     assert_eq!(cluster.hafen("n3", "promote pair --on n2").status, Some(107));
-    has(&cluster.hafen("n3", "promote pair --on n2 --accept-loss --dry-run").ok(), "may be lost");
-    assert!(!n2.sh(IS_PRIMARY).success());
+    assert_contains(&cluster.hafen("n3", "promote pair --on n2 --accept-loss --dry-run").ok(), "may be lost");
+    assert!(!n2.sh(PRIMARY_CHECK_COMMAND).success());
     cluster.hafen("n3", "promote pair --on n2 --accept-loss --reason 'n1 is gone'").ok();
-    n2.sh(IS_PRIMARY).ok();
+    n2.sh(PRIMARY_CHECK_COMMAND).ok();
 
     n1.on();
-    until_status_has(&cluster, "n1 .*Online");
-    until_status_has(&cluster, "hafen rejoin orders --on n1");
+    wait_until_status_contains(&cluster, "n1 .*Online");
+    wait_until_status_contains(&cluster, "hafen rejoin orders --on n1");
     cluster.hafen("n3", "wait --for synced --timeout 3s");
     n1.sh("test ! -e /run/rejoined && test ! -e /run/db.state").ok();
     n3.sh("rm /srv/shared/lags && hafen rejoin orders --on n1").ok();
-    until(&cluster, "n1", "test -e /run/rejoined && test -e /run/db.state");
+    wait_for_command(&cluster, "n1", "test -e /run/rejoined && test -e /run/db.state");
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::lab::{Lab, PduMode, services};
 use hafen_harness::manifests::mariadb;
 
@@ -17,21 +17,21 @@ const ROWS_BEFORE_A_CUT: usize = 1000;
 const ROUND_OF_THE_BROKEN_PDU: usize = 1;
 
 /// When the steps of one failover happened, according to the events, in ms after the power cut.
-fn phases(events: &[Value], cut_ms: u64) -> Vec<(String, u64)> {
-    let after = |kind: &str, instance: Option<&str>| {
-        let fits = |event: &&Value| event["kind"] == kind && instance.is_none_or(|name| event["instance"] == name);
-        let at = events.iter().rev().find(fits)?["atMs"].as_u64()?;
-        Some(at.saturating_sub(cut_ms))
+fn failover_timeline(events: &[Value], cut_ms: u64) -> Vec<(String, u64)> {
+    let delay_of = |kind: &str, instance: Option<&str>| {
+        let is_match = |event: &&Value| event["kind"] == kind && instance.is_none_or(|name| event["instance"] == name);
+        let time_ms = events.iter().rev().find(is_match)?["atMs"].as_u64()?;
+        Some(time_ms.saturating_sub(cut_ms))
     };
     let moments = [
-        ("suspected", after("Suspected", None)),
-        ("fence started", after("FenceStarted", None)),
-        ("off", after("FenceSucceeded", None)),
-        ("address granted", after("Claimed", Some("db-ip"))),
-        ("address up", after("Started", Some("db-ip"))),
-        ("database granted", after("Claimed", Some("mariadb"))),
+        ("suspected", delay_of("Suspected", None)),
+        ("fence started", delay_of("FenceStarted", None)),
+        ("off", delay_of("FenceSucceeded", None)),
+        ("address granted", delay_of("Claimed", Some("db-ip"))),
+        ("address up", delay_of("Started", Some("db-ip"))),
+        ("database granted", delay_of("Claimed", Some("mariadb"))),
     ];
-    moments.into_iter().filter_map(|(name, at)| Some((name.to_owned(), at?))).collect()
+    moments.into_iter().filter_map(|(name, time_ms)| Some((name.to_owned(), time_ms?))).collect()
 }
 
 fn wall_ms() -> u64 {
@@ -68,65 +68,81 @@ fn survives_power_cuts(rounds: usize) {
     let lab = &cluster.lab;
     let _logs = ServerLogs(lab);
     services::prepare_mariadb(lab);
-    let servers = lab.watch_directory("mariadbd", "mysql");
-    let addresses = lab.watch_vip(VIP);
+    let server_observer = lab.watch_directory("mariadbd", "mysql");
+    let vip_observer = lab.watch_vip(VIP);
     cluster.push("n1", &mariadb(), "").ok();
     cluster.settle();
-    let sql = |text: &str| {
-        let node = cluster.runs_on(&cluster.other_than(""), "mariadb").expect("the database runs");
+    let run_sql = |text: &str| {
+        let node = cluster.node_running(&cluster.other_running_node(""), "mariadb").expect("the database runs");
         lab.node(&node).sh(&format!("mariadb -NB -e \"{text}\"")).ok()
     };
-    sql("CREATE DATABASE shop; CREATE TABLE shop.orders (id BIGINT PRIMARY KEY) ENGINE=InnoDB; \
-         CREATE USER client@'%'; GRANT INSERT ON shop.* TO client@'%'");
+    run_sql(
+        "CREATE DATABASE shop; CREATE TABLE shop.orders (id BIGINT PRIMARY KEY) ENGINE=InnoDB; \
+         CREATE USER client@'%'; GRANT INSERT ON shop.* TO client@'%'",
+    );
     let rows = lab.insert_rows(&format!("{VIP}:3306"), "client", "shop.orders");
 
     for round in 0..rounds {
-        let had = rows.count();
-        lab.wait_until(SOON, "enough rows are acknowledged", || rows.count() >= had + ROWS_BEFORE_A_CUT);
-        let victim = cluster.runs_on(&cluster.other_than(""), "mariadb").expect("the database runs");
-        let other = cluster.other_than(&victim);
-        let led = cluster.leader(&other).as_deref() == Some(&victim);
-        let index = cluster.status(&other).expect("asked")["index"].as_u64().expect("a number");
+        let row_count_before = rows.count();
+        lab.wait_until(WAIT_TIMEOUT, "enough rows are acknowledged", || {
+            rows.count() >= row_count_before + ROWS_BEFORE_A_CUT
+        });
+        let victim = cluster.node_running(&cluster.other_running_node(""), "mariadb").expect("the database runs");
+        let other_node = cluster.other_running_node(&victim);
+        let was_leader = cluster.leader(&other_node).as_deref() == Some(&victim);
+        let index = cluster.status(&other_node).expect("asked")["index"].as_u64().expect("a number");
         if round == ROUND_OF_THE_BROKEN_PDU {
             lab.set_pdu("pdu-a", PduMode::Fails);
         }
-        let (cut, cut_ms) = (Instant::now(), wall_ms());
+        let (cut_at, cut_ms) = (Instant::now(), wall_ms());
         lab.node(&victim).off();
-        let stopped = rows.count();
-        lab.wait_until(SOON, "rows are acknowledged again", || rows.count() > stopped + 10 && rows.flows());
-        let outage = rows.gap_since(cut);
-        let events = cluster.events_after(&other, index);
-        let told: Vec<String> = phases(&events, cut_ms).iter().map(|(name, at)| format!("{name} {at}")).collect();
+        let row_count_at_cut = rows.count();
+        lab.wait_until(WAIT_TIMEOUT, "rows are acknowledged again", || {
+            rows.count() > row_count_at_cut + 10 && rows.is_inserting()
+        });
+        let outage = rows.gap_since(cut_at);
+        let events = cluster.events_after(&other_node, index);
+        let timeline_texts: Vec<String> =
+            failover_timeline(&events, cut_ms).iter().map(|(name, time_ms)| format!("{name} {time_ms}")).collect();
         eprintln!(
-            "round {round}: {} rows, {victim} cut (leader: {led}), outage {} ms; ms after the cut: {}",
+            "round {round}: {} rows, {victim} cut (leader: {was_leader}), outage {} ms; ms after the cut: {}",
             rows.count(),
             outage.as_millis(),
-            told.join(", ")
+            timeline_texts.join(", ")
         );
-        let fenced: Vec<&str> =
+        let fencing_texts: Vec<&str> =
             events.iter().filter(|e| e["kind"] == "FenceStarted").filter_map(|e| e["text"].as_str()).collect();
         if round == ROUND_OF_THE_BROKEN_PDU {
             assert!(
-                fenced.last().is_some_and(|text| text.contains("pdu-b")),
-                "the second level was not used: {fenced:?}"
+                fencing_texts.last().is_some_and(|text| text.contains("pdu-b")),
+                "the second level was not used: {fencing_texts:?}"
             );
             lab.set_pdu("pdu-a", PduMode::Works);
         } else {
-            assert!(fenced.iter().all(|text| text.contains("pdu-a")), "more than the first level: {fenced:?}");
+            assert!(
+                fencing_texts.iter().all(|text| text.contains("pdu-a")),
+                "more than the first level: {fencing_texts:?}"
+            );
         }
-        lab.wait_until(SOON, "the victim is back", || lab.node(&victim).is_up() && cluster.online(&other).len() == 3);
+        lab.wait_until(WAIT_TIMEOUT, "the victim is back", || {
+            lab.node(&victim).is_up() && cluster.online_nodes(&other_node).len() == 3
+        });
         cluster.settle();
     }
 
     let acknowledged = rows.finish();
-    let there: BTreeSet<u64> =
-        sql("SELECT id FROM shop.orders").lines().map(|line| line.parse().expect("a number")).collect();
-    let lost: Vec<_> = acknowledged.rows.difference(&there).collect();
-    eprintln!("{} rows acknowledged, {} there", acknowledged.rows.len(), there.len());
+    let stored_rows: BTreeSet<u64> =
+        run_sql("SELECT id FROM shop.orders").lines().map(|line| line.parse().expect("a number")).collect();
+    let lost_rows: Vec<_> = acknowledged.rows.difference(&stored_rows).collect();
+    eprintln!("{} rows acknowledged, {} there", acknowledged.rows.len(), stored_rows.len());
     assert!(acknowledged.rows.len() >= rounds * ROWS_BEFORE_A_CUT);
-    assert!(lost.is_empty(), "{} acknowledged rows are lost: {lost:?}", lost.len());
-    let (servers, addresses) = (servers.finish(), addresses.finish());
-    assert_eq!(servers.overlap, Duration::ZERO, "two servers worked on the data: {:?}", servers.holders);
-    assert_eq!(addresses.overlap, Duration::ZERO, "two nodes held {VIP}: {:?}", addresses.holders);
-    assert!(servers.holders.iter().filter(|nodes| !nodes.is_empty()).count() > rounds, "the observer saw too little");
+    assert!(lost_rows.is_empty(), "{} acknowledged rows are lost: {lost_rows:?}", lost_rows.len());
+    let server_history = server_observer.finish();
+    let vip_history = vip_observer.finish();
+    assert_eq!(server_history.overlap, Duration::ZERO, "two servers worked on the data: {:?}", server_history.holders);
+    assert_eq!(vip_history.overlap, Duration::ZERO, "two nodes held {VIP}: {:?}", vip_history.holders);
+    assert!(
+        server_history.holders.iter().filter(|nodes| !nodes.is_empty()).count() > rounds,
+        "the observer saw too little"
+    );
 }

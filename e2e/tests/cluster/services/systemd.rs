@@ -2,40 +2,44 @@
 
 use std::time::{Duration, Instant};
 
-use hafen_harness::checks::{joins, membership, was_fenced};
-use hafen_harness::cluster::{Cluster, SOON};
+use hafen_harness::checks::{join_count, membership, was_fenced};
+use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::lab::{Lab, Node};
 use hafen_harness::manifests::{Manifests, quickstart};
 use hafen_harness::paths::repository_path;
 
-const NAP: &str = "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n";
-const BROKEN: &str = "[Service]\nType=oneshot\nExecStart=/bin/false\n";
+const SLEEPING_UNIT: &str = "[Service]\nExecStart=/bin/sleep infinity\n[Install]\nWantedBy=multi-user.target\n";
+const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=/bin/false\n";
 
-fn put(node: Node<'_>, path: &str, text: &str) {
+fn write_file(node: Node<'_>, path: &str, text: &str) {
     node.sh(&format!("mkdir -p $(dirname {path}) && cat >{path} <<'FILE'\n{text}\nFILE")).ok();
 }
 
-/// Installs the repository's units, with the lab's paths, and makes hafen's unit the stack of the nodes.
+/// Installs the repository's units, with the lab's paths, and makes hafen's unit start the daemon of the nodes.
 fn install_units(lab: &Lab) {
     let dist = repository_path("dist");
     for node in lab.nodes() {
         for unit in ["hafen.service", "hafen-shutdown.service"] {
             let text = std::fs::read_to_string(dist.join(unit)).expect("it is in the repository");
             let text = text.replace("/usr/bin/hafen", "/opt/hafen/hafen");
-            put(node, &format!("/etc/systemd/system/{unit}"), &text);
+            write_file(node, &format!("/etc/systemd/system/{unit}"), &text);
         }
-        put(node, "/etc/systemd/system/session-.scope.d/hafen.conf", include_str!("../../../../dist/sessions.conf"));
+        write_file(
+            node,
+            "/etc/systemd/system/session-.scope.d/hafen.conf",
+            include_str!("../../../../dist/sessions.conf"),
+        );
         let path = "/opt/hafen:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-        let lines = format!(
+        let drop_in = format!(
             "[Service]\nEnvironment=HAFEN_BOOT_ID_FILE=/run/hafen-boot-id OCF_ROOT=/usr/lib/ocf PATH={path}\n\
              StandardOutput=append:/var/log/hafen.log\nStandardError=append:/var/log/hafen.log\n"
         );
-        put(node, "/etc/systemd/system/hafen.service.d/lab.conf", &lines);
-        put(node, "/etc/systemd/system/nap.service", NAP);
-        put(node, "/etc/systemd/system/broken.service", BROKEN);
+        write_file(node, "/etc/systemd/system/hafen.service.d/lab.conf", &drop_in);
+        write_file(node, "/etc/systemd/system/nap.service", SLEEPING_UNIT);
+        write_file(node, "/etc/systemd/system/broken.service", FAILING_UNIT);
         node.sh("systemctl daemon-reload").ok();
     }
-    lab.set_stack("systemctl start hafen hafen-shutdown");
+    lab.set_daemon_command("systemctl start hafen hafen-shutdown");
 }
 
 fn unit(name: &str) -> String {
@@ -64,72 +68,83 @@ fn units_are_resources_and_hafen_is_a_unit() {
     // systemd would start the unit there by itself.
     lab.node("n1").sh("systemctl enable nap").ok();
     cluster.push("n2", &manifests(), "").ok();
-    lab.wait_until(SOON, "the unit runs", || cluster.runs_on("n2", "nap").is_some());
+    lab.wait_until(WAIT_TIMEOUT, "the unit runs", || cluster.node_running("n2", "nap").is_some());
     cluster.settle();
-    let runs = cluster.runs_on("n2", "nap").expect("it runs");
-    assert_ne!(runs, "n1", "it is enabled at boot there");
-    let why = lab.node("n2").sh("hafen why nap").stdout;
-    assert!(why.contains("enabled at boot"), "it is not told why n1 is no place for it: {why}");
+    let host_node = cluster.node_running("n2", "nap").expect("it runs");
+    assert_ne!(host_node, "n1", "it is enabled at boot there");
+    let why_output = lab.node("n2").sh("hafen why nap").stdout;
+    assert!(why_output.contains("enabled at boot"), "it is not told why n1 is no place for it: {why_output}");
     for node in lab.nodes() {
-        assert_eq!(main_pid(&cluster, node.name(), "nap") != 0, node.name() == runs);
+        assert_eq!(main_pid(&cluster, node.name(), "nap") != 0, node.name() == host_node);
     }
 
     // systemd reports the end of the unit's process.
-    let pid = main_pid(&cluster, &runs, "nap");
-    let began = Instant::now();
-    lab.node(&runs).sh(&format!("kill -9 {pid}")).ok();
-    lab.wait_until(SOON, "it runs again", || {
-        let now = main_pid(&cluster, &runs, "nap");
-        now != 0 && now != pid
+    let pid = main_pid(&cluster, &host_node, "nap");
+    let started_at = Instant::now();
+    lab.node(&host_node).sh(&format!("kill -9 {pid}")).ok();
+    lab.wait_until(WAIT_TIMEOUT, "it runs again", || {
+        let current = main_pid(&cluster, &host_node, "nap");
+        current != 0 && current != pid
     });
-    eprintln!("unit killed: runs again after {} ms", began.elapsed().as_millis());
-    assert!(began.elapsed() < Duration::from_secs(5), "the death was noticed late");
+    eprintln!("unit killed: runs again after {} ms", started_at.elapsed().as_millis());
+    assert!(started_at.elapsed() < Duration::from_secs(5), "the death was noticed late");
     cluster.settle();
 
     // A restart of the daemon does not touch the unit.
-    let pid = main_pid(&cluster, &runs, "nap");
-    let other = cluster.other_than(&runs);
-    let began = Instant::now();
-    lab.node(&runs).sh("systemctl restart hafen").ok();
-    lab.wait_until(SOON, "the new daemon has joined", || joins(&cluster, &other, &runs) >= 2);
-    eprintln!("systemctl restart hafen: joined after {} ms", began.elapsed().as_millis());
+    let pid = main_pid(&cluster, &host_node, "nap");
+    let other_node = cluster.other_running_node(&host_node);
+    let started_at = Instant::now();
+    lab.node(&host_node).sh("systemctl restart hafen").ok();
+    lab.wait_until(WAIT_TIMEOUT, "the new daemon has joined", || join_count(&cluster, &other_node, &host_node) >= 2);
+    eprintln!("systemctl restart hafen: joined after {} ms", started_at.elapsed().as_millis());
     cluster.settle();
-    assert_eq!(main_pid(&cluster, &runs, "nap"), pid, "the unit was touched");
-    assert!(!was_fenced(&cluster, &other), "{}", cluster.events(&other));
+    assert_eq!(main_pid(&cluster, &host_node, "nap"), pid, "the unit was touched");
+    assert!(!was_fenced(&cluster, &other_node), "{}", cluster.events(&other_node));
 
     // A unit that fails shows its error, and does not affect other resources.
-    let mut more = manifests();
-    more.insert("broken.yaml".into(), unit("broken"));
-    cluster.push("n2", &more, "").ok();
-    let failure = || {
-        let status = cluster.status(&other)?;
-        let found = status["resources"].as_array()?.iter().find(|r| r["instance"] == "broken")?.clone();
-        found["lastFailure"].as_str().map(str::to_owned)
+    let mut manifests_with_failing_unit = manifests();
+    manifests_with_failing_unit.insert("broken.yaml".into(), unit("broken"));
+    cluster.push("n2", &manifests_with_failing_unit, "").ok();
+    let last_failure = || {
+        let status = cluster.status(&other_node)?;
+        let resource = status["resources"].as_array()?.iter().find(|r| r["instance"] == "broken")?.clone();
+        resource["lastFailure"].as_str().map(str::to_owned)
     };
-    lab.wait_until(SOON, "the failure is shown", || failure().is_some_and(|why| why.contains("broken.service")));
+    lab.wait_until(WAIT_TIMEOUT, "the failure is shown", || {
+        last_failure().is_some_and(|why_output| why_output.contains("broken.service"))
+    });
     cluster.push("n2", &manifests(), "").ok();
-    assert_eq!(main_pid(&cluster, &runs, "nap"), pid);
+    assert_eq!(main_pid(&cluster, &host_node, "nap"), pid);
     cluster.settle();
 
     // A shutdown of the host drains the node first. The node is then Left, and is not fenced.
-    let node = lab.node(&runs);
-    let began = Instant::now();
+    let node = lab.node(&host_node);
+    let started_at = Instant::now();
     node.sh("systemctl poweroff --no-block");
-    lab.wait_until(SOON, "the host is down", || !node.is_on());
-    eprintln!("systemctl poweroff: off after {} ms", began.elapsed().as_millis());
-    assert_eq!(membership(&cluster, &other, &runs).as_deref(), Some("Left"), "{}", cluster.events(&other));
-    lab.wait_until(SOON, "the unit runs elsewhere", || {
-        cluster.runs_on(&other, "nap").is_some_and(|now| now != runs && main_pid(&cluster, &now, "nap") != 0)
+    lab.wait_until(WAIT_TIMEOUT, "the host is down", || !node.is_on());
+    eprintln!("systemctl poweroff: off after {} ms", started_at.elapsed().as_millis());
+    assert_eq!(
+        membership(&cluster, &other_node, &host_node).as_deref(),
+        Some("Left"),
+        "{}",
+        cluster.events(&other_node)
+    );
+    lab.wait_until(WAIT_TIMEOUT, "the unit runs elsewhere", || {
+        cluster
+            .node_running(&other_node, "nap")
+            .is_some_and(|current| current != host_node && main_pid(&cluster, &current, "nap") != 0)
     });
-    assert!(!was_fenced(&cluster, &other), "{}", cluster.events(&other));
+    assert!(!was_fenced(&cluster, &other_node), "{}", cluster.events(&other_node));
     node.off();
     node.on();
-    lab.wait_until(SOON, "it is back", || membership(&cluster, &other, &runs).as_deref() == Some("Online"));
+    lab.wait_until(WAIT_TIMEOUT, "it is back", || {
+        membership(&cluster, &other_node, &host_node).as_deref() == Some("Online")
+    });
     cluster.settle();
 }
 
 /// An agent that starts its service as `runuser -` does with logind: in a session, without its environment.
-const IN_SESSION: &str = r#"#!/bin/sh
+const LOGIN_SESSION_AGENT: &str = r#"#!/bin/sh
 runs() { kill -0 "$(cat /run/login.pid)"; }
 case $1 in
 meta-data) echo '<resource-agent name="login"><parameters/><actions/></resource-agent>' ;;
@@ -148,8 +163,8 @@ fn a_slow_unit_and_a_service_in_a_login_session_are_watched_and_stopped_in_order
     let cluster = Cluster::with_systemd(3, install_units);
     let lab = &cluster.lab;
     for node in lab.nodes() {
-        put(node, "/usr/lib/ocf/resource.d/test/login", IN_SESSION);
-        put(
+        write_file(node, "/usr/lib/ocf/resource.d/test/login", LOGIN_SESSION_AGENT);
+        write_file(
             node,
             "/etc/systemd/system/nap.service.d/override.conf",
             "[Service]\nRestart=always\nExecStop=/bin/sleep 22",
@@ -157,29 +172,38 @@ fn a_slow_unit_and_a_service_in_a_login_session_are_watched_and_stopped_in_order
         node.sh("chmod +x /usr/lib/ocf/resource.d/test/login && systemctl daemon-reload").ok();
     }
     let mut files = manifests();
-    let login = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: login }\n\
+    let login_manifests = "apiVersion: hafen/v1alpha1\nkind: Resource\nmetadata: { name: login }\n\
                  spec: { agent: \"ocf:test:login\", operations: { monitor: { interval: 1h } } }\n---\n\
                  apiVersion: hafen/v1alpha1\nkind: Group\nmetadata: { name: both }\nspec: { members: [nap, login] }\n";
-    files.insert("login.yaml".into(), login.into());
+    files.insert("login.yaml".into(), login_manifests.into());
     cluster.push("n2", &files, "").ok();
-    lab.wait_until(SOON, "both run", || cluster.runs_on("n2", "login").is_some());
+    lab.wait_until(WAIT_TIMEOUT, "both run", || cluster.node_running("n2", "login").is_some());
     cluster.settle();
-    let runs = cluster.runs_on("n2", "login").expect("it runs");
-    let (node, other) = (lab.node(&runs), cluster.other_than(&runs));
+    let host_node = cluster.node_running("n2", "login").expect("it runs");
+    let (node, other_node) = (lab.node(&host_node), cluster.other_running_node(&host_node));
     assert_eq!(node.sh("systemctl show -p Restart --value nap").ok(), "no");
 
     let pid = node.sh("cat /run/login.pid").ok();
     assert!(node.sh(&format!("cat /proc/{pid}/cgroup")).ok().contains("/session-c"));
     assert_eq!(node.sh(&format!("cat /proc/{pid}/oom_score_adj")).ok(), "0");
     node.sh(&format!("kill -9 {pid}")).ok();
-    lab.wait_until(SOON, "it runs again before its monitor", || {
+    lab.wait_until(WAIT_TIMEOUT, "it runs again before its monitor", || {
         node.sh(&format!("grep -vx {pid} /run/login.pid")).success()
     });
     cluster.settle();
 
     node.sh("systemctl poweroff --no-block");
-    lab.wait_until(SOON, "the host is down", || !node.is_on());
-    assert_eq!(lab.node(&other).sh("cat /srv/shared/stopped").stdout.trim(), runs, "it was killed before its stop");
-    assert_eq!(membership(&cluster, &other, &runs).as_deref(), Some("Left"), "{}", cluster.events(&other));
-    assert!(!was_fenced(&cluster, &other), "{}", cluster.events(&other));
+    lab.wait_until(WAIT_TIMEOUT, "the host is down", || !node.is_on());
+    assert_eq!(
+        lab.node(&other_node).sh("cat /srv/shared/stopped").stdout.trim(),
+        host_node,
+        "it was killed before its stop"
+    );
+    assert_eq!(
+        membership(&cluster, &other_node, &host_node).as_deref(),
+        Some("Left"),
+        "{}",
+        cluster.events(&other_node)
+    );
+    assert!(!was_fenced(&cluster, &other_node), "{}", cluster.events(&other_node));
 }

@@ -30,15 +30,15 @@ impl Emulator {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(vec!["bmc.invalid".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let file = |name: &str, text: &str| {
+        let write_file = |name: &str, text: &str| {
             std::fs::write(dir.path().join(name), text).unwrap();
             dir.path().join(name).display().to_string()
         };
-        let certificate = file("bmc.pem", &params.self_signed(&key).unwrap().pem());
-        let key = file("key.pem", &key.serialize_pem());
+        let certificate = write_file("bmc.pem", &params.self_signed(&key).unwrap().pem());
+        let key = write_file("key.pem", &key.serialize_pem());
         let hash = format!("import bcrypt;print(bcrypt.hashpw(b'{PASSWORD}',bcrypt.gensalt(4)).decode())");
         let hash = Command::new(installed_tool("bmc-lab/bin/python")).args(["-c", &hash]).output().unwrap().stdout;
-        let users = file("users", &format!("{USER}:{}", String::from_utf8(hash).unwrap()));
+        let users = write_file("users", &format!("{USER}:{}", String::from_utf8(hash).unwrap()));
         let systems: Vec<String> = (1..=2)
             .map(|n| {
                 format!(
@@ -55,7 +55,7 @@ impl Emulator {
             dir.path().display(),
             systems.join(", ")
         );
-        let config = file("emulator.conf", &config);
+        let config = write_file("emulator.conf", &config);
         let child = spawn(Command::new(program).args(["--config", &config]), dir.path());
         let emulator = Self { child, port, dir };
         emulator.wait("the Redfish emulator", || TcpStream::connect(("127.0.0.1", port)).is_ok());
@@ -74,8 +74,8 @@ impl Emulator {
         let chassis = dir.path().join("chassis.sh");
         std::fs::write(&chassis, include_str!("chassis.sh")).unwrap();
         Command::new("chmod").arg("755").arg(&chassis).status().unwrap();
-        let on = Command::new(&chassis).args([&path, "set", "power", "1"]).status().unwrap();
-        assert!(on.success());
+        let power_on_status = Command::new(&chassis).args([&path, "set", "power", "1"]).status().unwrap();
+        assert!(power_on_status.success());
         std::fs::create_dir(dir.path().join("state")).unwrap();
         let mut command = Command::new(program);
         command.args(["-c", "lan.conf", "-f", "ipmi.emu", "-s", "state", "-n"]);
@@ -115,11 +115,11 @@ impl Emulator {
         Pid::from_raw(i32::try_from(self.child.id()).unwrap())
     }
 
-    fn wait(&self, what: &str, mut ready: impl FnMut() -> bool) {
-        let begin = Instant::now();
-        while !ready() {
-            let said = std::fs::read_to_string(self.path("emulator.log")).unwrap_or_default();
-            assert!(begin.elapsed() < Duration::from_secs(20), "{what} does not answer: {said}");
+    fn wait(&self, emulator_name: &str, mut is_ready: impl FnMut() -> bool) {
+        let started_at = Instant::now();
+        while !is_ready() {
+            let log = std::fs::read_to_string(self.path("emulator.log")).unwrap_or_default();
+            assert!(started_at.elapsed() < Duration::from_secs(20), "{emulator_name} does not answer: {log}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }

@@ -13,43 +13,43 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 /// Uses the built-in metadata of agents, so that the result is the same on every machine.
-fn validate(folder: &Path, more: &[&str]) -> Output {
+fn validate(folder: &Path, extra_args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_hafen"));
-    command.args(["validate", "--agents", "snapshot"]).args(more).current_dir(folder).env("NO_COLOR", "1");
+    command.args(["validate", "--agents", "snapshot"]).args(extra_args).current_dir(folder).env("NO_COLOR", "1");
     command.output().expect("the program was built for this test")
 }
 
 /// The folders of the examples. An example with several clusters has one folder for each, and one for their shared
 /// base.
 fn examples() -> Vec<PathBuf> {
-    let below = |folder: &Path| -> Vec<PathBuf> {
+    let subfolders = |folder: &Path| -> Vec<PathBuf> {
         let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
         entries.filter(|path| path.is_dir()).collect()
     };
-    let examples = below(&repository_path("manifests"));
-    let inner: Vec<PathBuf> = examples.iter().flat_map(|folder| below(folder)).collect();
-    [examples, inner].concat()
+    let examples = subfolders(&repository_path("manifests"));
+    let nested_folders: Vec<PathBuf> = examples.iter().flat_map(|folder| subfolders(folder)).collect();
+    [examples, nested_folders].concat()
 }
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-fn files(folder: &str, ending: &str) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> =
+fn files(folder: &str, wanted_extension: &str) -> Vec<PathBuf> {
+    let mut paths: Vec<PathBuf> =
         std::fs::read_dir(repository_path(folder)).unwrap().map(|entry| entry.unwrap().path()).collect();
-    found.retain(|path| path.extension().is_some_and(|extension| extension == ending));
-    found.sort();
-    found
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == wanted_extension));
+    paths.sort();
+    paths
 }
 
 #[test]
 fn typical_mistakes_are_told_as_the_golden_files_say() {
-    let stories = files("e2e/tests/local/validate/mistakes", "txt");
-    assert!(stories.len() > 20);
-    for path in stories {
-        let story = std::fs::read_to_string(&path).unwrap();
-        let (input, _) = story.split_once("==> hafen validate\n").unwrap();
+    let case_files = files("e2e/tests/local/validate/mistakes", "txt");
+    assert!(case_files.len() > 20);
+    for path in case_files {
+        let case_text = std::fs::read_to_string(&path).unwrap();
+        let (input, _) = case_text.split_once("==> hafen validate\n").unwrap();
         let folder = tempfile::tempdir().unwrap();
         std::fs::copy(repository_path("e2e/tests/local/validate/mistakes/base.yaml"), folder.path().join("base.yaml"))
             .unwrap();
@@ -61,10 +61,10 @@ fn typical_mistakes_are_told_as_the_golden_files_say() {
         }
         let output = validate(folder.path(), &[]);
         let exit = output.status.code().unwrap();
-        let found = format!("{}{}exit {exit}\n", text(&output.stdout), text(&output.stderr));
-        expect_file![&path].assert_eq(&format!("{input}==> hafen validate\n{found}"));
+        let report = format!("{}{}exit {exit}\n", text(&output.stdout), text(&output.stderr));
+        expect_file![&path].assert_eq(&format!("{input}==> hafen validate\n{report}"));
         // Every mistake must give a finding with a place in the file that contains it.
-        assert!(found.contains("shop.yaml:"), "{}: {found}", path.display());
+        assert!(report.contains("shop.yaml:"), "{}: {report}", path.display());
     }
 }
 
@@ -72,20 +72,20 @@ fn typical_mistakes_are_told_as_the_golden_files_say() {
 fn what_cannot_be_written_is_an_error_unless_the_reader_left() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("a.yaml"), "a: b\n").unwrap();
-    let run = |words: &str, stdout: Stdio| {
+    let run = |arguments: &str, stdout: Stdio| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_hafen"));
-        let output = command.args(words.split(' ')).current_dir(folder.path()).stdout(stdout).output().unwrap();
+        let output = command.args(arguments.split(' ')).current_dir(folder.path()).stdout(stdout).output().unwrap();
         (output.status.code().unwrap(), text(&output.stderr))
     };
     let formats = ["text", "json", "sarif", "github", "gitlab", "junit"].map(|format| format!("validate -o {format}"));
-    for words in formats.iter().map(String::as_str).chain(["--help", "--version"]) {
-        let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let (exit, told) = run(words, full.into());
-        assert!(exit == 2 && told.contains("No space left"), "{words}: {exit} {told}");
-        let (reader, closed) = std::io::pipe().unwrap();
+    for arguments in formats.iter().map(String::as_str).chain(["--help", "--version"]) {
+        let full_device = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
+        let (exit, stderr) = run(arguments, full_device.into());
+        assert!(exit == 2 && stderr.contains("No space left"), "{arguments}: {exit} {stderr}");
+        let (reader, closed_pipe) = std::io::pipe().unwrap();
         drop(reader);
-        let (exit, told) = run(words, closed.into());
-        assert!(exit < 2 && !told.contains("error:"), "{words}: {exit} {told}");
+        let (exit, stderr) = run(arguments, closed_pipe.into());
+        assert!(exit < 2 && !stderr.contains("error:"), "{arguments}: {exit} {stderr}");
     }
 }
 
@@ -116,7 +116,7 @@ fn json_keeps_every_character() {
 }
 
 /// Documents that break the schema by themselves, whatever other documents contain.
-const BROKEN: [(&str, &str); 14] = [
+const INVALID_DOCUMENTS: [(&str, &str); 14] = [
     ("unknown-field", "kind: Resource\nmetadata: { name: a }\nspec: { agent: 'systemd:a', prioritty: 5 }\n"),
     ("missing-field", "kind: Resource\nmetadata: { name: a }\nspec: { priority: 5 }\n"),
     ("missing-metadata", "kind: Resource\nspec: { agent: 'systemd:a' }\n"),
@@ -155,7 +155,7 @@ fn documents(folder: &Path) -> BTreeMap<PathBuf, bool> {
         }
     }
     assert!(documents.len() > 20);
-    for (name, document) in BROKEN {
+    for (name, document) in INVALID_DOCUMENTS {
         let path = folder.join(format!("broken-{name}.yaml"));
         std::fs::write(&path, format!("apiVersion: hafen/v1alpha1\n{document}")).unwrap();
         documents.insert(path, false);
@@ -164,10 +164,11 @@ fn documents(folder: &Path) -> BTreeMap<PathBuf, bool> {
 }
 
 /// Whether hafen finds no error of form in a file, that is, no code of the groups HA02 and HA03.
-fn form_is_right(path: &Path) -> bool {
+fn has_valid_form(path: &Path) -> bool {
     let output = validate(&repository_path(""), &[path.to_str().unwrap(), "-o", "json"]);
-    let found: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let codes = found["diagnostics"].as_array().unwrap().iter().map(|found| found["code"].as_str().unwrap().to_owned());
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let codes =
+        report["diagnostics"].as_array().unwrap().iter().map(|finding| finding["code"].as_str().unwrap().to_owned());
     !codes.into_iter().any(|code| code.starts_with("HA02") || code.starts_with("HA03"))
 }
 
@@ -182,16 +183,21 @@ fn check_jsonschema_agrees_about_form() {
         let output = output.unwrap();
         serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
     };
-    let found = check(&documents.keys().collect::<Vec<_>>());
-    assert_eq!(found["parse_errors"].as_array().map_or(0, Vec::len), 0, "{found:#}");
-    let refused: Vec<&str> =
-        found["errors"].as_array().unwrap().iter().map(|error| error["filename"].as_str().unwrap()).collect();
-    for (path, right) in &documents {
+    let report = check(&documents.keys().collect::<Vec<_>>());
+    assert_eq!(report["parse_errors"].as_array().map_or(0, Vec::len), 0, "{report:#}");
+    let refused_files: Vec<&str> =
+        report["errors"].as_array().unwrap().iter().map(|error| error["filename"].as_str().unwrap()).collect();
+    for (path, is_valid) in &documents {
         // Skip documents with variables: hafen can only check them together with their overlay.
         if !std::fs::read_to_string(path).unwrap().contains("${") {
-            assert_eq!(form_is_right(path), *right, "hafen about {}", path.display());
+            assert_eq!(has_valid_form(path), *is_valid, "hafen about {}", path.display());
         }
-        assert_eq!(!refused.contains(&path.to_str().unwrap()), *right, "check-jsonschema about {}", path.display());
+        assert_eq!(
+            !refused_files.contains(&path.to_str().unwrap()),
+            *is_valid,
+            "check-jsonschema about {}",
+            path.display()
+        );
     }
 }
 
@@ -213,20 +219,20 @@ fn yaml_language_server_agrees_about_form() {
         .args(documents.keys())
         .output()
         .unwrap();
-    let found: serde_json::Value =
+    let report: serde_json::Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", text(&output.stderr)));
-    for (path, right) in &documents {
-        let said = found[path.to_str().unwrap()].as_array().unwrap();
-        assert_eq!(said.is_empty(), *right, "yaml-language-server about {}: {said:?}", path.display());
+    for (path, is_valid) in &documents {
+        let diagnostics = report[path.to_str().unwrap()].as_array().unwrap();
+        assert_eq!(diagnostics.is_empty(), *is_valid, "yaml-language-server about {}: {diagnostics:?}", path.display());
     }
 }
 
 /// kubeconform looks for `{{ .ResourceKind }}.json`, with the kind in lower case.
 #[test]
 fn every_kind_has_a_schema_where_kubeconform_looks_for_it() {
-    let umbrella = std::fs::read_to_string(repository_path("schemas/manifest.json")).unwrap();
-    let umbrella: serde_json::Value = serde_json::from_str(&umbrella).unwrap();
-    let kinds: Vec<String> = umbrella["oneOf"]
+    let combined_schema = std::fs::read_to_string(repository_path("schemas/manifest.json")).unwrap();
+    let combined_schema: serde_json::Value = serde_json::from_str(&combined_schema).unwrap();
+    let kinds: Vec<String> = combined_schema["oneOf"]
         .as_array()
         .unwrap()
         .iter()

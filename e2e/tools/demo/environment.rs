@@ -1,4 +1,4 @@
-//! The surroundings of the demo: the lab, or processes without root. The demo uses both through the same trait.
+//! The environment of the demo: the lab, or processes without root. The demo uses both through the same trait.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use hafen_harness::rootless::Rootless;
 use hafen_harness::{cluster, manifests};
 
 /// Three nodes, a client and a power switch.
-pub trait Stage {
+pub trait DemoEnvironment {
     fn introduction(&self) -> String;
     fn about_manifests(&self) -> String;
     fn about_power_cut(&self) -> String;
@@ -15,7 +15,7 @@ pub trait Stage {
     /// The node's addresses, in the form that `--addresses` expects.
     fn addresses(&self, node: &str) -> String;
     /// More options for `init` and `join`.
-    fn listen(&self) -> String;
+    fn listen_option(&self) -> String;
     /// The path of a node's repository on that node.
     fn repository(&self, node: &str) -> String;
     fn manifests(&self) -> BTreeMap<String, String>;
@@ -28,29 +28,29 @@ pub trait Stage {
     /// Runs a shell command on the client.
     fn client(&self, command: &str) -> Output;
     /// Sends a request from the client, and returns the name of the node that answers.
-    fn ask(&self) -> Result<String, String>;
+    fn request_page(&self) -> Result<String, String>;
     fn probe(&self) -> Probe;
     fn logs(&self) -> String;
 }
 
-/// The best surroundings that this machine allows.
-pub fn open(rootless: bool) -> Option<Box<dyn Stage>> {
+/// Creates the lab if this machine allows it, and otherwise the environment without root.
+pub fn open(rootless: bool) -> Option<Box<dyn DemoEnvironment>> {
     if !rootless && nix::unistd::geteuid().is_root() {
         match check_host() {
             Ok(()) => {
                 let lab = Lab::new(3);
-                lab.set_stack(cluster::STACK);
+                lab.set_daemon_command(cluster::DAEMON_COMMAND);
                 services::prepare_web(&lab);
                 return Some(Box::new(lab));
             }
             Err(reason) => println!("Machines cannot be made here ({reason}), so the demo does what works without.\n"),
         }
     }
-    let made = Rootless::new().inspect_err(|error| eprintln!("error: {error}")).ok()?;
-    Some(Box::new(made))
+    let machines = Rootless::new().inspect_err(|error| eprintln!("error: {error}")).ok()?;
+    Some(Box::new(machines))
 }
 
-impl Stage for Lab {
+impl DemoEnvironment for Lab {
     fn introduction(&self) -> String {
         "Three machines are up: n1, n2 and n3. They are made of Linux namespaces: each has its own processes, network cards, \
          disk and\npower. A fourth, the client, is on the same network. The programs are the real ones: hafen, git, nginx."
@@ -78,7 +78,7 @@ impl Stage for Lab {
         format!("{},{}", node.address(Link::Eth0), node.address(Link::Eth1))
     }
 
-    fn listen(&self) -> String {
+    fn listen_option(&self) -> String {
         String::new()
     }
 
@@ -114,7 +114,7 @@ impl Stage for Lab {
         self.client_sh(command)
     }
 
-    fn ask(&self) -> Result<String, String> {
+    fn request_page(&self) -> Result<String, String> {
         self.client_http("10.77.0.100")
     }
 
@@ -128,7 +128,7 @@ impl Stage for Lab {
     }
 }
 
-impl Stage for Rootless {
+impl DemoEnvironment for Rootless {
     fn introduction(&self) -> String {
         "This demo is not run by root. So its three \"machines\" n1, n2 and n3 are processes of yours, on 127.0.0.1 to 127.0.0.3,\n\
          with their files in a temporary folder; the service is a small web server, and no address moves. The rest is real:\n\
@@ -155,7 +155,7 @@ impl Stage for Rootless {
         self.address(node)
     }
 
-    fn listen(&self) -> String {
+    fn listen_option(&self) -> String {
         if self.node_port() == 7443 { String::new() } else { format!(" --listen {}", self.node_port()) }
     }
 
@@ -191,7 +191,7 @@ impl Stage for Rootless {
         self.sh("admin", command)
     }
 
-    fn ask(&self) -> Result<String, String> {
+    fn request_page(&self) -> Result<String, String> {
         http_get(&self.web(), std::time::Duration::from_secs(1))
     }
 
