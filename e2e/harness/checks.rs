@@ -2,6 +2,7 @@
 
 use crate::cluster::{Cluster, WAIT_TIMEOUT};
 use crate::lab::Node;
+use serde_json::Value;
 
 /// Asserts that a text contains a part.
 #[track_caller]
@@ -39,4 +40,25 @@ pub fn was_fenced(cluster: &Cluster, seen_by: &str) -> bool {
 pub fn running_node_except(cluster: &Cluster, names: &[&str]) -> String {
     let other_node = cluster.lab.nodes().into_iter().find(|node| !names.contains(&node.name()) && node.is_up());
     other_node.expect("another node is up").name().to_owned()
+}
+
+/// Waits until one node sees another one in this state of membership, such as `Fenced`.
+#[track_caller]
+pub fn wait_for_membership(cluster: &Cluster, seen_by: &str, node: &str, expected: &str) {
+    cluster.lab.wait_until(WAIT_TIMEOUT, &format!("{node} is {expected}"), || {
+        membership(cluster, seen_by, node).as_deref() == Some(expected)
+    });
+}
+
+/// How many events of this kind, such as `FenceFailed`, a node knows.
+pub fn event_count(cluster: &Cluster, seen_by: &str, kind: &str) -> usize {
+    cluster.all_events(seen_by).iter().filter(|event| event["kind"] == kind).count()
+}
+
+/// The position of the first event about a resource, or one of its replicas, that has one of these kinds.
+pub fn first_event_position(events: &[Value], resource: &str, kinds: &[&str]) -> Option<usize> {
+    events.iter().position(|event| {
+        let event_resource = event["instance"].as_str().and_then(|instance| instance.split(':').next());
+        event_resource == Some(resource) && kinds.iter().any(|kind| event["kind"] == *kind)
+    })
 }

@@ -193,6 +193,13 @@ impl Cluster {
         events_document.and_then(|events_document| events_document["events"].as_array().cloned()).unwrap_or_default()
     }
 
+    /// All events that a node keeps, oldest first, in the form of `hafen events -o json`. Panics if it does not answer.
+    pub fn all_events(&self, node: &str) -> Vec<Value> {
+        let json = self.hafen(node, "events -n 10000 -o json").ok();
+        let document: Value = serde_json::from_str(&json).expect("`-o json` prints JSON");
+        document["events"].as_array().expect("the document has a list of events").clone()
+    }
+
     /// The events of the cluster, as text.
     pub fn events(&self, node: &str) -> String {
         // Ask for all events that a node keeps: tests count events, and some tests cause many.

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use hafen_harness::checks::event_count;
 use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
 use hafen_harness::lab::{Link, PacketLoss, PduMode};
 use hafen_harness::manifests::{Manifests, quickstart};
@@ -120,6 +121,14 @@ fn a_node_that_is_heard_and_hears_nobody_is_fenced(cluster: &Cluster) {
     assert_ne!(cluster.lab.node(&victim).boot_id(), boot, "it was not fenced");
 }
 
+fn are_all_links_up(status: &serde_json::Value) -> bool {
+    let nodes = status["nodes"].as_array().expect("a status lists the nodes");
+    nodes
+        .iter()
+        .flat_map(|node| node["links"].as_array().expect("a node lists its links"))
+        .all(|link| link["up"] == true)
+}
+
 #[test]
 fn the_cut_of_one_link_is_noticed_by_the_status_and_by_nobody_else() {
     let cluster = Cluster::quickstart();
@@ -143,12 +152,13 @@ fn the_cut_of_one_link_is_noticed_by_the_status_and_by_nobody_else() {
         });
         eprintln!("longest gap with {link:?} cut: {} ms", gap.as_millis());
         assert!(gap < MAX_UNDISTURBED_GAP, "a gap of {gap:?}");
-        let events = cluster.events(&other_node);
-        assert!(!events.contains("Suspected") && !events.contains("FenceStarted"), "{events}");
+        for kind in ["Suspected", "FenceStarted"] {
+            assert_eq!(event_count(&cluster, &other_node, kind), 0, "{}", cluster.events(&other_node));
+        }
         assert!(cluster.hafen(&other_node, "status").stdout.contains(" down for "));
         cluster.lab.heal();
         cluster.lab.wait_until(WAIT_TIMEOUT, "the link is up again", || {
-            cluster.status(&other_node).is_some_and(|status| !status["summary"].to_string().contains("link"))
+            cluster.status(&other_node).is_some_and(|status| are_all_links_up(&status))
         });
     }
     assert_eq!(cluster.serving_node(), Some(active_node));
@@ -192,7 +202,9 @@ fn a_killed_service_is_recovered_in_place_and_moves_at_the_threshold() {
     eprintln!("{}", why_output.stdout);
     assert!(why_output.stdout.contains("failed 3 times"), "{why_output:#?}");
     cluster.hafen(&active_node, "cleanup web-server").ok();
-    assert!(!cluster.hafen(&active_node, "status").stdout.contains("failed"));
+    let status = cluster.status(&active_node).expect("asked");
+    let resources = status["resources"].as_array().expect("a status lists the resources");
+    assert!(resources.iter().all(|resource| resource["failCount"] == 0), "{status:#}");
 }
 
 #[test]
@@ -205,9 +217,9 @@ fn without_a_working_fencing_device_all_is_blocked_until_an_operator_confirms() 
         cluster.hafen(&other_node, &format!("fence confirm {victim} --yes --reason 'wrong machine'"));
     assert_eq!(refused_confirmation.status, Some(107), "{refused_confirmation:#?}");
     cluster.lab.node(&victim).off();
-    cluster
-        .lab
-        .wait_until(WAIT_TIMEOUT, "the fencing has failed", || cluster.events(&other_node).contains("FenceFailed"));
+    cluster.lab.wait_until(WAIT_TIMEOUT, "the fencing has failed", || {
+        cluster.events_after(&other_node, 0).iter().any(|event| event["kind"] == "FenceFailed")
+    });
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(cluster.serving_node(), None, "it runs elsewhere without evidence");
     let status = cluster.hafen(&other_node, "status");

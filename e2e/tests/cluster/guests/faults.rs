@@ -1,6 +1,6 @@
 //! Tests live migrations of guests under faults. These tests are slow, so only `make guest-test` runs them.
 
-use hafen_harness::checks::{assert_contains, wait_for_command};
+use hafen_harness::checks::{assert_contains, event_count, wait_for_command};
 use hafen_harness::cluster::WAIT_TIMEOUT;
 use hafen_harness::guests::{Hosts, guest_without_disk_lock, virsh_migrate_command};
 use hafen_harness::lab::Link;
@@ -235,5 +235,7 @@ fn a_client_keeps_its_connection_over_twenty_moves() {
         longest_wait
     });
     eprintln!("twenty moves: the longest wait for an echo was {longest_wait:?}");
-    assert!(!hosts.cluster.events("n1").contains("Failed"));
+    for kind in ["Failed", "FenceFailed"] {
+        assert_eq!(event_count(&hosts.cluster, "n1", kind), 0, "{}", hosts.cluster.events("n1"));
+    }
 }

@@ -123,11 +123,10 @@ fn a_service_is_restarted_where_it_runs_and_stays_stopped_until_it_is_started(cl
     assert_eq!(cluster.serving_node().as_ref(), Some(&original_node));
     assert_eq!(override_count(cluster), 0);
     let output = cluster.lab.node("n1").sh("timeout -s INT 0.1 hafen restart web");
-    let status_text = cluster.hafen("n1", "status").stdout;
-    assert!(
-        !status_text.contains("stop  resource web"),
-        "an interrupted restart stops nothing: {output:?}\n{status_text}"
-    );
+    let status = cluster.status("n1").expect("asked");
+    let overrides = status["overrides"].as_array().expect("a status lists the overrides");
+    let has_stop_override = overrides.iter().any(|override_| override_["what"] == "stop");
+    assert!(!has_stop_override, "an interrupted restart stops nothing: {output:?}\n{status:#}");
     cluster.hafen("n1", "wait --for synced").ok();
 
     let output = cluster.hafen("n1", "stop web --reason 'new disk'");

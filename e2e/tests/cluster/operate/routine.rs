@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use hafen_harness::checks::{membership, running_node_except};
+use hafen_harness::checks::{event_count, membership, running_node_except};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::lab::PduMode;
 use hafen_harness::manifests::{Manifests, base_manifests, dummy, quickstart, remove_node};
@@ -34,7 +34,8 @@ fn a_device_that_fails_its_check_is_told_once_and_a_test_waits_until_the_node_is
     cluster.settle();
     let last_check_ms = || cluster.status("n1").and_then(|status| status["devices"][0]["checkedMs"].as_u64());
     cluster.lab.wait_until(WAIT_TIMEOUT, "the device was checked", || last_check_ms().is_some());
-    let is_device_failing = || problems(&cluster, "n1").iter().any(|problem| problem.contains("cannot be used by"));
+    let is_device_failing =
+        || cluster.status("n1").is_some_and(|status| status["devices"][0]["failing"] != serde_json::json!([]));
     assert!(!is_device_failing());
 
     cluster.lab.set_pdu("pdu-a", PduMode::Fails);
@@ -56,9 +57,8 @@ fn a_device_that_fails_its_check_is_told_once_and_a_test_waits_until_the_node_is
     let check_output = cluster.hafen("n1", "fence check n2 -o json");
     assert!(check_output.success() && check_output.stdout.contains("\"Usable\""), "{check_output:#?}");
     cluster.lab.wait_until(WAIT_TIMEOUT, "it is fine again", || !is_device_failing());
-    let events = cluster.events("n1");
-    let check_events = events.lines().filter(|line| line.contains("FenceCheck"));
-    assert_eq!(check_events.count(), 6, "three began to fail and three ended it: {events}");
+    let check_count = event_count(&cluster, "n1", "FenceCheck");
+    assert_eq!(check_count, 6, "three began to fail and three ended it: {}", cluster.events("n1"));
 
     // `hafen fence test` of a drained node returns only when the node is back.
     let idle_node = cluster.other_running_node(&cluster.serving_node().expect("served"));
@@ -144,7 +144,9 @@ fn a_copied_machine_is_not_let_in_while_the_original_lives() {
     eprintln!("the copy says:\n{}", copy.sh("hafen status 2>&1").stdout);
     assert_eq!(boot_id_in_status(&cluster, "n1", "n3"), boot, "the copy took the place of n3");
     assert_eq!(membership(&cluster, "n1", "n3").as_deref(), Some("Online"), "{}", cluster.events("n1"));
-    assert!(!cluster.events("n1").contains("boot is over"), "{}", cluster.events("n1"));
+    let has_boot_ended =
+        cluster.all_events("n1").iter().any(|event| event["kind"] == "Evidence" && event["node"] == "n3");
+    assert!(!has_boot_ended, "{}", cluster.events("n1"));
     copy.kill_daemon();
     lab.wait_until(WAIT_TIMEOUT, "it is over", || {
         !problems(&cluster, "n1").iter().any(|problem| problem.contains("two machines"))

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use hafen_harness::checks::first_event_position;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{base_manifests, dummy, quickstart};
 
@@ -73,9 +74,10 @@ fn a_push_restarts_what_it_changes_and_its_dependants_and_nothing_else() {
         "the old one's stop did not end the new one"
     );
     assert_ne!(cluster.find_file("/run/c"), c_file, "started anew");
-    let events = cluster.events("n1");
-    let position_of = |text: &str| events.find(text).unwrap_or_else(|| panic!("no `{text}` in\n{events}"));
-    assert!(position_of("c stopped on") < position_of("d@"), "{events}");
+    let events = cluster.all_events("n1");
+    let old_stop = first_event_position(&events, "c", &["Stopped"]).expect("c was stopped");
+    let new_claim = first_event_position(&events, "d", &["Claimed", "Found"]).expect("d got a claim");
+    assert!(old_stop < new_claim, "{}", cluster.events("n1"));
 
     // Change an address.
     let manifests_with_new_address =
@@ -123,7 +125,7 @@ fn a_hundred_resources_of_one_push_start_at_once() {
         start_times_ns.extend(times.lines().map(|line| line.parse::<u128>().expect("a number")));
     }
     start_times_ns.sort_unstable();
-    let target_event = cluster.events("n1").lines().rfind(|line| line.contains("following")).map(str::to_owned);
+    let target_event = cluster.all_events("n1").into_iter().rfind(|event| event["kind"] == "Target");
     eprintln!(
         "100 resources: git push answered after {} ms; first started after {} ms, last after {} ms, seen after {} ms ({target_event:?})",
         push_time.as_millis(),

@@ -1,6 +1,7 @@
 //! Tests clones and promotable clones with Debian's own agents: one copy per node, one promoted copy, and a service
 //! that follows it.
 
+use hafen_harness::checks::first_event_position;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
@@ -60,9 +61,10 @@ fn one_copy_is_promoted_what_follows_it_runs_there_and_both_move_when_its_node_d
         is_address_with_primary(&cluster, "n1")
     });
     cluster.lab.wait_until(WAIT_TIMEOUT, "every node has a copy", || nodes_with_role(&cluster, "slave").len() == 2);
-    let events = cluster.events("n1");
-    let position_of = |what: &str| events.find(what).unwrap_or_else(|| panic!("no `{what}` in\n{events}"));
-    assert!(position_of("promoted in") < position_of("front@"), "the address came before the promotion:\n{events}");
+    let events = cluster.all_events("n1");
+    let promotion = first_event_position(&events, "db", &["Promoted"]).expect("db was promoted");
+    let address_claim = first_event_position(&events, "front", &["Claimed", "Found"]).expect("front got a claim");
+    assert!(promotion < address_claim, "the address came before the promotion:\n{}", cluster.events("n1"));
 
     let victim = nodes_with_role(&cluster, "master").remove(0);
     let observer = cluster.lab.watch_vip("10.77.0.100");

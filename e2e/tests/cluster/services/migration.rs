@@ -1,6 +1,7 @@
 //! Tests live migration: a resource moves without a stop, and the cluster finds a safe state if a node dies during the
 //! move.
 
+use hafen_harness::checks::first_event_position;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
@@ -146,7 +147,11 @@ fn it_is_moved_without_a_stop(cluster: &Cluster) {
             );
         }
     }
-    assert!(!cluster.events("n1").contains("client stopped"), "what needs it was disturbed");
+    assert_eq!(
+        first_event_position(&cluster.all_events("n1"), "client", &["Stopped"]),
+        None,
+        "what needs it was disturbed"
+    );
 }
 
 fn a_failed_move_leaves_it_where_it_runs(cluster: &Cluster) {

@@ -1,6 +1,7 @@
 //! Tests changes of parameters that an agent can apply while its service runs. The change needs no restart, also if the
 //! daemon is killed during it. If the reload fails, the service is stopped and started.
 
+use hafen_harness::checks::first_event_position;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, example};
 
@@ -83,5 +84,5 @@ fn a_reloadable_parameter_is_taken_over_in_place_and_a_failed_reload_restarts() 
     cluster.settle();
     assert_eq!(cluster.node_running("n1", "db").as_deref(), Some(owner.as_str()));
     assert_eq!(agent_actions(), "reload-agent slow, reload-agent slow", "nothing was stopped");
-    assert!(cluster.events("n1").contains("db@") && cluster.events("n1").contains("reloaded in"));
+    assert!(first_event_position(&cluster.all_events("n1"), "db", &["Reloaded"]).is_some(), "{}", cluster.events("n1"));
 }

@@ -1,6 +1,6 @@
 //! Services whose files come from git, with the real programs: slapd, PostgreSQL, chrony, HAProxy and nginx.
 
-use hafen_harness::checks::{assert_contains, etc_checksum, wait_for_command};
+use hafen_harness::checks::{assert_contains, etc_checksum, wait_for_command, wait_for_membership};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, deploy, with_systemd};
 use hafen_harness::lab::Node;
 use hafen_harness::manifests::{Manifests, edit, example};
@@ -91,7 +91,7 @@ fn an_ldap_primary_fails_over_with_its_files_and_no_stale_copy_is_promoted() {
     n1.on();
     wait_for_command(&cluster, "n3", "test -e /srv/shared/held");
     n2.off();
-    wait_for_command(&cluster, "n3", "hafen status | grep -q 'n2.*Fenced'");
+    wait_for_membership(&cluster, "n3", "n2", "Fenced");
     n3.sh("rm /srv/shared/hold").ok();
     wait_for_command(&cluster, "n3", "{ hafen why ldap; :; } | grep -q 'is behind: its `promoteIf`'");
     assert!(!n1.sh(&address_check_command("10.77.0.101")).success() && !n3.sh(&ldap_add_command("never")).success());
@@ -160,18 +160,17 @@ fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
     assert_contains(&n3.sh("hafen rollback --dry-run").ok(), "-   http-response set-header By hafen");
 
     let config_file_stat = || n3.sh("stat -c '%i %y' /etc/haproxy/haproxy.cfg").ok();
-    let (stat_before, index) = (config_file_stat(), cluster.status("n3").expect("a status")["index"].clone());
+    let (stat_before, index) =
+        (config_file_stat(), cluster.status("n3").expect("a status")["index"].as_u64().expect("a number"));
     n1.off();
-    wait_for_command(
-        &cluster,
-        "n3",
-        &format!("hafen events --after {index} -n 1000 | grep -q 'ntp-address@n2 started'"),
-    );
-    wait_for_command(
-        &cluster,
-        "n3",
-        &format!("hafen events --after {index} -n 1000 | grep -q 'ntp-address@n1 started'"),
-    );
+    for node in ["n2", "n1"] {
+        cluster.lab.wait_until(WAIT_TIMEOUT, &format!("ntp-address starts on {node}"), || {
+            let events = cluster.events_after("n3", index);
+            events
+                .iter()
+                .any(|event| event["kind"] == "Started" && event["instance"] == "ntp-address" && event["node"] == node)
+        });
+    }
     wait_for_command(&cluster, "n3", &format!("{web_check} && {time_check}"));
     assert_eq!((config_file_stat(), invocation_id(n3, "haproxy")), (stat_before, invocation_before));
 

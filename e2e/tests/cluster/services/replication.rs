@@ -1,6 +1,6 @@
 //! Tests that a replica which has fallen behind is promoted only if an operator accepts the loss of writes.
 
-use hafen_harness::checks::{assert_contains, wait_for_command};
+use hafen_harness::checks::{assert_contains, wait_for_command, wait_for_membership};
 use hafen_harness::cluster::Cluster;
 use hafen_harness::manifests::{Manifests, base_manifests, document, edit};
 
@@ -43,7 +43,7 @@ fn a_replica_that_is_behind_is_promoted_only_by_an_operator_and_the_primary_keep
     assert_eq!(cluster.hafen("n3", "promote pair --on n2 --accept-loss").status, Some(107), "n1 still serves");
 
     n1.off();
-    wait_until_status_contains(&cluster, "n1 .*Fenced");
+    wait_for_membership(&cluster, "n3", "n1", "Fenced");
     wait_until_status_contains(&cluster, "orders is not promoted: the newest data is on n1");
     assert_eq!(cluster.hafen("n3", "promote pair --on n2").status, Some(107));
     assert_contains(&cluster.hafen("n3", "promote pair --on n2 --accept-loss --dry-run").ok(), "may be lost");
@@ -52,7 +52,7 @@ fn a_replica_that_is_behind_is_promoted_only_by_an_operator_and_the_primary_keep
     n2.sh(PRIMARY_CHECK_COMMAND).ok();
 
     n1.on();
-    wait_until_status_contains(&cluster, "n1 .*Online");
+    wait_for_membership(&cluster, "n3", "n1", "Online");
     wait_until_status_contains(&cluster, "hafen rejoin orders --on n1");
     cluster.hafen("n3", "wait --for synced --timeout 3s");
     n1.sh("test ! -e /run/rejoined && test ! -e /run/db.state").ok();
