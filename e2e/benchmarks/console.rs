@@ -13,7 +13,8 @@ const IDLE_MEASURING_TIME: Duration = Duration::from_secs(30);
 #[test]
 fn bench_console_of_64_nodes_and_2000_resources() {
     let cluster = Cluster::new(3);
-    let (mut manifests, node) = (quickstart(), cluster.lab.node("n1"));
+    let mut manifests = quickstart();
+    let node = cluster.lab.node("n1");
     let absent_node_document = |n| {
         document(
             "Node",
@@ -29,10 +30,8 @@ fn bench_console_of_64_nodes_and_2000_resources() {
     }
     cluster.push("n1", &manifests, "").ok();
     node.sh_for("hafen wait --for synced --timeout 15m", 16 * WAIT_TIMEOUT).ok();
-    let (curl_command, run_on_client) =
-        (signed_in_curl_command(&cluster, &create_login_link(&cluster, "n1", "")), |command: String| {
-            cluster.lab.client_sh(&command).ok()
-        });
+    let curl_command = signed_in_curl_command(&cluster, &create_login_link(&cluster, "n1", ""));
+    let run_on_client = |command: String| cluster.lab.client_sh(&command).ok();
     let parse_seconds = |text: String| Duration::from_secs_f64(text.parse().expect("seconds"));
     let time_first_page =
         |_| parse_seconds(run_on_client(format!("sleep 1.2; {curl_command}/ -o /dev/null -w '%{{time_total}}'")));

@@ -26,7 +26,8 @@ fn bench_ten_guests_are_drained() {
         hosts.sh(node, command);
         started_at.elapsed()
     };
-    let (mut drain_times, mut virsh_times) = (Vec::new(), [Vec::new(), Vec::new()]);
+    let mut drain_times = Vec::new();
+    let mut virsh_times = [Vec::new(), Vec::new()];
     for _ in 0..3 {
         drain_times.push(time_command("n1", "hafen drain n1"));
         hosts.sh("n1", "hafen undrain n1; hafen maintenance on");
@@ -53,7 +54,8 @@ fn bench_a_guest_runs_again_after_a_power_cut() {
         let mut hosts = Hosts::new(settings);
         hosts.deploy("shop.yaml", &guest("shop", ""));
         let time_power_cut = |_| {
-            let (host, lab) = (hosts.wait_for_host("shop"), &hosts.cluster.lab);
+            let host = hosts.wait_for_host("shop");
+            let lab = &hosts.cluster.lab;
             let survivor = hosts.cluster.other_running_node(&host);
             let index =
                 hosts.cluster.status(&survivor).and_then(|status| status["index"].as_u64()).expect("it answers");

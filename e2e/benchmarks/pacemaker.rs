@@ -25,7 +25,8 @@ fn bench_pacemaker() {
     let is_idle = |queried_node: &str| lab.node(queried_node).sh("/opt/lab/pacemaker.sh rests").success();
     lab.wait_until(STEP_TIMEOUT, "all nodes are online", || is_idle("n1"));
     lab.node("n1").sh(&format!("/opt/lab/pacemaker.sh configure {}", services::WEB_CONF)).ok();
-    let (mut gaps, mut queried_node) = (Vec::new(), "n1".to_owned());
+    let mut gaps = Vec::new();
+    let mut queried_node = "n1".to_owned();
     for _ in 0..RUNS {
         lab.wait_until(STEP_TIMEOUT, "the cluster rests", || {
             is_idle(&queried_node) && cluster.serving_node().is_some()

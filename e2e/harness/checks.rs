@@ -1,7 +1,7 @@
 //! Questions and assertions about a cluster that the tests of several subjects share.
 
-use crate::cluster::{Cluster, WAIT_TIMEOUT};
-use crate::lab::Node;
+use crate::cluster::{Cluster, VIP, WAIT_TIMEOUT};
+use crate::lab::{Node, Output};
 use serde_json::Value;
 
 /// Asserts that a text contains a part.
@@ -61,4 +61,18 @@ pub fn first_event_position(events: &[Value], resource: &str, kinds: &[&str]) ->
         let event_resource = event["instance"].as_str().and_then(|instance| instance.split(':').next());
         event_resource == Some(resource) && kinds.iter().any(|kind| event["kind"] == *kind)
     })
+}
+
+/// Whether a node has the virtual address of the quickstart.
+pub fn holds_vip(cluster: &Cluster, node: &str) -> bool {
+    cluster.lab.node(node).sh(&format!("ip -4 addr show | grep -q {VIP}/")).success()
+}
+
+/// Asserts that a push was refused with a message that contains all of these parts.
+#[track_caller]
+pub fn assert_refused(push_output: &Output, parts: &[&str]) {
+    assert_eq!(push_output.status, Some(1), "{push_output:#?}");
+    for part in parts {
+        assert_contains(&push_output.stdout, part);
+    }
 }

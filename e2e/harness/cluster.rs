@@ -54,7 +54,7 @@ impl Cluster {
     fn init_and_join_nodes(&self) {
         services::prepare_web(&self.lab);
         let first_node = self.lab.node("n1");
-        first_node.sh(&format!("hafen init --name n1 --addresses {} --cluster lab", addresses(first_node))).ok();
+        first_node.sh(&format!("hafen init --name n1 --addresses {} --cluster lab", first_node.addresses())).ok();
         first_node.start_daemon();
         self.lab.wait_until(WAIT_TIMEOUT, "the first node leads", || {
             self.status("n1").is_some_and(|s| !s["leader"].is_null())
@@ -62,7 +62,7 @@ impl Cluster {
         for node in self.lab.nodes().into_iter().skip(1) {
             let token = first_node.sh("hafen token").ok();
             let name = node.name();
-            node.sh(&format!("echo '{token}' | hafen join - --name {name} --addresses {}", addresses(node))).ok();
+            node.sh(&format!("echo '{token}' | hafen join - --name {name} --addresses {}", node.addresses())).ok();
             node.start_daemon();
         }
         let node_count = self.lab.nodes().len();
@@ -151,7 +151,8 @@ impl Cluster {
         std::thread::sleep(Duration::from_millis(200));
         action(&probe);
         std::thread::sleep(Duration::from_millis(100));
-        let (report, holder_history) = (probe.finish(), vip_observer.finish());
+        let report = probe.finish();
+        let holder_history = vip_observer.finish();
         assert_eq!(
             holder_history.overlap,
             Duration::ZERO,
@@ -275,9 +276,4 @@ pub fn deploy(cluster: &Cluster, node: &str, manifests: &Manifests) -> String {
     let push_output = cluster.push(node, manifests, "-o allow-removals").ok();
     cluster.lab.node(node).sh_for("hafen wait --for synced --timeout 100s", 2 * WAIT_TIMEOUT).ok();
     push_output
-}
-
-fn addresses(node: Node<'_>) -> String {
-    use crate::lab::Link;
-    format!("{},{}", node.address(Link::Eth0), node.address(Link::Eth1))
 }

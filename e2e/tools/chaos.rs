@@ -24,7 +24,9 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &[String]) -> Result<ExitCode, String> {
-    let (mut minutes, mut seed, mut nodes) = (15.0, None, None);
+    let mut minutes = 15.0;
+    let mut seed = None;
+    let mut nodes = None;
     let mut words = args.iter();
     while let Some(word) = words.next() {
         let value = words.next().ok_or_else(|| format!("{word} needs a value"))?;

@@ -59,7 +59,9 @@ fn run(args: &[String]) -> Result<ExitCode, String> {
 }
 
 fn run_lab(words: &[&str]) -> Result<ExitCode, String> {
-    let (mut nodes, mut init, mut stack) = (3, Init::Plain, None);
+    let mut nodes = 3;
+    let mut init = Init::Plain;
+    let mut stack = None;
     let mut remaining_words = words[1..].iter();
     let mut program: Vec<&str> = Vec::new();
     while let Some(word) = remaining_words.next() {

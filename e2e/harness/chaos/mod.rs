@@ -92,7 +92,8 @@ pub fn run(settings: Settings) -> Report {
     let observations = observer.finish();
     let violation = observations.violations.first().cloned().or(problem);
     let log_dir = violation.as_ref().map(|violation| save_logs(lab, settings, violation, &observations));
-    let (write_counts, acknowledged_count) = (operator.write_counts.clone(), operator.acknowledged_count());
+    let write_counts = operator.write_counts.clone();
+    let acknowledged_count = operator.acknowledged_count();
     Report { settings, violation, faults, observations, write_counts, acknowledged_count, recovered_after, log_dir }
 }
 
@@ -120,7 +121,8 @@ impl Run<'_> {
     /// Causes faults and runs the operator until the time is over or something fails.
     fn inject_faults(&mut self, operator: &mut Operator) -> BTreeMap<&'static str, usize> {
         let Settings { seed, nodes, length } = self.settings;
-        let (lab, observer) = (&self.cluster.lab, self.observer);
+        let lab = &self.cluster.lab;
+        let observer = self.observer;
         let planned = schedule(seed, nodes, manifests::SERVICES.len(), length);
         let mut counts_by_kind = BTreeMap::new();
         if self.has_failed() {

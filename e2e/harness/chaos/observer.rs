@@ -48,7 +48,8 @@ pub struct Observer {
 impl Observer {
     /// Starts to watch these locks in a folder.
     pub fn start(dir: &Path, locks: &[String]) -> Observer {
-        let (stop, observations) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Observations::default())));
+        let stop = Arc::new(AtomicBool::new(false));
+        let observations = Arc::new(Mutex::new(Observations::default()));
         let mut poller = LockPoller::new(dir, locks, Arc::clone(&observations));
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {

@@ -194,7 +194,8 @@ impl Operator {
             if possible_reasons.acknowledged != reason
                 && possible_reasons.unknown.iter().all(|(_, unknown)| unknown != reason)
             {
-                let (acknowledged_reason, unknown) = (&possible_reasons.acknowledged, &possible_reasons.unknown);
+                let acknowledged_reason = &possible_reasons.acknowledged;
+                let unknown = &possible_reasons.unknown;
                 lost.push(format!(
                     "override `{key}` has the reason {reason:?}, acknowledged {acknowledged_reason:?}, unknown {unknown:?}"
                 ));

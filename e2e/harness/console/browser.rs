@@ -41,8 +41,8 @@ impl<'a> Browser<'a> {
     }
 
     fn try_call(&self, path: &str, body: Value) -> Result<Value, String> {
-        let (mut stream, body) =
-            (self.lab.client_connect_local(WEBDRIVER_PORT).expect("the driver runs"), body.to_string());
+        let mut stream = self.lab.client_connect_local(WEBDRIVER_PORT).expect("the driver runs");
+        let body = body.to_string();
         let request = format!(
             "POST /session{}{path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
             self.session,

@@ -51,7 +51,8 @@ impl Hosts {
             .client_sh(&format!("{:?} {image:?} && sha256sum <{image:?} | cut -c-64", scripts_dir.join("writer.sh")))
             .ok();
         lab.set_daemon_command(&format!("sh -c '/srv/shared/host.sh; exec {DAEMON_COMMAND}'"));
-        let (cluster, mut manifests) = (Cluster::in_lab(lab), example("quickstart"));
+        let cluster = Cluster::in_lab(lab);
+        let mut manifests = example("quickstart");
         manifests.remove("web.yaml");
         let image = |from: &str| format!("{{ {from}/writer.img, sha256: \"{sha256}\" }}");
         let images = format!(

@@ -233,7 +233,7 @@ impl Lab {
 
     /// Sends one HTTP request to `IP` or `IP:PORT` from the client host. Returns the body or the error. Waits for at
     /// most a second.
-    pub fn client_http(&self, address: &str) -> Result<String, String> {
+    pub fn client_http(&self, address: &str) -> std::io::Result<String> {
         self.lab_state.switch.in_client(|| probe::http_get(address, Duration::from_secs(1)))
     }
 
@@ -430,7 +430,8 @@ fn make_lab_dir() -> (PathBuf, File) {
     }
     let number = LAB_COUNT.fetch_add(1, Ordering::SeqCst);
     let name = format!("hafen-lab.{}.{number}", std::process::id());
-    let (temporary_dir, lab_dir) = (root.join(format!(".{name}")), root.join(&name));
+    let temporary_dir = root.join(format!(".{name}"));
+    let lab_dir = root.join(&name);
     fs::create_dir_all(temporary_dir.join("shared/.lab")).expect("the lab's root folder is writable");
     let lock = File::create(temporary_dir.join("lock")).expect("the lab's folder is writable");
     lock.try_lock().expect("a new lock file is free");

@@ -100,6 +100,11 @@ impl<'lab> Node<'lab> {
         format!("10.{}.0.1{}", 77 + link.number(), self.machine.index)
     }
 
+    /// The node's addresses on both networks, as `--addresses` takes them.
+    pub fn addresses(&self) -> String {
+        format!("{},{}", self.address(Link::Eth0), self.address(Link::Eth1))
+    }
+
     /// Switches the power on, and waits until the node has booted and has started its daemon, if one is set.
     pub fn on(&self) {
         self.lab_state.pdus.iter().for_each(|pdu| pdu.set_outlet(self.name(), true));
@@ -249,7 +254,10 @@ impl<'lab> Node<'lab> {
         // While this lock is held, nothing can switch the power.
         let mut running = self.running();
         let is_on = running.as_mut().is_some_and(|running| matches!(running.parent.try_wait(), Ok(None)));
-        let Some(cgroup) = self.cgroup().filter(|_| is_on) else { return false };
+        if !is_on {
+            return false;
+        }
+        let Some(cgroup) = self.cgroup() else { return false };
         let was_written = fs::write(cgroup.join("cgroup.freeze"), if should_freeze { "1" } else { "0" }).is_ok();
         self.lab_state.note(&format!("{} freeze {should_freeze}: {was_written}", self.name()));
         was_written
@@ -290,7 +298,9 @@ impl<'lab> Node<'lab> {
         if running.as_mut().is_some_and(|running| matches!(running.parent.try_wait(), Ok(None))) {
             return;
         }
-        let (name, dir, lab) = (self.name(), self.dir(), &self.lab_state.dir);
+        let name = self.name();
+        let dir = self.dir();
+        let lab = &self.lab_state.dir;
         fs::create_dir_all(dir.join("bin")).expect("the lab's folder is writable");
         let _ = fs::remove_file(dir.join("pid"));
         let _ = fs::remove_file(self.lab_file("up"));
@@ -337,7 +347,8 @@ impl<'lab> Node<'lab> {
     }
 
     fn boot_command(&self) -> Command {
-        let (name, dir) = (self.name(), self.dir());
+        let name = self.name();
+        let dir = self.dir();
         let cgroup = self.cgroup();
         if let Some(cgroup) = &cgroup {
             fs::create_dir_all(cgroup).expect("root may make cgroups");

@@ -117,7 +117,8 @@ pub fn listen(
         while !lab_state.is_closing() {
             match listener.accept() {
                 Ok((stream, _)) => {
-                    let (lab_state, handle) = (Arc::clone(&lab_state), handle.clone());
+                    let lab_state = Arc::clone(&lab_state);
+                    let handle = handle.clone();
                     thread::spawn(move || handle(&lab_state, stream));
                 }
                 Err(_) => thread::sleep(CLOSING_POLL_INTERVAL),

@@ -5,7 +5,7 @@
 
 #![allow(unsafe_code, reason = "socket2 receives into uninitialised memory")]
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::mem::MaybeUninit;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
@@ -68,7 +68,8 @@ impl Probe {
         let address: SocketAddr = address.parse().expect("the address of a probe is IP:PORT");
         let stop = Arc::new(AtomicBool::new(false));
         let latest = Arc::new(std::sync::Mutex::new(None));
-        let (stopped, latest_of_thread) = (Arc::clone(&stop), Arc::clone(&latest));
+        let stopped = Arc::clone(&stop);
+        let latest_of_thread = Arc::clone(&latest);
         let thread = thread::spawn(move || {
             if let Some(netns) = netns {
                 enter(&netns);
@@ -145,19 +146,18 @@ impl ProbeReport {
 }
 
 /// Sends one HTTP request to `IP` or `IP:PORT`, and returns the body.
-pub fn http_get(address: &str, timeout: Duration) -> Result<String, String> {
+pub fn http_get(address: &str, timeout: Duration) -> io::Result<String> {
     let with_port = if address.contains(':') { address.to_owned() } else { format!("{address}:80") };
-    let address: SocketAddr = with_port.parse().map_err(|error| format!("{address}: {error}"))?;
-    let read = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
-        stream.set_read_timeout(Some(timeout))?;
-        stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
-        let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    let address: SocketAddr = with_port.parse().map_err(io::Error::other)?;
+    let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+    stream.set_read_timeout(Some(timeout))?;
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
+    let mut bytes = Vec::new();
+    stream.read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    let Some((_, body)) = text.split_once("\r\n\r\n") else {
+        return Err(io::Error::other(format!("{address}: no HTTP response: {text}")));
     };
-    let text = read().map_err(|error| format!("{address}: {error}"))?;
-    let (_, body) = text.split_once("\r\n\r\n").ok_or_else(|| format!("{address}: no HTTP response: {text}"))?;
     Ok(body.trim_end().to_owned())
 }
 
@@ -207,7 +207,7 @@ fn probe_until_stopped(
     answers
 }
 
-fn connect(address: SocketAddr) -> std::io::Result<Socket> {
+fn connect(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     // Close with a reset. Otherwise 200 connections per second would remain in TIME_WAIT.
@@ -258,7 +258,7 @@ fn advance(connection: &mut OpenConnection, kind: ProbeKind) -> ConnectionProgre
             ProbeKind::Greeting => "greeting".to_owned(),
             ProbeKind::Http => last_line(&buffer[..length]),
         }),
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => ConnectionProgress::Waiting,
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => ConnectionProgress::Waiting,
         Err(_) => ConnectionProgress::Failed,
     }
 }

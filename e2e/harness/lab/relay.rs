@@ -54,8 +54,8 @@ impl Relay {
         if !relay.ip(&setup) {
             return None;
         }
-        let (path, ports) =
-            (PathBuf::from("/run/netns").join(netns), [format!("{node}e{link}"), format!("{node}x{link}")]);
+        let path = PathBuf::from("/run/netns").join(netns);
+        let ports = [format!("{node}e{link}"), format!("{node}x{link}")];
         relay.thread = Some(thread::spawn(move || {
             enter(&path);
             if let [Some(node), Some(bridge)] = ports.map(|port| open_raw_socket(&port)) {
@@ -86,7 +86,8 @@ impl Drop for Relay {
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
-        let (node, link) = (&self.node, self.link);
+        let node = &self.node;
+        let link = self.link;
         self.ip(&format!(
             "link del {node}d{link}\nlink set {node}e{link} promisc off\nlink set {node}e{link} master br{link}\n"
         ));

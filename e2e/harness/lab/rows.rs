@@ -60,7 +60,8 @@ impl RowInserter {
             acknowledged: Mutex::new(AcknowledgedRows::default()),
         });
         let spawn_inserter = |_| {
-            let (shared, netns) = (Arc::clone(&shared), netns.clone());
+            let shared = Arc::clone(&shared);
+            let netns = netns.clone();
             thread::spawn(move || {
                 enter(&netns);
                 while !shared.stop.load(Ordering::SeqCst) {

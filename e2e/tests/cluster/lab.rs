@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use hafen_harness::cluster::VIP;
 use hafen_harness::lab::{Cable, Lab, Link, PduMode, PowerWiring, ProbeKind, services};
-
-const VIP: &str = "10.77.0.100";
 
 #[test]
 fn nodes_boot_and_see_each_other_on_both_networks() {
@@ -52,7 +51,7 @@ fn a_power_cut_kills_everything_keeps_the_disk_and_changes_the_boot() {
     let lab = Lab::new(2);
     let node = lab.node("n1");
     serve_name(&lab, "n1");
-    lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).as_deref() == Ok("n1"));
+    lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).is_ok_and(|body| body == "n1"));
     let boot = node.boot_id();
     node.sh("echo kept >/var/lib/kept; echo lost >/run/lost; setsid sleep 1000 >/dev/null 2>&1 &").ok();
 
@@ -193,7 +192,7 @@ fn the_prober_and_the_observer_measure_a_move_of_the_address() {
     serve_name(&lab, "n1");
     serve_name(&lab, "n2");
     lab.node("n2").sh(&format!("ip addr del {VIP}/24 dev eth0")).ok();
-    lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).as_deref() == Ok("n1"));
+    lab.wait_until(Duration::from_secs(5), "n1 answers", || lab.client_http(VIP).is_ok_and(|body| body == "n1"));
     let probe = lab.probe("10.77.0.100:80", ProbeKind::Http);
     let observer = lab.watch_vip(VIP);
     std::thread::sleep(Duration::from_millis(200));
@@ -202,7 +201,8 @@ fn the_prober_and_the_observer_measure_a_move_of_the_address() {
     take_address(&lab, "n2");
     lab.wait_until(Duration::from_secs(5), "n2 answers", || probe.responder_after(started_at).as_deref() == Some("n2"));
     lab.node("n1").sh(&format!("ip addr add {VIP}/24 dev eth0; sleep 0.3; ip addr del {VIP}/24 dev eth0")).ok();
-    let (report, holder_history) = (probe.finish(), observer.finish());
+    let report = probe.finish();
+    let holder_history = observer.finish();
     eprintln!("gap {:?}, overlap {:?}, {} answers", report.longest_gap(), holder_history.overlap, report.answered());
     assert!((400..1500).contains(&report.longest_gap().as_millis()), "gap {:?}", report.longest_gap());
     assert_eq!(report.responders()[..2], ["n1", "n2"]);

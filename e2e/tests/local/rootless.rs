@@ -100,7 +100,8 @@ fn a_machine_takes_the_place_of_a_dead_one_which_is_not_let_in_again() {
     wait_until("n3 is missed", || membership(&demo, "n3").as_deref() == Some("Suspect"));
     demo.sh("n3", "mv data old").ok();
     let token = demo.sh("n1", "hafen token").ok();
-    let (address, port) = (demo.address("n3"), demo.node_port());
+    let address = demo.address("n3");
+    let port = demo.node_port();
     let join_command = format!("hafen join {token} --name n3 --addresses {address} --listen {port} 2>&1");
     let refused_join = demo.sh("n3", &join_command);
     assert!(!refused_join.success() && refused_join.stdout.contains("on n1, `hafen fence n3`"), "{refused_join:#?}");

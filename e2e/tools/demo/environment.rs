@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hafen_harness::lab::{Lab, Link, Output, Probe, ProbeKind, check_host, http_get, services};
+use hafen_harness::lab::{Lab, Output, Probe, ProbeKind, check_host, http_get, services};
 use hafen_harness::rootless::Rootless;
 use hafen_harness::{cluster, manifests};
 
@@ -28,7 +28,7 @@ pub trait DemoEnvironment {
     /// Runs a shell command on the client.
     fn client(&self, command: &str) -> Output;
     /// Sends a request from the client, and returns the name of the node that answers.
-    fn request_page(&self) -> Result<String, String>;
+    fn request_page(&self) -> std::io::Result<String>;
     fn probe(&self) -> Probe;
     fn logs(&self) -> String;
 }
@@ -74,8 +74,7 @@ impl DemoEnvironment for Lab {
     }
 
     fn addresses(&self, node: &str) -> String {
-        let node = self.node(node);
-        format!("{},{}", node.address(Link::Eth0), node.address(Link::Eth1))
+        self.node(node).addresses()
     }
 
     fn listen_option(&self) -> String {
@@ -114,7 +113,7 @@ impl DemoEnvironment for Lab {
         self.client_sh(command)
     }
 
-    fn request_page(&self) -> Result<String, String> {
+    fn request_page(&self) -> std::io::Result<String> {
         self.client_http("10.77.0.100")
     }
 
@@ -191,7 +190,7 @@ impl DemoEnvironment for Rootless {
         self.sh("admin", command)
     }
 
-    fn request_page(&self) -> Result<String, String> {
+    fn request_page(&self) -> std::io::Result<String> {
         http_get(&self.web(), std::time::Duration::from_secs(1))
     }
 

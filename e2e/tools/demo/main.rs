@@ -48,7 +48,8 @@ fn supervise_demo() -> std::io::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         use tokio::signal::unix::{SignalKind, signal};
-        let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let mut terminate = signal(SignalKind::terminate())?;
         let mut hangup = signal(SignalKind::hangup())?;
         let mut demo_process = tokio::process::Command::new(std::env::current_exe()?);
         let mut demo_process = demo_process.arg(RUN_DEMO_ARGUMENT).args(std::env::args_os().skip(1)).spawn()?;
@@ -178,8 +179,11 @@ fn curl(environment: &dyn DemoEnvironment) {
     prompt("client", &command);
     let output = environment.client(&command);
     // If curl is missing, print the answer of the built-in client instead.
-    let response =
-        if output.success() { output.stdout } else { environment.request_page().unwrap_or_else(|error| error) + "\n" };
+    let response = if output.success() {
+        output.stdout
+    } else {
+        environment.request_page().unwrap_or_else(|error| error.to_string()) + "\n"
+    };
     print!("{response}");
 }
 

@@ -3,11 +3,9 @@
 use std::time::{Duration, Instant};
 
 use hafen_harness::checks::{join_count, membership, running_node_except, was_fenced};
-use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, VIP, WAIT_TIMEOUT};
 use hafen_harness::lab::{Lab, ProbeKind};
 use hafen_harness::manifests::{Manifests, quickstart};
-
-const VIP: &str = "10.77.0.100";
 
 /// The processes of a node's web server: the master and its workers, without short-lived processes of the agent.
 fn web_pids(cluster: &Cluster, node: &str) -> String {

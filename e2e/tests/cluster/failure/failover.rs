@@ -104,7 +104,8 @@ fn a_node_that_is_heard_and_hears_nobody_is_fenced(cluster: &Cluster) {
         percent: 100,
         only_tcp: false,
     });
-    let (losses, boot) = (losses.collect::<Vec<_>>(), cluster.lab.node(&victim).boot_id());
+    let losses = losses.collect::<Vec<_>>();
+    let boot = cluster.lab.node(&victim).boot_id();
     let gap = cluster.longest_outage_during(|probe| {
         let cut_at = Instant::now();
         cluster.lab.set_losses(&losses);

@@ -2,12 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use hafen_harness::checks::{membership, running_node_except, was_fenced};
-use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, WAIT_TIMEOUT};
+use hafen_harness::checks::{holds_vip, membership, running_node_except, was_fenced};
+use hafen_harness::cluster::{Cluster, MAX_UNDISTURBED_GAP, VIP, WAIT_TIMEOUT};
 use hafen_harness::lab::{PduMode, ProbeKind};
 use hafen_harness::manifests::{Manifests, quickstart};
-
-const VIP: &str = "10.77.0.100";
 
 /// The quickstart manifests, with one more line in its resources.
 fn quickstart_with(line: &str) -> Manifests {
@@ -15,10 +13,6 @@ fn quickstart_with(line: &str) -> Manifests {
     let text = files.get_mut("web.yaml").expect("it has one");
     *text = text.replace("  operations:", &format!("  {line}\n  operations:"));
     files
-}
-
-fn holds_vip(cluster: &Cluster, node: &str) -> bool {
-    cluster.lab.node(node).sh(&format!("ip -4 addr show | grep -q {VIP}/")).success()
 }
 
 /// A cluster that runs these manifests, and the name of the node that serves.

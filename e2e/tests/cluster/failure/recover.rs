@@ -2,31 +2,33 @@
 
 use std::time::{Duration, Instant};
 
-use hafen_harness::checks::membership;
-use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
+use hafen_harness::checks::{holds_vip, membership};
+use hafen_harness::cluster::{Cluster, VIP, WAIT_TIMEOUT};
 use hafen_harness::manifests::quickstart;
 
-const VIP: &str = "10.77.0.100";
+/// The number N if `document` is the Node document of `nN`.
+fn node_number(document: &str) -> Option<usize> {
+    if !document.contains("kind: Node") {
+        return None;
+    }
+    (1..10).find(|number| document.contains(&format!("metadata: {{ name: n{number} }}")))
+}
 
 /// A cluster that runs the quickstart, with one node for each of these roles.
 fn cluster_with_roles(roles: &[&str]) -> Cluster {
     let mut files = quickstart();
     for text in files.values_mut() {
-        let documents: Vec<String> = text
-            .split("\n---\n")
-            .filter(|document| {
-                let is_surplus_node =
-                    (roles.len() + 1..10).any(|n| document.contains(&format!("metadata: {{ name: n{n} }}")));
-                !(document.contains("kind: Node") && is_surplus_node)
-            })
-            .map(|document| {
-                let role = (1..=roles.len()).find(|n| document.contains(&format!("metadata: {{ name: n{n} }}")));
-                match role.filter(|_| document.contains("kind: Node")) {
-                    Some(n) => document.replace("\nspec:\n", &format!("\nspec:\n  role: {}\n", roles[n - 1])),
-                    None => document.to_owned(),
-                }
-            })
-            .collect();
+        let mut documents = Vec::new();
+        for document in text.split("\n---\n") {
+            let Some(number) = node_number(document) else {
+                documents.push(document.to_owned());
+                continue;
+            };
+            // A node without a role is left out.
+            if let Some(role) = roles.get(number - 1) {
+                documents.push(document.replace("\nspec:\n", &format!("\nspec:\n  role: {role}\n")));
+            }
+        }
         *text = documents.join("\n---\n");
     }
     let cluster = Cluster::with(roles.len(), &files);
@@ -36,10 +38,6 @@ fn cluster_with_roles(roles: &[&str]) -> Cluster {
     cluster.lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
     cluster.settle();
     cluster
-}
-
-fn holds_vip(cluster: &Cluster, node: &str) -> bool {
-    cluster.lab.node(node).sh(&format!("ip -4 addr show | grep -q {VIP}/")).success()
 }
 
 #[test]
@@ -77,7 +75,8 @@ fn an_operator_lets_a_node_go_on_alone_and_the_other_one_comes_back_anew() {
     let lab = &cluster.lab;
     let lost_name = cluster.serving_node().expect("served");
     let survivor_name = if lost_name == "n1" { "n2" } else { "n1" };
-    let (lost_node, survivor) = (lab.node(&lost_name), lab.node(survivor_name));
+    let lost_node = lab.node(&lost_name);
+    let survivor = lab.node(survivor_name);
     lost_node.off();
     std::thread::sleep(Duration::from_secs(3));
     assert!(!holds_vip(&cluster, survivor_name), "one of two has no majority");
@@ -135,13 +134,15 @@ fn an_operator_lets_a_node_go_on_alone_and_the_other_one_comes_back_anew() {
 fn an_old_majority_that_returns_leaves_the_one_that_went_on_alone_in_peace() {
     let cluster = cluster_with_roles(&["Voter", "Voter", "Voter"]);
     let lab = &cluster.lab;
-    let (old_voters, survivor) = (["n1", "n2"], lab.node("n3"));
+    let old_voters = ["n1", "n2"];
+    let survivor = lab.node("n3");
     old_voters.iter().for_each(|name| lab.node(name).off());
     survivor.stop_daemon();
     survivor.sh("hafen recover --alone --off n1 --off n2 --reason 'no power' --yes 2>&1").ok();
     survivor.start_daemon();
     lab.wait_until(WAIT_TIMEOUT, "the service runs there", || cluster.serving_node().as_deref() == Some("n3"));
-    let (boot, observer) = (survivor.boot_id(), lab.watch_vip(VIP));
+    let boot = survivor.boot_id();
+    let observer = lab.watch_vip(VIP);
     old_voters.iter().for_each(|name| lab.node(name).on());
     for name in old_voters {
         lab.wait_until(WAIT_TIMEOUT, "it says that it was left behind", || {

@@ -91,9 +91,11 @@ impl MigrationFault {
 }
 
 fn inject_fault_into_migration(hosts: &Hosts, step: MigrationStep, fault: MigrationFault) {
-    let (cluster, lab) = (&hosts.cluster, &hosts.cluster.lab);
-    let (source, boot, power_off_count) =
-        (hosts.wait_for_host("shop"), hosts.wait_for_boot_id("shop"), hosts.power_off_request_count());
+    let cluster = &hosts.cluster;
+    let lab = &hosts.cluster.lab;
+    let source = hosts.wait_for_host("shop");
+    let boot = hosts.wait_for_boot_id("shop");
+    let power_off_count = hosts.power_off_request_count();
     let target = cluster.other_running_node(&source);
     let node_at = |end| if end == MigrationSide::Source { source.as_str() } else { target.as_str() };
     let (paused_node, pause_point) = match step {
@@ -207,7 +209,8 @@ fn a_client_keeps_its_connection_over_twenty_moves() {
     }
     hosts.manifests.insert("echo.xml.j2".into(), include_str!("linux.xml.j2").into());
     hosts.deploy("echo.yaml", &document("VirtualMachine", "echo", "memory: 128MiB, domain: echo.xml.j2"));
-    let (lab, mut connection) = (&hosts.cluster.lab, None);
+    let lab = &hosts.cluster.lab;
+    let mut connection = None;
     lab.wait_until(2 * WAIT_TIMEOUT, "the guest echoes", || {
         connection = lab.client_connect_to("10.77.0.150:7").ok();
         connection.is_some()
@@ -223,7 +226,8 @@ fn a_client_keeps_its_connection_over_twenty_moves() {
         });
         let mut longest_wait = Duration::ZERO;
         for number in (0_u32..).take_while(|_| !migration_thread.is_finished()) {
-            let (started_at, mut answer) = (Instant::now(), [0; 4]);
+            let started_at = Instant::now();
+            let mut answer = [0; 4];
             connection
                 .write_all(&number.to_le_bytes())
                 .and_then(|()| connection.read_exact(&mut answer))

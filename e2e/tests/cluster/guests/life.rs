@@ -95,9 +95,11 @@ fn needs_no_libvirt_to_go_on_or_to_stop(hosts: &Hosts) {
 }
 
 fn boots_again_after_a_crash_and_a_power_cut(hosts: &Hosts) {
-    let (host, first_boot) = (hosts.wait_for_host("shop"), hosts.wait_for_boot_id("shop"));
+    let host = hosts.wait_for_host("shop");
+    let first_boot = hosts.wait_for_boot_id("shop");
     hosts.sh(&host, "kill -9 $(cat /run/libvirt/qemu/shop.pid)");
-    let (second_boot, host) = (hosts.wait_for_boot_id("shop"), hosts.wait_for_host("shop"));
+    let second_boot = hosts.wait_for_boot_id("shop");
+    let host = hosts.wait_for_host("shop");
     hosts.cluster.lab.node(&host).off();
     let third_boot = hosts.wait_for_boot_id("shop");
     assert!(first_boot != second_boot && second_boot != third_boot && hosts.wait_for_host("shop") != host);
@@ -105,7 +107,8 @@ fn boots_again_after_a_crash_and_a_power_cut(hosts: &Hosts) {
 }
 
 fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
-    let (disk, document) = ("/srv/shared/shop-root.raw", hosts.manifests["shop.yaml"].clone());
+    let disk = "/srv/shared/shop-root.raw";
+    let document = hosts.manifests["shop.yaml"].clone();
     assert_contains(&hosts.sh("n1", "! hafen vm disk destroy shop-root"), "shop uses shop-root");
     hosts.sh("n1", &format!("hafen vm stop shop && mv {disk} {disk}.away && hafen vm start shop --no-wait"));
     wait_for_command(&hosts.cluster, "n1", "hafen events | grep 'no empty one is made'");
@@ -135,7 +138,8 @@ fn has_its_disk_until_that_is_destroyed(hosts: &mut Hosts) {
 fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
     let mut hosts = Hosts::new("");
     takes_over_from_pacemaker(&mut hosts);
-    let (cluster, link) = (&hosts.cluster, create_login_link(&hosts.cluster, "n1", ""));
+    let cluster = &hosts.cluster;
+    let link = create_login_link(&hosts.cluster, "n1", "");
     let browser = Browser::new(&cluster.lab);
     sign_in(&browser, &link);
     browser.open("/machines");
@@ -149,7 +153,8 @@ fn a_running_domain_is_taken_over_and_a_browser_has_its_screen() {
     browser.wait_for_text(".diff", "Emulated");
     browser.click("#apply");
     browser.wait_for_text(".said", "is applied");
-    let (boot, host) = (hosts.wait_for_boot_id("wiki"), hosts.wait_for_host("wiki"));
+    let boot = hosts.wait_for_boot_id("wiki");
+    let host = hosts.wait_for_host("wiki");
 
     let frame_script = "const frame = document.querySelector('iframe')?.contentDocument;";
     let wait_for_script = |script: &str| {

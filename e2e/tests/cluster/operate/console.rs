@@ -11,7 +11,8 @@ const QUEUE_STATE_FILE: &str = "/run/queue.state";
 const QUEUE_EDITOR_PATH: &str = "/edit/shop.yaml?at=13";
 
 fn start_shop_cluster() -> (Cluster, Manifests) {
-    let (cluster, mut manifests) = (Cluster::new(3), quickstart());
+    let cluster = Cluster::new(3);
+    let mut manifests = quickstart();
     manifests.insert("shop.yaml".into(), include_str!("shop.yaml").into());
     deploy(&cluster, "n1", &manifests);
     cluster.lab.node("n1").sh("for node in n1 n2 n3; do hafen fence trust $node --reason tested; done").ok();
@@ -26,7 +27,8 @@ fn wait_until_runs_on(cluster: &Cluster, name: &str, node: &str) {
 #[test]
 fn an_operator_sees_acts_and_looks_back() {
     let (cluster, _) = start_shop_cluster();
-    let (browser, link) = (Browser::new(&cluster.lab), create_login_link(&cluster, "n1", AUTHOR_OPTION));
+    let browser = Browser::new(&cluster.lab);
+    let link = create_login_link(&cluster, "n1", AUTHOR_OPTION);
     browser.open(&link);
     browser.check_accessibility("link");
     sign_in(&browser, &link);
@@ -53,13 +55,12 @@ fn strangers_and_viewers_change_nothing(cluster: &Cluster, used_link: &str) {
     let (origin, _) = used_link.split_once("/login/").expect("a link");
     let http_status =
         |command: String| cluster.lab.client_sh(&format!("{command} -o /dev/null -w '%{{http_code}}'")).ok();
-    let (anonymous_curl, origin_header) = ("curl -sk --noproxy '*'", format!("-H 'Origin: {origin}'"));
-    let (viewer_curl, operator_curl) = (
-        signed_in_curl_command(cluster, &create_login_link(cluster, "n1", "--viewer")),
-        signed_in_curl_command(cluster, &create_login_link(cluster, "n1", "")),
-    );
-    let (unused_link, drain_request) =
-        (create_login_link(cluster, "n1", ""), "/act -d 'operation=drain&node=n2&reason=x'");
+    let anonymous_curl = "curl -sk --noproxy '*'";
+    let origin_header = format!("-H 'Origin: {origin}'");
+    let viewer_curl = signed_in_curl_command(cluster, &create_login_link(cluster, "n1", "--viewer"));
+    let operator_curl = signed_in_curl_command(cluster, &create_login_link(cluster, "n1", ""));
+    let unused_link = create_login_link(cluster, "n1", "");
+    let drain_request = "/act -d 'operation=drain&node=n2&reason=x'";
     for (command, expected) in [
         (format!("{anonymous_curl} {origin}/"), "303"),
         (format!("{anonymous_curl} {origin_header} -d '' {used_link}"), "403"),
@@ -185,7 +186,8 @@ fn edit_queue_document(browser: &Browser<'_>, word: &str, replacement: &str) {
 #[test]
 fn a_change_in_the_console_is_a_commit() {
     let (cluster, mut manifests) = start_shop_cluster();
-    let (browser, node) = (Browser::new(&cluster.lab), cluster.lab.node("n1"));
+    let browser = Browser::new(&cluster.lab);
+    let node = cluster.lab.node("n1");
     let git = |arguments: &str| node.sh(&format!("git -C /var/lib/hafen/repo.git {arguments}")).ok();
     let original_text = git("show main:shop.yaml");
     sign_in(&browser, &create_login_link(&cluster, "n1", AUTHOR_OPTION));
@@ -258,8 +260,8 @@ fn confirms_a_commit_and_folds_the_map(cluster: &Cluster, browser: &Browser<'_>,
 }
 
 fn goes_to_the_forge_and_is_never_signed(cluster: &Cluster, browser: &Browser<'_>) {
-    let (node, target_check_command) =
-        (cluster.lab.node("n1"), "hafen status --revision $(git -C /srv/shared/forge.git rev-parse main)");
+    let node = cluster.lab.node("n1");
+    let target_check_command = "hafen status --revision $(git -C /srv/shared/forge.git rev-parse main)";
     edit_queue_document(browser, "comment", "remark");
     browser.click("#apply");
     browser.wait_for_text(".said", "is on the forge");

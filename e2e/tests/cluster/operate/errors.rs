@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
-use hafen_harness::lab::{Link, Node, Output};
+use hafen_harness::lab::Output;
 use hafen_harness::manifests::{base_manifests, dummy};
 
 /// Asserts that a command failed with this exit code, and that its error contains these words.
@@ -17,10 +17,6 @@ fn assert_fails(output: &Output, code: i32, words: &[&str]) {
     }
 }
 
-fn addresses(node: Node<'_>) -> String {
-    format!("{},{}", node.address(Link::Eth0), node.address(Link::Eth1))
-}
-
 #[test]
 fn mistakes_at_init_join_and_start_are_told_with_a_hint_and_cost_nothing() {
     let cluster = Cluster::with(2, &base_manifests());
@@ -29,7 +25,7 @@ fn mistakes_at_init_join_and_start_are_told_with_a_hint_and_cost_nothing() {
     let term = cluster.status("n1").map(|status| status["term"].clone());
 
     // `init` and `join` on a machine that is already a node. This must not use up the token.
-    let init_command = format!("hafen init --name n2 --addresses {}", addresses(n2));
+    let init_command = format!("hafen init --name n2 --addresses {}", n2.addresses());
     assert_fails(&n2.sh(&init_command), 1, &["already", "/var/lib/hafen", "hint:"]);
     let token = n1.sh("hafen token").ok();
     let join_command = |data_dir: &str, token: &str| {

@@ -126,7 +126,8 @@ fn a_copied_machine_is_not_let_in_while_the_original_lives() {
     lab.wait_until(WAIT_TIMEOUT, "the web server answers", || cluster.serving_node().is_some());
     cluster.settle();
     // n4 has no document, so it runs nothing. Give it a copy of n3's data directory, but with its own addresses.
-    let (copy, original) = (lab.node("n4"), lab.node("n3"));
+    let copy = lab.node("n4");
+    let original = lab.node("n3");
     copy.stop_daemon();
     original.sh("tar -C /var/lib -cf /srv/shared/n3.tar hafen 2>/dev/null; true").ok();
     let boot = boot_id_in_status(&cluster, "n1", "n3");

@@ -57,7 +57,8 @@ impl Forge {
         let mut line = String::new();
         reader.read_line(&mut line)?;
         let path = line.split(' ').nth(1).unwrap_or_default().to_owned();
-        let (mut authorization, mut length) = (String::new(), 0);
+        let mut authorization = String::new();
+        let mut length = 0;
         loop {
             let mut header = String::new();
             reader.read_line(&mut header)?;

@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use hafen_harness::checks::assert_refused;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::manifests::{Manifests, base_manifests, dummy};
 
@@ -62,11 +63,8 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
     let id = plan_id(&cluster, "n1");
     assert_eq!(live_plan["id"], id.as_str());
     cluster.hafen("n1", "maintenance on --resource d0 --reason test").ok();
-    let assert_refused = |output: hafen_harness::lab::Output, reason: &str| {
-        assert_eq!(output.status, Some(1), "{output:#?}");
-        assert!(output.stdout.contains(reason), "no `{reason}`: {output:#?}");
-    };
-    assert_refused(push_planned(&cluster, "n1", &id), "the cluster moved on");
+
+    assert_refused(&push_planned(&cluster, "n1", &id), &["the cluster moved on"]);
     cluster.hafen("n1", "maintenance off --resource d0").ok();
     push_planned(&cluster, "n1", &id).ok();
     cluster.lab.wait_until(WAIT_TIMEOUT, "the new definition runs", || cluster.find_file("/run/d1").is_some());
@@ -78,13 +76,13 @@ fn what_is_planned_is_what_is_pushed_and_nothing_else() {
     let view = parse_json(cluster.hafen("n1", "plan /root/manifests -o json").ok());
     assert_eq!(view["outages"][0]["lasts"]["basis"], "Measured", "it was stopped and started: {view:#}");
     cluster.commit(n1, &manifests_with_dummy("/run/d3", 10));
-    assert_refused(push_planned(&cluster, "n1", &id), "it was made of other manifests than are pushed");
+    assert_refused(&push_planned(&cluster, "n1", &id), &["it was made of other manifests than are pushed"]);
     cluster.commit(n1, &manifests_with_dummy("/run/d2", 10));
     cluster.push("n2", &manifests_with_dummy("/run/d1", 11), "").ok();
     cluster.settle();
     cluster.commit(n1, &manifests_with_dummy("/run/d2", 10));
-    assert_refused(push_planned(&cluster, "n1", &id), "another commit was pushed since");
-    assert_refused(push_planned(&cluster, "n1", "1234"), "`1234` is not the id of a plan");
+    assert_refused(&push_planned(&cluster, "n1", &id), &["another commit was pushed since"]);
+    assert_refused(&push_planned(&cluster, "n1", "1234"), &["`1234` is not the id of a plan"]);
     assert!(cluster.find_file("/run/d2").is_none(), "what was refused changed nothing");
 }
 

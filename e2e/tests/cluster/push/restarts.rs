@@ -29,7 +29,9 @@ fn a_push_restarts_what_it_changes_and_its_dependants_and_nothing_else() {
     let first_resources =
         dummy("a", "/run/a-old", "") + &dummy("b", "/run/b", "") + &dummy("c", "/run/c", "") + &order("a", "b");
     cluster.push_and_settle(&tree(first_resources));
-    let (b_file, c_file, web_process) = (cluster.find_file("/run/b"), cluster.find_file("/run/c"), web_pid());
+    let b_file = cluster.find_file("/run/b");
+    let c_file = cluster.find_file("/run/c");
+    let web_process = web_pid();
     assert!(cluster.find_file("/run/a-old").is_some() && b_file.is_some() && c_file.is_some(), "the resources run");
 
     // Change a parameter of the resource.

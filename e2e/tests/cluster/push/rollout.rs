@@ -1,7 +1,8 @@
 //! Tests commits that fail their trial, and times in which the cluster accepts no commit.
 
+use hafen_harness::checks::assert_refused;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
-use hafen_harness::lab::Output;
+
 use hafen_harness::manifests::{Manifests, base_manifests, dummy};
 
 /// A state file in a folder that does not exist, so that a start fails.
@@ -25,14 +26,6 @@ fn manifests_with(cluster_settings: &str, state: &str) -> Manifests {
 }
 
 const TRIAL_SETTINGS: &str = "confirmation: { deadline: 12s, stable: 1s }";
-
-#[track_caller]
-fn assert_refused(output: &Output, words: &[&str]) {
-    assert_eq!(output.status, Some(1), "{output:#?}");
-    for word in words {
-        assert!(output.stdout.contains(word), "no `{word}`: {output:#?}");
-    }
-}
 
 fn trial_of(cluster: &Cluster, node: &str) -> Option<String> {
     Some(cluster.status(node)?["rollout"]["trial"].as_str()?.to_owned())

@@ -133,7 +133,8 @@ fn no_log_output_or_file_has_a_secret() {
     let age = Path::new("/usr/bin/age");
     let cluster = Cluster::new(3);
     let lab = &cluster.lab;
-    let (mut outputs, mut recipients) = (RecordedOutputs(Vec::new()), Vec::new());
+    let mut outputs = RecordedOutputs(Vec::new());
+    let mut recipients = Vec::new();
     for node in lab.nodes() {
         recipients.push(outputs.run(node, "hafen keygen 2>/dev/null").trim().to_owned());
         let agent = LEAKY_RESOURCE_AGENT.replace("SHA_OF_PASSWD", &sha256(SOPS_PASSWORD));

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use hafen_harness::checks::assert_refused;
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT};
 use hafen_harness::lab::{Node, Output};
 use hafen_harness::manifests::{Manifests, base_manifests, dummy, remove_node};
@@ -33,14 +34,6 @@ fn head_of(cluster: &Cluster, node: &str) -> String {
 
 fn git(node: Node<'_>, command: &str) -> Output {
     node.sh(&format!("cd /root/manifests && git {command} 2>&1"))
-}
-
-/// Asserts that a push was refused with a message that contains these words.
-fn assert_refused(output: &Output, words: &[&str]) {
-    assert_eq!(output.status, Some(1), "{output:#?}");
-    for word in words {
-        assert!(output.stdout.contains(word), "no `{word}` in what the pusher sees:\n{}", output.stdout);
-    }
 }
 
 #[test]

@@ -83,7 +83,8 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
     cluster.push("n1", &manifests(), "").ok();
     cluster.lab.wait_until(WAIT_TIMEOUT, "a copy is promoted", || primary_node(&cluster).is_some());
     cluster.settle();
-    let (lines, first_primary) = (take_agent_actions(&cluster), primary_node(&cluster).expect("it was"));
+    let lines = take_agent_actions(&cluster);
+    let first_primary = primary_node(&cluster).expect("it was");
     eprintln!("{}", lines.join("\n"));
     let promote_index = line_index(&lines, &format!("{first_primary} promote"));
     // Every copy that was active at this time was notified before and after. A copy that was still starting was not.
@@ -114,7 +115,8 @@ fn copies_are_told_before_and_after_each_operation_and_a_hanging_one_is_not_wait
         primary_node(&cluster).is_some_and(|node| node != first_primary)
     });
     cluster.settle();
-    let (lines, second_primary) = (take_agent_actions(&cluster), primary_node(&cluster).expect("it was"));
+    let lines = take_agent_actions(&cluster);
+    let second_primary = primary_node(&cluster).expect("it was");
     eprintln!("{}", lines.join("\n"));
     let other_node = ["n1", "n2", "n3"]
         .into_iter()

@@ -134,8 +134,8 @@ fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
     let location_manifest = "apiVersion: hafen/v1alpha1\nkind: Location\nmetadata: { name: home }\nspec: { resource: balancer, nodes: [n2], strength: Required }";
     manifests.insert("home.yaml".into(), location_manifest.into());
     deploy(&cluster, "n3", &manifests);
-    let (web_check, time_check) =
-        ("curl -sfm1 10.77.0.103", "chronyd -Q -t 1 'server 10.77.0.102 iburst maxsamples 1'");
+    let web_check = "curl -sfm1 10.77.0.103";
+    let time_check = "chronyd -Q -t 1 'server 10.77.0.102 iburst maxsamples 1'";
     wait_for_command(&cluster, "n3", web_check);
     wait_for_command(&cluster, "n3", time_check);
     n1.sh(&address_check_command("10.77.0.102")).ok();
@@ -160,8 +160,8 @@ fn a_balancer_a_time_server_and_a_database_move_with_all_that_is_theirs() {
     assert_contains(&n3.sh("hafen rollback --dry-run").ok(), "-   http-response set-header By hafen");
 
     let config_file_stat = || n3.sh("stat -c '%i %y' /etc/haproxy/haproxy.cfg").ok();
-    let (stat_before, index) =
-        (config_file_stat(), cluster.status("n3").expect("a status")["index"].as_u64().expect("a number"));
+    let stat_before = config_file_stat();
+    let index = cluster.status("n3").expect("a status")["index"].as_u64().expect("a number");
     n1.off();
     for node in ["n2", "n1"] {
         cluster.lab.wait_until(WAIT_TIMEOUT, &format!("ntp-address starts on {node}"), || {

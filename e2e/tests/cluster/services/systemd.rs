@@ -180,7 +180,8 @@ fn a_slow_unit_and_a_service_in_a_login_session_are_watched_and_stopped_in_order
     lab.wait_until(WAIT_TIMEOUT, "both run", || cluster.node_running("n2", "login").is_some());
     cluster.settle();
     let host_node = cluster.node_running("n2", "login").expect("it runs");
-    let (node, other_node) = (lab.node(&host_node), cluster.other_running_node(&host_node));
+    let node = lab.node(&host_node);
+    let other_node = cluster.other_running_node(&host_node);
     assert_eq!(node.sh("systemctl show -p Restart --value nap").ok(), "no");
 
     let pid = node.sh("cat /run/login.pid").ok();

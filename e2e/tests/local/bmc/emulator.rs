@@ -26,7 +26,8 @@ impl Emulator {
     /// its folder.
     pub fn redfish() -> Self {
         let program = installed_tool("bmc-lab/bin/sushy-emulator");
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_tcp_port());
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_tcp_port();
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(vec!["bmc.invalid".to_owned()]).unwrap();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -66,7 +67,8 @@ impl Emulator {
     pub fn ipmi() -> Self {
         let program = Path::new("/usr/bin/ipmi_sim");
         assert!(program.exists(), "{} is missing: make deps", program.display());
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_udp_port());
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_udp_port();
         let path = dir.path().display().to_string();
         let config = include_str!("ipmi.conf").replace("@PORT@", &port.to_string()).replace("@DIR@", &path);
         std::fs::write(dir.path().join("lan.conf"), config).unwrap();
@@ -142,7 +144,8 @@ pub fn system(n: u32) -> String {
 
 fn spawn(command: &mut Command, dir: &Path) -> Child {
     let log = std::fs::File::create(dir.join("emulator.log")).unwrap();
-    let (out, err) = (log.try_clone().unwrap(), log);
+    let out = log.try_clone().unwrap();
+    let err = log;
     command.current_dir(dir).stdin(Stdio::null()).stdout(out).stderr(err).spawn().expect("starts")
 }
 
