@@ -45,7 +45,7 @@ const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Settings {
     pub seed: u64,
     pub nodes: usize,
-    /// How long new faults happen.
+    /// For how long the test starts new faults.
     pub length: Duration,
 }
 

@@ -1,4 +1,5 @@
-//! The test lab: whole machines, made of namespaces on this host, that tests can damage in any way.
+//! The test lab: whole machines, made of namespaces on this host, that tests can damage in any way. Its scripts call
+//! the daemon under test the "stack", because it can also be Pacemaker with Corosync.
 //!
 //! It provides nodes n1 to n5, each with its own pid, mount, net, uts, ipc and cgroup namespaces and a disk that
 //! survives power cuts; two switches between them (10.77.0.0/24 on eth0, 10.78.0.0/24 on eth1); a shared folder

@@ -1,4 +1,5 @@
-//! The client: opens a new TCP connection every 5 ms, without waiting for earlier ones, and records every answer.
+//! The prober, a client that measures outages: it opens a new TCP connection every 5 ms, without waiting for earlier
+//! ones, and records every answer.
 //!
 //! A connection succeeds when the first bytes of the answer arrive: the body of an HTTP response, or the greeting of a
 //! database. The gap is what a user would call the outage: the longest time between two answers.

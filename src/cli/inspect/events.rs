@@ -137,10 +137,10 @@ mod tests {
             instance: Some("db".into()),
             text: "db failed on n1: monitor said not running".into(),
         };
-        let plain = anstream::adapter::strip_str(&format_event(&event)).to_string();
+        let plain_text = anstream::adapter::strip_str(&format_event(&event)).to_string();
         expect![[r#"
             2026-05-01T12:00:00.123Z     42 Failed        db failed on n1: monitor said not running
         "#]]
-        .assert_eq(&plain);
+        .assert_eq(&plain_text);
     }
 }

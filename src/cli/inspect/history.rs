@@ -93,13 +93,13 @@ mod tests {
             ],
             ..HistoryView::default()
         };
-        let plain = anstream::adapter::strip_str(&format_text(&history)).to_string();
+        let plain_text = anstream::adapter::strip_str(&format_text(&history)).to_string();
         expect![[r#"
               3f2a91c0de  2026-05-01  target     Ada <ada@example.org>  signed by ada@example.org  web: for the shop
               3f2a91c0de  2026-05-01  last good  Ada <ada@example.org>  not signed                 web: for the shop
               3f2a91c0de  2026-05-01             Ada <ada@example.org>                             web: for the shop
         "#]]
-        .assert_eq(&plain);
+        .assert_eq(&plain_text);
         expect![[r#"
             nothing was pushed yet
         "#]]

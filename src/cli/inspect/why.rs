@@ -287,7 +287,7 @@ mod tests {
             commits: vec![commit(&location, "web: for the shop"), commit("3f2a91c0de", "web: for the shop")],
             manifests_changed_since: true,
         };
-        let plain = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
+        let plain_text = anstream::adapter::strip_str(&format_event_causes(&view)).to_string();
         expect![[r#"
             2026-05-01T12:00:00.123Z     12 Started       web@n1 started in 80 ms
                        Resource web (web.yaml:4:19, 3f2a91c0de Ada <ada@example.org> 2026-05-01)
@@ -296,6 +296,6 @@ mod tests {
                        3f2a91c0de Ada <ada@example.org> 2026-05-01: web: for the shop
               the manifests have changed since: line numbers refer to the current ones
         "#]]
-        .assert_eq(&plain);
+        .assert_eq(&plain_text);
     }
 }

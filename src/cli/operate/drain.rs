@@ -68,7 +68,8 @@ pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, C
             continue;
         }
         let operation = Operation::Move { resource, to: node.clone() };
-        run_operation(context, operation, OperationOptions { wait: Some(GUEST_RETURN_TIMEOUT), ..options }).await?;
+        run_operation(context, operation, OperationOptions { wait_timeout: Some(GUEST_RETURN_TIMEOUT), ..options })
+            .await?;
     }
     Ok(Exit::Ok)
 }

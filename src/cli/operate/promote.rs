@@ -50,7 +50,7 @@ pub struct RejoinArgs {
 pub async fn promote(args: &PromoteArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation =
         Operation::Promote { resource: args.resource.clone(), node: args.on.clone(), accept_loss: args.accept_loss };
-    let options = OperationOptions { wait: args.wait.timeout(), ..args.operation_args.options() };
+    let options = OperationOptions { wait_timeout: args.wait.timeout(), ..args.operation_args.options() };
     run_operation(context, operation, options).await
 }
 

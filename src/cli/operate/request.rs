@@ -37,7 +37,7 @@ impl OverrideArgs {
 
     /// Like [`OverrideArgs::options`], for a command that also has `--force` and waits for its effect.
     pub fn options_with_force_and_wait(&self, force: bool, wait: &WaitForEffectArgs) -> OperationOptions<'_> {
-        OperationOptions { force, wait: wait.timeout(), ..self.options() }
+        OperationOptions { force, wait_timeout: wait.timeout(), ..self.options() }
     }
 }
 
@@ -85,7 +85,7 @@ pub struct OperationOptions<'a> {
     pub dry_run: bool,
     pub force: bool,
     /// How long to wait for the effect. None means to return as soon as the operation is committed.
-    pub wait: Option<Duration>,
+    pub wait_timeout: Option<Duration>,
 }
 
 /// A request that has no expiry, is not forced, and is no dry run.
@@ -122,7 +122,7 @@ pub async fn run_operation(
         return Ok(Exit::Ok);
     }
     term::print_stderr(&response.summary);
-    if let Some(timeout) = options.wait {
+    if let Some(timeout) = options.wait_timeout {
         OperationEffectWaiter::for_response(&client, &response)
             .fail_if_move_abandoned(&request.operation)
             .wait(timeout)

@@ -52,7 +52,7 @@ pub async fn rollback(args: &RollbackArgs, context: &CliContext) -> Result<Exit,
         until: None,
         dry_run: args.dry_run,
         force: args.force,
-        wait: args.wait.timeout(),
+        wait_timeout: args.wait.timeout(),
     };
     run_operation(context, Operation::Rollback, options).await
 }

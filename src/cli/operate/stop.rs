@@ -51,7 +51,7 @@ pub async fn stop(args: &StopArgs, context: &CliContext) -> Result<Exit, CliErro
 }
 
 pub async fn start(args: &StartArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let options = OperationOptions { dry_run: args.dry_run, wait: args.wait.timeout(), ..Default::default() };
+    let options = OperationOptions { dry_run: args.dry_run, wait_timeout: args.wait.timeout(), ..Default::default() };
     let operation = Operation::Start { resource: args.resource.clone() };
     run_operation(context, operation, options).await
 }

@@ -222,8 +222,8 @@ mod tests {
             vec!["n1".to_owned(), style_success("Online"), "x".to_owned()],
             vec!["node-2".to_owned(), style_error("Suspect"), String::new()],
         ];
-        let plain = anstream::adapter::strip_str(&format_table(&rows)).to_string();
-        assert_eq!(plain, "  n1      Online   x\n  node-2  Suspect\n");
+        let plain_text = anstream::adapter::strip_str(&format_table(&rows)).to_string();
+        assert_eq!(plain_text, "  n1      Online   x\n  node-2  Suspect\n");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use hafen_manifest::{self as manifest, Purpose, SourceFile};
 use hafen_model::{AgentCatalogue, ManifestListing, Spec};
 use hafen_state::{State, StateDocument};
 
-const CLUSTER: &str = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { fencing: { enabled: false } }\n---\n\
+const BASE_MANIFESTS: &str = "apiVersion: hafen/v1alpha1\nkind: Cluster\nmetadata: { name: c }\nspec: { fencing: { enabled: false } }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n1 }\nspec: { addresses: [192.0.2.1], labels: { rack: a } }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Node\nmetadata: { name: n2 }\nspec: { addresses: [192.0.2.2] }\n---\n\
 apiVersion: hafen/v1alpha1\nkind: Location\nmetadata: { name: here }\nspec: { resource: db, nodes: [n1], strength: Preferred }\n---\n";
@@ -21,14 +21,15 @@ fn db_manifest(params: &str) -> String {
     )
 }
 
-const PARAMS: &str = "state: /run/db, password: planted1, options: \"user=u,password=planted2\", args: \"-p planted1\"";
+const DB_PARAMS: &str =
+    "state: /run/db, password: planted1, options: \"user=u,password=planted2\", args: \"-p planted1\"";
 
 fn load_with_params(params: &str) -> (Spec, ManifestListing) {
     load_with_db(&db_manifest(params))
 }
 
 fn load_with_db(db: &str) -> (Spec, ManifestListing) {
-    let text = (CLUSTER.to_owned() + db).replace(", labels: { rack: a }", "");
+    let text = (BASE_MANIFESTS.to_owned() + db).replace(", labels: { rack: a }", "");
     let files = [SourceFile { path: "a.yaml".into(), bytes: text.into_bytes() }];
     let loaded = manifest::load_for_purpose(Purpose::Plan, &files, &AgentCatalogue::default());
     (loaded.spec.unwrap_or_else(|| panic!("{:?}", loaded.diagnostics)), manifest::listing(&files))
@@ -76,7 +77,7 @@ fn state_with_target(spec: &Spec) -> State {
 }
 
 fn export() -> (State, String) {
-    let (spec, documents) = load_with_params(PARAMS);
+    let (spec, documents) = load_with_params(DB_PARAMS);
     let state = running_state(&spec, &documents);
     let text = StateDocument::export(&state, &documents).unwrap().to_json();
     (state, text)
@@ -95,7 +96,7 @@ fn no_planted_secret_survives_an_export() {
 #[test]
 fn read_beside_its_own_manifests_an_export_is_the_same_state() {
     let (mut state, text) = export();
-    let (spec, _) = load_with_params(PARAMS);
+    let (spec, _) = load_with_params(DB_PARAMS);
     let mut restored_state = StateDocument::parse(&text).unwrap().to_state(&spec);
     // The export hides free text that people and agents wrote. Plans do not depend on such text, so leave it out of the
     // comparison.
@@ -133,10 +134,10 @@ fn plan_against_export(text: &str, (spec, documents): (Spec, ManifestListing)) -
 
 #[test]
 fn a_plan_beside_an_export_is_that_of_the_cluster() {
-    let unchanged_plan = plan_with_params(PARAMS);
+    let unchanged_plan = plan_with_params(DB_PARAMS);
     assert_eq!((unchanged_plan.changes.len(), unchanged_plan.actions.len()), (0, 0), "{unchanged_plan:?}");
     assert_eq!(unchanged_plan.warnings.len(), 3, "what is hidden is not compared: {:?}", unchanged_plan.warnings);
-    let changed_plan = plan_with_params(&PARAMS.replace("/run/db", "/run/other"));
+    let changed_plan = plan_with_params(&DB_PARAMS.replace("/run/db", "/run/other"));
     assert_eq!(changed_plan.actions.iter().map(|a| a.impact).collect::<Vec<_>>(), [Impact::Restart]);
     let field = &changed_plan.changes[0].fields[0];
     assert_eq!((field.path.as_str(), field.at.as_deref()), ("params.state", Some("a.yaml:26:20")));

@@ -1,4 +1,5 @@
-//! Virtual machines. `life` runs with all tests, and `faults` with `make guest-test`.
+//! Tests of virtual machines. The module `life` is part of every test run. The slow module `faults` runs only with
+//! `make guest-test`.
 
 mod faults;
 mod life;

@@ -1,4 +1,5 @@
-//! Services whose files come from git, with the real programs: slapd, PostgreSQL, chrony, HAProxy and nginx.
+//! Tests services whose configuration files come from git, with the real programs: slapd, PostgreSQL, chrony, HAProxy
+//! and nginx.
 
 use hafen_harness::checks::{assert_contains, etc_checksum, wait_for_command, wait_for_membership};
 use hafen_harness::cluster::{Cluster, WAIT_TIMEOUT, deploy, with_systemd};

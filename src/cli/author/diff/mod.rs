@@ -176,8 +176,8 @@ fn format_text(diff_view: &DiffView, detail: Detail) -> String {
     if diff_view.changes.is_empty() {
         return format!("no differences between {old_label} and {new_label}\n");
     }
-    let changes = changes::format_text(&diff_view.changes, detail);
-    format!("from {old_label} to {new_label}: {}\n\n{changes}", changes::format_summary(&diff_view.changes))
+    let changes_text = changes::format_text(&diff_view.changes, detail);
+    format!("from {old_label} to {new_label}: {}\n\n{changes_text}", changes::format_summary(&diff_view.changes))
 }
 
 fn old_and_new_labels(diff_view: &DiffView) -> (&str, &str) {

@@ -12,9 +12,9 @@ const NOW_MS: u64 = 1_777_636_800_000;
 
 /// Compares a text, without its styles, with a golden file.
 pub fn expect_golden(name: &str, text: &str) {
-    let plain = anstream::adapter::strip_str(text).to_string();
+    let plain_text = anstream::adapter::strip_str(text).to_string();
     let path = hafen_model::testing::repository_path("src/cli/golden").join(name);
-    expect_file![path].assert_eq(&plain);
+    expect_file![path].assert_eq(&plain_text);
 }
 
 fn node(name: &str, membership: MembershipView, up: bool) -> NodeView {
