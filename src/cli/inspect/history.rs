@@ -71,6 +71,7 @@ pub fn format_utc_date(seconds: i64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inspect::status::tests::expect_golden;
     use expect_test::expect;
     use hafen_api::types::SignatureView;
 
@@ -93,13 +94,7 @@ mod tests {
             ],
             ..HistoryView::default()
         };
-        let plain_text = anstream::adapter::strip_str(&format_text(&history)).to_string();
-        expect![[r#"
-              3f2a91c0de  2026-05-01  target     Ada <ada@example.org>  signed by ada@example.org  web: for the shop
-              3f2a91c0de  2026-05-01  last good  Ada <ada@example.org>  not signed                 web: for the shop
-              3f2a91c0de  2026-05-01             Ada <ada@example.org>                             web: for the shop
-        "#]]
-        .assert_eq(&plain_text);
+        expect_golden("history.txt", &format_text(&history));
         expect![[r#"
             nothing was pushed yet
         "#]]

@@ -387,6 +387,11 @@ mod tests {
             node: "n1".into(),
             devices: vec![usable_device, broken_device],
         };
-        expect![[""]].assert_eq(&anstream::adapter::strip_str(&format_device_check(&view)).to_string());
+        expect![[r#"
+            Fencing devices, asked by n1
+              pdu      of n2  can be used
+              ipmi-n2  of n2  cannot be used: wrong password
+        "#]]
+        .assert_eq(&anstream::adapter::strip_str(&format_device_check(&view)).to_string());
     }
 }
