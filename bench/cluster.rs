@@ -248,7 +248,7 @@ impl Builder {
                     incarnation: info.incarnation.clone(),
                     identity,
                     reading: MonitorResult::Stopped,
-                    at: LogIndex(5),
+                    recorded_at: LogIndex(5),
                     text: String::new(),
                 };
                 state.probes.insert(ProbeKey { resource: name.clone(), node: node.clone() }, probe);

@@ -71,7 +71,7 @@ impl Tally {
     fn case(&mut self, name: &str, import: &CibImport) {
         let difference = difference(import);
         if import.has_plan_changing_omission() {
-            let losses = import.losses.iter().filter(|loss| loss.changes_plan).map(ToString::to_string).collect();
+            let losses = import.omissions.iter().filter(|loss| loss.changes_plan).map(ToString::to_string).collect();
             self.lossy.push((name.to_owned(), losses, difference.is_none()));
         } else if let Some(why) = difference {
             self.wrong(name, &why);

@@ -103,7 +103,7 @@ pub fn environment(
     if let Some(clone) = &request.definition.clone {
         set_clone_variables(clone, request.instance.number, &mut env);
     }
-    if let Some(notify_data) = &request.notice {
+    if let Some(notify_data) = &request.notify_data {
         set_notify_variables(notify_data, &mut env);
     }
     if let Some(peer) = &request.peer {
@@ -255,7 +255,7 @@ pub mod tests {
             interval: Duration::from_secs(10),
             depth: None,
             peer: None,
-            notice: None,
+            notify_data: None,
             legacy_reload: false,
             files: None,
         }
@@ -358,7 +358,7 @@ pub mod tests {
             available: vec!["n1".into(), "n2".into()],
             ..NotifyReplicaLists::default()
         };
-        request.notice = Some(Arc::new(NotifyData {
+        request.notify_data = Some(Arc::new(NotifyData {
             announced_action: Some((NotifyPhase::Before, ActionKind::Promote)),
             instances: instances.clone(),
         }));
@@ -380,7 +380,7 @@ pub mod tests {
         }
         // The action `promote` also gets the lists of replicas, but no `notify_type`.
         request.kind = ActionKind::Promote;
-        request.notice = Some(Arc::new(NotifyData { announced_action: None, instances }));
+        request.notify_data = Some(Arc::new(NotifyData { announced_action: None, instances }));
         let env = env_of(&request);
         assert_eq!(env["OCF_RESKEY_CRM_meta_notify_promote_uname"], "n1");
         assert!(!env.contains_key("OCF_RESKEY_CRM_meta_notify_type"));

@@ -112,24 +112,24 @@ impl From<hafen_state::Refusal> for ApiError {
             R::UnknownNode { .. } | R::UnknownResource { .. } | R::NoClaim { .. } | R::NoAttempt { .. } => {
                 ErrorCode::NoSuchObject
             }
-            R::NotAllowed { .. } | R::BurntBoot { .. } | R::LimitReached { .. } | R::OverLimit { .. } => {
+            R::NotAllowed { .. } | R::FencedBoot { .. } | R::LimitReached { .. } | R::OverLimit { .. } => {
                 ErrorCode::Unsafe
             }
             R::StaleIncarnation { .. }
             | R::NotLeader
             | R::NotOnline { .. }
-            | R::OldBootCounts { .. }
+            | R::PreviousBootNotEnded { .. }
             | R::WrongEpoch { .. }
             | R::AlreadyClaimed { .. }
             | R::NotAssigned { .. }
-            | R::FactMissing { .. }
+            | R::PreconditionNotMet { .. }
             | R::NotProbed { .. }
             | R::WrongPhase { .. }
             | R::StaleObservation
             | R::IncompleteSpec { .. }
             | R::BadSpec { .. }
             | R::TargetMoved { .. }
-            | R::Held { .. }
+            | R::RolledBack { .. }
             | R::AttemptOpen { .. }
             | R::NothingToDo
             | R::TooLarge { .. } => ErrorCode::Refused,

@@ -44,7 +44,7 @@ impl Work<'_> {
             return Ok(());
         }
         if volume.record.created {
-            if planted(Planted::MissingDiskMadeAnew) {
+            if planted(Planted::MissingDiskRecreated) {
                 self.host.create_volume(volume, SizeMib(1))?;
                 return self.host.set_volume_creation_stage(volume, VolumeCreationStage::Ready);
             }

@@ -32,7 +32,7 @@ impl DrbdFencePeerVerdict {
         let Some(peer) = state.disks.get(disk).and_then(|disk_record| disk_record.location.peer_of(node)) else {
             return Self::AskAgain;
         };
-        if planted(Planted::BehindForgotten) {
+        if planted(Planted::OutdatedDiskNotRecorded) {
             return Self::ResumeWrites;
         }
         match cluster.report_disk(disk, DiskReport::Behind(peer.clone())) {

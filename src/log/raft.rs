@@ -198,7 +198,7 @@ impl<T: Transport> RaftLog<T> {
         let (store, state_machine) = open_storage(&runtime, dir, &identity, &publisher, &halt).await?;
         let elections = ElectionControl::new();
         let own_id = raft_id(&identity.node);
-        let joined_at = if planted(Planted::StandsBeforeJoin) { LogIndex(0) } else { config.joined_at };
+        let joined_at = if planted(Planted::RaftCandidateBeforeJoin) { LogIndex(0) } else { config.joined_at };
         let participation_gate = RaftParticipationGate::new(
             &identity,
             joined_at,

@@ -46,7 +46,7 @@ fn list_document_fields(
         lister.add_field(&join_field_path("metadata", &entry.key.text), &entry.key.text, &entry.value);
     }
     let location = name_node.span.origin(files, file);
-    Some((kind, name, ListedDocument { at: location, fields: lister.fields }))
+    Some((kind, name, ListedDocument { origin: location, fields: lister.fields }))
 }
 
 /// Adds a field `files.PATH.content` for each template. It holds a digest of the template and its includes, so that a
@@ -76,7 +76,7 @@ fn add_template_digest_fields(
             let location = Origin { file: files[*first_file_index].path.clone(), line: 1, column: 1 };
             listed_document.fields.insert(
                 join_field_path(&join_field_path("files", &entry.key.text), "content"),
-                ListedField { value, name: "content".to_owned(), at: location },
+                ListedField { value, name: "content".to_owned(), origin: location },
             );
         }
     }
@@ -95,7 +95,7 @@ fn redact_secrets(listed_document: &mut ListedDocument, files: &[&SourceFile]) {
     }
     for (secret, key) in sops_keys {
         let Some(file_field) = listed_document.fields.get(&format!("{secret}.sops.file")) else { continue };
-        let path = secret_refs::resolve_path_from_file(&file_field.at.file, &file_field.value);
+        let path = secret_refs::resolve_path_from_file(&file_field.origin.file, &file_field.value);
         let Some(file) = path.and_then(|path| files.iter().find(|file| file.path == path)) else { continue };
         let Ok(sops_file) = sops::parse_file(file) else { continue };
         let mut values = sops_file.document.values.iter().zip(&sops_file.spans);
@@ -104,7 +104,7 @@ fn redact_secrets(listed_document: &mut ListedDocument, files: &[&SourceFile]) {
         {
             let value = encrypted_placeholder(&Digest::of(text.as_bytes()));
             let location = Origin { file: file.path.clone(), line: span.line, column: span.column };
-            let field = ListedField { value, name: "value".to_owned(), at: location };
+            let field = ListedField { value, name: "value".to_owned(), origin: location };
             listed_document.fields.insert(format!("{secret}.sops.value"), field);
         }
     }
@@ -144,7 +144,7 @@ impl FieldLister<'_> {
             }
             YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {
                 let location = node.short_span().origin(self.files, self.file);
-                let field = ListedField { value: format_inline(node), name: name.to_owned(), at: location };
+                let field = ListedField { value: format_inline(node), name: name.to_owned(), origin: location };
                 self.fields.insert(path.to_owned(), field);
             }
         }
@@ -180,7 +180,7 @@ mod tests {
             listed_document
                 .fields
                 .iter()
-                .map(move |(path, field)| format!("{kind}/{name} {path}={} {}", field.value, field.at))
+                .map(move |(path, field)| format!("{kind}/{name} {path}={} {}", field.value, field.origin))
         });
         lines.collect()
     }
@@ -221,7 +221,7 @@ mod tests {
         db_document
             .fields
             .into_iter()
-            .map(|(path, field)| format!("{path}={} {}", field.value, field.at))
+            .map(|(path, field)| format!("{path}={} {}", field.value, field.origin))
             .collect::<Vec<_>>()
     }
 

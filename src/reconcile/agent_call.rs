@@ -84,7 +84,7 @@ impl<'a> AgentCall<'a> {
             interval: settings.interval,
             depth: settings.depth,
             peer: self.migration_peer(&cx.state),
-            notice: self.notify_data(&cx.state),
+            notify_data: self.notify_data(&cx.state),
             // A reload for changed files always uses the action `reload`, never `reload-agent`. In OCF 1.1 too,
             // `reload` is the action that makes a service read its files again.
             legacy_reload: files.is_some() || self.uses_legacy_reload(&cx.state),
@@ -107,7 +107,7 @@ impl<'a> AgentCall<'a> {
         }
         let check_levels = monitor_depths(state, self.key);
         if self.is_deep_monitor
-            && let Some(DeepMonitor { interval, timeout, depth }) = check_levels.deep
+            && let Some(DeepMonitor { interval, timeout, depth }) = check_levels.deep_monitor
         {
             return ActionSettings { interval, timeout, depth: Some(depth) };
         }
@@ -144,9 +144,9 @@ impl<'a> AgentCall<'a> {
             None => state.clone_notification_for(self.kind, self.key)?.0,
         };
         let notice = state.notices.get(&notice_id)?;
-        let notify_phase = self.notify_round.and_then(|notify_round| notify_round.stage.moment());
+        let notify_phase = self.notify_round.and_then(|notify_round| notify_round.stage.notify_phase());
         let announced_action = notify_phase.map(|notify_phase| (notify_phase, notice.operation));
-        Some(Arc::new(NotifyData { announced_action, instances: notice.copies.clone() }))
+        Some(Arc::new(NotifyData { announced_action, instances: notice.replica_lists.clone() }))
     }
 
     /// Whether this agent applies changed parameters with the action of OCF 1.0 (`reload`), and not with that of OCF
@@ -154,7 +154,7 @@ impl<'a> AgentCall<'a> {
     fn uses_legacy_reload(&self, state: &State) -> bool {
         let Some(spec) = state.spec() else { return false };
         let Some(agent_traits) = spec.agents.get(&self.definition.resource.agent) else { return false };
-        agent_traits.reload.as_ref().is_some_and(|reload| reload.legacy)
+        agent_traits.reload.as_ref().is_some_and(|reload| reload.uses_legacy_action)
     }
 }
 

@@ -138,7 +138,7 @@ impl Context {
 
     /// Whether `state` has evidence that the current boot of this node has ended.
     pub fn is_boot_fenced_in(&self, state: &State) -> bool {
-        if planted(Planted::OldBootAccepted) {
+        if planted(Planted::FencedBootRejoins) {
             return false;
         }
         state.nodes.get(self.node()).is_some_and(|node| node.has_boot_ended(&self.incarnation().boot))
@@ -227,7 +227,7 @@ impl Context {
         let key = key.clone();
         let incarnation = self.incarnation().clone();
         if self.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
-            Command::AdvanceSeen { key, epoch, incarnation, seen_index: self.state.index, to }
+            Command::AdvanceIfCurrent { key, epoch, incarnation, seen_index: self.state.index, to }
         } else {
             Command::Advance { key, epoch, incarnation, to }
         }

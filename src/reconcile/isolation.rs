@@ -381,7 +381,7 @@ fn must_stop_without_quorum(cx: &Context, lease: &Lease, claim: &Claim) -> bool 
         return true;
     }
     let Some(definition) = cx.state.definitions.get(&claim.definition) else { return false };
-    if planted(Planted::KeepsWithoutQuorum) {
+    if planted(Planted::RunsWithoutQuorum) {
         return false;
     }
     match definition.resource.quorum_loss {

@@ -76,14 +76,14 @@ impl Lifecycle {
         let command = Command::Join {
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
-            facts: cx.config.facts.clone(),
+            join_info: cx.config.facts.clone(),
         };
         out.propose_unless_pending(ProposalTag::Join, command);
     }
 
     pub fn on_join_answered(&mut self, answer: &Result<(), Refusal>, now: Duration) {
         match answer {
-            Err(Refusal::OldBootCounts { boot, .. }) => {
+            Err(Refusal::PreviousBootNotEnded { boot, .. }) => {
                 let refused_since =
                     self.refused_join.as_ref().map_or(now, |refused_join| refused_join.first_refused_at);
                 self.refused_join = Some(RefusedJoin { first_refused_at: refused_since, other_boot: boot.clone() });

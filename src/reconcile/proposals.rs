@@ -208,7 +208,7 @@ impl Proposals {
 
     /// Delays the next command with this tag.
     pub fn record_refused(&mut self, tag: &ProposalTag, refusal: Refusal) {
-        let backoff = if planted(Planted::RefusedSpins) {
+        let backoff = if planted(Planted::RefusedProposalRepeatsForever) {
             Duration::ZERO
         } else if let Some(previous) = self.refusal_backoffs.get(tag) {
             (*previous * 2).min(MAX_REFUSAL_BACKOFF)

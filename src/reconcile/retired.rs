@@ -58,7 +58,7 @@ impl Retirement {
     /// Whether this node is no longer a part of the cluster.
     pub fn is_retired(&self) -> bool {
         match self.reason {
-            Some(RetirementReason::LeftBehind) => !planted(Planted::OldGenerationGoesOn),
+            Some(RetirementReason::LeftBehind) => !planted(Planted::ExcludedNodeRunsAfterRecover),
             Some(RetirementReason::DiskRestored) => true,
             None => false,
         }
@@ -128,7 +128,7 @@ impl Retirement {
     fn plan_stops(&self, cx: &Context) -> Graph {
         let Some(spec) = cx.state.spec() else { return Graph::default() };
         let mut local_state = State::clone(&cx.state);
-        local_state.condemned.clear();
+        local_state.disk_rollbacks.clear();
         local_state.claims.retain(|key, _| key.node == *cx.node() && !self.instances_found_stopped.contains(key));
         for key in &self.instances_found_running {
             if let Some(claim) = synthetic_claim(cx, key) {

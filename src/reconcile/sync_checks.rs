@@ -84,7 +84,7 @@ impl SyncChecks {
             let Some(timing) = sync_check_timing(cx, claim) else { continue };
             let replica = self.replicas.entry(resource.clone()).or_default();
             let min_valid_index = claim.changed_at.max(primary_claim.changed_at);
-            let doubted_at = primary.doubted_at.get(cx.node()).copied().unwrap_or_default();
+            let doubted_at = primary.maybe_out_of_sync_since.get(cx.node()).copied().unwrap_or_default();
             replica.expire_run_and_result(min_valid_index, doubted_at, timing, cx.now);
             replica.start_if_due(cx, resource, command, timing, out);
             if let Some(result) = replica.last_result {
@@ -123,7 +123,7 @@ impl ReplicaSyncState {
         timing: PromoteIfTiming,
         now: Duration,
     ) {
-        if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + timing.overdue) {
+        if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + timing.overdue_after) {
             self.record_result(false, now);
         }
         self.last_result.take_if(|result| {
@@ -195,7 +195,8 @@ fn report_result(
     primary: &PrimaryRecord,
     out: &mut Output,
 ) {
-    let is_in_sync_in_log = primary.in_sync.contains(cx.node()) && !primary.doubted_at.contains_key(cx.node());
+    let is_in_sync_in_log =
+        primary.in_sync.contains(cx.node()) && !primary.maybe_out_of_sync_since.contains_key(cx.node());
     if result.is_in_sync == is_in_sync_in_log {
         return;
     }

@@ -68,7 +68,7 @@ enum SimCommand {
         /// How many seeds to try for each fault
         #[arg(long, default_value_t = crate::mutants::MAX_SEEDS)]
         seeds: u64,
-        /// Only these faults, such as `WishFences,OldDiskVotes`
+        /// Only these faults, such as `OptionalMigrationCausesFencing,VotesWithRestoredDisk`
         #[arg(long, value_delimiter = ',', value_parser = injected_bug_parser())]
         only: Vec<Planted>,
     },

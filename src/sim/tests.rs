@@ -142,6 +142,6 @@ fn a_live_migration_waits_until_its_target_has_read_its_claim() {
 
 hafen_model::found_by!(
     planted_moves_before_claim_is_read,
-    MovesBeforeClaimIsRead,
+    MigratesBeforeClaimIsApplied,
     a_live_migration_waits_until_its_target_has_read_its_claim
 );

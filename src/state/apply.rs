@@ -58,7 +58,7 @@ impl State {
         let mut command_results = Vec::with_capacity(entry.commands.len());
         for command in &entry.commands {
             let result = self.apply_command(&mut ctx, command);
-            if result.is_err() && planted(Planted::RefusalLeavesTrace) {
+            if result.is_err() && planted(Planted::RefusedCommandChangesState) {
                 self.last_override.0 += 1;
             }
             if result.is_ok() {

@@ -413,7 +413,7 @@ impl<'a> DependencyChains<'a> {
             timeout: op.timeout,
             depth: MonitorDepth::Regular,
         });
-        let deep_monitor = self.spec.depths.get(name).and_then(|depths| depths.deep);
+        let deep_monitor = self.spec.depths.get(name).and_then(|depths| depths.deep_monitor);
         let deep_monitor = deep_monitor.map(|op| SlowestMonitor {
             interval: op.interval,
             timeout: op.timeout,
@@ -550,7 +550,10 @@ mod tests {
             .assert_eq(&bounds_text(&cluster, "db")[1]);
         let deep_monitor =
             DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-        cluster.spec.depths.insert("db".into(), MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
+        cluster
+            .spec
+            .depths
+            .insert("db".into(), MonitorDepths { deep_monitor: Some(deep_monitor), ..MonitorDepths::default() });
         let bounds = bounds_text(&cluster, "db");
         expect!["5m until the deep monitor of db + 1m its time-out + 20s stop of db + 20s start of db = 6m40s"]
             .assert_eq(&bounds[1]);

@@ -118,7 +118,7 @@ impl FileHost for LocalFileHost {
         Ok(dir.is_some())
     }
 
-    fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
+    fn write_temp_file(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
         let file = with_path_context(path, FileInDir::open(Path::new(path), MissingDirPolicy::Create))?;
         with_path_context(path, file.write_temp_file(entry, durability))
     }

@@ -116,12 +116,12 @@ impl LocalGuestHost {
             // work on a node that was removed from the manifests.
             DrbdRequest::Down => {
                 self.run_with_journal_entry(&["drbdsetup", "down", &name])?;
-                remove_if_exists(volume.record.place.source_path(&volume.id))
+                remove_if_exists(volume.record.location.source_path(&volume.id))
             }
             DrbdRequest::Demote if is_drbd_9()? => self.run_with_journal_entry(&["drbdsetup", "secondary", &name]),
             DrbdRequest::Demote => self.run_with_journal_entry(&["drbdsetup", "secondary", &device_minor]),
             DrbdRequest::ResumeWrites => self.run_with_journal_entry(&["drbdsetup", "resume-io", &device_minor]),
-            DrbdRequest::Abandon => {
+            DrbdRequest::FailBlockedWrites => {
                 self.run_with_journal_entry(&["drbdsetup", "detach", &device_minor, "--force"])?;
                 self.run_drbd_request(volume, DrbdRequest::ResumeWrites)
             }
@@ -157,7 +157,7 @@ impl LocalGuestHost {
     /// Makes DRBD record the position of its metadata, before the volume grows beyond it. If the host crashes before
     /// DRBD has moved the metadata to the new end, `check-resize` finds it by this record.
     pub(super) fn save_drbd_metadata_location(&self, volume: &GuestVolume) -> HostResult {
-        if !volume.record.place.is_drbd_pair() || query_drbd_status(volume)?.is_none() {
+        if !volume.record.location.is_drbd_pair() || query_drbd_status(volume)?.is_none() {
             return Ok(());
         }
         self.run_with_journal_entry(&["drbdsetup", "check-resize", &volume.record.port.to_string()])?;
@@ -166,7 +166,7 @@ impl LocalGuestHost {
 
     /// Writes the resource file of a disk, and returns its path.
     fn write_drbd_resource_file(&self, volume: &GuestVolume) -> HostResult<String> {
-        let DiskLocation::Volume { group, nodes } = &volume.record.place else {
+        let DiskLocation::Volume { group, nodes } = &volume.record.location else {
             return Err(HostError::DiskNotReplicated);
         };
         if !Path::new("/proc/drbd").exists() {
@@ -205,7 +205,7 @@ impl LocalGuestHost {
 
 /// Links the path under which the guest opens a disk to DRBD's device.
 fn symlink_drbd_device(volume: &GuestVolume) -> HostResult {
-    let link_path = volume.record.place.source_path(&volume.id);
+    let link_path = volume.record.location.source_path(&volume.id);
     if let Some(dir) = Path::new(&link_path).parent() {
         create_world_readable_dir(dir)?;
     }

@@ -145,7 +145,7 @@ impl LocalGuestHost {
     ) -> HostResult {
         let source_path = if is_local_file(image) { image.from.clone() } else { image.path() };
         let format = inspect(&source_path)?.format;
-        let disk_location = &volume.record.place;
+        let disk_location = &volume.record.location;
         let progress_file = self.state_file("progress").to_string_lossy().into_owned();
         let destination = match disk_location {
             DiskLocation::Folder(_) => super::volumes::incomplete_file_path(volume),

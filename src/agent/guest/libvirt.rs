@@ -131,7 +131,7 @@ impl LocalGuestHost {
     }
 
     fn resize_drive(&self, guest: &Guest, volume: &GuestVolume, size: SizeMib) -> HostResult {
-        let path = volume.record.place.source_path(&volume.id);
+        let path = volume.record.location.source_path(&volume.id);
         let Some(drive) = list_drives(guest)?.into_iter().find(|drive| drive.source == path) else {
             return Err(HostError::DomainLacksDrive { path });
         };

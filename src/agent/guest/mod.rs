@@ -262,7 +262,7 @@ impl GuestHost for LocalGuestHost {
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
         let volume_storage = self.volume_storage(volume)?;
         let existing_volume =
-            volume_storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.place.clone()))?;
+            volume_storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.location.clone()))?;
         if existing_volume.size >= size {
             return Ok(());
         }
@@ -279,7 +279,7 @@ impl GuestHost for LocalGuestHost {
         volume: &GuestVolume,
         used_paths: &[(hafen_model::ResourceId, String)],
     ) -> Option<String> {
-        let path = volume.record.place.source_path(&volume.id);
+        let path = volume.record.location.source_path(&volume.id);
         if let Some((user, alias)) = used_paths.iter().find(|(_, used_path)| volumes::is_same_file(&path, used_path)) {
             return Some(format!("{user} uses it as {alias}"));
         }

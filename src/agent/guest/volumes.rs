@@ -27,8 +27,8 @@ pub(super) trait VolumeStorage {
 
 impl LocalGuestHost {
     pub(super) fn volume_storage<'a>(&'a self, volume: &'a GuestVolume) -> HostResult<Box<dyn VolumeStorage + 'a>> {
-        let source_path = volume.record.place.source_path(&volume.id);
-        Ok(match &volume.record.place {
+        let source_path = volume.record.location.source_path(&volume.id);
+        Ok(match &volume.record.location {
             DiskLocation::Folder(_) => Box::new(FileStorage { host: self, volume, path: source_path }),
             DiskLocation::Volume { group, .. } => Box::new(LvmStorage { host: self, volume, volume_group: group }),
             DiskLocation::Rbd(_) => Box::new(RbdStorage { host: self, image: source_path }),
@@ -55,7 +55,7 @@ impl LocalGuestHost {
 
 /// The path of a file in which hafen keeps data about a disk file: the disk file's path, followed by `.extension`.
 pub fn sidecar_file_path(volume: &GuestVolume, extension: &str) -> String {
-    format!("{}.{extension}", volume.record.place.source_path(&volume.id))
+    format!("{}.{extension}", volume.record.location.source_path(&volume.id))
 }
 
 pub fn write_synced(path: &str, text: &str) -> HostResult {
@@ -168,13 +168,13 @@ impl LvmStorage<'_> {
     /// The space in MiB that DRBD's metadata takes at the end of the volume: one bit for each 4 KiB of data, plus some
     /// tables. Zero for a disk without DRBD.
     fn drbd_metadata_mib(&self, size: SizeMib) -> u64 {
-        if self.volume.record.place.is_drbd_pair() { size.0 / 32_000 + 2 } else { 0 }
+        if self.volume.record.location.is_drbd_pair() { size.0 / 32_000 + 2 } else { 0 }
     }
 
     /// The size of a logical volume that has room for a disk and DRBD's metadata, as an argument for LVM.
     fn size_arg_including_metadata(&self, size: SizeMib) -> String {
         let mut total_mib = size.0 + self.drbd_metadata_mib(size);
-        if self.volume.record.place.is_drbd_pair() {
+        if self.volume.record.location.is_drbd_pair() {
             // Round up, so that the usable size that `find` computes is never below the requested size.
             total_mib += 1 + size.0 / 1_000_000;
         }

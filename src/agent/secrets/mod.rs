@@ -230,8 +230,8 @@ impl SecretReader<'_> {
                     cause,
                 });
             }
-            SecretRef::Age(age) => (&age.at, self.decrypt_age(age)),
-            SecretRef::Sops(sops) => (&sops.at, self.decrypt_sops(sops)),
+            SecretRef::Age(age) => (&age.origin, self.decrypt_age(age)),
+            SecretRef::Sops(sops) => (&sops.origin, self.decrypt_sops(sops)),
         };
         match result {
             Ok(text) if text.trim().is_empty() => Err(SecretError::Empty { name }),

@@ -255,7 +255,7 @@ async fn an_agent_gets_its_secrets_and_they_are_redacted_in_its_output() {
     );
     let mut leaky_resource = resource("ocf:test:leaky", &[]);
     let encrypted_secret = hafen_model::AgeSecret {
-        at: hafen_model::Origin { file: "db.yaml".into(), line: 7, column: 3 },
+        origin: hafen_model::Origin { file: "db.yaml".into(), line: 7, column: 3 },
         ciphertext_digest: hafen_model::Digest::of(b""),
         recipients: vec!["X25519".into(), "X25519".into()],
         armor: include_str!("../secrets/testdata/for-node.age").into(),

@@ -32,7 +32,7 @@ pub(super) fn acknowledge(
     };
     let mut commands = Vec::new();
     if !alarms.is_empty() {
-        let alarm_indexes: Vec<LogIndex> = alarms.iter().map(|alarm| alarm.at).collect();
+        let alarm_indexes: Vec<LogIndex> = alarms.iter().map(|alarm| alarm.raised_at).collect();
         commands.push(Command::Acknowledge {
             alarms: alarm_indexes,
             by: operator.to_owned(),

@@ -21,7 +21,7 @@ pub(super) fn prepare_disk_decision(
         return Err(error.suggest_name(disk, state.disks.keys().map(DiskId::as_str), "hafen vm disk list"));
     };
     let size = disk_record.size.unwrap_or_default();
-    let DiskRecord { place, guest, .. } = disk_record;
+    let DiskRecord { location: place, guest, .. } = disk_record;
     let summary = match &decision {
         OperatorDiskDecision::Destroy if request.dry_run => {
             format!("would destroy {size} {place}, last used by {guest}")
@@ -37,7 +37,7 @@ pub(super) fn prepare_disk_decision(
         }
     };
     let commands =
-        vec![Command::Disk(DiskCommand::Order { disk: disk.into(), by: operator.to_owned(), order: decision })];
+        vec![Command::Disk(DiskCommand::Decision { disk: disk.into(), by: operator.to_owned(), decision: decision })];
     // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
     state_after_commands(state, &commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
@@ -45,7 +45,7 @@ pub(super) fn prepare_disk_decision(
 
 /// Describes for the operator which writes the disk replica on `node` has missed.
 fn describe_data_loss(disk_record: &DiskRecord, node: &NodeId, now_ms: u64) -> String {
-    let Some(replica_lag) = disk_record.behind.get(node) else {
+    let Some(replica_lag) = disk_record.outdated_replicas.get(node) else {
         return "it lacks what only the other copy has".to_owned();
     };
     let time_behind = Duration::from_secs(now_ms.saturating_sub(replica_lag.since_ms) / 1_000);

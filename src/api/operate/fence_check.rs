@@ -61,7 +61,7 @@ pub fn collect_device_check_results(
                         None,
                         Some(FenceDeviceCheckVerdict::Unusable(reason) | FenceDeviceCheckVerdict::Distrusted(reason)),
                     ) => (DeviceAnswerState::Unusable, Some(reason.clone())),
-                    (None, None) if device.check.is_zero() => {
+                    (None, None) if device.check_interval.is_zero() => {
                         (DeviceAnswerState::Unknown, Some("its checks are switched off (`check: 0s`)".to_owned()))
                     }
                     (None, None) => {
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn a_device_with_checks_switched_off_is_unknown_and_not_waited_for() {
         let mut cluster = TestCluster::new(&["n1", "n2"]);
-        cluster.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
+        cluster.spec.devices.get_mut("pdu-n2").unwrap().check_interval = Duration::ZERO;
         let progress = collect_on_n1(&cluster, None, &PowerQueryResults::new()).unwrap();
         assert!(!progress.is_pending);
         assert!(matches!(rows(&progress)[..], [("pdu-n2", "n2", DeviceAnswerState::Unknown, _)]));

@@ -68,7 +68,7 @@ fn disk_view(id: &DiskId, disk_record: &DiskRecord) -> DiskView {
     DiskView {
         name: id.to_string(),
         guest: disk_record.guest.to_string(),
-        place: disk_record.place.to_string(),
+        place: disk_record.location.to_string(),
         size_mib: disk_record.size.map(|size| size.0),
         filled: is_being_filled.then_some(disk_record.filled_percent),
         kept_since_ms: disk_record.orphaned_since_ms,
@@ -82,13 +82,13 @@ fn disk_view(id: &DiskId, disk_record: &DiskRecord) -> DiskView {
 fn disk_faults(disk_record: &DiskRecord) -> Vec<String> {
     let mut faults = Vec::new();
     if disk_record.orphaned_since_ms.is_none() {
-        for node in disk_record.place.nodes() {
+        for node in disk_record.location.nodes() {
             if let Some(reason) = disk_record.unusable_reason(node) {
                 faults.push(format!("its copy on {node} {reason}"));
             }
         }
     }
-    for (node, replica) in &disk_record.copies {
+    for (node, replica) in &disk_record.replicas {
         if !replica.error.is_empty() {
             faults.push(format!("on {node}: {}", replica.error));
         }
@@ -116,7 +116,9 @@ fn disk_change_note(next_spec: &Spec, id: &DiskId, disk_record: &DiskRecord) -> 
     let is_orphaned = disk_record.orphaned_since_ms.is_some();
     match next_spec.guests.all.values().find_map(|guest| guest.disks.get(id)) {
         None if is_orphaned => None,
-        None => Some(format!("the disk {id} is kept {}; `hafen vm disk destroy {id}` destroys it", disk_record.place)),
+        None => {
+            Some(format!("the disk {id} is kept {}; `hafen vm disk destroy {id}` destroys it", disk_record.location))
+        }
         Some(_) if is_orphaned => Some(format!("the kept disk {id} is used again, with its data")),
         Some(disk) => {
             let new_size = disk.size.filter(|new_size| *new_size > size)?;

@@ -74,7 +74,7 @@ pub async fn create_login_link(
     let (secret, link_digest) = new_secret()?;
     let (address, fingerprint) = backend.address_and_fingerprint()?;
     let created_session = session_view(backend, &link_digest, &session, storage);
-    store_session_change(backend, SessionChange::Offer { link: link_digest, session }, storage).await?;
+    store_session_change(backend, SessionChange::CreateLink { link: link_digest, session }, storage).await?;
     let link = format!("https://{address}/login/{secret}");
     Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: created_session, ..LoginView::default() })
 }
@@ -95,7 +95,7 @@ pub async fn redeem_login_link(backend: &impl ClusterBackend, link_secret: &str)
     let session = find(backend, link_secret)
         .ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
     let (secret, cookie_digest) = new_secret()?;
-    let change = SessionChange::Open { link: Digest::of(link_secret.as_bytes()), cookie: cookie_digest };
+    let change = SessionChange::RedeemLink { link: Digest::of(link_secret.as_bytes()), cookie: cookie_digest };
     store_session_change(backend, change, SessionStorage::of(&session)).await?;
     Ok(secret)
 }

@@ -67,7 +67,7 @@ fn read_up_to_cib_limit(reader: impl Read, expected_size: usize) -> io::Result<V
 
 /// Prints what the import left out.
 pub fn print_import_losses(import: &CibImport) {
-    for loss in &import.losses {
+    for loss in &import.omissions {
         let label = if loss.changes_plan { term::style_warning("lost") } else { term::dim("left out") };
         term::print_stderr(&format!("{label}: {loss}"));
     }

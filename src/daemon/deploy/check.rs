@@ -190,7 +190,7 @@ fn changed_plan_refusal(spec: &Spec, state: &State, options: &PushOptions) -> Op
 fn planner_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
     let waived_checks = WaivedChecks {
         removals: options.allow_removals,
-        abandon: options.abandon,
+        unmanaged_removals: options.abandon,
         held_revision: options.allow_held,
         outside_window: options.outside_window,
     };

@@ -115,7 +115,7 @@ fn file_sets_to_check(spec: &Spec, state: &State, new_placements: &ServicePlacem
             new_placements.get(resource).map(|to| &to.nodes) != current_placements.get(resource).map(|from| &from.nodes)
         });
         let old_file_set = state.spec().and_then(|old_spec| old_spec.files.sets.get(id));
-        is_moving || old_file_set.is_none_or(|old_file_set| old_file_set.stamp != file_set.stamp)
+        is_moving || old_file_set.is_none_or(|old_file_set| old_file_set.inputs_digest != file_set.inputs_digest)
     });
     file_sets
 }

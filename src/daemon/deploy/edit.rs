@@ -123,7 +123,7 @@ async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -
         text: request.text.clone(),
         author: request.author.clone(),
         committer: format!("hafen <hafen@{}>", daemon.node()),
-        time: daemon.wall_ms() / 1_000,
+        unix_seconds: daemon.wall_ms() / 1_000,
         message,
     };
     run_git(daemon.repo(), move |repo| repo.commit_edit(&edit)).await.map_err(ApiError::refused)

@@ -45,7 +45,7 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
             revision: commit.revision.to_string(),
             author: commit.author,
             subject: commit.subject,
-            time: commit.time,
+            time: commit.unix_seconds,
         });
     }
     Ok(view)

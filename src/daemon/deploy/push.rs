@@ -143,8 +143,10 @@ async fn propose_checked_revision(
     if options.allow_held
         && let Some(rolled_back_commit) = state.rollout.matching_rolled_back_revision(&spec)
     {
-        commands
-            .push(Command::ReleaseHold { revision: rolled_back_commit.revision.clone(), by: pusher_name.to_owned() });
+        commands.push(Command::AllowRolledBackCommit {
+            revision: rolled_back_commit.revision.clone(),
+            by: pusher_name.to_owned(),
+        });
     }
     let digest = match write_spec_to_log(daemon, spec).await {
         Ok(digest) => digest,

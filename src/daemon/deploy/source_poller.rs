@@ -211,7 +211,7 @@ async fn fetch(daemon: &Daemon, url: String, branch: String) -> Result<Revision,
 fn rollback_message(state: &State, revision: &Revision, url: &str) -> Option<String> {
     state.rollout.git_tip.as_ref()?;
     let rolled_back_commit =
-        state.rollout.held.iter().find(|rolled_back_commit| rolled_back_commit.revision == *revision)?;
+        state.rollout.rolled_back.iter().find(|rolled_back_commit| rolled_back_commit.revision == *revision)?;
     Some(format!("{} of {url} was returned from: {}", revision.short(), rolled_back_commit.reason))
 }
 
@@ -298,7 +298,7 @@ async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state
     {
         return;
     }
-    let command = Command::NoteStatus {
+    let command = Command::QueueCommitStatus {
         leader: leader.incarnation.clone(),
         revision: revision.clone(),
         state: commit_state,

@@ -43,7 +43,7 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
             return Err(name_taken_error(&state, name, &daemon.node_config().name));
         }
         predecessor_note = Some(describe_replaced_machine(&state, name));
-        daemon.commit(vec![Command::Vacate { node: name.clone() }]).await?;
+        daemon.commit(vec![Command::FreeNodeName { node: name.clone() }]).await?;
     }
     if supports_machine_numbers {
         let mut raft_status = daemon.log().watch_view();

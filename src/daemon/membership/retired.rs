@@ -97,7 +97,8 @@ pub(crate) async fn serve_status_only(daemon: &Arc<Daemon>, heartbeats: &Heartbe
 async fn report_disk_rollback_to_peers(daemon: &Arc<Daemon>, boot: &BootId, reason: &LogError) {
     let LogError::Reverted { what: details, .. } = reason else { return };
     let explanation = format!("its disk went back in time: {details}");
-    let report = DiskRollbackReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
+    let report =
+        DiskRollbackReport { node: daemon.node_config().name.clone(), boot: boot.clone(), reason: explanation };
     let mut pending_reports = JoinSet::new();
     for peer in daemon.peers().addresses().into_keys() {
         let log = daemon.log().clone();
@@ -116,7 +117,7 @@ pub(crate) async fn forward_disk_rollback_reports(daemon: Arc<Daemon>, events: m
     let mut rollback_reports = daemon.log().watch_disk_rollback_reports();
     while rollback_reports.changed().await.is_ok() {
         let latest_reports = rollback_reports.borrow_and_update().clone();
-        for DiskRollbackReport { node, boot, why: reason } in latest_reports.into_values() {
+        for DiskRollbackReport { node, boot, reason: reason } in latest_reports.into_values() {
             if events.send(NodeEvent::DiskReverted { node, boot, reason }).is_err() {
                 return;
             }

@@ -32,7 +32,7 @@ pub(crate) async fn confirm_leadership_periodically(
         timer.tick().await;
         let leadership = log.leadership();
         let state = log.state();
-        if !leadership.is_self || !state.nodes.keys().any(|node| state.watchdog_of(node).is_some()) {
+        if !leadership.is_self || !state.nodes.keys().any(|node| state.watchdog_device_of(node).is_some()) {
             continue;
         }
         let newest_heartbeats = heartbeats.contacts().newest_heartbeats();

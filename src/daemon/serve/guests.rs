@@ -118,7 +118,8 @@ pub(crate) async fn fence_peer(daemon: &Daemon, disk: DiskId) -> ShimView {
 /// Takes down the DRBD replicas on this node after it has left the cluster.
 pub(crate) async fn take_down_disk_replicas(daemon: &Daemon) {
     let state = daemon.log().state();
-    let local_disks = state.disks.values().filter(|record| record.place.peer_of(&daemon.node_config().name).is_some());
+    let local_disks =
+        state.disks.values().filter(|record| record.location.peer_of(&daemon.node_config().name).is_some());
     let guests: BTreeSet<&ResourceId> = local_disks.map(|record| &record.guest).collect();
     futures_util::future::join_all(guests.into_iter().map(|guest| take_down_disks_of_guest(daemon, guest))).await;
 }

@@ -192,7 +192,7 @@ mod tests {
             interval: Duration::ZERO,
             depth: None,
             peer: None,
-            notice: None,
+            notify_data: None,
             legacy_reload: false,
             files: None,
         };

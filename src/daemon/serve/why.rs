@@ -199,6 +199,6 @@ fn line_commit(location: &str, commit: CommitInfo) -> LineCommit {
         revision: commit.revision.to_string(),
         author: commit.author,
         subject: commit.subject,
-        time: commit.time,
+        time: commit.unix_seconds,
     }
 }

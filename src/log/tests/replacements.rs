@@ -130,7 +130,7 @@ async fn a_replacement_of_the_first_node_does_not_stand_for_election_in_an_old_m
 
 hafen_model::found_by!(
     planted_stands_before_join,
-    StandsBeforeJoin,
+    RaftCandidateBeforeJoin,
     a_replacement_of_the_first_node_does_not_stand_for_election_in_an_old_membership
 );
 

@@ -183,7 +183,7 @@ impl SecretResolver<'_> {
                 let armor = armor::normalize(text);
                 let digest = Digest::of(armor.as_bytes());
                 Some(SecretRef::Age(AgeSecret {
-                    at: span.origin(self.files, doc.file),
+                    origin: span.origin(self.files, doc.file),
                     ciphertext_digest: digest,
                     recipients,
                     armor,
@@ -228,7 +228,7 @@ impl SecretResolver<'_> {
             return Err(SopsReferenceError { code: Code::SopsNotEncrypted, field: "key", message, help });
         };
         Ok(SopsSecret {
-            at: doc.span(&["secrets", name, "sops", "key"]).origin(self.files, doc.file),
+            origin: doc.span(&["secrets", name, "sops", "key"]).origin(self.files, doc.file),
             ciphertext_digest: Digest::of(ciphertext.as_bytes()),
             file: path.clone(),
             key: raw.key.clone(),

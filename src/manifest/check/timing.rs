@@ -30,7 +30,7 @@ fn check_monitor_interval(
 ) {
     let interval = settings.operation(OpName::Monitor).and_then(|operation| operation.interval);
     let interval = interval.map_or(OperationSettings::DEFAULT_INTERVAL, |time| time.0);
-    if interval.is_zero() && settings.depths().deep.is_some() {
+    if interval.is_zero() && settings.depths().deep_monitor.is_some() {
         return;
     }
     if interval.is_zero() {

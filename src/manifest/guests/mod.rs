@@ -127,7 +127,7 @@ impl<'a> GuestDocument<'a> {
             tpm: if self.raw.tpm == Some(true) { self.first_disk_folder() } else { None },
             has_custom_domain: self.raw.domain.is_some(),
             shutdown_timeout: self.shutdown_timeout(),
-            domain: Digest::of(self.domain_template(files).unwrap_or_default().as_bytes()),
+            domain_digest: Digest::of(self.domain_template(files).unwrap_or_default().as_bytes()),
         }
     }
 

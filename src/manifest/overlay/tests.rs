@@ -151,7 +151,7 @@ fn a_listing_has_the_final_values_with_their_source_locations() {
     let listing = listing(&example_files("prod"));
     let describe_field = |kind, name: &str, path: &str| {
         let field = &listing.get(kind, name).unwrap().fields[path];
-        format!("{} {}", field.value, field.at)
+        format!("{} {}", field.value, field.origin)
     };
     assert_eq!(describe_field(Kind::Resource, "web-server", "operations.start.timeout"), "2m prod/overlay.yaml:16:41");
     assert_eq!(describe_field(Kind::Node, "n2", "addresses"), "[192.0.2.12] base/cluster.yaml:26:20");

@@ -191,7 +191,7 @@ impl<'a> InheritedSettingsChain<'a> {
         MonitorDepths {
             monitor: self.operation(OpName::Monitor).and_then(|operation| operation.depth),
             monitor_promoted: self.operation(OpName::MonitorPromoted).and_then(|operation| operation.depth),
-            deep: deep_monitor.filter(|deep_monitor| !deep_monitor.interval.is_zero()),
+            deep_monitor: deep_monitor.filter(|deep_monitor| !deep_monitor.interval.is_zero()),
         }
     }
 }
@@ -278,7 +278,7 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         change_windows: raw.change_windows.iter().flatten().map(resolve_change_window).collect(),
         confirmation: raw.confirmation.as_ref().map(|raw| CommitConfirmation {
             deadline: duration_or_default(raw.deadline, CommitConfirmation::DEFAULT_DEADLINE),
-            stable: duration_or_default(raw.stable, CommitConfirmation::DEFAULT_HEALTHY_DURATION),
+            healthy_duration: duration_or_default(raw.stable, CommitConfirmation::DEFAULT_HEALTHY_DURATION),
             by: raw.by.unwrap_or_default(),
         }),
         // `resolve` fills in the signatures, because each rule needs its source location.
@@ -369,7 +369,7 @@ pub fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
         timeout: duration_or_default(raw.timeout, defaults.timeout),
         delay: duration_or_default(raw.delay, defaults.delay),
         retries: raw.retries.unwrap_or(defaults.retries),
-        check: duration_or_default(raw.check, defaults.check),
+        check_interval: duration_or_default(raw.check, defaults.check_interval),
         // `check::secret_refs` fills in the secrets.
         ..defaults
     }

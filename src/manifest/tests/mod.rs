@@ -372,7 +372,7 @@ spec: { agent: 'ocf:heartbeat:Dummy', operations: { monitorDeep: { interval: 0s 
 ";
     let spec = load_text(text).spec.unwrap();
     let deep_monitor = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-    let expected_depths = MonitorDepths { monitor: Some(10), monitor_promoted: None, deep: Some(deep_monitor) };
+    let expected_depths = MonitorDepths { monitor: Some(10), monitor_promoted: None, deep_monitor: Some(deep_monitor) };
     assert_eq!(spec.depths, BTreeMap::from([("data".into(), expected_depths)]));
 }
 

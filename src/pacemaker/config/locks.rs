@@ -33,7 +33,7 @@ pub(crate) fn record_skipped_probes(
                 incarnation,
                 identity,
                 reading: MonitorResult::Stopped,
-                at: PLACEHOLDER_LOG_INDEX,
+                recorded_at: PLACEHOLDER_LOG_INDEX,
                 text,
             });
         }

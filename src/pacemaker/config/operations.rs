@@ -206,7 +206,7 @@ pub(crate) fn monitor_check_levels(operations: &[CibOperation]) -> MonitorDepths
     MonitorDepths {
         monitor: imported_ops.by_name.get(&OpName::Monitor).and_then(|op| op.depth),
         monitor_promoted: imported_ops.by_name.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
-        deep: imported_ops.deep_monitor.map(|op| DeepMonitor {
+        deep_monitor: imported_ops.deep_monitor.map(|op| DeepMonitor {
             interval: Duration::from_millis(op.interval_ms),
             timeout: Duration::from_millis(op.timeout_ms),
             depth: op.check_level_or_zero(),

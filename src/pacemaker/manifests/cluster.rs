@@ -90,7 +90,7 @@ pub(super) fn fencing_device_to_json(device: &FencingDevice) -> Value {
         ("timeout", duration_or_null_if_default(device.timeout, default.timeout)),
         ("delay", duration_or_null_if_default(device.delay, default.delay)),
         ("retries", null_if_default(device.retries, default.retries)),
-        ("check", duration_or_null_if_default(device.check, default.check)),
+        ("check", duration_or_null_if_default(device.check_interval, default.check_interval)),
     ])
 }
 

@@ -193,7 +193,7 @@ fn operations_to_json(
             operations.insert(name.to_string(), fields);
         }
     }
-    if let Some(deep) = depths.deep {
+    if let Some(deep) = depths.deep_monitor {
         let fields = object_without_empty_fields([
             ("interval", json!(duration::format(deep.interval))),
             ("timeout", duration_or_null_if_default(deep.timeout, OperationSettings::DEFAULT_TIMEOUT)),

@@ -140,7 +140,7 @@ impl<'a> StatusReader<'_, 'a> {
             incarnation: incarnation.clone(),
             identity: configured_primitive.identity,
             reading,
-            at: PLACEHOLDER_LOG_INDEX,
+            recorded_at: PLACEHOLDER_LOG_INDEX,
             text: String::new(),
         };
         (probe_key, probe)

@@ -261,7 +261,10 @@ fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
         + &monitor_with_depth_xml("b", r#"interval="10m""#, "10");
     let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
     let deep_monitor = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-    assert_eq!(imported.spec.depths["x"], MonitorDepths { deep: Some(deep_monitor), ..MonitorDepths::default() });
+    assert_eq!(
+        imported.spec.depths["x"],
+        MonitorDepths { deep_monitor: Some(deep_monitor), ..MonitorDepths::default() }
+    );
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
     assert_eq!(monitor.interval, Duration::from_secs(10));
     expect![[r#"

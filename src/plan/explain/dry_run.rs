@@ -152,7 +152,7 @@ impl<'a> DryRun<'a> {
             incarnation: node.incarnation.clone(),
             identity: definition.identity_digest(),
             reading: MonitorResult::Stopped,
-            at: self.state.index,
+            recorded_at: self.state.index,
             text: text.to_owned(),
         };
         self.state.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);

@@ -42,7 +42,7 @@ pub fn record_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
 
 fn record_file_report(spec: &Spec, state: &mut State, key: &ClaimKey, status: FileStatus) {
     let (file_set_stamp, status) = match spec.files.of_resource(&key.instance.resource) {
-        Some(file_set) => (file_set.stamp, status),
+        Some(file_set) => (file_set.inputs_digest, status),
         None => (Default::default(), FileStatus::Removed),
     };
     let report = FileReport {

@@ -430,7 +430,7 @@ impl Graph {
         InstanceVerdict::Wait(match &predecessor.kind {
             StepKind::Fence { node } => Reason::Fencing { node: node.clone() },
             StepKind::Probe => Reason::NotProbed { node: predecessor.key.node.clone() },
-            StepKind::Notify { .. } => Reason::Told { instance: predecessor.key.instance.clone() },
+            StepKind::Notify { .. } => Reason::AwaitsNotification { instance: predecessor.key.instance.clone() },
             StepKind::Promote => {
                 Reason::After { instance: predecessor.key.instance.clone(), role: Some(Role::Promoted) }
             }

@@ -78,7 +78,7 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
             for key in notification.awaited_answers.keys() {
-                let reason = Reason::Told { instance: key.instance.clone() };
+                let reason = Reason::AwaitsNotification { instance: key.instance.clone() };
                 let notify_step =
                     self.ensure_vertex(StepKind::Notify { notice: *notification_id }, key.clone(), reason, false);
                 for step in waiting_steps.into_iter().flatten() {

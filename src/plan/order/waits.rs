@@ -103,7 +103,7 @@ impl StepGraphBuilder<'_, '_> {
                         && !self.instance_plans.instances[start.instance].claims.is_empty();
                     if start.kind != StepKind::Promote
                         && !skips_probes
-                        && (start.node == node || !planted(Planted::ProbedByOne))
+                        && (start.node == node || !planted(Planted::ProbedOnlyOnStartingNode))
                     {
                         self.wait_for_probe(resource, node, start.vertex);
                     }

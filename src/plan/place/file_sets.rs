@@ -195,7 +195,7 @@ pub fn are_files_pending(spec: &Spec, state: &State, resource: &ResourceId, node
     else {
         return false;
     };
-    state
-        .file_report_record(&resource.into(), node)
-        .is_none_or(|record| record.report.stamp != file_set.stamp || record.report.status == FileStatus::Deferred)
+    state.file_report_record(&resource.into(), node).is_none_or(|record| {
+        record.report.stamp != file_set.inputs_digest || record.report.status == FileStatus::Deferred
+    })
 }

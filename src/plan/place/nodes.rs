@@ -384,7 +384,7 @@ fn requested_fencings(state: &State) -> BTreeMap<&NodeId, String> {
             fence_requests.entry(node).or_insert_with(|| override_reason(override_entry).to_string());
         }
     }
-    for (node, fence_order) in &state.condemned {
+    for (node, fence_order) in &state.disk_rollbacks {
         if state.nodes.get(node).is_some_and(|node_state| node_state.incarnation.boot == fence_order.boot) {
             fence_requests.entry(node).or_insert_with(|| fence_order.reason.clone());
         }

@@ -19,7 +19,7 @@ pub fn mark_unsupported_resources(spec: &Spec, state: &mut State) {
                 incarnation: node_state.incarnation.clone(),
                 identity: resource_info.spec.identity_digest(),
                 reading: MonitorResult::NotInstalled,
-                at: state.index,
+                recorded_at: state.index,
                 text: text.clone(),
             };
             probes.push((ProbeKey { resource: resource_info.id.clone(), node: name.clone() }, probe));

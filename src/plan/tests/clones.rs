@@ -243,7 +243,7 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
         stage: CloneNotificationStage::Before,
         members: [(claim_key("db:0@n1"), NotifiedOperationProgress::Pending(Some(Epoch(1))))].into(),
         awaited_answers: [(claim_key("db:1@n2"), Epoch(1))].into(),
-        copies: NotifyReplicaLists::default(),
+        replica_lists: NotifyReplicaLists::default(),
     };
     cluster.state.notices.insert(Epoch(9), notification.clone());
     assert_eq!(cluster.steps_text(), "Promote db:0@n1, !Notify db:1@n2");
@@ -284,7 +284,7 @@ fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
             stage: CloneNotificationStage::Doing,
             members: [(key.clone(), NotifiedOperationProgress::Pending(epoch))].into(),
             awaited_answers: Default::default(),
-            copies: NotifyReplicaLists::default(),
+            replica_lists: NotifyReplicaLists::default(),
         };
         cluster.state.notices.insert(Epoch(9), notification);
         assert!(cluster.graph().has(ActionKind::Start, &start) && cluster.graph().has(ActionKind::Promote, &promotion));

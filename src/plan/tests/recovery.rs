@@ -379,7 +379,7 @@ fn a_reencrypted_secret_restarts_the_resource_but_a_moved_one_does_not() {
     let age_secret = |line: u32, text: &[u8]| {
         let origin = Origin { file: "a.yaml".into(), line, column: 1 };
         SecretRef::Age(AgeSecret {
-            at: origin,
+            origin: origin,
             ciphertext_digest: Digest::of(text),
             recipients: Vec::new(),
             armor: line.to_string(),
@@ -452,7 +452,7 @@ fn reloadable_parameters_cause_no_restart() {
     cluster.add_resources(&["a", "b"]).add_order("a", "b");
     cluster.add_running(&["a@n1", "b@n1"]).resource_mut("a").params.insert("size".into(), "1".into());
     let agent = cluster.resource_mut("a").agent.clone();
-    let reload_support = Some(ReloadSupport { legacy: false, params: ["size".to_owned()].into() });
+    let reload_support = Some(ReloadSupport { uses_legacy_action: false, params: ["size".to_owned()].into() });
     cluster.spec.agents.insert(agent, AgentTraits { unique: Default::default(), reload: reload_support });
     cluster.set_probe("a", "n2", MonitorResult::Stopped);
     assert_eq!(

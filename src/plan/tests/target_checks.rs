@@ -69,7 +69,7 @@ fn moves_and_explicit_stops_pass() {
 #[test]
 fn a_rollback_does_not_stop_a_service_that_was_taken_over() {
     let mut cluster = running_cluster();
-    cluster.state.rollout.taken_over.insert("a".into());
+    cluster.state.rollout.found_running.insert("a".into());
     cluster.spec.resources.remove("a");
     assert_eq!(
         check_as_target(&cluster, WaivedChecks::default()),

@@ -48,7 +48,7 @@ impl SilentNodes {
     /// Records the power state that a fencing device has reported for a silent node.
     pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, reading: &PowerReading) {
         let Some(silence) = self.silence_periods.get_mut(node) else { return };
-        let is_reported_powered_off = *reading == PowerReading::Off || planted(Planted::EarlyLookAlwaysOff);
+        let is_reported_powered_off = *reading == PowerReading::Off || planted(Planted::PowerCheckAlwaysReadsOff);
         if is_reported_powered_off && silence.checked_devices.contains(device) {
             silence.devices_reading_off.insert(device.clone());
         }

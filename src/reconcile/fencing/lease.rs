@@ -371,7 +371,7 @@ impl Lease {
             // watchdog that is not armed.
             WatchdogState::Armed { .. } if wanted_device.is_none() || self.needs_rearming(cx) => None,
             WatchdogState::Armed { device_info, .. } => {
-                self.next_lease_timing(cx).map(|timing| WatchdogReport { facts: device_info.clone(), timing })
+                self.next_lease_timing(cx).map(|timing| WatchdogReport { device: device_info.clone(), timing })
             }
             // This daemon has not armed the watchdog yet. But a previous daemon process may have, and then it can still
             // fire. So leave the committed report as it is.
@@ -456,7 +456,7 @@ fn fences_on_quorum_loss(cx: &Context, claim: &Claim) -> bool {
 /// The committed report about this node's watchdog. While there is one, the leader may treat the expiry of this node's
 /// lease as evidence that it is off.
 fn committed_watchdog_report(cx: &Context) -> Option<&WatchdogReport> {
-    if planted(Planted::MaintenanceElapses) && cx.state.is_node_in_maintenance(cx.node()) {
+    if planted(Planted::MaintenanceTimeCountsAsEvidence) && cx.state.is_node_in_maintenance(cx.node()) {
         return None;
     }
     cx.own_node_state()?.watchdog.as_ref()
@@ -464,7 +464,7 @@ fn committed_watchdog_report(cx: &Context) -> Option<&WatchdogReport> {
 
 /// The watchdog that this node should have armed.
 fn wanted_watchdog(cx: &Context) -> Option<DeviceId> {
-    let device = cx.state.watchdog_of(cx.node())?;
+    let device = cx.state.watchdog_device_of(cx.node())?;
     if cx.state.is_watchdog_disarmed(cx.node()) || cx.state.is_node_in_maintenance(cx.node()) {
         return None;
     }

@@ -63,8 +63,9 @@ impl FileJobInputs {
         let claim = cx.state.claim_using_files(id, cx.node()).map(|(_, claim)| claim);
         let file_set = spec.files.sets.get(id);
         // The digest of the wanted version. It is `None` if the target commit does not want the file set on this node.
-        let wanted_digest =
-            file_set.filter(|file_set| file_set.eligible_nodes.contains_key(cx.node())).map(|file_set| file_set.stamp);
+        let wanted_digest = file_set
+            .filter(|file_set| file_set.eligible_nodes.contains_key(cx.node()))
+            .map(|file_set| file_set.inputs_digest);
         if wanted_digest.is_none() && claim.is_some() {
             // The target commit removes the files, but the service still has a claim here and needs them to stop. So do
             // not remove them yet.

@@ -188,7 +188,10 @@ impl FileSetScheduler {
         if unchecked_count < MIN_FILE_SETS_TO_BATCH || cx.now >= self.last_reported_at + REPORT_BATCH_WINDOW {
             self.last_reported_at = cx.now;
             for report in pending_work.reports {
-                out.propose_unless_pending(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
+                out.propose_unless_pending(
+                    ProposalTag::FileReport(report.set.clone()),
+                    Command::ReportFileStatus(report),
+                );
             }
         }
         if self.running_job.is_none()

@@ -110,7 +110,7 @@ impl CommitStatusSender {
             return None;
         }
         let has_unsent_status =
-            cx.state.outbox.statuses.values().any(|entry| entry.delivery == StatusDeliveryState::NotYet);
+            cx.state.outbox.statuses.values().any(|entry| entry.delivery == StatusDeliveryState::Unsent);
         if has_unsent_status { Some(self.next_send_at) } else { None }
     }
 
@@ -181,7 +181,7 @@ impl SendResult {
         // The result is obsolete if the status was removed or replaced. Sending the newer status will show whether the
         // forge can be reached.
         let Some(entry) = outbox.statuses.get(&self.revision) else { return true };
-        entry.number != self.status_number || entry.delivery != StatusDeliveryState::NotYet
+        entry.number != self.status_number || entry.delivery != StatusDeliveryState::Unsent
     }
 }
 
@@ -189,7 +189,7 @@ impl SendResult {
 fn target_status_command(cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
     let revision = &cx.state.target.as_ref()?.revision;
     let (state, text) = changed_status(cx, revision, health)?;
-    Some(Command::NoteStatus { leader: cx.incarnation().clone(), revision: revision.clone(), state, text })
+    Some(Command::QueueCommitStatus { leader: cx.incarnation().clone(), revision: revision.clone(), state, text })
 }
 
 /// The new status of the target commit, with its description. Returns `None` if the status has not changed.
@@ -208,7 +208,7 @@ fn changed_status(cx: &Context, revision: &Revision, health: &ClusterHealth<'_>)
         // While the commit is on trial, only the end of the trial changes its status.
         Trial::On { .. } | Trial::Failed { .. } => None,
         Trial::Off => match health.first_problem(cx) {
-            None if cx.state.rollout.untried.is_none() => {
+            None if cx.state.rollout.excused_until_effective.is_none() => {
                 Some((CommitState::Success, "the cluster is healthy with it".into()))
             }
             Some(problem) if is_pending && cx.state.now_ms >= entry.since_ms + COMMIT_HEALTH_DEADLINE_MS => Some((

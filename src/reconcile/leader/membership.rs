@@ -29,14 +29,14 @@ impl BootsWithRestoredDisk {
     /// boot, and fences it.
     pub fn commands_to_fence_boots(&self, cx: &Context) -> Vec<Command> {
         let mut commands = Vec::new();
-        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::OldReadingsCount) {
+        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::ReportsBeforeDiskRestoreCount) {
             return commands;
         }
         for (name, BootWithRestoredDisk { boot, reason }) in &self.boots {
             let Some(node) = cx.state.nodes.get(name) else { continue };
-            let is_condemned = cx.state.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot);
+            let is_condemned = cx.state.disk_rollbacks.get(name).is_some_and(|condemned| condemned.boot == *boot);
             if node.incarnation.boot == *boot && !node.fenced_boots.contains(boot) && !is_condemned {
-                commands.push(Command::Condemn {
+                commands.push(Command::MarkDiskRolledBack {
                     leader: cx.incarnation().clone(),
                     node: name.clone(),
                     boot: boot.clone(),
@@ -58,7 +58,7 @@ pub(super) fn commands_to_remove_nodes(state: &State) -> Vec<Command> {
             && state.claims_on(name).next().is_none()
             && state.open_fence_attempt(name).is_none()
         {
-            commands.push(Command::Drop { node: name.clone() });
+            commands.push(Command::RemoveNode { node: name.clone() });
         }
     }
     commands

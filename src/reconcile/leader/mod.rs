@@ -169,7 +169,7 @@ impl LeaderDuties {
             return commands;
         }
         if cx.state.feature_level >= STALE_COMMAND_CHECK_FEATURE_LEVEL {
-            commands.push(Command::AssignSeen { leader, seen_index: cx.state.index, changes: assignment_changes });
+            commands.push(Command::AssignIfCurrent { leader, seen_index: cx.state.index, changes: assignment_changes });
         } else {
             commands.push(Command::Assign { leader, changes: assignment_changes });
         }

@@ -145,10 +145,10 @@ impl FailureDetector {
         if cx.state.fence_request_reason(name).is_some() && cx.state.can_fencing_succeed(name) {
             return None;
         }
-        if cx.state.open_fence_attempt(name).is_some() && !planted(Planted::ClearedInFence) {
+        if cx.state.open_fence_attempt(name).is_some() && !planted(Planted::SuspicionClearedDuringFencing) {
             return None;
         }
-        Some(Command::Clear {
+        Some(Command::ClearSuspicion {
             leader: cx.incarnation().clone(),
             node: name.clone(),
             boot: observed_node.boot().clone(),
@@ -164,7 +164,7 @@ impl FailureDetector {
         if !is_alive || observations.peer_leases.is_watchdog_reset_still_expected(cx, name, node) {
             return None;
         }
-        Some(Command::Contradiction { leader: cx.incarnation().clone(), node: name.clone(), boot: boot.clone() })
+        Some(Command::FencedBootAlive { leader: cx.incarnation().clone(), node: name.clone(), boot: boot.clone() })
     }
 
     /// Records which nodes are heard but say that they hear too few voters.
@@ -278,6 +278,6 @@ impl ObservedNode<'_> {
                 not_hearing_voter_count += 1;
             }
         }
-        cx.is_majority(not_hearing_voter_count) || planted(Planted::SuspectedByOne)
+        cx.is_majority(not_hearing_voter_count) || planted(Planted::SuspectedByLeaderAlone)
     }
 }

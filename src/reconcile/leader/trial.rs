@@ -69,15 +69,16 @@ impl TrialTracker {
         let revision = target.revision.clone();
         // Record that the target has taken effect once the cluster is healthy with it. Do so also if the trial has
         // passed without that, because an operator may confirm a target although some resource is unhealthy.
-        if state.rollout.untried.is_some() && (is_healthy || matches!(trial, Trial::Passed { .. })) {
-            if self.is_target_delayed_by_override(state) && !planted(Planted::UntriedIsGood) {
+        if state.rollout.excused_until_effective.is_some() && (is_healthy || matches!(trial, Trial::Passed { .. })) {
+            if self.is_target_delayed_by_override(state) && !planted(Planted::UntriedCommitCountsAsGood) {
                 return None;
             }
-            return Some(Command::TargetRan { leader, revision });
+            return Some(Command::TargetTookEffect { leader, revision });
         }
 
         let confirmation = state.spec()?.cluster.confirmation?;
-        let is_stable = self.healthy_period.is_some_and(|period| cx.now >= period.started_at + confirmation.stable);
+        let is_stable =
+            self.healthy_period.is_some_and(|period| cx.now >= period.started_at + confirmation.healthy_duration);
         let is_confirmed_by_health = match trial {
             Trial::On { by: confirmed_by, .. } => *confirmed_by == ConfirmedBy::Health,
             Trial::Failed { .. } => confirmation.by == ConfirmedBy::Health,
@@ -96,7 +97,7 @@ impl TrialTracker {
             Some(spec) if !is_rollback && !planted(Planted::RollbackUnchecked) => {
                 self.roll_back(cx, spec, revision, reason)
             }
-            Some(_) | None => Some(Command::Overdue { leader, revision, reason }),
+            Some(_) | None => Some(Command::TrialOverdue { leader, revision, reason }),
         }
     }
 
@@ -123,7 +124,7 @@ impl TrialTracker {
         let proposal =
             TargetProposal { spec, waived: WaivedChecks::default(), proposer: Some(cx.node()), now_ms: state.now_ms };
         match plan::check_target(proposal, state) {
-            Ok(()) => Some(Command::Overdue { leader, revision, reason }),
+            Ok(()) => Some(Command::TrialOverdue { leader, revision, reason }),
             Err(refusal) if state.feature_level >= STRICT_CHECKS_FEATURE_LEVEL => {
                 Some(Command::RollbackRefused { leader, revision, reason, refusal: refusal.to_string() })
             }

@@ -46,7 +46,7 @@ impl LogProgressTracker {
     /// `None` if too few clocks are known.
     pub fn majority_wall_ms(&self, cx: &Context) -> Option<u64> {
         // Below this feature level, heartbeats do not carry the wall clock, so only this node's clock is known.
-        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::OneClockCounts) {
+        if cx.state.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::TimeFollowsLeaderClock) {
             return Some(cx.wall_ms);
         }
         let clocks = self.wall_clocks(cx);

@@ -280,7 +280,7 @@ impl LogProgressTracker {
     pub fn has_applied(&self, cx: &Context, peer_progress: &NodeId, index: LogIndex) -> bool {
         let Some(peer_progress) = self.snapshot.peers.get(peer_progress) else { return true };
         peer_progress.age > cx.suspect_after()
-            || peer_progress.progress.is_some_and(|progress| progress.applied >= index.0)
+            || peer_progress.progress.is_some_and(|progress| progress.applied_index >= index.0)
     }
 
     /// Whether this node has a leader and has applied all entries that a majority of the voters has. After a stall of
@@ -305,7 +305,10 @@ impl LogProgressTracker {
         let (cause, since) = lags.find(|(cause, since)| self.has_lagged_too_long(cx, name, *cause, *since))?;
         let other_voters = cx.leadership.voters.iter().filter(|voter| *voter != name);
         let other_follower_count = other_voters.filter(|voter| self.follows_leader(cx, voter)).count();
-        if !cx.is_majority(other_follower_count) || !self.hears_leader(cx, name) || planted(Planted::HeardIsOnline) {
+        if !cx.is_majority(other_follower_count)
+            || !self.hears_leader(cx, name)
+            || planted(Planted::LaggingNodeCountsAsOnline)
+        {
             return None;
         }
         Some(LogLag::new(cx, name, cause, since))
@@ -406,7 +409,7 @@ impl LogProgressTracker {
     }
 
     fn applied_index(&self, cx: &Context, name: &NodeId) -> Option<u64> {
-        Some(self.progress_of(cx, name)?.applied)
+        Some(self.progress_of(cx, name)?.applied_index)
     }
 
     /// Each cause for which a node lags, with the time when that lag began. Empty while no majority follows a leader.
@@ -465,7 +468,7 @@ impl LogProgressTracker {
     fn hears_a_leading_peer(&self, cx: &Context) -> bool {
         let mut peers = self.snapshot.peers.iter();
         peers.any(|(name, peer_progress)| {
-            peer_progress.progress.is_some_and(|progress| progress.leads) && self.is_heard_or_self(cx, name)
+            peer_progress.progress.is_some_and(|progress| progress.is_leader) && self.is_heard_or_self(cx, name)
         })
     }
 }

@@ -114,10 +114,10 @@ impl ThreeNodeCluster {
     /// What the newest heartbeat of a node says about its progress in the log.
     fn peer_progress(&self, node: usize) -> PeerProgress {
         let progress = self.nodes[node].own_log_progress().map(|own_progress| ReportedLogProgress {
-            applied: own_progress.applied_index,
+            applied_index: own_progress.applied_index,
             leaderless_ms: self.elapsed_ms(own_progress.leaderless_since),
             proposals_stalled_ms: self.elapsed_ms(own_progress.proposals_stalled_since),
-            leads: own_progress.is_leader,
+            is_leader: own_progress.is_leader,
             wall_ms: self.wall_ms(node),
         });
         PeerProgress { boot: incarnation(node).boot, age: Duration::ZERO, progress }

@@ -55,7 +55,7 @@ impl InstanceOperations {
     ) -> Option<OpResultToForward> {
         let finished_op = self.take_finished_op(cx, id, outcome)?;
         let FinishedOp { key, op, claim, outcome } = &finished_op;
-        if outcome.status != ExecStatus::NotRun || planted(Planted::NotRunFails) {
+        if outcome.status != ExecStatus::NotRun || planted(Planted::NotRunCountsAsFailure) {
             self.exec_retries.record_executed(key, op.kind, op.epoch);
         } else if self.schedule_exec_retry(cx, file_sets, &finished_op, out) {
             return None;
@@ -98,7 +98,7 @@ impl InstanceOperations {
         let (key, _) = self.current_ops.iter().find(|(_, op)| op.running_agent_op_id() == Some(id))?;
         let key = key.clone();
         let op = self.current_ops.remove(&key)?;
-        if planted(Planted::LeftoversReleased) && outcome.status == ExecStatus::Lingering {
+        if planted(Planted::ReleasedWithLingeringProcesses) && outcome.status == ExecStatus::Lingering {
             outcome.status = ExecStatus::Exited(if op.is_verifying_stop() { 7 } else { 0 });
         }
         let claim = cx.own_claim_with_epoch(&key, op.epoch)?;
@@ -163,7 +163,7 @@ impl InstanceOperations {
         if is_uncommitted && !stop_succeeded {
             return Some(OpResultToForward::StopWithoutQuorum(finished_op.to_op_without_quorum(is_proven_stopped)));
         }
-        if is_proven_stopped || (stop_succeeded && planted(Planted::ReleasedUnseen)) {
+        if is_proven_stopped || (stop_succeeded && planted(Planted::ReleasedWithoutProbe)) {
             self.queue_report(finished_op, release_command(cx, key, claim));
         } else if stop_succeeded {
             let definition = cx.state.definitions.get(&claim.definition)?;

@@ -117,7 +117,7 @@ impl Monitors {
         }
         // An interval of zero switches the regular monitor off.
         let interval = monitor_for_role(definition, claim.role).map_or(Duration::ZERO, |monitor| monitor.interval);
-        let deep_monitor = monitor_depths(&cx.state, key).deep;
+        let deep_monitor = monitor_depths(&cx.state, key).deep_monitor;
         if interval.is_zero() && deep_monitor.is_none() {
             self.schedules.remove(key);
             return;
@@ -162,7 +162,7 @@ impl Monitors {
         schedule.due_at = cx.now + monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.interval);
         if schedule.is_deep_monitor {
             schedule.deep_monitor_due_at =
-                monitor_depths(&cx.state, key).deep.map(|deep_monitor| cx.now + deep_monitor.interval);
+                monitor_depths(&cx.state, key).deep_monitor.map(|deep_monitor| cx.now + deep_monitor.interval);
         }
     }
 

@@ -27,7 +27,7 @@ pub(super) fn propose_clone_notifications(cx: &Context, out: &mut Output) {
             keys: unannounced.keys,
             planned: unannounced.planned,
         };
-        out.propose_unless_pending(tag, Command::Announce(announcement));
+        out.propose_unless_pending(tag, Command::RequestNotification(announcement));
     }
 }
 
@@ -41,8 +41,11 @@ pub(super) fn withdraw_obsolete_notifications(cx: &Context, out: &mut Output) {
             let is_cancelled_start =
                 notice.operation == ActionKind::Start && cx.is_leaving() && cx.own_claim(key).is_none();
             if is_cancelled_start || !cx.graph.has(notice.operation, key) {
-                let command =
-                    Command::Withdraw { notice: *notice_id, key: key.clone(), incarnation: cx.incarnation().clone() };
+                let command = Command::WithdrawNotification {
+                    notice: *notice_id,
+                    key: key.clone(),
+                    incarnation: cx.incarnation().clone(),
+                };
                 out.propose_unless_pending(ProposalTag::Withdraw(*notice_id, key.clone()), command);
             }
         }

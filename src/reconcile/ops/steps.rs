@@ -168,7 +168,7 @@ impl InstanceOperations {
 
 fn ready_steps(cx: &Context) -> Vec<&Step> {
     let mut steps: Vec<&Step> = cx.graph.ready(cx.node()).collect();
-    if planted(Planted::OrderIgnored) || planted(Planted::StartsUntold) {
+    if planted(Planted::OrderIgnored) || planted(Planted::StartsBeforeNotifications) {
         steps.extend(cx.graph.steps().filter(|step| step.key.node == *cx.node() && step.kind == StepKind::Start));
     }
     steps

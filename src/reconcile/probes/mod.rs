@@ -117,7 +117,7 @@ impl ProbeTracker {
             return false;
         };
         // The probe could not be run, so it gives no answer and does not count as a try.
-        if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunFails) {
+        if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunCountsAsFailure) {
             probe.stage = ProbeStage::Waiting { until: now + RETRY_DELAY };
             return true;
         }

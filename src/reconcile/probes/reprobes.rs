@@ -192,7 +192,7 @@ fn reprobe_causes_blocking_services(cx: &Context) -> Vec<ReprobeCause> {
     for (key, probe) in &cx.state.probes {
         if &key.node == cx.node() && probe.reading == MonitorResult::NotInstalled && !cx.is_claimed_here(&key.resource)
         {
-            reprobe_causes.push(ReprobeCause::NotInstalled(key.resource.clone(), probe.at));
+            reprobe_causes.push(ReprobeCause::NotInstalled(key.resource.clone(), probe.recorded_at));
         }
     }
     for (key, claim) in cx.local_claims() {
@@ -266,5 +266,5 @@ fn stopped_probe_log_index(cx: &Context, resource: &ResourceId) -> Option<LogInd
     {
         return None;
     }
-    Some(probe.at)
+    Some(probe.recorded_at)
 }

@@ -27,7 +27,7 @@ impl NodeFixture {
         let mut state = State { feature_level: FEATURE_LEVEL, ..State::default() };
         for name in ["n1", "n2"] {
             state.admitted.insert(name.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
-            let command = Command::Join { node: name.into(), incarnation: incarnation(name), facts: join_info() };
+            let command = Command::Join { node: name.into(), incarnation: incarnation(name), join_info: join_info() };
             apply(&mut state, command).unwrap();
         }
         let now = Duration::from_secs(1_000);

@@ -40,7 +40,8 @@ fn record_monitors(fixture: &mut NodeFixture, duration: Duration) -> Vec<(Option
 
 #[test]
 fn the_deep_monitor_runs_in_its_own_interval_and_the_other_waits_for_it() {
-    let mut fixture = fixture_with_running_db(MonitorDepths { deep: Some(DEEP_MONITOR), ..MonitorDepths::default() });
+    let mut fixture =
+        fixture_with_running_db(MonitorDepths { deep_monitor: Some(DEEP_MONITOR), ..MonitorDepths::default() });
     let monitor_runs = record_monitors(&mut fixture, Duration::from_secs(100));
     let count_runs = |expected| monitor_runs.iter().filter(|monitor| **monitor == expected).count();
     let deep_count = count_runs((Some(20), 60));
@@ -70,7 +71,7 @@ fn changed_depth_applies_without_a_restart() {
     cluster.add_resources(&["db"]);
     configure_monitors(
         &mut cluster,
-        MonitorDepths { monitor: Some(10), deep: Some(DEEP_MONITOR), ..MonitorDepths::default() },
+        MonitorDepths { monitor: Some(10), deep_monitor: Some(DEEP_MONITOR), ..MonitorDepths::default() },
     );
     fixture.push_spec(&cluster);
     fixture.sync_state();
@@ -89,7 +90,8 @@ fn deep_monitor_fails(request: &AgentRequest) -> ExecStatus {
 
 #[test]
 fn failure_of_the_deep_monitor_fails_the_service() {
-    let mut fixture = fixture_with_running_db(MonitorDepths { deep: Some(DEEP_MONITOR), ..MonitorDepths::default() });
+    let mut fixture =
+        fixture_with_running_db(MonitorDepths { deep_monitor: Some(DEEP_MONITOR), ..MonitorDepths::default() });
     fixture.advance(Duration::from_secs(12), deep_monitor_fails);
     assert!(fixture.state.history[&claim_key("db@n1")].fail_count > 0);
     // The deep monitor runs at once after each restart. So the failures add up, and the service leaves the node before

@@ -24,7 +24,7 @@ fn state_after_push(resources: &[String]) -> State {
         join_commands.push(Command::Join {
             node: node.into(),
             incarnation: first_incarnation_of_boot(boot),
-            facts: join_info(),
+            join_info: join_info(),
         });
     }
     for (index, commands) in [(1, join_commands), (2, commands)] {

@@ -31,7 +31,11 @@ fn three_node_state() -> State {
         state.admitted.insert(node.into(), admitted_node);
         apply(
             &mut state,
-            Command::Join { node: NodeId::new(node), incarnation: first_incarnation_of_boot(boot), facts: join_info() },
+            Command::Join {
+                node: NodeId::new(node),
+                incarnation: first_incarnation_of_boot(boot),
+                join_info: join_info(),
+            },
         );
     }
     apply(
@@ -84,7 +88,7 @@ fn suspicion_commands(node: &mut Node, contacts: ContactSnapshot) -> Vec<Command
         node.step(START, 0, NodeEvent::ProposalAnswered { id, result });
     }
     let effects = node.step(START + Duration::from_millis(300), 0, NodeEvent::Contacts(contacts));
-    let is_suspicion = |command: &Command| matches!(command, Command::Suspect { .. } | Command::Contradiction { .. });
+    let is_suspicion = |command: &Command| matches!(command, Command::Suspect { .. } | Command::FencedBootAlive { .. });
     proposed_commands(&effects).into_iter().filter(is_suspicion).collect()
 }
 
@@ -172,7 +176,7 @@ fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
     assert_eq!(suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 5, Some(4))), []);
     assert_eq!(suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 7, Some(5))), []);
     let commands = suspicion_commands(&mut leader, contacts_with_silent_n2(Duration::ZERO, 8, Some(6)));
-    assert!(matches!(commands.as_slice(), [Command::Contradiction { .. }]), "{commands:?}");
+    assert!(matches!(commands.as_slice(), [Command::FencedBootAlive { .. }]), "{commands:?}");
 }
 
 #[test]
@@ -435,7 +439,7 @@ fn two_live_machines_with_one_identity_are_reported() {
 #[test]
 fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
     let mut node = start_node("n2", "b2", three_node_state());
-    let refusal = Refusal::OldBootCounts { node: "n2".into(), boot: BootId::new("b") };
+    let refusal = Refusal::PreviousBootNotEnded { node: "n2".into(), boot: BootId::new("b") };
     let refusal_event = |id| NodeEvent::ProposalAnswered {
         id: ProposalId(id),
         result: Ok(Applied { index: LogIndex(0), answers: vec![Err(refusal.clone())] }),

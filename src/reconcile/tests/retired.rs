@@ -161,7 +161,8 @@ fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
         }
         events.push(NodeEvent::Tick);
     }
-    let condemn_commands = answered_commands.iter().filter(|(command, _)| matches!(command, Command::Condemn { .. }));
+    let condemn_commands =
+        answered_commands.iter().filter(|(command, _)| matches!(command, Command::MarkDiskRolledBack { .. }));
     assert_eq!(
         condemn_commands.map(|(_, answer)| answer.clone()).collect::<Vec<_>>(),
         [Ok(())],

@@ -32,8 +32,8 @@ impl Sim {
     /// effect.
     pub(super) fn check_commit_trial_decision(&mut self, state_before: &State, command: &Command) {
         match command {
-            Command::Overdue { .. } => self.check_automatic_rollback(state_before),
-            Command::TargetRan { .. } => self.check_target_in_effect(state_before),
+            Command::TrialOverdue { .. } => self.check_automatic_rollback(state_before),
+            Command::TargetTookEffect { .. } => self.check_target_in_effect(state_before),
             _ => {}
         }
     }
@@ -63,7 +63,7 @@ impl Sim {
     /// Checks that the leader does not declare the target in effect while an unmanaged service still runs with its old
     /// parameters.
     fn check_target_in_effect(&mut self, state_before: &State) {
-        let exempt_resources = state_before.rollout.untried.clone().unwrap_or_default();
+        let exempt_resources = state_before.rollout.excused_until_effective.clone().unwrap_or_default();
         for (key, claim) in
             state_before.claims.iter().filter(|(key, _)| !exempt_resources.contains(&key.instance.resource))
         {

@@ -22,7 +22,7 @@ impl Sim {
             Command::ClearFailures { .. }
             | Command::SetTarget { .. }
             | Command::Rollback { .. }
-            | Command::Overdue { .. } => self.checker.boots_fenced_for_failed_stop.clear(),
+            | Command::TrialOverdue { .. } => self.checker.boots_fenced_for_failed_stop.clear(),
             _ => {}
         }
     }
@@ -30,7 +30,7 @@ impl Sim {
     fn check_fence_after_failed_stop(&mut self, state_before: &State, node: &NodeId) {
         let scope = OverrideScope::Node(node.clone());
         if state_before.overrides_of(&scope).any(|(_, entry)| entry.kind.is_fence())
-            || state_before.condemned.contains_key(node)
+            || state_before.disk_rollbacks.contains_key(node)
         {
             return;
         }

@@ -19,14 +19,14 @@ const SUSPECT_LAGGING_NODE_WITHIN_MS: u64 = 30_000;
 fn issuing_leader_of(command: &Command) -> Option<&Incarnation> {
     match command {
         Command::Assign { leader, .. }
-        | Command::AssignSeen { leader, .. }
+        | Command::AssignIfCurrent { leader, .. }
         | Command::Suspect { leader, .. }
-        | Command::Clear { leader, .. }
-        | Command::Contradiction { leader, .. }
+        | Command::ClearSuspicion { leader, .. }
+        | Command::FencedBootAlive { leader, .. }
         | Command::FenceStart { leader, .. }
         | Command::Tick { leader, .. }
         | Command::Confirm { leader: Some(leader), .. }
-        | Command::Overdue { leader, .. }
+        | Command::TrialOverdue { leader, .. }
         | Command::Rebooted { leader, .. } => Some(leader),
         _ => None,
     }

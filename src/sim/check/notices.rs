@@ -13,7 +13,7 @@ impl Sim {
         let acting_node = action.key.node.clone();
         if kind == ActionKind::Notify {
             let Some((NotifyPhase::Before, operation)) =
-                request.notice.as_ref().and_then(|notice| notice.announced_action)
+                request.notify_data.as_ref().and_then(|notice| notice.announced_action)
             else {
                 return;
             };
@@ -33,7 +33,7 @@ impl Sim {
             return self.report_violation(Invariant::CloneNotifications, message);
         }
         let notified_nodes = self.checker.notified_nodes.get(&(resource.clone(), kind)).cloned().unwrap_or_default();
-        let unnotified_replica = notice.copies.active.iter().find(|(id, node)| {
+        let unnotified_replica = notice.replica_lists.active.iter().find(|(id, node)| {
             let key = ClaimKey { instance: id.clone(), node: node.clone() };
             self.could_receive_notification(&key, notice_id) && !notified_nodes.contains(node)
         });

@@ -21,7 +21,7 @@ impl Sim {
         }
         let accepted_entry_commands: Vec<&Command> = accepted_commands(entry, answers).collect();
         let is_automatic_rollback =
-            accepted_entry_commands.iter().any(|command| matches!(command, Command::Overdue { .. }));
+            accepted_entry_commands.iter().any(|command| matches!(command, Command::TrialOverdue { .. }));
         let is_rollback = is_automatic_rollback
             || accepted_entry_commands.iter().any(|command| matches!(command, Command::Rollback { .. }));
         let is_push = accepted_entry_commands.iter().any(|command| matches!(command, Command::SetTarget { .. }));

@@ -231,14 +231,14 @@ fn cluster_spec(cluster_variant: u64) -> Spec {
     base_spec.cluster.fencing.max_fences = 10;
     base_spec.cluster.max_removals = 2;
     for device in base_spec.devices.values_mut() {
-        device.check = Duration::from_secs(5);
+        device.check_interval = Duration::from_secs(5);
     }
     if cluster_variant % 2 == 1 {
         let confirmation_deadline = Duration::from_secs(2 + cluster_variant / 2);
         let stable_period = Duration::from_secs(1);
         base_spec.cluster.confirmation = Some(CommitConfirmation {
             deadline: confirmation_deadline,
-            stable: stable_period,
+            healthy_duration: stable_period,
             by: ConfirmedBy::Health,
         });
     }

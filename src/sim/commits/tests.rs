@@ -151,7 +151,7 @@ fn a_trial_waits_for_a_maintenance_and_then_has_its_whole_time() {
 
     assert!(sim.clear_overrides(|_, _| true));
     run_until_condition(&mut sim, |sim| matches!(sim.newest_state().rollout.trial, Trial::Passed { .. }));
-    assert!(sim.newest_state().rollout.held.is_empty());
+    assert!(sim.newest_state().rollout.rolled_back.is_empty());
 }
 
 #[test]

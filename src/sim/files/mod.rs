@@ -40,7 +40,7 @@ impl Sim {
     /// work.
     fn with_disk<T>(&mut self, host: usize, work: impl FnOnce(&mut InMemoryFileHost) -> T) -> Option<T> {
         let disk = &mut self.hosts[host].disk;
-        disk.memory.is_full = disk.full_until_ms > self.now_ms;
+        disk.memory.is_disk_full = disk.full_until_ms > self.now_ms;
         let result = work(&mut disk.memory);
         let has_daemon_died = disk.memory.steps_until_crash.take_if(|steps| *steps == 0).is_some();
         let cuts_power = disk.cuts_power;

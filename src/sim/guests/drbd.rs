@@ -185,7 +185,7 @@ impl Sim {
         // Never break the last up-to-date disk replica, because the data would then be lost whatever hafen does.
         let is_pair_in_sync = self.connected_drbd_peer(host).is_some()
             && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
-        if is_pair_in_sync && self.newest_state().disks.values().all(|record| record.behind.is_empty()) {
+        if is_pair_in_sync && self.newest_state().disks.values().all(|record| record.outdated_replicas.is_empty()) {
             self.update_drbd(host, |replica, _| replica.is_detached = true);
             self.exchange_drbd_state(host);
         }
@@ -371,7 +371,7 @@ impl Sim {
                 }
             }
             (DrbdRequest::ResumeWrites, Some(_)) => self.update_drbd(host, |replica, _| replica.is_suspended = false),
-            (DrbdRequest::Abandon, Some(_)) => {
+            (DrbdRequest::FailBlockedWrites, Some(_)) => {
                 self.update_drbd(host, |replica, _| {
                     replica.is_detached = true;
                     replica.is_suspended = false;

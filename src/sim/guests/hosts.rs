@@ -18,7 +18,7 @@ use std::time::Duration;
 
 impl Sim {
     fn stored_volume_mut(&mut self, host: usize, volume: &GuestVolume) -> &mut Option<SimVolume> {
-        if volume.record.place.is_drbd_pair() {
+        if volume.record.location.is_drbd_pair() {
             &mut self.hypervisor_mut(host).volume
         } else {
             &mut self.guests.shared_volume
@@ -194,7 +194,7 @@ impl GuestHost for GuestTaskReplay<'_> {
 
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
         self.perform(|sim| {
-            if !volume.record.place.is_drbd_pair() {
+            if !volume.record.location.is_drbd_pair() {
                 sim.check_disk_not_yet_created(self.host, "makes");
             }
             *sim.stored_volume_mut(self.host, volume) = Some(SimVolume::new(size));

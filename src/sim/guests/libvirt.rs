@@ -161,7 +161,7 @@ impl Sim {
         } else {
             self.end_memory_transfer(host, true);
         }
-        if planted(Planted::ResumedEarly) {
+        if planted(Planted::GuestResumedEarly) {
             self.resume_guest(transfer.destination_host);
         }
     }

@@ -227,9 +227,9 @@ impl Sim {
             .newest_state()
             .disks
             .values()
-            .find(|disk_record| are_all_hosts_intact && !disk_record.behind.is_empty())
+            .find(|disk_record| are_all_hosts_intact && !disk_record.outdated_replicas.is_empty())
         {
-            return Some(format!("a copy stays behind: {:?}", disk_record.behind));
+            return Some(format!("a copy stays behind: {:?}", disk_record.outdated_replicas));
         }
         self.hosts.iter().find_map(|host| {
             let Hypervisor { qemu_process: process, drbd: replica, .. } = &host.hypervisor;

@@ -70,7 +70,7 @@ pub(super) fn guest_cluster(is_replicated: bool, freezes_on_quorum_loss: bool) -
     builder.spec.cluster.fencing.timeout = Duration::from_secs(5);
     builder.spec.cluster.fencing.max_fences = 20;
     for device in builder.spec.devices.values_mut() {
-        device.check = Duration::from_secs(5);
+        device.check_interval = Duration::from_secs(5);
     }
     builder.spec
 }

@@ -89,14 +89,17 @@ fn outdated_replica_waits_for_its_peer_or_for_an_operator() {
     bring_back(&mut sim, 0);
     run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0) && sim.convergence_problem().is_none());
 
-    let disk_command =
-        DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Accept("n2".into()) };
+    let disk_command = DiskCommand::Decision {
+        disk: disk_id(),
+        by: "ann".into(),
+        decision: OperatorDiskDecision::Accept("n2".into()),
+    };
     assert!(sim_with_accepted_loss.submit_as_operator(vec![Command::Disk(disk_command)]));
     sim_with_accepted_loss.guests.last_acked_write_number = write_number_before;
     run_until_condition(&mut sim_with_accepted_loss, |sim| guest_host(sim) == Some(1));
     bring_back(&mut sim_with_accepted_loss, 0);
     run_until_condition(&mut sim_with_accepted_loss, |sim| {
-        sim.newest_state().disks[DISK_NAME].behind.is_empty() && sim.convergence_problem().is_none()
+        sim.newest_state().disks[DISK_NAME].outdated_replicas.is_empty() && sim.convergence_problem().is_none()
     });
 }
 
@@ -110,12 +113,14 @@ fn replaced_or_restored_host_gets_a_full_resync() {
         if !keeps_volume {
             sim.hosts[0].hypervisor.volume = None;
         }
-        run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind["n1"].doubted);
+        run_until_condition(&mut sim, |sim| {
+            sim.newest_state().disks[DISK_NAME].outdated_replicas["n1"].must_be_recreated
+        });
         bring_back(&mut sim, 0);
         run_until_condition(&mut sim, |sim| {
             sim.hosts[0].hypervisor.volume.is_some_and(|volume| volume.last_write_number == 0)
         });
-        run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].behind.is_empty());
+        run_until_condition(&mut sim, |sim| sim.newest_state().disks[DISK_NAME].outdated_replicas.is_empty());
         power_off_for_good(&mut sim, 1);
         run_until_condition(&mut sim, |sim| guest_host(sim) == Some(0));
     }
@@ -135,7 +140,8 @@ fn a_disk_that_is_adopted_after_a_failed_fill_is_kept() {
     power_off_for_good(&mut sim, filling_host);
     // An operator copies a disk over the unfinished one. The volume is then still marked as unfinished.
     sim.guests.shared_volume.as_mut().unwrap().size = ADOPTED_DISK_SIZE;
-    let disk_command = DiskCommand::Order { disk: disk_id(), by: "ann".into(), order: OperatorDiskDecision::Adopt };
+    let disk_command =
+        DiskCommand::Decision { disk: disk_id(), by: "ann".into(), decision: OperatorDiskDecision::Adopt };
     run_until_condition(&mut sim, |sim| sim.submit_as_operator(vec![Command::Disk(disk_command.clone())]));
     run_until_condition(&mut sim, |sim| guest_host(sim).is_some());
     assert_eq!(sim.guests.shared_volume.as_ref().unwrap().size, ADOPTED_DISK_SIZE);

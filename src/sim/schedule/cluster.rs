@@ -57,7 +57,7 @@ pub(super) fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     }
     let mut spec = builder.spec;
     for device in spec.devices.values_mut() {
-        device.check = Duration::from_secs(5);
+        device.check_interval = Duration::from_secs(5);
     }
     let fencing_policy = &mut spec.cluster.fencing;
     fencing_policy.timeout = Duration::from_secs(5);
@@ -80,12 +80,12 @@ pub(super) fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
         let confirmation_deadline = Duration::from_secs(rng.range(1, 10));
         spec.cluster.confirmation = Some(CommitConfirmation {
             deadline: confirmation_deadline,
-            stable: Duration::from_secs(1),
+            healthy_duration: Duration::from_secs(1),
             by: ConfirmedBy::Health,
         });
     }
     if rng.one_in(2) {
-        let reload_support = Some(ReloadSupport { legacy: false, params: ["size".to_owned()].into() });
+        let reload_support = Some(ReloadSupport { uses_legacy_action: false, params: ["size".to_owned()].into() });
         let agent = spec.resources["db"].agent.clone();
         let unique_params = [("state".to_owned(), ["state".to_owned()].into())].into();
         spec.agents.insert(agent, AgentTraits { unique: unique_params, reload: reload_support });

@@ -60,8 +60,8 @@ pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Com
         }
         ["roll", "back"] => vec![Command::Rollback { from: target_revision(state)?, by: operator_name, reason }],
         ["release", "the", "hold"] => {
-            let last_held_commit = state.rollout.held.last().ok_or(ScriptError::NoHold)?;
-            vec![Command::ReleaseHold { revision: last_held_commit.revision.clone(), by: operator_name }]
+            let last_held_commit = state.rollout.rolled_back.last().ok_or(ScriptError::NoHold)?;
+            vec![Command::AllowRolledBackCommit { revision: last_held_commit.revision.clone(), by: operator_name }]
         }
         ["confirm", name, "is", "off"] => {
             let node = node_id(sim, name)?;
@@ -115,7 +115,7 @@ fn commands_to_trust_fencing_levels(state: &State, name: &NodeId) -> Result<Vec<
     let mut commands = Vec::new();
     for level in 0..level_count as u32 {
         if let Some(digest) = State::fencing_level_digest(node, level) {
-            commands.push(Command::Trust {
+            commands.push(Command::VouchForFencingLevel {
                 node: name.clone(),
                 level,
                 digest,

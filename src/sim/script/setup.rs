@@ -116,7 +116,7 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         [subject, "takes", "over", name, "while", "it", "runs"] => {
             let agent = resource_mut(builder, subject)?.agent.clone();
             let unique_params = [("state".to_owned(), ["state".to_owned()].into())].into();
-            let reload_support = Some(ReloadSupport { legacy: false, params: [(*name).to_owned()].into() });
+            let reload_support = Some(ReloadSupport { uses_legacy_action: false, params: [(*name).to_owned()].into() });
             builder.spec.agents.insert(agent, AgentTraits { unique: unique_params, reload: reload_support });
         }
         [subject, "fails", "at", "most", number, "times"] => {
@@ -154,7 +154,7 @@ fn set_commit_confirmation(
 ) -> Result<(), ScriptError> {
     let confirmation_deadline = Duration::from_millis(parse_seconds_as_ms(deadline_seconds)?);
     builder.spec.cluster.confirmation =
-        Some(CommitConfirmation { deadline: confirmation_deadline, stable: Duration::from_secs(1), by });
+        Some(CommitConfirmation { deadline: confirmation_deadline, healthy_duration: Duration::from_secs(1), by });
     Ok(())
 }
 

@@ -49,7 +49,7 @@ impl Sim {
         let read_delay_ms = power_off_delay_ms + self.rng.range(0, 200);
         let (done_delay_ms, report) = match behavior {
             // The second of several devices fails, so a host with two power supplies keeps running.
-            SimulatedBehavior::PartlyWorks if devices.len() > 1 && planted(Planted::OneDeviceOfLevel) => {
+            SimulatedBehavior::PartlyWorks if devices.len() > 1 && planted(Planted::FirstDeviceCompletesLevel) => {
                 (read_delay_ms, FenceDeviceReport::Off)
             }
             SimulatedBehavior::PartlyWorks if devices.len() > 1 => (read_delay_ms, FenceDeviceReport::NotOff),
@@ -96,7 +96,7 @@ impl Sim {
         let outcome = match report {
             FenceDeviceReport::NotOff => FenceOutcome::Failed("it does not read off".into()),
             // Another node has switched the host on again before the device was read.
-            FenceDeviceReport::Off if self.hosts[target].is_powered && !planted(Planted::OneDeviceOfLevel) => {
+            FenceDeviceReport::Off if self.hosts[target].is_powered && !planted(Planted::FirstDeviceCompletesLevel) => {
                 FenceOutcome::Failed("it reads on".into())
             }
             FenceDeviceReport::Off | FenceDeviceReport::FalseOff => FenceOutcome::Off,
@@ -160,7 +160,7 @@ mod tests {
     fn three_node_sim(cluster_id: u64) -> (Sim, usize) {
         let mut spec = SimSpecBuilder::new(&["n1", "n2", "n3"]).spec;
         spec.cluster.detection.suspect_after = Duration::from_secs(5);
-        spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(20));
+        spec.devices.values_mut().for_each(|device| device.check_interval = Duration::from_secs(20));
         let mut sim = Sim::new(&Schedule::without_faults(cluster_id, spec));
         sim.run_until(15_000).unwrap();
         let host = (sim.log.leader.unwrap() + 1) % 3;

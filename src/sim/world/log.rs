@@ -392,7 +392,7 @@ impl Sim {
         self.log.synced_len[host] = remaining_len;
         self.log.acked_len[host] = remaining_len;
         self.hosts[host].applied_index = self.hosts[host].applied_index.min(remaining_len);
-        if !planted(Planted::OldDiskVotes) {
+        if !planted(Planted::VotesWithRestoredDisk) {
             self.log.has_rolled_back_disk[host] |= remaining_len < acknowledged_len;
         }
     }

@@ -288,7 +288,7 @@ impl Sim {
             used_by: None,
         };
         let commands = vec![
-            Command::Vacate { node: node.clone() },
+            Command::FreeNodeName { node: node.clone() },
             Command::PutToken { id: admission_index, token: join_token },
             Command::Admit { token: admission_index, node, addresses: Vec::new(), port: 7443 },
         ];
@@ -332,7 +332,7 @@ impl Sim {
             return;
         }
         // First kill the agent actions that the previous daemon left running.
-        if !planted(Planted::AdoptsWithoutJournal) {
+        if !planted(Planted::RestartLeavesOperationsRunning) {
             for (_, action) in std::mem::take(&mut self.hosts[host].running_actions) {
                 let took_effect = self.rng.one_in(2);
                 self.apply_action_effect(host, &action, took_effect, true);

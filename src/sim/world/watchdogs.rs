@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn counting_a_lease_during_maintenance_violates_an_invariant() {
         let text = include_str!("../cases/maintenance-ends-while-cut-off.txt");
-        plant(Some(Planted::MaintenanceElapses));
+        plant(Some(Planted::MaintenanceTimeCountsAsEvidence));
         let result = crate::script::play(text);
         plant(None);
         let failure = result.expect_err("n2 was proven off while it ran");

@@ -54,7 +54,7 @@ impl State {
         let role = if is_promotable(definition) { Role::Unpromoted } else { Role::Started };
         self.check_no_claim_under_old_name(key, definition)?;
         if let Some(node) = self.first_unprobed_node(resource)
-            && !planted(Planted::ProbedByOne)
+            && !planted(Planted::ProbedOnlyOnStartingNode)
         {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
@@ -358,7 +358,7 @@ impl State {
         incarnation: &Incarnation,
     ) -> Result<&Claim, Refusal> {
         let claim = self.claims.get(key).ok_or_else(|| Refusal::NoClaim { key: key.clone() })?;
-        if claim.epoch != epoch && !planted(Planted::KeyWithoutEpoch) {
+        if claim.epoch != epoch && !planted(Planted::ClaimCommandIgnoresEpoch) {
             return Err(Refusal::WrongEpoch { key: key.clone() });
         }
         if claim.incarnation != *incarnation {

@@ -135,7 +135,7 @@ impl State {
     /// Refuses a start or promotion that was never announced, was withdrawn, or still waits for answers. Stops and
     /// demotions are never refused.
     pub(crate) fn check_pre_notification_done(&self, operation: ActionKind, key: &ClaimKey) -> Result<(), Refusal> {
-        if planted(Planted::StartsUntold) {
+        if planted(Planted::StartsBeforeNotifications) {
             return Ok(());
         }
         match self.clone_notification_for(operation, key) {

@@ -18,7 +18,7 @@ impl State {
     pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OperationReport) -> Result<(), Refusal> {
         let key = &report.key;
         let claim = self.check_claim_holder(key, report.epoch, &report.incarnation)?;
-        if report.began < claim.changed_at && !planted(Planted::KeyWithoutEpoch) {
+        if report.began < claim.changed_at && !planted(Planted::ClaimCommandIgnoresEpoch) {
             return Err(Refusal::StaleObservation);
         }
         if !is_expected_action(report.action, claim) {
@@ -32,7 +32,7 @@ impl State {
         // An operation that could not be run is normally not a failure. A migration is the exception: it counts as
         // failed.
         let is_migration = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
-        if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunFails) {
+        if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunCountsAsFailure) {
             self.record_unexecuted_operation(ctx, report);
             self.update_migration(ctx, report, &previous_claim, failure_kind);
             return Ok(());

@@ -224,7 +224,7 @@ impl State {
         if let Some(file_set) = spec.files.sets.get(file_set_id)
             && file_set.eligible_nodes.contains_key(node)
         {
-            return stored_report?.status_for(file_set.stamp, epoch);
+            return stored_report?.status_for(file_set.inputs_digest, epoch);
         }
         // From here on, the file set is not meant to be on this node: the spec lacks the set, or the node is not
         // eligible.
@@ -240,7 +240,7 @@ impl State {
     /// ignores under which claim the report was made.
     pub fn last_file_status(&self, spec: &Spec, file_set_id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
         let report = &self.file_report_record(file_set_id, node)?.report;
-        (report.stamp == spec.files.sets.get(file_set_id)?.stamp).then_some(&report.status)
+        (report.stamp == spec.files.sets.get(file_set_id)?.inputs_digest).then_some(&report.status)
     }
 
     /// Why a node cannot use a file set, if it has reported an error.

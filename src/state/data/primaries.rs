@@ -333,7 +333,7 @@ impl State {
         let last_check_ms = self.oldest_possible_sync_check_ms(resource, self.proposal_time_ms(ctx));
         let primary_record = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
         if is_strict && !is_in_sync {
-            if !planted(Planted::DoubtIgnored) {
+            if !planted(Planted::FailedPromoteIfIgnored) {
                 primary_record.maybe_out_of_sync_since.entry(node.clone()).or_insert(ctx.index);
             }
             return Ok(());
@@ -468,7 +468,7 @@ impl State {
             return;
         }
         for (resource, primary_record) in &mut self.primaries {
-            if !spec.files.has_promote_if(resource) && !planted(Planted::OldRecordReturns) {
+            if !spec.files.has_promote_if(resource) && !planted(Planted::InSyncWithoutPromoteIf) {
                 primary_record.in_sync.clear();
             }
             let Some(digest) = self.current_definitions.get(resource) else {

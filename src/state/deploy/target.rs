@@ -245,7 +245,7 @@ impl State {
             let Some(current_digest) = self.current_definitions.get(&key.instance.resource) else { continue };
             let Some(old_definition) = self.definitions.get(&claim.definition) else { continue };
             let Some(new_definition) = self.definitions.get(current_digest) else { continue };
-            if planted(Planted::OldLimitsCount) && old_definition.clone != new_definition.clone {
+            if planted(Planted::CloneKeepsOldLimits) && old_definition.clone != new_definition.clone {
                 continue;
             }
             if old_definition.resource.has_same_agent_and_params(&new_definition.resource)

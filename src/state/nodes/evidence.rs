@@ -68,7 +68,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         if let Some((attempt, _)) = self.open_fence_attempt(node_name)
-            && !planted(Planted::ClearedInFence)
+            && !planted(Planted::SuspicionClearedDuringFencing)
         {
             return Err(Refusal::AttemptOpen { attempt });
         }
@@ -303,7 +303,7 @@ impl State {
     fn end_claims_of_boot(&mut self, node_name: &NodeId, boot: &BootId) -> usize {
         let mut ended_claims = Vec::new();
         for (key, claim) in self.claims_on(node_name) {
-            if claim.incarnation.boot == *boot && !planted(Planted::BurntKeepsClaims) {
+            if claim.incarnation.boot == *boot && !planted(Planted::FencedBootKeepsClaims) {
                 ended_claims.push(key.clone());
             }
         }

@@ -193,7 +193,7 @@ impl State {
         if !self.is_fencing_level_verified(attempt) {
             return Some("it reads off, but the level was never tested and `fencing.requireTested` is set".into());
         }
-        if planted(Planted::DistrustedProves) {
+        if planted(Planted::DistrustedDeviceGivesEvidence) {
             return None;
         }
         let unreliable_fence_devices = self.unreliable_fence_devices();
@@ -234,7 +234,7 @@ impl State {
     /// rebooted node that was waiting for the attempt to end becomes online.
     pub(crate) fn end_overdue_fence_attempts(&mut self, ctx: &mut ApplyContext<'_>) {
         let now_ms = self.now_ms;
-        if planted(Planted::OverdueIsOff) {
+        if planted(Planted::OverdueFencingSucceeds) {
             let overdue_attempt =
                 self.attempts.iter().find(|(_, attempt)| attempt.outcome.is_none() && now_ms >= attempt.deadline_ms);
             if let Some((id, attempt)) = overdue_attempt.map(|(id, attempt)| (*id, attempt.clone())) {

@@ -47,7 +47,7 @@ impl State {
             return Err(Refusal::NotAllowed { reason: format!("{node_name} is not admitted; it needs a new token") });
         }
         if let Some(node) = self.nodes.get(node_name) {
-            if node.has_boot_ended(&incarnation.boot) && !planted(Planted::OldBootAccepted) {
+            if node.has_boot_ended(&incarnation.boot) && !planted(Planted::FencedBootRejoins) {
                 return Err(Refusal::FencedBoot { node: node_name.clone(), boot: incarnation.boot.clone() });
             }
             // The command was proposed twice, because the first reply was lost.

@@ -150,7 +150,7 @@ impl State {
     fn is_watchdog_evidence_paused(&self, name: &NodeId) -> bool {
         self.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL
             && self.is_node_in_maintenance(name)
-            && !planted(Planted::MaintenanceElapses)
+            && !planted(Planted::MaintenanceTimeCountsAsEvidence)
     }
 
     /// Forgets the armed watchdogs that nodes in maintenance have reported. These nodes must report their watchdog

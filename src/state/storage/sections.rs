@@ -359,8 +359,10 @@ mod tests {
         spec.cluster.scoring = Scoring::Pacemaker;
         let deep_monitor =
             DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
-        spec.depths
-            .insert("db".into(), MonitorDepths { monitor: Some(0), monitor_promoted: None, deep: Some(deep_monitor) });
+        spec.depths.insert(
+            "db".into(),
+            MonitorDepths { monitor: Some(0), monitor_promoted: None, deep_monitor: Some(deep_monitor) },
+        );
         let mut decoded_spec: Spec = postcard::from_bytes(&postcard::to_stdvec(&spec).unwrap()).unwrap();
         JsonSections::from_spec(&spec).restore_into_spec(&mut decoded_spec).unwrap();
         assert_eq!(decoded_spec, spec);

@@ -106,7 +106,7 @@ fn min_format_for_claims_and_history(state: &State) -> u8 {
 pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
     let (format, body) = split_format_byte(bytes)?;
     let (mut state, remaining_bytes): (State, _) = decode_prefix(body)?;
-    if hafen_model::planted::planted(hafen_model::planted::Planted::SnapshotForgets) {
+    if hafen_model::planted::planted(hafen_model::planted::Planted::SnapshotLosesState) {
         state.history.clear();
     }
     if format == 1 {

@@ -43,7 +43,7 @@ fn format2_sample() -> (Entry, State) {
     let mut fixture = super::notices::notifying_cluster();
     fixture.apply_ok(fixture.announce_command(ActionKind::Stop, &["drbd:1@n2", "drbd:0@n1"]));
     let agent = fixture.manifests.resource_mut("db").agent.clone();
-    let reload = Some(ReloadSupport { legacy: true, params: ["size".to_owned()].into() });
+    let reload = Some(ReloadSupport { uses_legacy_action: true, params: ["size".to_owned()].into() });
     let agent_traits = AgentTraits { unique: [("state".to_owned(), ["state".to_owned()].into())].into(), reload };
     fixture.manifests.spec.agents.insert(agent, agent_traits);
     fixture.push("3");

@@ -294,7 +294,7 @@ proptest! {
     fn invariants_hold_whatever_is_proposed(rolls in prop::collection::vec(any::<[u16; 5]>(), 1..160), snapshot_step in 0..160_usize) {
         let mut fixture = super::notices::notifying_cluster();
         let agent = fixture.manifests.resource_mut("db").agent.clone();
-        let reload = Some(ReloadSupport { legacy: false, params: ["size".to_owned()].into() });
+        let reload = Some(ReloadSupport { uses_legacy_action: false, params: ["size".to_owned()].into() });
         fixture.manifests.spec.agents.insert(agent, AgentTraits { unique: BTreeMap::new(), reload });
         fixture.push("3");
         let mut second_node_state = decode(&encode(&fixture.state)).unwrap();

@@ -4,7 +4,7 @@ use super::*;
 
 fn reloadable_traits() -> AgentTraits {
     let params = ["size".to_owned()].into();
-    AgentTraits { unique: BTreeMap::new(), reload: Some(ReloadSupport { legacy: false, params }) }
+    AgentTraits { unique: BTreeMap::new(), reload: Some(ReloadSupport { uses_legacy_action: false, params }) }
 }
 
 /// `db` runs on n1, and its agent can apply a change of `size` without a restart.

@@ -98,7 +98,7 @@ fn a_replica_is_not_in_sync_after_a_time_without_promote_if() {
 
 hafen_model::found_by!(
     planted_old_record_returns,
-    OldRecordReturns,
+    InSyncWithoutPromoteIf,
     a_replica_is_not_in_sync_after_a_time_without_promote_if
 );
 

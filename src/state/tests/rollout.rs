@@ -11,7 +11,7 @@ fn cluster_on_trial(by: ConfirmedBy) -> StateFixture {
     let mut fixture = StateFixture::new();
     fixture.state.feature_level = FEATURE_LEVEL;
     fixture.manifests.spec.cluster.confirmation =
-        Some(CommitConfirmation { deadline: DEADLINE, stable: Duration::ZERO, by });
+        Some(CommitConfirmation { deadline: DEADLINE, healthy_duration: Duration::ZERO, by });
     fixture.manifests.resource_mut("db").priority = 7;
     fixture.push("2");
     fixture

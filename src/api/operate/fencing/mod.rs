@@ -238,7 +238,7 @@ fn prepare_marking_fencing_tested(
             && let Some(digest) = State::fencing_level_digest(node, level_index)
         {
             let reason = request.reason.clone();
-            commands.push(Command::Trust {
+            commands.push(Command::VouchForFencingLevel {
                 node: name.clone(),
                 level: level_index,
                 digest,
@@ -289,7 +289,7 @@ fn prepare_disarm_watchdog(
     reason: &str,
     operator: &str,
 ) -> Result<PreparedFenceRequest, ApiError> {
-    if state.watchdog_of(name).is_none() {
+    if state.watchdog_device_of(name).is_none() {
         let message = format!("{name} has no level of fencing that is its watchdog alone");
         return Err(ApiError::new(ErrorCode::NoSuchObject, message));
     }

@@ -143,7 +143,7 @@ fn trust_is_given_to_one_level_or_all_and_never_without_a_reason() {
     document.node.fencing.push(vec!["pdu-n2".into()]);
     let trusted_levels = |prepared_request: PreparedFenceRequest| -> Vec<u32> {
         let trusted_level = |command: &Command| match command {
-            Command::Trust { level, reason, .. } if reason == "seen" => *level,
+            Command::VouchForFencingLevel { level, reason, .. } if reason == "seen" => *level,
             other => panic!("{other:?}"),
         };
         prepared_request.commands.iter().map(trusted_level).collect()

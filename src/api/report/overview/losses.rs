@@ -140,7 +140,7 @@ fn is_service_interrupted(statuses_before: &Marks, statuses_after: &Marks, outag
 /// The longest of the outages, plus the time that the cluster needs to detect a failed node. None if no outage has a
 /// known duration.
 fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<EstimateView> {
-    let mut duration = estimate_view(outages.iter().filter_map(|outage| outage.lasts).max()?);
+    let mut duration = estimate_view(outages.iter().filter_map(|outage| outage.duration).max()?);
     duration.ms += spec.cluster.detection.suspect_after.as_millis() as u64;
     Some(duration)
 }

@@ -56,7 +56,7 @@ struct ManifestDiffSide<'a> {
 
 impl<'a> ManifestDiffSide<'a> {
     fn location(self) -> Option<String> {
-        self.document.map(|document| document.at.to_string())
+        self.document.map(|document| document.origin.to_string())
     }
 
     fn field(self, path: &str) -> Option<&'a ListedField> {
@@ -100,8 +100,8 @@ fn field_changes(
             path: path.clone(),
             from: old.redacted_value(path).map(str::to_owned),
             to: new.redacted_value(path).map(str::to_owned),
-            at: new_field.map(|field| field.at.to_string()),
-            was_at: old_field.map(|field| field.at.to_string()),
+            at: new_field.map(|field| field.origin.to_string()),
+            was_at: old_field.map(|field| field.origin.to_string()),
         });
     }
     changes

@@ -89,8 +89,8 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
     let file_set_ids: BTreeSet<&FileSetId> = old_file_sets.sets.keys().chain(new_file_sets.sets.keys()).collect();
     for id in file_set_ids {
         let old_file_set = old_file_sets.sets.get(id);
-        let file_set_differs =
-            old_file_set.map(|file_set| file_set.stamp) != new_file_sets.sets.get(id).map(|file_set| file_set.stamp);
+        let file_set_differs = old_file_set.map(|file_set| file_set.inputs_digest)
+            != new_file_sets.sets.get(id).map(|file_set| file_set.inputs_digest);
         // A state that was exported from a cluster contains no templates, so the old files cannot be rendered.
         if old_file_set.is_some_and(|file_set| file_set.parts.is_empty()) {
             if file_set_differs {

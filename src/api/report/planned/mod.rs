@@ -95,7 +95,7 @@ impl PlanViewBuilder<'_> {
             role: None,
             reason: self.action_reason(action),
             at: manifest_location,
-            takes: Some(estimate_view(action.takes)),
+            takes: Some(estimate_view(action.duration)),
             after: action.after.clone(),
         }
     }
@@ -116,8 +116,8 @@ impl PlanViewBuilder<'_> {
             object: outage.instance.to_string(),
             node: Some(outage.node.to_string()),
             role: (outage.role == Role::Promoted).then_some(Role::Promoted),
-            lasts: outage.lasts.map(estimate_view),
-            returns: outage.lasts.is_some(),
+            lasts: outage.duration.map(estimate_view),
+            returns: outage.duration.is_some(),
             at: self.location(Kind::Resource, outage.instance.resource.as_str()),
         }
     }

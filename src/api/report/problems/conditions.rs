@@ -95,7 +95,11 @@ fn disabled_or_untested_fencing(spec: &Spec, state: &State) -> Option<ProblemKin
         let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
         for level in 0..level_count {
             let Some(digest) = State::fencing_level_digest(node, level) else { continue };
-            if !state.trust.contains_key(&FencingLevelVerificationKey { node: name.clone(), level, digest }) {
+            if !state.verified_fencing_levels.contains_key(&FencingLevelVerificationKey {
+                node: name.clone(),
+                level,
+                digest,
+            }) {
                 untested_levels.push((name.clone(), level + 1));
             }
         }

@@ -174,7 +174,7 @@ impl ProblemDetector<'_> {
             });
         }
         let git_tip = state.rollout.git_tip.as_ref()?;
-        let rolled_back_commit = state.rollout.held.iter().find(|commit| commit.revision == *git_tip);
+        let rolled_back_commit = state.rollout.rolled_back.iter().find(|commit| commit.revision == *git_tip);
         let reason = rolled_back_commit.map(|commit| commit.reason.clone()).unwrap_or_default();
         Some(ProblemKind::RolledBack { revision: git_tip.clone(), reason })
     }

@@ -46,7 +46,7 @@ pub fn classify_blocking_reason(reason: &Reason) -> HeldUp {
         | Reason::SameAs { .. }
         | Reason::NoTicket { .. }
         | Reason::NotInThisVersion { .. }
-        | Reason::Told { .. }
+        | Reason::AwaitsNotification { .. }
         | Reason::Drift { .. } => HeldUp::Unrelated,
     }
 }

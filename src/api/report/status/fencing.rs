@@ -94,7 +94,10 @@ fn fencing_level_verification_view(
     level_index: u32,
 ) -> Option<TrustView> {
     let digest = State::fencing_level_digest(member, level_index)?;
-    let verification =
-        state.trust.get(&FencingLevelVerificationKey { node: name.clone(), level: level_index, digest })?;
+    let verification = state.verified_fencing_levels.get(&FencingLevelVerificationKey {
+        node: name.clone(),
+        level: level_index,
+        digest,
+    })?;
     Some(TrustView { by: verification.by.clone(), reason: verification.reason.clone(), at_ms: verification.at_ms })
 }

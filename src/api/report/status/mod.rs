@@ -183,7 +183,7 @@ fn alarm_views(state: &State) -> Vec<AlarmView> {
     let mut views = Vec::new();
     for alarm in state.alarms.iter().rev().take(MAX_ALARMS_SHOWN) {
         views.push(AlarmView {
-            index: alarm.at.0,
+            index: alarm.raised_at.0,
             at_ms: alarm.at_ms,
             text: alarm.text.clone(),
             over: state.alarm_end_reason(alarm).map(|reason| reason.to_string()),

@@ -21,7 +21,7 @@ pub(super) fn rollout_view(state: &State) -> RolloutView {
             Trial::Off | Trial::Failed { .. } => None,
         },
         tip: rollout.git_tip.as_ref().map(ToString::to_string),
-        held: rollout.held.iter().rev().map(rolled_back_commit_view).collect(),
+        held: rollout.rolled_back.iter().rev().map(rolled_back_commit_view).collect(),
     }
 }
 

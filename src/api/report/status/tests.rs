@@ -516,7 +516,9 @@ fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     let digest = State::fencing_level_digest(&state.nodes["n2"], 0).unwrap();
     let verification =
         hafen_state::FencingLevelVerification { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
-    state.trust.insert(FencingLevelVerificationKey { node: "n2".into(), level: 0, digest }, verification);
+    state
+        .verified_fencing_levels
+        .insert(FencingLevelVerificationKey { node: "n2".into(), level: 0, digest }, verification);
     let expected_trust = TrustView { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
     assert_eq!(levels_of_n2(&state)[0].trust, Some(expected_trust));
 

@@ -109,7 +109,7 @@ fn score_contribution_rows(node: &NodeId, contributions: &[ScoreContribution]) -
     let mut rows = Vec::new();
     for contribution in contributions {
         rows.push(score_contribution_row(node, contribution, ""));
-        for cause in &contribution.because {
+        for cause in &contribution.causes {
             rows.push(score_contribution_row(node, cause, "  "));
         }
     }
@@ -120,7 +120,7 @@ fn score_contribution_row(node: &NodeId, contribution: &ScoreContribution, inden
     Contribution {
         node: node.to_string(),
         score: contribution.score.value(),
-        reason: format!("{indent}{}", contribution.what),
+        reason: format!("{indent}{}", contribution.description),
         at: contribution.origin.as_ref().map(ToString::to_string),
     }
 }

@@ -112,7 +112,7 @@ fn moves_by_hand_are_in_the_state_and_not_in_the_manifests() {
         overrides.values().skip(earlier_override_count).map(|override_| override_.expires_ms).collect();
     assert_eq!(expiry_times, [None, Some(1_893_456_000_000)]);
     let loss_messages: Vec<String> =
-        import.losses.iter().map(|loss| format!("{}: {}", loss.element, loss.message)).collect();
+        import.omissions.iter().map(|loss| format!("{}: {}", loss.element, loss.message)).collect();
     expect![[r#"
         rsc_location cli-prefer-net: moved by hand: `hafen move net --to bravo` does the same
         rsc_location cli-ban-disk-on-charlie: moved by hand: `hafen move disk --away-from charlie` does the same

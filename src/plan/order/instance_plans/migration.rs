@@ -25,8 +25,8 @@ pub(super) fn may_migrate_live(ctx: &PlanContext<'_>, instance_plan: &InstancePl
     let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
     // `State::apply` checks the same conditions before it grants a migration, so it would refuse any other.
     let is_allowed_by_state = ctx.state.feature_level >= LIVE_MIGRATION_FEATURE_LEVEL
-        && !ctx.state.is_leased(target_id)
-        && !ctx.state.is_leased(source_id)
+        && !ctx.state.uses_watchdog_fencing(target_id)
+        && !ctx.state.uses_watchdog_fencing(source_id)
         && origin_allows_migration;
     (is_allowed_by_state || ctx.quirks.has(Quirk::MigrationPlannedAsStopStart))
         && ctx.state.disks_allow_migration(resource_info.id, source_id, target_id)

@@ -37,7 +37,7 @@ impl<'a> PlanContext<'a> {
     /// since the node booted.
     pub fn log_index_of_stop(&self, resource: ResourceIdx, node: NodeIdx) -> Option<LogIndex> {
         let key = ProbeKey { resource: self.resources[resource].id.clone(), node: self.nodes[node].id.clone() };
-        self.state.probes.get(&key).filter(|probe| probe.is_from_claim_release()).map(|probe| probe.at)
+        self.state.probes.get(&key).filter(|probe| probe.is_from_claim_release()).map(|probe| probe.recorded_at)
     }
 
     /// Whether a claim was started with the parameters of the current definition.

@@ -260,7 +260,7 @@ impl DeviceChecks {
         let config_problems = spec.devices_with_unreliable_off();
         for (name, fenceable_nodes) in fenceable_nodes_by_device(spec, cx.node()) {
             let Some(device) = spec.devices.get(name) else { continue };
-            if device.is_watchdog() || device.check.is_zero() {
+            if device.is_watchdog() || device.check_interval.is_zero() {
                 continue;
             }
             let mut schedule = match previous_schedules.remove(name) {
@@ -408,8 +408,11 @@ impl DeviceSchedule {
 
     fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: FenceDeviceCheckVerdict) {
         let error = verdict_error(&verdict);
-        let time_to_next_check =
-            if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
+        let time_to_next_check = if error.is_some() {
+            self.device.check_interval.min(MAX_RECHECK_DELAY)
+        } else {
+            self.device.check_interval
+        };
         self.next_check_at = cx.now + time_to_next_check;
         self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
         let answer = PowerQueryResult { began_ms: check.started_wall_ms, verdict };
@@ -481,7 +484,7 @@ fn verdict_command(cx: &Context, device: DeviceId, verdict: FenceDeviceCheckVerd
     let node = cx.node().clone();
     let incarnation = cx.incarnation().clone();
     if cx.state.feature_level >= STORAGE_FORMAT_3_FEATURE_LEVEL {
-        Command::JudgeDevice { node, incarnation, device, verdict }
+        Command::ReportDeviceVerdict { node, incarnation, device, verdict }
     } else {
         Command::DeviceChecked { node, incarnation, device, error: verdict_error(&verdict) }
     }
@@ -515,7 +518,7 @@ fn may_withdraw_absent_nodes_distrust(cx: &Context, device: &DeviceId) -> bool {
 /// Whether no node checks a device, because the target does not have it or switches its checks off.
 fn is_never_checked(cx: &Context, device: &DeviceId) -> bool {
     let device_in_target = cx.state.spec().and_then(|spec| spec.devices.get(device));
-    device_in_target.is_none_or(|device| device.check.is_zero())
+    device_in_target.is_none_or(|device| device.check_interval.is_zero())
 }
 
 /// The fencing devices of all nodes but `own_node`, each with the nodes that it can switch off.
@@ -539,7 +542,7 @@ fn first_check_delay(node: &NodeId, name: &DeviceId, device: &FencingDevice) -> 
     for byte in format!("{node} {name}").bytes() {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     }
-    let max_delay = MAX_FIRST_CHECK_DELAY.min(device.check);
+    let max_delay = MAX_FIRST_CHECK_DELAY.min(device.check_interval);
     max_delay.mul_f64((hash >> 32) as f64 / f64::from(u32::MAX))
 }
 

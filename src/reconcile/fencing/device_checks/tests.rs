@@ -13,7 +13,7 @@ const START: Duration = Duration::from_secs(1_000);
 /// Two nodes and their fencing devices, which are checked every minute.
 fn two_node_state(change: impl FnOnce(&mut TestCluster)) -> State {
     let mut cluster = TestCluster::new(&["n1", "n2"]);
-    cluster.spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(60));
+    cluster.spec.devices.values_mut().for_each(|device| device.check_interval = Duration::from_secs(60));
     change(&mut cluster);
     state_with_target(&cluster)
 }
@@ -144,7 +144,7 @@ fn bad_verdict_is_withdrawn_when_checks_are_disabled() {
     let unusable_device = UnusableDevice { since_ms: 1, reason: "no answer".into() };
     let state_without_checks = two_node_state(|cluster| {
         cluster.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), unusable_device);
-        cluster.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
+        cluster.spec.devices.get_mut("pdu-n2").unwrap().check_interval = Duration::ZERO;
     });
     let mut node = start_node(State::default());
     assert_eq!(reported_errors(&node.step(START, 0, NodeEvent::Committed(Arc::new(state_without_checks)))), [None]);
@@ -176,7 +176,7 @@ fn contacts_event(last_sent_seq: u64, echoed_seq: u64) -> NodeEvent {
 fn proposed_verdicts(effects: &[Effect]) -> Vec<FenceDeviceCheckVerdict> {
     let mut verdicts = Vec::new();
     for command in proposed_commands(effects) {
-        if let Command::JudgeDevice { verdict, .. } = command {
+        if let Command::ReportDeviceVerdict { verdict, .. } = command {
             verdicts.push(verdict);
         }
     }

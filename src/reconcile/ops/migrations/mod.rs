@@ -130,7 +130,7 @@ fn can_destination_receive(
     // instances whose claims it knows, so it would otherwise leave this instance running.
     if claim.phase == Phase::MigratingTo
         && !log_progress.has_applied(cx, destination, claim.changed_at)
-        && !planted(Planted::MovesBeforeClaimIsRead)
+        && !planted(Planted::MigratesBeforeClaimIsApplied)
     {
         return false;
     }

@@ -111,7 +111,7 @@ fn is_suspicion_cleared(has_armed_watchdog: bool) -> bool {
         driver.answer_proposals();
         driver.hear_peers(half_seconds * 500, &["n2", "n3"]);
     }
-    proposed_commands(&driver.take_effects()).iter().any(|command| matches!(command, Command::Clear { .. }))
+    proposed_commands(&driver.take_effects()).iter().any(|command| matches!(command, Command::ClearSuspicion { .. }))
 }
 
 #[test]

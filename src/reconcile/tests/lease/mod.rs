@@ -44,7 +44,7 @@ impl WatchdogCluster {
         let mut cluster = Self { state: State::default() };
         for node in ["n1", "n2", "n3"] {
             cluster.state.admitted.insert(node.into(), AdmittedNode { addresses: Vec::new(), port: 7443 });
-            cluster.apply(Command::Join { node: node.into(), incarnation: incarnation(node), facts: join_info() });
+            cluster.apply(Command::Join { node: node.into(), incarnation: incarnation(node), join_info: join_info() });
         }
         cluster.start_leader("n1", 1);
         cluster.apply(Command::RaiseLevel { level: FEATURE_LEVEL });
@@ -62,7 +62,7 @@ impl WatchdogCluster {
                 began: cluster.state.index,
                 text: String::new(),
             }));
-            let report = Some(WatchdogReport { facts: watchdog_info(), timing: test_cluster.spec.cluster.watchdog });
+            let report = Some(WatchdogReport { device: watchdog_info(), timing: test_cluster.spec.cluster.watchdog });
             cluster.apply(Command::Watchdog { node: node.into(), incarnation: incarnation(node), report });
         }
         let placement = AssignedPlacement {

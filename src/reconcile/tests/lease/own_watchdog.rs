@@ -183,7 +183,7 @@ fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
     driver.step(10, NodeEvent::Committed(Arc::new(cluster.state.clone())));
     driver.step(20, NodeEvent::LeaseRenewed { sent_at: clock_at(20) });
     assert_eq!(driver.petted_until_ms(), Some(3_520), "the shorter times apply until the new report is committed");
-    let report = Some(WatchdogReport { facts: watchdog_info(), timing: long_timing });
+    let report = Some(WatchdogReport { device: watchdog_info(), timing: long_timing });
     assert_eq!(proposed_reports(&driver.take_effects()), std::slice::from_ref(&report));
     cluster.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report });
     driver.step(30, NodeEvent::Committed(Arc::new(cluster.state.clone())));
@@ -197,7 +197,7 @@ fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
     assert_eq!(driver.petted_until_ms(), Some(3_520));
     assert_eq!(
         proposed_reports(&driver.take_effects()),
-        [Some(WatchdogReport { facts: watchdog_info(), timing: short_timing })]
+        [Some(WatchdogReport { device: watchdog_info(), timing: short_timing })]
     );
 }
 

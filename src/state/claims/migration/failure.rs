@@ -181,7 +181,7 @@ impl State {
     /// Handles a stop that failed while it cleaned up after a failed migration. The stop is tried again. The node is
     /// fenced only if the service runs nowhere and nothing else runs on the node.
     fn handle_failed_migration_cleanup(&mut self, key: &ClaimKey, previous_claim: &Claim) {
-        if !self.would_fencing_do_harm(key) || planted(Planted::WishFences) {
+        if !self.would_fencing_do_harm(key) || planted(Planted::OptionalMigrationCausesFencing) {
             return;
         }
         let Some(previous_failure) = &previous_claim.failure else { return };
@@ -214,7 +214,7 @@ impl State {
     ) {
         let key = &report.key;
         match failure_kind {
-            None if !planted(Planted::FailedMoveStops) => self.resume_on_migration_source(ctx, key),
+            None if !planted(Planted::FailedMigrationStopsSource) => self.resume_on_migration_source(ctx, key),
             // The probe could not be run. Restore the earlier failure, which makes the source node probe again.
             Some(FailureKind::NotRun) => {
                 self.decrement_fail_count(key);

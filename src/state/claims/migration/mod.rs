@@ -197,7 +197,7 @@ impl State {
         failed_key: &ClaimKey,
         failure: &ClaimFailure,
     ) {
-        if planted(Planted::OtherEndForgotten) {
+        if planted(Planted::MigrationPeerClaimForgotten) {
             self.claims.retain(|key, claim| {
                 key.instance != failed_key.instance || key == failed_key || !claim.phase.is_migrating()
             });
