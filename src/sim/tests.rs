@@ -122,6 +122,12 @@ fn the_stop_after_a_migration_need_not_wait_for_dependants() {
     assert_eq!(run(&Schedule::from_seed(29_514_725)).err(), None);
 }
 
+/// With this seed, a node loses the quorum after a maintenance, before another replica has reported its monitor.
+#[test]
+fn a_replica_stops_without_a_quorum_right_after_a_maintenance() {
+    assert_eq!(run(&Schedule::from_seed(29_603_817)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {
