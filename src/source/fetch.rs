@@ -5,6 +5,7 @@ use super::process::{self, GitCall};
 use super::repo::{PACK_WRITE_LOCK, Repo};
 use crate::unreadable::UnreadableRepoCause;
 use hafen_model::Revision;
+use hafen_model::text::url::has_url_password;
 use std::fs;
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -48,7 +49,7 @@ impl Repo {
         if !git2::Reference::is_valid_name(&branch_ref) || branch.starts_with(['-', '^']) {
             return Err(SourceError::BadBranch { branch: branch.to_owned() });
         }
-        if has_password(url) {
+        if has_url_password(url) {
             return Err(SourceError::PasswordInUrl);
         }
         let upstream_ref = format!("{UPSTREAM_REF_PREFIX}{branch}");
@@ -85,32 +86,5 @@ impl Repo {
             command: "fetch",
             stderr: format!("`{branch}` was not there after a fetch that reported no error"),
         })
-    }
-}
-
-/// Whether a url contains a password, as in `https://user:secret@host/…`. The scp-like form `user@host:path` never
-/// does.
-fn has_password(url: &str) -> bool {
-    let Some((_, after_scheme)) = url.split_once("://") else { return false };
-    let authority = after_scheme.split('/').next().unwrap_or_default();
-    authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_in_a_url_is_detected() {
-        for (url, expected) in [
-            ("https://user:secret@host/repo.git", true),
-            ("https://user@host/repo.git", false),
-            ("https://host:8443/a:b@c", false),
-            ("ssh://git@host:22/repo.git", false),
-            ("git@host:repo.git", false),
-            ("/srv/git/repo.git", false),
-        ] {
-            assert_eq!(has_password(url), expected, "{url}");
-        }
     }
 }

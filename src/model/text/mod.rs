@@ -5,6 +5,7 @@ pub mod error;
 pub(crate) mod parse_error;
 pub mod redact;
 pub mod suggest;
+pub mod url;
 
 use std::fmt;
 

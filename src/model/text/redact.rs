@@ -4,6 +4,7 @@
 //!
 //! Deliberately absent: recognising a secret by its value. A secret in a field with a harmless name stays visible.
 
+use super::url::has_invalid_port;
 use std::ops::Range;
 
 /// The text that replaces a secret.
@@ -88,7 +89,9 @@ fn redact_url_passwords(text: &str) -> String {
 /// The position of the password in the text that follows the `//` of a URL.
 fn find_url_password(text: &str) -> Option<Range<usize>> {
     let mut authority_end = segment_end(text, 0);
-    if has_invalid_port(&text[..authority_end]) {
+    let authority = &text[..authority_end];
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    if has_invalid_port(host) {
         // The colon does not begin a port, so it begins a password that contains a `/`.
         let mut rest_of_url = text[authority_end..].split(char::is_whitespace);
         if let Some(offset) = rest_of_url.next()?.find('@') {
@@ -104,13 +107,6 @@ fn find_url_password(text: &str) -> Option<Range<usize>> {
 /// The position of the first `/` or space from `start` on, or the end of the text.
 fn segment_end(text: &str, start: usize) -> usize {
     text[start..].find(|c: char| c == '/' || c.is_whitespace()).map_or(text.len(), |offset| start + offset)
-}
-
-/// Whether the host in `[USER@]HOST[:PORT]` is followed by a colon and something other than a port number.
-fn has_invalid_port(authority: &str) -> bool {
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let is_ipv6 = host.starts_with('[');
-    !is_ipv6 && host.split_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err())
 }
 
 fn redact_assignments(text: &str) -> String {
