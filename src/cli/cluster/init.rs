@@ -12,9 +12,7 @@ pub struct InvalidName;
 
 /// Parses the name of a node, by the same rules as manifests.
 pub fn parse_name(text: &str) -> Result<String, InvalidName> {
-    let is_first_char_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
-    let are_all_chars_valid = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    if is_first_char_valid && are_all_chars_valid && text.len() <= 128 { Ok(text.to_owned()) } else { Err(InvalidName) }
+    if hafen_manifest::names::is_valid_name(text) { Ok(text.to_owned()) } else { Err(InvalidName) }
 }
 
 /// Warns if the node's name differs from the hostname.

@@ -211,9 +211,7 @@ pub(crate) fn write_durably(path: &Path, text: &[u8]) -> Result<(), DaemonError>
 }
 
 fn parse_node_name(text: &str, addresses: &[IpAddr]) -> Result<NodeId, DaemonError> {
-    let has_valid_chars = text.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
-    let has_valid_start = text.chars().next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
-    if !has_valid_start || text.len() > 128 || !has_valid_chars {
+    if !hafen_manifest::names::is_valid_name(text) {
         return Err(DaemonError::BadName { name: text.to_owned() });
     }
     if addresses.is_empty() {
