@@ -219,7 +219,7 @@ impl State {
         let node = self.known_node(node_name)?;
         if Self::fencing_level_digest(node, level) != Some(digest) {
             return Err(Refusal::NotAllowed {
-                reason: format!("level {level} of {node_name} has other devices by now"),
+                reason: format!("level {} of {node_name} has other devices by now", level + 1),
             });
         }
         // Delete the verifications of earlier versions of this fencing level, which had other devices or parameters.

@@ -58,7 +58,7 @@ impl State {
         let levels = node.document.as_ref().map(|document| &document.node.fencing);
         if levels.and_then(|levels| levels.get(*level as usize)) != Some(devices) || devices.is_empty() {
             return Err(Refusal::NotAllowed {
-                reason: format!("level {level} of {node_name} has other devices by now"),
+                reason: format!("level {} of {node_name} has other devices by now", level + 1),
             });
         }
         self.end_stale_fence_attempt(ctx, node_name)?;
