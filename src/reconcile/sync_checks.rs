@@ -67,7 +67,7 @@ impl SyncChecks {
         for (resource, primary) in &state.primaries {
             let Some(file_set) = spec.files.of_resource(resource) else { continue };
             let Some(command) = &file_set.promote_if else { continue };
-            let Some((primary_key, primary_claim)) = state.healthy_primary(resource) else { continue };
+            let Some((primary_key, primary_claim)) = state.serving_primary(resource) else { continue };
             let Some((key, claim)) = state.claims_of(resource).find(|(key, _)| key.node == *cx.node()) else {
                 continue;
             };

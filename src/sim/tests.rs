@@ -128,6 +128,12 @@ fn a_replica_stops_without_a_quorum_right_after_a_maintenance() {
     assert_eq!(run(&Schedule::from_seed(29_603_817)).err(), None);
 }
 
+/// With this seed, the demotion of a switchover is delayed, and the replica falls behind meanwhile.
+#[test]
+fn a_replica_that_falls_behind_before_the_demotion_is_not_promoted() {
+    assert_eq!(run(&Schedule::from_seed(29_613_429)).err(), None);
+}
+
 /// With this seed, a rollback restores an order constraint while a node proposes a claim.
 #[test]
 fn a_claim_from_before_a_new_target_is_refused() {

@@ -9,7 +9,7 @@
 //!
 //! `promoteIf` also fails when the primary has just died, which is exactly when its last success is needed. So a
 //! failure at first only marks the replica as possibly out of sync. The replica counts as out of sync once a later
-//! monitor shows that the primary was still running.
+//! monitor or demotion shows that the primary was still running.
 
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, OperationReport, Phase, Refusal, STRICT_CHECKS_FEATURE_LEVEL, State};
@@ -217,6 +217,16 @@ impl State {
         })
     }
 
+    /// The primary against which replicas run `promoteIf`. It may be about to be demoted: a demotion can begin long
+    /// after the log has allowed it, and until then the primary accepts writes.
+    pub fn serving_primary<'a>(&'a self, resource: &'a ResourceId) -> Option<(&'a ClaimKey, &'a Claim)> {
+        if self.feature_level < STRICT_CHECKS_FEATURE_LEVEL {
+            return self.healthy_primary(resource);
+        }
+        self.claims_of(resource)
+            .find(|(key, claim)| self.is_online(&key.node) && claim.role == Role::Promoted && claim.is_running())
+    }
+
     /// Tells whether the primary with this claim should be monitored now, because a replica may be out of sync. Returns
     /// the index of the oldest log entry that marked a replica so. If a later monitor finds the primary alive, the
     /// replica's `promoteIf` did not fail because the primary had died, so the replica is really out of sync.
@@ -320,7 +330,7 @@ impl State {
         began: LogIndex,
         is_in_sync: bool,
     ) -> Result<(), Refusal> {
-        let primary_ran_throughout = self.healthy_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
+        let primary_ran_throughout = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
         let is_replica_unchanged = match self.claim_on(resource, node) {
             Some(claim) => claim.changed_at <= began && claim.role != Role::Promoted,
             None => !is_in_sync,
@@ -387,7 +397,7 @@ impl State {
         let mut unchecked_replicas = Vec::new();
         for (resource, primary_record) in &self.primaries {
             let is_failed_primary_left_running = self.has_failed_unstopped_primary(resource);
-            let may_primary_accept_writes = is_failed_primary_left_running || self.healthy_primary(resource).is_some();
+            let may_primary_accept_writes = is_failed_primary_left_running || self.serving_primary(resource).is_some();
             let claimed_nodes = self.claims_of(resource).map(|(key, _)| &key.node);
             for node in
                 claimed_nodes.chain(&primary_record.in_sync).filter(|node| primary_record.node.as_ref() != Some(*node))
