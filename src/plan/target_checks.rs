@@ -193,7 +193,7 @@ fn check_replicated_data_safety(
 /// apply, so that a commit cannot open a window for itself.
 fn check_change_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
     let now = i64::try_from(now_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
-    let Err(NoChangeWindowOpen { next_opening: next_opening }) =
+    let Err(NoChangeWindowOpen { next_opening }) =
         ChangeWindow::check_any_open(&current_spec.cluster.change_windows, now)
     else {
         return Ok(());

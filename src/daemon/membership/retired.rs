@@ -117,7 +117,7 @@ pub(crate) async fn forward_disk_rollback_reports(daemon: Arc<Daemon>, events: m
     let mut rollback_reports = daemon.log().watch_disk_rollback_reports();
     while rollback_reports.changed().await.is_ok() {
         let latest_reports = rollback_reports.borrow_and_update().clone();
-        for DiskRollbackReport { node, boot, reason: reason } in latest_reports.into_values() {
+        for DiskRollbackReport { node, boot, reason } in latest_reports.into_values() {
             if events.send(NodeEvent::DiskReverted { node, boot, reason }).is_err() {
                 return;
             }

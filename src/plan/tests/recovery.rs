@@ -379,7 +379,7 @@ fn a_reencrypted_secret_restarts_the_resource_but_a_moved_one_does_not() {
     let age_secret = |line: u32, text: &[u8]| {
         let origin = Origin { file: "a.yaml".into(), line, column: 1 };
         SecretRef::Age(AgeSecret {
-            origin: origin,
+            origin,
             ciphertext_digest: Digest::of(text),
             recipients: Vec::new(),
             armor: line.to_string(),
