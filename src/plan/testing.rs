@@ -17,8 +17,8 @@ pub trait TestClusterPlanning {
     /// Returns the assignment as `db@n1 vip@n1`. Promoted instances have a `*`.
     fn placement_text(&self) -> String;
 
-    /// Commits the assignment, then lists the missing steps, such as `Stop db@n1`. Steps that can be done now have a
-    /// `!`.
+    /// Writes the planner's placement into the state, then lists the steps that lead to it, such as `Stop db@n1`. Steps
+    /// that can run now are marked with `!`.
     fn steps_text(&mut self) -> String;
 
     /// Executes the plan as if every step succeeded. Returns the steps in order, without probes.

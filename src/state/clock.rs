@@ -5,7 +5,7 @@ use crate::{ClaimKey, FENCING_RETRY_PAUSE_MS, FenceOutcome, Membership, Operatio
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, NodeId};
 
-/// The most that one `Tick` advances the cluster's clock. The leader ticks every few seconds while anything can expire.
+/// The most that one `Tick` advances the cluster's clock. The leader ticks at least every 30 s.
 /// A longer gap means that the leader's machine was paused, and nothing may expire because of such a pause.
 const MAX_CLOCK_ADVANCE_MS: u64 = 60_000;
 
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// The next time at which an override, a fencing attempt, a failure, a retry pause or a trial expires. The leader
-    /// uses it to propose a `Tick` only when one is needed.
+    /// proposes an additional `Tick` at that time.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let mut expiry_times_ms = Vec::new();
         for override_ in self.overrides.values() {

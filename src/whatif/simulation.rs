@@ -528,7 +528,7 @@ fn fail_step(dry_run: &mut DryRun<'_>, step: &Step) {
 /// Reports a failed operation to the state, as a node does.
 fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
     let Some(claim) = state.claims.get(key) else { return };
-    let failed_reading = match claim.role {
+    let failed_monitor_result = match claim.role {
         Role::Promoted => MonitorResult::FailedPromoted,
         Role::Started | Role::Unpromoted => MonitorResult::Failed,
     };
@@ -539,7 +539,7 @@ fn report_failure(state: &mut State, key: &ClaimKey, action: ActionKind) {
         incarnation: claim.incarnation.clone(),
         action,
         status: ExecStatus::Exited(1),
-        reading: (action == ActionKind::Monitor).then_some(failed_reading),
+        reading: (action == ActionKind::Monitor).then_some(failed_monitor_result),
         began: log_index,
         duration_ms: 0,
         text: "what if".into(),

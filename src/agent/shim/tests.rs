@@ -1,4 +1,4 @@
-//! Tests the shims with the calls that agents make.
+//! Tests hafen's replacements for Pacemaker's tools, such as `crm_attribute`, with the command lines that agents run.
 
 use super::*;
 use std::os::unix::fs::PermissionsExt;

@@ -19,7 +19,7 @@ use hafen_model::git::files::MAX_FILE_BYTES;
 use hafen_model::{Revision, Severity};
 use hafen_source::Repo;
 use hafen_source::receive::{
-    PLAN_ANSWER_PREFIX, PLAN_QUERY_SUPPORTED_ANSWER, PlanQuery, PushOptions, RefUpdateResult, parse_ref_updates,
+    PLAN_ANSWER_PREFIX, PlanQuery, PushOptions, REPLY_IF_PLAN_QUERY_IS_SUPPORTED, RefUpdateResult, parse_ref_updates,
     plan_query, read_request, validate_ref_updates, write_report,
 };
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ fn push_refused_error(reason: impl std::fmt::Display) -> CliError {
 async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     let updates = parse_ref_updates(std::io::stdin().lock()).map_err(push_refused_error)?;
     match plan_query(&updates) {
-        Some(PlanQuery::IsSupported) => return answer_plan_request(PLAN_QUERY_SUPPORTED_ANSWER),
+        Some(PlanQuery::IsSupported) => return answer_plan_request(REPLY_IF_PLAN_QUERY_IS_SUPPORTED),
         Some(PlanQuery::Plan(revision)) => {
             let options = PushOptions::from_env().map_err(push_refused_error)?;
             let repo = Repo::open_in_hook().map_err(push_refused_error)?;

@@ -252,8 +252,8 @@ mod tests {
         status.rollout.trial = TrialView::On;
         expect!["the commit is on trial"]
             .assert_eq(&describe_unmet_condition(&status, &[WaitCondition::Confirmed], None).unwrap());
-        let held_commit = HeldView { revision: "bbbb1234".into(), at_ms: 1, why: "db is down".into() };
-        status.rollout.held.push(held_commit);
+        let rolled_back_commit = HeldView { revision: "bbbb1234".into(), at_ms: 1, why: "db is down".into() };
+        status.rollout.held.push(rolled_back_commit);
         expect!["the cluster returned from bbbb1234: db is down"]
             .assert_eq(&rollback_reason(&status, Some("bbbb")).unwrap());
         assert_eq!(rollback_reason(&status, Some("aaaa")), None);

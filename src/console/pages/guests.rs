@@ -92,7 +92,8 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
 
 pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let name = &guest.name;
-    let map = &ctx.cached_status.overview.map;
+    let placement_map = &ctx.cached_status.overview.map;
+    let map_row = placement_map.rows.iter().find(|row| row.name == *name);
     let title = match (&guest.node, guest.parsed_state()) {
         (Some(node), Some(GuestState::Running)) => format!("{name} runs on {node}"),
         (Some(node), Some(GuestState::Failed)) => format!("{name} has failed on {node}"),
@@ -106,7 +107,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             a href={ "/s/" (name) } { "Why there, and what happened" }
         }
         @if ctx.may_act { .row {
-            @if let Some(href) = map.rows.iter().find(|row| row.name == *name).and_then(|row| move_form_url(map, row)) {
+            @if let Some(href) = map_row.and_then(|row| move_form_url(placement_map, row)) {
                 a.b href=(href) { "Move…" }
             }
             (start_or_stop_button(ctx, guest))

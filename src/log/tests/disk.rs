@@ -319,7 +319,7 @@ async fn commands_of_another_term_are_refused_one_by_one() {
 async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
     let cluster = LogTestCluster::with_voters(&["n1"], TEST_CONFIG).await;
     let n1 = cluster.node("n1");
-    let applied_before = n1.propose(marker_command("before")).await.expect("commits");
+    let first_marker_result = n1.propose(marker_command("before")).await.expect("commits");
     let proposal = LogProposal::new(None, vec![250, 1, 2, 3]).0;
     n1.inner.raft.client_write(proposal).await.expect_err("cannot be applied");
     let halt_receiver = n1.watch_halt();
@@ -327,11 +327,11 @@ async fn an_entry_that_cannot_be_decoded_stops_the_node_and_is_kept() {
     let reason = halt_receiver.borrow().clone();
     assert!(matches!(reason, Some(LogError::UndecodableEntry { .. })), "{reason:?}");
     n1.propose(marker_command("after")).await.expect_err("has stopped");
-    assert_eq!(n1.state().index, applied_before.index);
+    assert_eq!(n1.state().index, first_marker_result.index);
     cluster.stop("n1").await;
     drop(n1);
     let restart_error = cluster.try_start("n1").await.err();
-    let index = LogIndex(applied_before.index.0 + 1).0;
+    let index = LogIndex(first_marker_result.index.0 + 1).0;
     assert!(
         matches!(restart_error, Some(LogError::UndecodableEntry { index: reported_index, .. }) if reported_index == index),
         "{restart_error:?}"

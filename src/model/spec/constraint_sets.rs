@@ -313,10 +313,10 @@ mod tests {
     fn sets_over_the_limit_report_their_size_and_expand_to_no_pairs() {
         let members: Vec<String> = (0..750).map(|index| format!("r{index}")).collect();
         let large_set = |sequential, require_all| set(&members.join(" "), sequential, require_all);
-        let sets = |sets| OrderSets { sets, strength: OrderStrength::Required, symmetric: true };
-        let sets_over_limit = sets(vec![large_set(false, true), large_set(false, true)]);
+        let required_order_of = |sets| OrderSets { sets, strength: OrderStrength::Required, symmetric: true };
+        let sets_over_limit = required_order_of(vec![large_set(false, true), large_set(false, true)]);
         assert_eq!((sets_over_limit.max_pair_count(), sets_over_limit.pairs().len()), (562_500, 0));
-        let sets_within_limit = sets(vec![large_set(true, true), large_set(true, true)]);
+        let sets_within_limit = required_order_of(vec![large_set(true, true), large_set(true, true)]);
         assert_eq!((sets_within_limit.max_pair_count(), sets_within_limit.pairs().len()), (1_499, 1_499));
         // One order with 750 alternatives for each of 750 resources needs as much memory as 562,500 orders.
         assert!(sets(vec![large_set(false, false), large_set(false, true)]).pairs().is_empty());
@@ -328,12 +328,12 @@ mod tests {
         };
         let sets =
             |sets| ColocationSets { sets, strength: Strength::Required, weight: 1, node_label: None, influence: None };
-        let sets_over_limit = sets(vec![set(false), set(false)]);
+        let sets_over_limit = required_order_of(vec![set(false), set(false)]);
         assert_eq!(
             (sets_over_limit.max_pair_count(), sets_over_limit.pairs(|_| Influence::Always).len()),
             (562_500, 0)
         );
-        let sets_within_limit = sets(vec![set(true), set(false)]);
+        let sets_within_limit = required_order_of(vec![set(true), set(false)]);
         assert_eq!(
             (sets_within_limit.max_pair_count(), sets_within_limit.pairs(|_| Influence::Always).len()),
             (1_499, 1_499)

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_chain_is_planned_at_once() {
+    fn a_long_order_chain_needs_few_runs_of_the_planner() {
         let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         let mut ordered_cluster = TestCluster::new(&["n1", "n2"]);

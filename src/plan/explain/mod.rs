@@ -278,7 +278,7 @@ pub fn describe_score_source(source: &ScoreSource<'_>) -> String {
         }
         ScoreSource::DiskBusy(disk_busy_reason) => disk_busy_reason.to_string(),
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("its copy of {disk} {problem}"),
-        ScoreSource::BuiltinPromotionScore => "has the data".into(),
+        ScoreSource::PromotionScoreFromSyncStatus => "has the data".into(),
         ScoreSource::Capacity => "has no room".into(),
         ScoreSource::ColocatedWith(Some(name)) => format!("Colocation {name}"),
         ScoreSource::ColocatedWith(None) => "the member before it in its group".into(),
@@ -327,7 +327,7 @@ pub fn origin_of_score_source<'a>(
         | ScoreSource::Diverged
         | ScoreSource::DiskBusy(_)
         | ScoreSource::DiskReplicaUnusable(..)
-        | ScoreSource::BuiltinPromotionScore => spec.origin(Kind::Resource, resource.as_str()),
+        | ScoreSource::PromotionScoreFromSyncStatus => spec.origin(Kind::Resource, resource.as_str()),
         ScoreSource::Unavailable(_)
         | ScoreSource::Override(_)
         | ScoreSource::NotInstalled(_)

@@ -273,7 +273,7 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
         ScoreSource::ColocatedWith(None)
         | ScoreSource::Dependant(None)
         | ScoreSource::FilesInvalid(_)
-        | ScoreSource::BuiltinPromotionScore
+        | ScoreSource::PromotionScoreFromSyncStatus
         | ScoreSource::Stickiness => format!("{resource} goes where the rest of its group can run"),
     }
 }
@@ -308,7 +308,7 @@ fn obstacle_hint(
         ScoreSource::ColocatedWith(_)
         | ScoreSource::Dependant(_)
         | ScoreSource::FilesInvalid(_)
-        | ScoreSource::BuiltinPromotionScore
+        | ScoreSource::PromotionScoreFromSyncStatus
         | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` tells more"),
     };
     ObstacleHint::Other(advice)

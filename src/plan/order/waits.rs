@@ -56,7 +56,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Whether a step stops or demotes a replica that may be promoted.
+    /// Whether a step stops or demotes a replica that has, or might already have, the promoted role.
     fn stops_or_demotes_promoted_replica(&self, step: &InstanceStep) -> bool {
         let mut claims = self.instance_plans.instances[step.instance].claims.iter();
         matches!(step.kind, StepKind::Stop | StepKind::Demote)

@@ -93,7 +93,7 @@ impl<'a> PlanContext<'a> {
 
     /// The promotion score of the replica on `node`, for resources whose score comes from hafen and not from their
     /// agent. None: the replica is not known to have the data.
-    pub fn builtin_promotion_score(&self, resource: ResourceIdx, node: NodeIdx) -> Option<Score> {
+    pub fn promotion_score_from_sync_status(&self, resource: ResourceIdx, node: NodeIdx) -> Option<Score> {
         let resource_info = &self.resources[resource];
         let node_id = self.nodes[node].id;
         let is_primary;

@@ -126,7 +126,7 @@ impl<'a> Placer<'_, 'a> {
     ) -> Option<Score> {
         let ctx = self.ctx;
         if ctx.spec.files.hafen_chooses_primary(ctx.resources[member].id) {
-            return ctx.builtin_promotion_score(member, node);
+            return ctx.promotion_score_from_sync_status(member, node);
         }
         let clone_info = &ctx.clones[clone];
         let is_scored_by_host = clone_info.bundle.is_some_and(|(_, bundle)| bundle.scores == ScoresOf::Host);
@@ -159,7 +159,7 @@ impl<'a> Placer<'_, 'a> {
             .iter()
             .all(|member| self.ctx.spec.files.hafen_chooses_primary(self.ctx.resources[*member].id));
         match attribute_score {
-            Some(score) if hafen_decides_roles => sink(score, ScoreSource::BuiltinPromotionScore),
+            Some(score) if hafen_decides_roles => sink(score, ScoreSource::PromotionScoreFromSyncStatus),
             Some(score) => sink(score, ScoreSource::PromotionScore(Some(self.promotion_attribute_names(clone)))),
             None => sink(Score::new(-1), ScoreSource::PromotionScore(None)),
         }
@@ -334,7 +334,9 @@ fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node:
 /// Whether a part of a promotion score decides if the replica may be promoted. The other parts only rank the replicas.
 fn decides_if_promotable(ctx: &PlanContext<'_>, delta: Score, source: &ScoreSource<'_>) -> bool {
     match source {
-        ScoreSource::PromotionScore(_) | ScoreSource::BuiltinPromotionScore | ScoreSource::PromotionBanned(_) => true,
+        ScoreSource::PromotionScore(_)
+        | ScoreSource::PromotionScoreFromSyncStatus
+        | ScoreSource::PromotionBanned(_) => true,
         ScoreSource::Location(_) => delta >= Score::ZERO || !ctx.score_allows_placement(delta),
         ScoreSource::ColocatedWith(_) => delta.is_never() || ctx.quirks.has(Quirk::PromotedColocationsAffectPlacement),
         _ => false,

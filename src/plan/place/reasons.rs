@@ -113,7 +113,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             | ScoreSource::Diverged
             | ScoreSource::DiskBusy(_)
             | ScoreSource::DiskReplicaUnusable(..)
-            | ScoreSource::BuiltinPromotionScore
+            | ScoreSource::PromotionScoreFromSyncStatus
             | ScoreSource::Capacity
             | ScoreSource::ColocatedWith(_)
             | ScoreSource::Dependant(_)

@@ -42,7 +42,7 @@ pub enum ScoreSource<'a> {
     /// The node's copy of this replicated disk of a guest cannot be used, for the given reason.
     DiskReplicaUnusable(&'a DiskId, DiskUnusableReason),
     /// The promotion score that hafen computes itself for a replica with current data, where no agent sets one.
-    BuiltinPromotionScore,
+    PromotionScoreFromSyncStatus,
     Capacity,
     /// A colocation with a resource that this one follows. Holds the colocation's name, or None if the resource follows
     /// the previous member of its group.

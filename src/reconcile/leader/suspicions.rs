@@ -89,8 +89,8 @@ impl FailureDetector {
 
     fn suspect_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
         let ObservedNode { cx, observations, name, .. } = *observed_node;
-        // A node that sends heartbeats is still suspect if it does not keep up with the log, which comes over TCP. But
-        // the leader may judge that only while it follows the log itself.
+        // Heartbeats (UDP) can arrive while the replication of the log (TCP) is broken, so a node that lags behind the
+        // log is suspect too. The leader applies this rule only while its own state is up to date.
         let reason = match observations.log_progress.lag_beyond_limit(cx, name) {
             Some(lag) if observations.log_progress.follows_leader(cx, cx.node()) => lag.suspicion_reason(cx.now),
             Some(_) | None => self.suspicion_cause(observed_node)?.to_string(),

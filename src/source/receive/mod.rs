@@ -30,7 +30,7 @@ pub const PLAN_REF: &str = "refs/for-hafen/plan";
 /// The prefix of the line in which the hook answers a [`PlanQuery`].
 pub const PLAN_ANSWER_PREFIX: &str = "hafen-plan: ";
 /// The answer to [`PlanQuery::IsSupported`].
-pub const PLAN_QUERY_SUPPORTED_ANSWER: &str = "ready";
+pub const REPLY_IF_PLAN_QUERY_IS_SUPPORTED: &str = "ready";
 
 /// Why a push cannot be processed. The pusher sees all these messages.
 #[derive(Debug, thiserror::Error)]

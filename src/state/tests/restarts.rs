@@ -65,7 +65,7 @@ fn report_fenced_boot_alive(state: &mut State) -> Result<(), Refusal> {
 }
 
 #[test]
-fn a_restart_is_announced_by_its_own_daemon_and_over_with_the_next_one() {
+fn only_the_running_daemon_announces_a_restart_and_the_next_daemon_ends_it() {
     let mut state = two_nodes();
     let node = NodeId::new("n2");
     let restarting_command =

@@ -9,14 +9,14 @@ use crate::compat;
 use crate::error::CliError;
 use crate::print::term;
 use hafen_api::types::CheckView;
-use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_QUERY_SUPPORTED_ANSWER, PLAN_REF};
+use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_REF, REPLY_IF_PLAN_QUERY_IS_SUPPORTED};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// Requests the plan for `HEAD` of the git repository in `dir`. `remote` is the git remote that points to the cluster.
 pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
     let handshake = git_push(dir, remote, &format!(":{PLAN_REF}"))?;
-    if handshake.cluster_answer() != Some(PLAN_QUERY_SUPPORTED_ANSWER) {
+    if handshake.cluster_answer() != Some(REPLY_IF_PLAN_QUERY_IS_SUPPORTED) {
         return Err(handshake.handshake_error(remote));
     }
     if has_uncommitted_changes(dir) {
@@ -136,7 +136,7 @@ mod tests {
         let view = CheckView { refusal: Some("it stops 7 resources: ä\u{7f}".into()), ..CheckView::default() };
         let json = serde_json::to_string(&view).unwrap();
         let hook = format!(
-            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_QUERY_SUPPORTED_ANSWER}' ;; *) cat <<'END'\n{PLAN_ANSWER_PREFIX}{json}\nEND\n;; esac"
+            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{REPLY_IF_PLAN_QUERY_IS_SUPPORTED}' ;; *) cat <<'END'\n{PLAN_ANSWER_PREFIX}{json}\nEND\n;; esac"
         );
         assert_eq!(request_from_origin(&repo_with_remote(Some(&hook))).unwrap(), view);
     }
@@ -168,7 +168,7 @@ mod tests {
         "#]]
         .assert_eq(&old_release_result.unwrap_err().plain_text());
         let broken_hook = format!(
-            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{PLAN_QUERY_SUPPORTED_ANSWER}' ;; *) echo no daemon ;; esac"
+            "case $new in 0000*) echo '{PLAN_ANSWER_PREFIX}{REPLY_IF_PLAN_QUERY_IS_SUPPORTED}' ;; *) echo no daemon ;; esac"
         );
         let error = request_from_origin(&repo_with_remote(Some(&broken_hook))).unwrap_err();
         expect!["`origin` made no plan: no daemon"].assert_eq(&error.message);
