@@ -106,6 +106,7 @@ fn help_template(command: &Command) -> String {
 mod tests {
     use super::*;
     use clap::CommandFactory;
+    use expect_test::expect;
     use std::collections::BTreeSet;
 
     #[test]
@@ -134,6 +135,15 @@ mod tests {
         expected_parts.extend(["--data-dir", crate::error::EXIT_CODES_HELP].map(str::to_owned));
         let positions: Vec<Option<usize>> = expected_parts.iter().map(|part| help.find(part)).collect();
         assert!(positions.iter().all(Option::is_some) && positions.is_sorted(), "{positions:?}\n{help}");
-        assert!(!help.contains("Commands:") && help.contains("Options:"), "clap's own headings: {help}");
+        // clap's own heading `Commands:` must not be among these.
+        let headings: Vec<&str> = help.lines().filter(|line| !line.starts_with(' ') && line.ends_with(':')).collect();
+        expect![[r#"
+            Before a push:
+            Every day:
+            When it burns:
+            Rarely:
+            Options:
+            Exit codes:"#]]
+        .assert_eq(&headings.join("\n"));
     }
 }

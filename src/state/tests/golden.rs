@@ -1,4 +1,7 @@
 //! Stored bytes must stay readable for ever. `formatN.hex` holds an entry and a snapshot in format N.
+//!
+//! The stored bytes never change, but messages may be reworded. So the samples replace each message that `State::apply`
+//! writes with the one that is stored.
 
 use super::*;
 use crate::storage::snapshot::{FORMAT, SnapshotError, decode, decode_entry, encode, encode_entry};
@@ -10,6 +13,9 @@ fn format1_sample() -> (Entry, State) {
     fixture.add_assignment("drbd:0@n2", Role::Promoted);
     fixture.advance("drbd:0@n2", Phase::Promoting).unwrap();
     fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+    let (key, stored_text) = (claim_key("db@n1"), "monitor of db@n1 failed: ");
+    fixture.state.claims.get_mut(&key).unwrap().failure.as_mut().unwrap().text = stored_text.into();
+    fixture.state.history.get_mut(&key).unwrap().last_failure = stored_text.into();
     fixture.suspect("n3");
     let attempt = fixture.fence("n3", "n1");
     fixture.report_fence_result(attempt, FenceOutcome::Off).unwrap();
@@ -137,6 +143,7 @@ fn format3_sample() -> (Entry, State) {
         },
     ];
     commands.iter().for_each(|command| fixture.apply_ok(command.clone()));
+    fixture.state.alarms[0].text = "n2 must be fenced: its disk is old".into();
     let not_run_command = fixture.notified_command("drbd:1@n2", ExecStatus::NotRun);
     let verdict = FenceDeviceCheckVerdict::Unusable("no answer".into());
     entry.commands = commands;

@@ -14,8 +14,18 @@ fn run_survey(cluster: &TestCluster, losses: usize) -> SurvivalReport {
     survey(&cluster.spec, &state, &SurveyOptions::all_kinds(losses), &run_sequentially).unwrap()
 }
 
+/// The notation of these tests for a component. It is independent of `Display`, which may be reworded.
+fn describe_component(component: &ClusterComponent) -> String {
+    match component {
+        ClusterComponent::Node(node) => format!("node {node}"),
+        ClusterComponent::Rack(rack) => format!("rack {rack}"),
+        ClusterComponent::Link(link) => format!("link {link}"),
+        ClusterComponent::Device(device) => format!("device {device}"),
+    }
+}
+
 fn describe_loss(components: &[ClusterComponent]) -> String {
-    components.iter().map(ToString::to_string).collect::<Vec<_>>().join(" + ")
+    components.iter().map(describe_component).collect::<Vec<_>>().join(" + ")
 }
 
 /// The result as text: `node n1: a b; node n1 + device pdu-n1: c`.

@@ -260,7 +260,8 @@ fn the_stored_text_of_a_failure_is_understood() {
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     let text = &cluster.state.history[&claim_key("db@n1")].last_failure;
     let failure = hafen_model::compat::FailureText::parse(text, &claim_key("db@n1")).unwrap();
-    assert_eq!((failure.action, failure.outcome), (hafen_model::ActionKind::Start, "failed: no such device"));
+    assert_eq!(failure.action, ActionKind::Start);
+    expect!["failed: no such device"].assert_eq(failure.outcome);
 }
 
 #[test]
