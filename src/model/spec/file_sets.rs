@@ -93,6 +93,11 @@ impl FileSets {
         file_sets_for_resource.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
     }
 
+    /// The version of each file set that a resource reads.
+    pub(crate) fn versions_read_by(&self, resource: &ResourceId) -> Vec<Digest> {
+        self.read_by(resource).map(|id| self.sets[id].inputs_digest).collect()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sets.is_empty()
     }

@@ -190,6 +190,17 @@ impl Spec {
             || old_resource.params.iter().any(|(name, value)| new_resource.params.get(name) == Some(value))
     }
 
+    /// Whether a resource runs in the same way under both specs: with the same settings, files and guest. If it does
+    /// not, its failures under one spec say nothing about the other. False if a spec lacks the resource.
+    pub fn runs_resource_identically(&self, other: &Self, name: &ResourceId) -> bool {
+        let (Some(resource), Some(other_resource)) = (self.resources.get(name), other.resources.get(name)) else {
+            return false;
+        };
+        resource.has_same_run_settings(other_resource)
+            && self.has_same_extension_settings(other, name)
+            && self.files.versions_read_by(name) == other.files.versions_read_by(name)
+    }
+
     /// Whether a resource has the same monitor depths, file set and guest settings in both specs. These are not a part
     /// of [`Resource`].
     pub fn has_same_extension_settings(&self, other: &Self, resource: &ResourceId) -> bool {

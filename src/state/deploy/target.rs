@@ -13,7 +13,7 @@ use crate::{
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Digest, InstanceDefinition, LogIndex, ResourceId, Revision, Spec};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A target that the cluster is about to follow.
@@ -92,6 +92,7 @@ impl State {
         self.apply_renames(&spec);
         self.record_owners_of_removed_files(&spec);
         self.drop_removed_unmanaged_claims(ctx, &spec);
+        self.clear_failures_of_changed_resources(&spec);
         let unhealthy_definitions = self.take_previous_target();
         self.target = Some(Target { revision, spec: digest, accepted_at: ctx.index, accepted_ms: ctx.at_ms, by });
         self.update_definitions_from_spec(&spec);
@@ -162,9 +163,8 @@ impl State {
 
     /// Updates the resource definitions and the `Node` manifests in the state from the spec of a new target.
     fn update_definitions_from_spec(&mut self, spec: &Spec) {
-        let previous_digests = std::mem::take(&mut self.current_definitions);
+        self.current_definitions.clear();
         self.store_target_definitions(spec);
-        self.clear_failures_of_changed_resources(&previous_digests);
         self.apply_settings_without_restart();
         self.reconcile_primary_records(spec);
         for (name, node) in &mut self.nodes {
@@ -182,17 +182,23 @@ impl State {
         }
     }
 
-    /// Forgets the failures of resources whose definition changes: they say nothing about the new definition.
-    fn clear_failures_of_changed_resources(&mut self, previous_digests: &BTreeMap<ResourceId, Digest>) {
-        if self.feature_level < STORAGE_FORMAT_3_FEATURE_LEVEL || planted(Planted::FailuresOutliveChange) {
+    /// Forgets the failures of the resources that the next spec changes, so that they are started again.
+    fn clear_failures_of_changed_resources(&mut self, next_spec: &Spec) {
+        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else { return };
+        if planted(Planted::FailuresOutliveChange) {
             return;
         }
+        let failed_resources: BTreeSet<&ResourceId> = self.failed_resources().collect();
         let mut changed_resources = BTreeSet::new();
-        for (name, digest) in previous_digests {
-            if let Some(old_definition) = self.definitions.get(digest)
-                && let Some((_, new_definition)) = self.current_definition(name)
-                && !old_definition.resource.has_same_run_settings(&new_definition.resource)
-            {
+        for (name, current_resource) in &current_spec.resources {
+            let Some(next_resource) = next_spec.resources.get(name) else { continue };
+            // Nodes of the previous release ignore changes of files and guests, and all nodes must agree.
+            let is_unchanged = if self.feature_level >= STRICT_CHECKS_FEATURE_LEVEL && failed_resources.contains(name) {
+                current_spec.runs_resource_identically(next_spec, name)
+            } else {
+                current_resource.has_same_run_settings(next_resource)
+            };
+            if !is_unchanged {
                 changed_resources.insert(name.clone());
             }
         }
@@ -206,18 +212,7 @@ impl State {
         for key in self.removed_unmanaged_claims(next_spec) {
             self.claims.remove(&key);
         }
-        let Some(current_spec) = self.spec_if_feature_level(STORAGE_FORMAT_3_FEATURE_LEVEL) else { return };
-        let mut changed_resources = BTreeSet::new();
-        for name in self.failed_resources() {
-            if let Some(old_resource) = current_spec.resources.get(name)
-                && let Some(new_resource) = next_spec.resources.get(name)
-                && (!old_resource.has_same_run_settings(new_resource)
-                    || !current_spec.has_same_extension_settings(next_spec, name))
-            {
-                changed_resources.insert(name.clone());
-            }
-        }
-        self.forget_failures_of(&changed_resources);
+        self.clear_failures_of_changed_resources(next_spec);
     }
 
     fn forget_failures_of(&mut self, changed_resources: &BTreeSet<ResourceId>) {

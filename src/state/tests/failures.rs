@@ -1,6 +1,8 @@
 //! Failed operations: what `onFail` makes of them, and how a cleanup or the end of a maintenance clears them.
 
 use super::*;
+use hafen_model::{FileSet, FileSetId, ResourceId};
+use std::sync::Arc;
 
 #[test]
 fn a_failed_stop_of_a_found_instance_blocks_and_never_fences() {
@@ -128,4 +130,39 @@ fn failures_found_during_maintenance_are_cleared_when_it_ends() {
     assert_eq!(fixture.claim_at("db@n1").failure, None, "the next monitor tells");
     assert!(!fixture.state.history.contains_key(&claim_key("db@n1")));
     assert!(fixture.claim_at("web@n2").failure.is_some(), "it failed before");
+}
+
+/// Whether `db` still has a recorded failure after a push that changes a file set: as the plan of that push predicts,
+/// and as the log then has it.
+fn has_failure_after_file_change(feature_level: u32, file_set_id: &FileSetId, reader: &str) -> (bool, bool) {
+    let mut fixture = StateFixture::new();
+    fixture.state.feature_level = feature_level;
+    let file_set = FileSet { service: Some(reader.into()), ..FileSet::default() };
+    Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(file_set_id.clone(), file_set.clone());
+    fixture.push("2");
+    fixture.run("db@n1");
+    fixture.monitor("db@n1", MonitorResult::Failed).unwrap();
+
+    let changed_file_set = FileSet { inputs_digest: Digest::of(b"fixed"), ..file_set };
+    Arc::make_mut(&mut fixture.manifests.spec.files).sets.insert(file_set_id.clone(), changed_file_set);
+    let mut predicted_state = fixture.state.clone();
+    predicted_state.preview_target_change(&fixture.manifests.spec);
+    fixture.push("3");
+    let has_failure = |state: &State| state.failed_resources().any(|name| name.as_str() == "db");
+    (has_failure(&predicted_state), has_failure(&fixture.state))
+}
+
+#[test]
+fn a_push_that_changes_the_files_of_a_resource_clears_its_failures() {
+    let own_files = FileSetId::from(&ResourceId::new("db"));
+    let files_document = FileSetId::Files("db-conf".into());
+    assert_eq!(has_failure_after_file_change(FEATURE_LEVEL, &own_files, "db"), (false, false));
+    assert_eq!(has_failure_after_file_change(FEATURE_LEVEL, &files_document, "db"), (false, false));
+    assert_eq!(has_failure_after_file_change(FEATURE_LEVEL, &files_document, "web"), (true, true));
+}
+
+#[test]
+fn changed_files_clear_no_failures_while_nodes_of_the_previous_release_take_part() {
+    let own_files = FileSetId::from(&ResourceId::new("db"));
+    assert_eq!(has_failure_after_file_change(STORAGE_FORMAT_3_FEATURE_LEVEL, &own_files, "db"), (true, true));
 }

@@ -98,13 +98,7 @@ impl RemedyAdviser<'_> {
     fn changed_since_last_good_commit(&self, resource: &str) -> bool {
         let Some(current_spec) = self.state.spec() else { return false };
         let Some(last_good_spec) = self.state.last_good_spec() else { return false };
-        let (Some(current_resource), Some(last_good_resource)) =
-            (current_spec.resources.get(resource), last_good_spec.resources.get(resource))
-        else {
-            return true;
-        };
-        !current_resource.has_same_run_settings(last_good_resource)
-            || !current_spec.has_same_extension_settings(last_good_spec, &resource.into())
+        !current_spec.runs_resource_identically(last_good_spec, &resource.into())
     }
 
     /// Suggests editing the manifest of a resource. None if no manifest defines the resource.
