@@ -28,10 +28,18 @@ use super::{
 };
 use hafen_model::compat::CLAIM_RELEASED_PROBE_TEXT;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
+use hafen_model::{ActionKind, Digest, Epoch, Incarnation, InstanceDefinition, LogIndex, MonitorResult, Role};
 
 /// Output of agents is cut to this many characters in the log.
 const MAX_AGENT_OUTPUT_CHARS: usize = 240;
+
+/// What a claim that has passed all checks is granted with.
+struct ClaimGrant<'a> {
+    placement: &'a AssignedPlacement,
+    /// The digest of the resource's current definition.
+    digest: Digest,
+    role: Role,
+}
 
 impl State {
     pub(super) fn apply_claim(
@@ -42,30 +50,7 @@ impl State {
         assignment_index: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
-        self.check_online(&key.node, incarnation)?;
-        if self.claims.contains_key(key) {
-            return Err(Refusal::AlreadyClaimed { key: key.clone() });
-        }
-        let placement = self.check_assigned(key, assignment_index)?;
-        let Some((digest, definition)) = self.current_definition(resource) else {
-            return Err(Refusal::UnknownResource { resource: resource.clone() });
-        };
-        self.check_runnable(key, definition)?;
-        let role = if is_promotable(definition) { Role::Unpromoted } else { Role::Started };
-        self.check_no_claim_under_old_name(key, definition)?;
-        if let Some(node) = self.first_unprobed_node(resource)
-            && !planted(Planted::ProbedOnlyOnStartingNode)
-        {
-            return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
-        }
-        self.check_claim_limits(key)?;
-        self.check_guest_disks_usable(key)?;
-        if self.spec().is_some_and(|spec| self.has_replica_diverged(spec, resource, &key.node)) {
-            return Err(Refusal::NotAllowed { reason: format!("{key} may have writes that the primary lacks") });
-        }
-        self.check_preconditions(&placement.after)?;
-        self.check_pre_notification_done(ActionKind::Start, key)?;
-
+        let ClaimGrant { placement, digest, role } = self.check_claim(key, incarnation, assignment_index)?;
         let dependencies = placement
             .after
             .iter()
@@ -100,6 +85,50 @@ impl State {
         ctx.emit_claim_event(EventKind::Claimed, key, format!("{key} granted, epoch {epoch}"));
         self.record_started_guest(ctx, key);
         Ok(())
+    }
+
+    /// Why the log would refuse the claim if the assigned node requested it now. None: it would be granted.
+    pub fn claim_refusal(&self, key: &ClaimKey) -> Option<Refusal> {
+        let Some(node) = self.nodes.get(&key.node) else {
+            return Some(Refusal::UnknownNode { node: key.node.clone() });
+        };
+        let Some(assignment) = self.assignment.get(&key.instance) else {
+            return Some(Refusal::NotAssigned { key: key.clone() });
+        };
+        self.check_claim(key, &node.incarnation, assignment.index).err()
+    }
+
+    fn check_claim(
+        &self,
+        key: &ClaimKey,
+        incarnation: &Incarnation,
+        assignment_index: LogIndex,
+    ) -> Result<ClaimGrant<'_>, Refusal> {
+        let resource = &key.instance.resource;
+        self.check_online(&key.node, incarnation)?;
+        if self.claims.contains_key(key) {
+            return Err(Refusal::AlreadyClaimed { key: key.clone() });
+        }
+        let placement = self.check_assigned(key, assignment_index)?;
+        let Some((digest, definition)) = self.current_definition(resource) else {
+            return Err(Refusal::UnknownResource { resource: resource.clone() });
+        };
+        self.check_runnable(key, definition)?;
+        self.check_no_claim_under_old_name(key, definition)?;
+        if let Some(node) = self.first_unprobed_node(resource)
+            && !planted(Planted::ProbedOnlyOnStartingNode)
+        {
+            return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
+        }
+        self.check_claim_limits(key)?;
+        self.check_guest_disks_usable(key)?;
+        if self.spec().is_some_and(|spec| self.has_replica_diverged(spec, resource, &key.node)) {
+            return Err(Refusal::NotAllowed { reason: format!("{key} may have writes that the primary lacks") });
+        }
+        self.check_preconditions(&placement.after)?;
+        self.check_pre_notification_done(ActionKind::Start, key)?;
+        let role = if is_promotable(definition) { Role::Unpromoted } else { Role::Started };
+        Ok(ClaimGrant { placement, digest, role })
     }
 
     /// Refuses a claim unless the instance is currently assigned to the claiming node, by the log entry at `index`.
