@@ -206,7 +206,7 @@ impl<'a> Placer<'_, 'a> {
             .count()
     }
 
-    fn free_capacity_of_kind(&self, node: NodeIdx, kind: &str) -> i64 {
+    pub fn free_capacity_of_kind(&self, node: NodeIdx, kind: &str) -> i64 {
         self.ctx.nodes[node].capacity(kind).saturating_sub(self.used_capacity_of_kind(node, kind))
     }
 

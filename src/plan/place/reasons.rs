@@ -11,8 +11,8 @@ use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
-use hafen_model::Reason;
 use hafen_model::compat::ColocationPartnerState;
+use hafen_model::{Reason, Role};
 use hafen_state::{Override, OverrideKind};
 
 impl Placer<'_, '_> {
@@ -52,10 +52,44 @@ impl Placer<'_, '_> {
         });
         for (node, has_reason) in has_reason.iter_enumerated() {
             if !has_reason {
-                node_reasons.push(format!("{} is excluded by a colocation or its capacity", self.ctx.nodes[node].id));
+                let obstacle = self.describe_capacity_or_colocation_ban(unit, resource, node);
+                node_reasons.push(format!("{} {obstacle}", self.ctx.nodes[node].id));
             }
         }
         Reason::NoNode { why: node_reasons.join(", ") }
+    }
+
+    /// Why a resource may not run on a node that its own scores allow. The text follows the name of the node.
+    fn describe_capacity_or_colocation_ban(
+        &self,
+        unit: PlacementUnitIdx,
+        resource: ResourceIdx,
+        node: NodeIdx,
+    ) -> String {
+        if self.capacity_shortages.get(&unit).is_some_and(|full_nodes| full_nodes.contains(&node)) {
+            for (kind, amount) in self.ctx.utilization(resource) {
+                let free_amount = self.free_capacity_of_kind(node, kind).max(0);
+                if amount > free_amount {
+                    return format!("has too little capacity ({kind}: {amount} needed, {free_amount} free)");
+                }
+            }
+            return "has too little capacity".to_owned();
+        }
+        for &colocation in &self.colocations_as_dependant[unit] {
+            let colocation = &self.colocations[colocation];
+            if colocation.dependant_role == Some(Role::Promoted) {
+                continue;
+            }
+            let partner = self.ctx.resources[colocation.colocated_with_resource].id;
+            let runs_partner = self.nodes_satisfying_colocation(colocation)[node];
+            if colocation.score.is_infinite() && !runs_partner {
+                return format!("does not run {partner}, which it must run with");
+            }
+            if colocation.score.is_never() && runs_partner {
+                return format!("runs {partner}, which it must not run with");
+            }
+        }
+        "is excluded by a colocation".to_owned()
     }
 }
 

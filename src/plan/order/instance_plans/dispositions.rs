@@ -14,11 +14,18 @@ use crate::place::reasons::reason_for_leaving;
 use hafen_model::{InstanceId, MultipleActive, Reason};
 use hafen_state::Phase;
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The node that a new placement would give each instance. Computed only if a probe found an instance running on a node
-/// where it is not assigned.
-type LazyInstancePlacements = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
+/// What a new placement would decide.
+#[derive(Default)]
+struct FuturePlacements {
+    placed: BTreeSet<(InstanceId, NodeIdx)>,
+    /// Why each of the other instances gets no node.
+    unplaced: BTreeMap<InstanceId, Reason>,
+}
+
+/// Placing is expensive, and is needed only for an instance that runs on a node where it is not assigned.
+type LazyInstancePlacements = OnceCell<FuturePlacements>;
 
 pub(super) fn decide_claim_dispositions<'a>(
     ctx: &PlanContext<'a>,
@@ -112,7 +119,14 @@ fn disposition_of<'a>(
         if waits_for_migration_cleanup(ctx, instance_plan, resource, live_claim) {
             return ClaimDisposition::Stay;
         }
-        return ClaimDisposition::Stop(stop_reason(ctx, instance_plan, resource, live_claim));
+        return ClaimDisposition::Stop(stop_reason(
+            ctx,
+            orderings,
+            instance_plan,
+            resource,
+            live_claim,
+            future_placements,
+        ));
     }
     // Wait for a reload that has begun, even if the definition in git changes meanwhile.
     if claim.phase != Phase::Reloading
@@ -159,35 +173,52 @@ fn would_be_placed_on(
     node: NodeIdx,
     future_placements: &LazyInstancePlacements,
 ) -> bool {
-    future_placements.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
+    future_placements.get_or_init(|| place_instances(ctx, orderings)).placed.contains(&(id.clone(), node))
 }
 
-fn placed_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> BTreeSet<(InstanceId, NodeIdx)> {
+fn place_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> FuturePlacements {
     let placer = solve_placement(ctx, orderings, None);
-    let mut placed_pairs = BTreeSet::new();
+    let mut placements = FuturePlacements::default();
     for (unit, instances) in placer.placements.iter_enumerated() {
         let members = ctx.members_of_unit(unit);
         for instance in instances.iter().flatten() {
-            let Some(node) = instance.node else { continue };
-            for &member in members.iter().take(instance.running_member_count) {
-                placed_pairs.insert((ctx.instance_id(member, instance.number), node));
+            for (position, &member) in members.iter().enumerate() {
+                let id = ctx.instance_id(member, instance.number);
+                match instance.node {
+                    Some(node) if position < instance.running_member_count => {
+                        placements.placed.insert((id, node));
+                    }
+                    Some(_) => {}
+                    None => {
+                        placements.unplaced.insert(id, instance.reason.clone());
+                    }
+                }
             }
         }
     }
-    placed_pairs
+    placements
 }
 
 /// Why an instance stops on a node that it is not assigned to.
 fn stop_reason(
     ctx: &PlanContext<'_>,
+    orderings: &[OrderEdge],
     instance_plan: &InstancePlan<'_>,
     resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
+    future_placements: &LazyInstancePlacements,
 ) -> Reason {
-    match (instance_plan.assigned, reason_for_leaving(ctx, resource, live_claim.node)) {
-        (Some((_, assigned)), _) if assigned.reason != Reason::Placed => assigned.reason.clone(),
-        (None, Reason::BetterNode { .. }) if ctx.resources[resource].clone.is_some() => Reason::MultipleActive,
-        (None, Reason::BetterNode { .. }) => Reason::NoNode { why: "what it needs runs nowhere".into() },
-        (Some(_) | None, reason) => reason,
+    let reason = reason_for_leaving(ctx, resource, live_claim.node);
+    if let Some((_, assigned)) = instance_plan.assigned {
+        return if assigned.reason == Reason::Placed { reason } else { assigned.reason.clone() };
     }
+    if !matches!(reason, Reason::BetterNode { .. }) {
+        return reason;
+    }
+    if ctx.resources[resource].clone.is_some() {
+        return Reason::MultipleActive;
+    }
+    // The assignment records no reason for an instance without a node.
+    let future_placements = future_placements.get_or_init(|| place_instances(ctx, orderings));
+    future_placements.unplaced.get(instance_plan.id).cloned().unwrap_or(reason)
 }
