@@ -81,8 +81,9 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
     let change_count = backend.cache().change_count();
     let state = backend.state();
     let status = current_status_view(backend);
-    let mut overview =
-        overview::overview(&state, &status, &|request| Some(operate::prepare(&state, request, "").ok()?.commands));
+    let mut overview = overview::overview(&state, &status, &|request| {
+        Some(operate::prepare(&state, request, "operator").ok()?.commands)
+    });
     // The state records only the latest failed retry of an instance. Take the real start of the outage from the
     // history.
     for problem in overview.problems.iter_mut().take(MAX_PROBLEM_START_LOOKUPS) {
