@@ -72,6 +72,8 @@ pub enum Reason {
     FilesChanged,
     /// The replica runs, but its `rejoin` command has not run since another replica was promoted.
     Rejoins,
+    /// The start is planned and waits for nothing else, but the log would refuse its claim. This is never stored.
+    ClaimRefused { why: String },
 }
 
 impl Reason {
@@ -133,8 +135,8 @@ impl fmt::Display for Reason {
             Self::NoNode { why } => write!(f, "no node may run it: {why}"),
             Self::NoQuorum => f.write_str("no quorum"),
             Self::Unmanaged => f.write_str("unmanaged or in maintenance"),
-            Self::FailedBlocked { what } => write!(f, "{what}; `hafen cleanup` after mending it"),
-            Self::Backoff { node, .. } => write!(f, "failed to start on {node}, waits before the next try"),
+            Self::FailedBlocked { what } => write!(f, "{what}; fix the cause, then run `hafen cleanup`"),
+            Self::Backoff { node, .. } => write!(f, "start failed on {node} and is being retried"),
             Self::SameAs { old } => write!(f, "is the same service as {old}, which is not gone yet"),
             Self::NoTicket { ticket } => write!(f, "this site does not hold the ticket {ticket}"),
             Self::NotInThisVersion { what } => write!(f, "{what} can be planned, but this version cannot run it"),
@@ -144,6 +146,7 @@ impl fmt::Display for Reason {
                     "it runs on {node} though nobody asked for it there; `driftPolicy: Report` leaves that to you"
                 )
             }
+            Self::ClaimRefused { why } => f.write_str(why),
             Self::FilesChanged => f.write_str("its files changed"),
             Self::Rejoins => f.write_str("another copy was promoted, so its `rejoin` must run"),
             Self::AwaitsNotification { instance } => write!(f, "{instance} is notified first"),

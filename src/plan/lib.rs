@@ -16,9 +16,11 @@
 //! make an instance run twice.
 //!
 //! Modules: `place` decides which node runs what, `order` the sequence of actions. `explain` gives reasons and
-//! predictions. `target_checks` checks a new target. `operator_stops` finds what operators stopped. `pacemaker` holds
-//! what only imported clusters need. `index` has the types by which all of them refer to nodes and resources.
+//! predictions. `diagnosis` says why a service is down and what would help. `target_checks` checks a new target.
+//! `operator_stops` finds what operators stopped. `pacemaker` holds what only imported clusters need. `index` has the
+//! types by which all of them refer to nodes and resources.
 
+mod diagnosis;
 mod explain;
 mod index;
 mod operator_stops;
@@ -29,6 +31,7 @@ mod target_checks;
 #[cfg(test)]
 mod testing;
 
+pub use diagnosis::{Diagnosis, Remedy, diagnose, failed_replicas};
 pub use explain::dry_run::{DryRun, DryRunRound};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,

@@ -342,6 +342,12 @@ impl TestCluster {
         self.state.overrides.get_mut(&override_id).unwrap()
     }
 
+    /// Stores the definitions of the resources in the state, as a push does.
+    pub fn store_definitions(&mut self) -> &mut Self {
+        self.state.store_target_definitions(&self.spec);
+        self
+    }
+
     pub fn drain(&mut self, node: &str) -> &mut Self {
         self.add_override(OverrideScope::Node(node.into()), OverrideKind::Drain);
         self

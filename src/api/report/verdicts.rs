@@ -6,21 +6,20 @@
 pub use super::problems::degraded_health_messages;
 pub use super::why::resource::why_view;
 
-use super::problems::text::cleanup_command_hint;
-use super::status::blockers::{self, Remedy};
+use super::overview::operation_that_ends_override;
+use super::problems::text::{cleanup_command_hint, start_node_hint};
+use super::status::blockers;
+use super::text::button_label_and_cli_command;
 use crate::types::{HeldUp, Verdict, VerdictView};
-use hafen_model::{InstanceId, Kind, Reason, Spec, TargetRole};
-use hafen_plan::{self as plan, Graph, InstanceVerdict, OperatorStop, OperatorStops};
+use hafen_model::{InstanceId, Kind, Reason, Spec};
+use hafen_plan::{self as plan, Diagnosis, Graph, InstanceVerdict, ObstacleHint, OperatorStop, Remedy};
 use hafen_state::State;
 use std::collections::BTreeMap;
 
-/// The verdict for each instance. It comes from the action graph, and for instances without an action from the
-/// assignment.
+/// The verdict for each instance, with its cause and the next step.
 pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, VerdictView> {
-    let mut verdicts = merge_placement_and_graph_verdicts(spec, state, graph);
+    let Diagnosis { verdicts, remedies } = plan::diagnose(spec, state, graph);
     let operator_stops = plan::operator_stops(spec, state, &verdicts);
-    add_verdicts_for_stopped_clones(spec, &operator_stops, &mut verdicts);
-    let remedies = blockers::remedies(spec, state, &verdicts);
 
     let mut views = BTreeMap::new();
     for (instance, verdict) in &verdicts {
@@ -29,52 +28,15 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
         {
             stopped_by_operator_view(&stop)
         } else {
-            with_remedy(view_hiding_harmless_waits(state, &verdicts, instance), remedies.get(instance))
+            view_hiding_harmless_waits(state, &verdicts, instance)
         };
+        if let Some(remedy) = remedies.get(instance) {
+            add_remedy(&mut view, state, instance, remedy);
+        }
         view.at = spec.origin(Kind::Resource, instance.resource.as_str()).map(ToString::to_string);
         views.insert(instance.clone(), view);
     }
     views
-}
-
-/// Merges the verdicts of the placement with those of the action graph. The graph's verdict wins if it is `Blocked`, or
-/// if the placement has no reason to wait.
-fn merge_placement_and_graph_verdicts(
-    spec: &Spec,
-    state: &State,
-    graph: &Graph,
-) -> BTreeMap<InstanceId, InstanceVerdict> {
-    let mut verdicts = plan::assign(spec, state).verdicts;
-    for (instance, verdict) in graph.verdicts() {
-        // A verdict of `Keep` or `Act` from `plan::assign` only says that the instance has a node. The action graph
-        // also knows whether the instance's actions must wait, so its verdict is preferred.
-        let placement_has_no_obstacle =
-            matches!(verdicts.get(instance), None | Some(InstanceVerdict::Keep | InstanceVerdict::Act));
-        if placement_has_no_obstacle || matches!(verdict, InstanceVerdict::Blocked(_)) {
-            verdicts.insert(instance.clone(), verdict.clone());
-        }
-    }
-    verdicts
-}
-
-/// Adds a verdict for each clone that is stopped on purpose. Such a clone has no instances, so the planner gives it no
-/// verdict.
-fn add_verdicts_for_stopped_clones(
-    spec: &Spec,
-    operator_stops: &OperatorStops<'_>,
-    verdicts: &mut BTreeMap<InstanceId, InstanceVerdict>,
-) {
-    for name in spec.clones_by_resource().into_keys() {
-        let id = InstanceId::plain(name.clone());
-        let has_instances = verdicts.range(&id..).next().is_some_and(|(instance, _)| instance.resource == *name);
-        let is_stopped_by_manifest =
-            spec.resources.get(name).is_some_and(|resource| resource.target_role == TargetRole::Stopped);
-        if !has_instances
-            && (is_stopped_by_manifest || operator_stops.stop_affecting(&id, &InstanceVerdict::Keep).is_some())
-        {
-            verdicts.insert(id, InstanceVerdict::Keep);
-        }
-    }
 }
 
 /// Says who stopped a service, and which command starts it.
@@ -139,17 +101,25 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
     }
 }
 
-/// Adds to the verdict of an instance without a node what would let it run again. If ending a drain would help, the
-/// verdict suggests `hafen undrain`. If clearing failures would help, it names the failures as the cause.
-fn with_remedy(view: VerdictView, remedy: Option<&Remedy>) -> VerdictView {
+/// Adds the next step to the verdict of an instance that cannot run, and records what the instance waits for.
+fn add_remedy(view: &mut VerdictView, state: &State, instance: &InstanceId, remedy: &Remedy) {
     match remedy {
-        Some(Remedy::Undrain(node)) => {
-            let blocker = if view.held_up == HeldUp::NoNode { HeldUp::Unrelated } else { view.held_up };
-            VerdictView { next: Some(format!("`hafen undrain {node}`")), held_up: blocker, ..view }
+        Remedy::Cleanup(resource) => {
+            if view.held_up == HeldUp::NoNode && *resource == instance.resource {
+                view.held_up = HeldUp::Failure(view.reason.clone());
+            }
+            view.next = Some(cleanup_command_hint(resource));
         }
-        Some(Remedy::Cleanup) if view.held_up == HeldUp::NoNode => {
-            VerdictView { held_up: HeldUp::Failure(view.reason.clone()), ..view }
+        Remedy::EndOverride(id) => {
+            if let Some(operation) = state.overrides.get(id).and_then(operation_that_ends_override) {
+                let (_, command) = button_label_and_cli_command(&operation);
+                view.next = Some(format!("`{command}`"));
+            }
         }
-        Some(Remedy::Cleanup) | None => view,
+        Remedy::ReturnNode(node) => {
+            view.held_up = HeldUp::Node { name: node.to_string(), unproven_reason: None };
+            view.next = Some(start_node_hint(node.as_str()));
+        }
+        Remedy::ChangeManifests(origin) => view.next = Some(ObstacleHint::ChangeManifests(origin.clone()).to_string()),
     }
 }

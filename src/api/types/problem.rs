@@ -38,8 +38,6 @@ pub enum ProblemKind {
         /// Where the latest failure is recorded.
         key: ClaimKey,
         failure: InstanceFailure,
-        /// The next step that the verdict of the instance suggests.
-        suggestion: Option<String>,
     },
     /// An instance cannot continue without an operator, and has no recorded failure.
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },

@@ -68,7 +68,7 @@ fn format_text(view: OverviewView) -> String {
 
 fn suggested_command_row(step: StepView) -> Vec<String> {
     match step.at {
-        Some(location) => vec![step.command, format!("after mending {location}")],
+        Some(location) => vec![step.command, format!("after fixing {location}")],
         None => vec![step.command, step.result],
     }
 }

@@ -17,7 +17,7 @@ use crate::place::fencing::{FenceDecision, decide_fencing, nodes_to_prove_off, u
 use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::requirements::{PlacedPredecessors, preconditions};
-use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
+use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec};
 use hafen_state::{AssignedPlacement, Assignment, AssignmentChange, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +64,13 @@ impl ProposedAssignment {
         let removed_instances = state.assignment.keys().filter(|id| !self.placements.contains_key(id));
         changes.extend(removed_instances.map(|id| AssignmentChange { instance: id.clone(), to: None }));
         changes
+    }
+
+    /// The nodes that the instances of a resource are placed on.
+    pub(crate) fn nodes_of<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a NodeId> {
+        let placements = self.placements.range(InstanceId::plain(resource.clone())..);
+        let own_placements = placements.take_while(move |(instance, _)| instance.resource == *resource);
+        own_placements.filter_map(|(_, placement)| Some(&placement.as_ref()?.node))
     }
 
     /// Changes `state` as if this assignment were committed. Returns false if nothing differs.

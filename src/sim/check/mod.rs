@@ -87,6 +87,8 @@ pub enum Invariant {
     Rollbacks,
     /// After the faults have ended, the cluster reaches the state that its plan wants.
     Convergence,
+    /// Every service that is down has a cause, and the advised command helps.
+    Diagnosis,
     /// An idle cluster does nothing.
     QuietWhenIdle,
 }
@@ -117,6 +119,7 @@ impl fmt::Display for Invariant {
             Self::Quorum => "Quorum",
             Self::Rollbacks => "Trial",
             Self::Convergence => "Fixpoint",
+            Self::Diagnosis => "Diagnosis",
             Self::QuietWhenIdle => "Rest",
         })
     }

@@ -3,6 +3,7 @@
 //! `apply` carries them out, with the help of `operator` and `by_hand`. `recovery` ends them, and `display` prints
 //! them.
 
+mod advice;
 mod apply;
 mod by_hand;
 mod display;

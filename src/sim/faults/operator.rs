@@ -32,6 +32,7 @@ impl Sim {
 
     /// Removes the overrides for which `matches` returns true. Returns false if no leader received the commands.
     pub fn clear_overrides(&mut self, matches: impl Fn(&OverrideScope, &OverrideKind) -> bool) -> bool {
+        self.check_diagnosis();
         let matching_ids = self
             .newest_state()
             .overrides
@@ -43,6 +44,7 @@ impl Sim {
     }
 
     pub fn clear_failures(&mut self) {
+        self.check_diagnosis();
         self.last_operator_action_at_ms = self.now_ms + 500;
         let mut commands = vec![Command::ClearFailures { resource: None, node: None, by: "ann".into() }];
         commands.extend(self.promotion_score_commands());

@@ -59,7 +59,7 @@ pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, pla
 fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: &PlanView) -> Headline {
     if let Some(recovery) = recovery_headline(plan) {
         Headline { statement: format!("{node} is lost. {}", recovery.statement), ..recovery }
-    } else if status.resources.iter().all(|row| row.is_settled()) {
+    } else if problem.waiting.is_empty() && status.resources.iter().all(|row| row.is_settled()) {
         Headline::without_estimate(format!("{node} is lost. No service is down because of it"))
     } else {
         Headline::without_estimate(format!("{node} is lost{}", describe_waiting_resources(problem)))

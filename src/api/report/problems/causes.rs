@@ -9,11 +9,13 @@
 
 use super::ProblemDetector;
 use crate::types::{
-    HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
+    AttemptOutcome, FencingView, HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind,
+    ResourceView, Verdict,
 };
-use hafen_model::InstanceId;
 use hafen_model::compat::FailureText;
-use hafen_state::{ClaimKey, OperationHistory};
+use hafen_model::{InstanceId, Role};
+use hafen_plan as plan;
+use hafen_state::{ClaimKey, OperationHistory, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The root causes, the worst first.
@@ -98,7 +100,8 @@ impl<'a> RootCauseFinder<'a> {
                 // The first line of the status already says that there is no quorum.
                 HeldUp::NoQuorum => false,
                 HeldUp::Node { name, .. } => row.phase.is_none() || self.lost_nodes.contains_key(name.as_str()),
-                HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::NoNode | HeldUp::Failure(_) => row.phase.is_none(),
+                HeldUp::Failure(_) => !row.is_running(),
+                HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::NoNode => row.phase.is_none(),
             },
             Verdict::Keep | Verdict::Act => false,
         }
@@ -118,8 +121,7 @@ impl<'a> RootCauseFinder<'a> {
         }
         let lost_node = match &current_row.verdict.held_up {
             HeldUp::Node { name, .. } => self.lost_nodes.get(name.as_str()),
-            HeldUp::NoNode => self.lost_nodes.values().next(),
-            HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::Failure(_) | HeldUp::NoQuorum => None,
+            HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::NoNode | HeldUp::Failure(_) | HeldUp::NoQuorum => None,
         };
         match lost_node {
             Some(node) => RootCause::Node(&node.name),
@@ -131,13 +133,29 @@ impl<'a> RootCauseFinder<'a> {
     fn problem(&self, cause: RootCause<'a>, rows: &[&ResourceView]) -> Problem {
         let mut waiting_instances: BTreeSet<String> = rows.iter().map(|row| row.instance.clone()).collect();
         let problem = match cause {
-            RootCause::Node(name) => self.lost_node_problem(self.lost_nodes[name], rows),
+            RootCause::Node(name) => {
+                waiting_instances.extend(self.sole_instances_on(name));
+                self.lost_node_problem(self.lost_nodes[name], rows)
+            }
             RootCause::Instance(name) => {
                 waiting_instances.remove(name);
                 self.instance_problem(name, self.blocked_or_waiting_rows[name])
             }
         };
         Problem { waiting: waiting_instances.into_iter().collect(), ..problem }
+    }
+
+    /// The instances on a lost node whose work no other instance does. The log still shows them as running, and until
+    /// the node is suspect the planner has no verdict on them.
+    fn sole_instances_on(&self, node: &str) -> Vec<String> {
+        let mut instances = Vec::new();
+        for row in self.detector.resources.iter().filter(|row| row.is_active_on(node)) {
+            let is_replica = row.instance != row.resource();
+            if !is_replica || row.role == Some(Role::Promoted) {
+                instances.push(row.instance.clone());
+            }
+        }
+        instances
     }
 
     fn lost_node_problem(&self, node: &NodeView, rows: &[&ResourceView]) -> Problem {
@@ -160,6 +178,9 @@ impl<'a> RootCauseFinder<'a> {
         if node.left_behind && node.membership == MembershipView::Online {
             return NodeLoss::LeftBehind { join_grace: input.state.spec().map(|spec| spec.cluster.join_grace) };
         }
+        if let Some(failed_attempt) = self.last_failed_fencing_attempt(node) {
+            return NodeLoss::FencingFailed { error: failed_attempt.error.clone() };
+        }
         for row in rows.iter().filter(|row| row.verdict.verdict == Verdict::Blocked) {
             if let HeldUp::Node { name, unproven_reason: Some(reason) } = &row.verdict.held_up
                 && *name == node.name
@@ -167,23 +188,44 @@ impl<'a> RootCauseFinder<'a> {
                 return NodeLoss::NotProvenOff { reason: reason.clone() };
             }
         }
-        if let Some(last_attempt) = self.detector.fencing_attempts.iter().find(|attempt| attempt.node == node.name)
-            && last_attempt.outcome.is_unsuccessful()
-        {
-            return NodeLoss::FencingFailed { error: last_attempt.error.clone() };
-        }
         NodeLoss::NotHeard
+    }
+
+    /// The attempt with which the fencing of a lost node has failed. It stays the answer while hafen tries a level
+    /// again, but not while hafen tries a level for the first time.
+    fn last_failed_fencing_attempt(&self, node: &NodeView) -> Option<&'a FencingView> {
+        let attempts = self.detector.fencing_attempts.iter().filter(|attempt| attempt.node == node.name);
+        let mut open_level = None;
+        let mut failed_attempts = Vec::new();
+        for attempt in attempts {
+            match attempt.outcome {
+                AttemptOutcome::Open => open_level = Some(attempt.level),
+                AttemptOutcome::Failed | AttemptOutcome::Unknown => failed_attempts.push(attempt),
+                // Older attempts belong to an earlier loss of the node.
+                AttemptOutcome::Off => break,
+            }
+        }
+        if let Some(open_level) = open_level
+            && failed_attempts.iter().all(|attempt| attempt.level != open_level)
+        {
+            return None;
+        }
+        failed_attempts.first().copied()
     }
 
     fn instance_problem(&self, name: &str, row: &ResourceView) -> Problem {
         let instance = name.to_owned();
         let suggestion = row.verdict.next.clone();
-        let failures = self.recorded_failures(row);
-        if let Some(latest_failure) = failures.iter().max_by_key(|failure| failure.history.last_failure_ms) {
-            let failure = summarize_failures(latest_failure, &failures);
-            let kind = ProblemKind::InstanceFailed { instance, key: latest_failure.key.clone(), failure, suggestion };
-            let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();
-            return Problem { since_ms, ..kind.into() };
+        if let HeldUp::Failure(_) = row.verdict.held_up
+            && let Ok(id) = name.parse::<InstanceId>()
+        {
+            // A clone without any replica has one row, which stands for the failures of all its replicas.
+            let failures = recorded_failures(self.detector.input.state, |key| {
+                key.instance == id || (id.number.is_none() && key.instance.resource == id.resource)
+            });
+            if let Some(problem) = failure_problem(name, &failures) {
+                return problem;
+            }
         }
         let reason = match &row.verdict.held_up {
             HeldUp::Failure(description) => description.clone(),
@@ -195,24 +237,39 @@ impl<'a> RootCauseFinder<'a> {
             ProblemKind::InstanceWaiting { instance, reason, suggestion }.into()
         }
     }
+}
 
-    /// The recorded failures of the row's instance on all nodes. Empty unless a failure is what blocks the instance.
-    fn recorded_failures(&self, row: &ResourceView) -> Vec<RecordedFailure<'a>> {
-        let HeldUp::Failure(_) = row.verdict.held_up else { return Vec::new() };
-        let Ok(instance) = row.instance.parse::<InstanceId>() else { return Vec::new() };
-        let state = self.detector.input.state;
-        let mut failures = Vec::new();
-        for node in state.nodes.keys() {
-            let key = ClaimKey { instance: instance.clone(), node: node.clone() };
-            if let Some(history) = state.history.get(&key)
-                && history.fail_count > 0
-                && !history.last_failure.is_empty()
-            {
-                failures.push(RecordedFailure { key, history });
-            }
-        }
-        failures
+/// One problem for each replica that a running clone lacks because it has failed.
+pub(super) fn failed_replica_problems(state: &State) -> Vec<Problem> {
+    let Some(spec) = state.spec() else { return Vec::new() };
+    let mut problems = Vec::new();
+    for (resource, node) in plan::failed_replicas(spec, state) {
+        let failures = recorded_failures(state, |key| key.instance.resource == resource && key.node == node);
+        problems.extend(failure_problem(resource.as_str(), &failures));
     }
+    problems
+}
+
+fn recorded_failures(state: &State, is_selected: impl Fn(&ClaimKey) -> bool) -> Vec<RecordedFailure<'_>> {
+    let mut failures = Vec::new();
+    for (key, history) in &state.history {
+        if history.fail_count > 0 && !history.last_failure.is_empty() && is_selected(key) {
+            failures.push(RecordedFailure { key: key.clone(), history });
+        }
+    }
+    failures
+}
+
+/// The problem that these failures keep an instance from running. None if there is no failure.
+fn failure_problem(instance: &str, failures: &[RecordedFailure<'_>]) -> Option<Problem> {
+    let latest_failure = failures.iter().max_by_key(|failure| failure.history.last_failure_ms)?;
+    let kind = ProblemKind::InstanceFailed {
+        instance: instance.to_owned(),
+        key: latest_failure.key.clone(),
+        failure: summarize_failures(latest_failure, failures),
+    };
+    let since_ms = failures.iter().map(|failure| failure.history.last_failure_ms).min();
+    Some(Problem { since_ms, ..kind.into() })
 }
 
 impl RecordedFailure<'_> {

@@ -54,6 +54,7 @@ impl ProblemDetector<'_> {
         problem_kinds.extend(self.faulty_disks());
 
         let mut problems = causes::root_causes(self);
+        problems.extend(causes::failed_replica_problems(self.input.state));
         problems.extend(problem_kinds.into_iter().map(Problem::from));
         // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.
         let mut seen_lines = BTreeSet::new();

@@ -50,7 +50,12 @@ pub fn title(kind: &ProblemKind) -> String {
 
 /// The advice to run `hafen cleanup`, for a resource that a failure keeps from running.
 pub fn cleanup_command_hint(resource: &ResourceId) -> String {
-    format!("`hafen cleanup {resource}` after mending it")
+    format!("fix the cause, then run `hafen cleanup {resource}`")
+}
+
+/// The advice for a node that is needed and is not in the cluster.
+pub fn start_node_hint(node: &str) -> String {
+    format!("switch {node} on, and run `systemctl start hafen` there")
 }
 
 /// The parts of the text of a problem.
@@ -87,7 +92,7 @@ fn describe(kind: &ProblemKind) -> Description {
             Description::new(format!("link {} to {node} is down", links.join(", ")))
         }
 
-        ProblemKind::InstanceFailed { instance, key, failure, suggestion } => {
+        ProblemKind::InstanceFailed { instance, key, failure } => {
             let summary = match failure {
                 InstanceFailure::Action { action, nodes, outcome } => {
                     let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
@@ -95,7 +100,7 @@ fn describe(kind: &ProblemKind) -> Description {
                 }
                 InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
             };
-            let next_step = suggestion.clone().unwrap_or_else(|| format!("`hafen output {instance}`"));
+            let next_step = format!("read `hafen output {instance}`, {}", cleanup_command_hint(&key.instance.resource));
             Description::new(without_full_stop(&summary)).next_step(next_step)
         }
         ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
@@ -179,7 +184,9 @@ fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
     let events_step = "`hafen events`";
     let confirm_step = format!("`hafen fence confirm {node} --reason 'unplugged it'`, if it is off");
     match loss {
-        NodeLoss::Fenced => Description::new(format!("{node} was fenced and is not back")).next_step(events_step),
+        NodeLoss::Fenced => {
+            Description::new(format!("{node} was fenced and is not back")).next_step(start_node_hint(node))
+        }
         NodeLoss::Suspect { reason } => {
             Description::new(format!("{node} is suspect")).detail(without_full_stop(reason)).next_step(events_step)
         }
@@ -240,7 +247,6 @@ mod tests {
             instance: "db:1".into(),
             key: hafen_state::ClaimKey { instance: "db:1".parse().unwrap(), node: "n2".into() },
             failure,
-            suggestion: None,
         };
         let kinds = [
             node_lost_problem(NodeLoss::LeftBehind { join_grace: None }),
@@ -262,8 +268,8 @@ mod tests {
         expect![[r#"
             n2 was not heard since the recovery. Next: `hafen status -w`
             n2 is not heard and could not be powered off (unknown). Next: `hafen fence confirm n2 --reason 'unplugged it'`, if it is off
-            stop of db:1 on n1 and n2 failed: busy. Next: `hafen output db:1`
-            db:1 failed on n2: it has not moved. Next: `hafen output db:1`
+            stop of db:1 on n1 and n2 failed: busy. Next: read `hafen output db:1`, fix the cause, then run `hafen cleanup db`
+            db:1 failed on n2: it has not moved. Next: read `hafen output db:1`, fix the cause, then run `hafen cleanup db`
             db:1 is blocked: no node. Next: `hafen why db`
             db is not promoted: it is not known which node has the newest data; `hafen promote db --on n1 --accept-loss --dry-run` shows what would be lost
             fencing never tested: n1 level 1, n2 level 2 (hafen fence test NODE)

@@ -67,7 +67,7 @@ fn unplaced_instance_row(input: &StatusInput<'_>, instance: &InstanceId) -> Reso
         phase: None,
         since_ms: None,
         last_known_ms: None,
-        verdict: verdict.unwrap_or_else(|| VerdictView::new(Verdict::Wait, "not placed")),
+        verdict: verdict.unwrap_or_else(|| VerdictView::new(Verdict::Act, "to be started")),
         blocked_by: None,
         fail_count: 0,
         last_failure: None,

@@ -5,7 +5,7 @@ use crate::report::overview::overview;
 use crate::report::problems::ALARM_DEGRADES_HEALTH_FOR_MS;
 use crate::report::verdicts;
 use crate::testing::{MEMBER_BOOT, claim, db_on_n1, drain_override, member, state_with_target};
-use crate::types::{Health, LevelView, NodeLoss, ProblemKind, TrustView, Verdict};
+use crate::types::{Health, InstanceFailure, LevelView, NodeLoss, Problem, ProblemKind, TrustView, Verdict};
 use expect_test::expect;
 use hafen_model::{
     ActionKind, AttemptId, BootId, Digest, ExecStatus, FencingAction, Incarnation, InstanceDefinition, LogIndex,
@@ -172,7 +172,7 @@ fn a_spare_node_without_the_agent_is_reported_with_the_next_command() {
     let state = state_with_target(&cluster);
     let problems = status_of(&state, DEFAULT_CONTEXT).problems;
     expect![[r#"
-        n2 could not take over db: agent `pgsql` is not on n2. Next: `hafen cleanup db` after mending it
+        n2 could not take over db: agent `pgsql` is not on n2. Next: fix the cause, then run `hafen cleanup db`
         n3 could not take over web: unit web is enabled at boot. Next: `systemctl disable web` on n3"#]]
     .assert_eq(&problems.join("\n"));
 }
@@ -234,8 +234,81 @@ fn a_failure_line_has_the_agent_message_and_the_waiting_services() {
         history.last_failure = format!("start of fs@{node} failed: Couldn't mount device [/dev/sdb1] as /srv");
     }
     let status = planned_status(&cluster, DEFAULT_CONTEXT);
-    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: `hafen output fs`"].assert_eq(&status.problems[0]);
-    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: `hafen output fs`"].assert_eq(&status.summary);
+    expect!["start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.problems[0]);
+    expect!["degraded: start of fs on n1 and n2 failed: Couldn't mount device [/dev/sdb1] as /srv; db and ip wait for it. Next: read `hafen output fs`, fix the cause, then run `hafen cleanup fs`"].assert_eq(&status.summary);
+}
+
+#[test]
+fn a_failed_replica_degrades_the_cluster_whether_or_not_others_run() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
+    cluster.add_running(&["ntp:0@n1"]);
+    let failed_nodes_after_failure_of = |cluster: &mut TestCluster, key: &str| {
+        let history = cluster.add_history(key, 3);
+        history.last_failure = format!("start of {key} failed: no such user");
+        let problems = planned_status(cluster, DEFAULT_CONTEXT).detected_problems;
+        let [
+            Problem {
+                kind: ProblemKind::InstanceFailed { failure: InstanceFailure::Action { nodes, .. }, .. }, ..
+            },
+        ] = problems.as_slice()
+        else {
+            panic!("{problems:?}");
+        };
+        nodes.clone()
+    };
+    assert_eq!(failed_nodes_after_failure_of(&mut cluster, "ntp:1@n2"), ["n2"]);
+    cluster.state.claims.clear();
+    cluster.state.assignment.clear();
+    assert_eq!(failed_nodes_after_failure_of(&mut cluster, "ntp:0@n1"), ["n1", "n2"]);
+}
+
+#[test]
+fn why_explains_a_clone_that_runs_nowhere() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
+    cluster.set_probe("ntp", "n1", hafen_model::MonitorResult::NotInstalled);
+    let graph = plan::order(&cluster.spec, &cluster.state);
+    for name in ["ntp", "ntp-all"] {
+        let view = verdicts::why_view(&cluster.spec, &cluster.state, &graph, &name.into(), None, &|| true).unwrap();
+        assert_eq!(view.instances.len(), 1);
+        assert!(!view.as_desired());
+    }
+}
+
+#[test]
+fn a_lost_node_is_not_blamed_for_a_service_that_it_may_not_run() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db"]).probe_all().suspect("n2");
+    cluster.add_location("db", "n1", Strength::Required, 1);
+    cluster.add_location("db", "n1", Strength::Forbidden, 1);
+    let problems = planned_status(&cluster, DEFAULT_CONTEXT).detected_problems;
+    assert_eq!(problems[0].kind.instance(), Some("db"));
+    assert_eq!((problems[1].kind.lost_node(), problems[1].waiting.len()), (Some("n2"), 0));
+}
+
+#[test]
+fn a_service_on_a_silent_node_counts_as_down_before_the_node_is_suspect() {
+    let mut state = healthy_state();
+    state.nodes.insert("n2".into(), member(Membership::Online));
+    state.claims.insert(claim_key("web@n2"), claim(Phase::Running));
+    let status = status_of(&state, StatusContext { links: vec![link_to_n2(0, false, Some(900))], ..DEFAULT_CONTEXT });
+    assert_eq!(status.detected_problems[0].waiting, ["web"]);
+}
+
+#[test]
+fn a_failed_fencing_stays_the_cause_while_it_is_retried_but_not_while_the_next_level_is_tried() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db"]).add_running(&["db@n2"]).set_fencing_levels("n2", 2).suspect("n2");
+    let mut needs_confirmation_during_level = |level: u32| {
+        cluster.add_fence_attempt("n2", level, "n1");
+        let problems = planned_status(&cluster, DEFAULT_CONTEXT).detected_problems;
+        for attempt in cluster.state.attempts.values_mut() {
+            attempt.outcome = Some(FenceOutcome::Failed("no route".into()));
+        }
+        problems[0].kind.needs_fence_confirmation()
+    };
+    assert_eq!([0, 1, 0, 1].map(&mut needs_confirmation_during_level), [false, false, true, true]);
 }
 
 /// `State::apply` stores a failure as text. The detection of problems must be able to parse that text.
@@ -273,7 +346,7 @@ fn a_resource_that_only_a_drained_node_may_run_suggests_undrain() {
     expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: `hafen undrain n1`"].assert_eq(&first_problem(&cluster));
     // With this Location, ending the drain would not help any more.
     cluster.add_location("g", "n1", Strength::Forbidden, 0);
-    expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: `hafen why ip`"].assert_eq(&first_problem(&cluster));
+    expect!["ip is blocked: no node may run it: n1 is drained by root: a test, n2 Location g-n1-0; db waits for it. Next: change the manifests, and push"].assert_eq(&first_problem(&cluster));
 }
 
 #[test]
@@ -329,7 +402,7 @@ fn a_blocked_claim_takes_precedence_over_the_planner_verdict() {
     let status = status_of(&state, StatusContext { verdicts: vec![("db", Keep)], ..DEFAULT_CONTEXT });
     assert_eq!(status.resources[0].verdict.verdict, Verdict::Blocked);
     expect!["stop failed: timed out after 20s"].assert_eq(status.resources[0].blocked_by.as_ref().unwrap());
-    expect!["stop failed: timed out after 20s; `hafen cleanup db` after mending it"]
+    expect!["stop failed: timed out after 20s; fix the cause, then run `hafen cleanup db`"]
         .assert_eq(&status.resources[0].verdict.reason);
     assert_eq!(status.health, Health::Degraded);
 }
@@ -351,7 +424,7 @@ fn lost_nodes_links_and_conditions_degrade() {
     let links = vec![link_to_n2(0, true, Some(9)), link_to_n2(1, false, Some(9))];
     let status = status_of(&state, StatusContext { links, conditions, ..DEFAULT_CONTEXT });
     expect![[r#"
-        n3 was fenced and is not back. Next: `hafen events`
+        n3 was fenced and is not back. Next: switch n3 on, and run `systemctl start hafen` there
         link 1 to n2 is down
         fencing level 1 of n1 was never tested"#]]
     .assert_eq(&status.problems.join("\n"));

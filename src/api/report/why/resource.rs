@@ -1,10 +1,11 @@
 //! Answers `hafen why RESOURCE`: where its instances run, and the scores that placed them there.
 
 use crate::error::{ApiError, ErrorCode};
+use crate::report::text::resource_of;
 use crate::report::verdicts::{verdict_view, verdict_views};
 use crate::types::{Contribution, Otherwise, OtherwiseChange, WhyInstance, WhyView};
 use hafen_model::text::suggest;
-use hafen_model::{NodeId, ResourceId, Spec};
+use hafen_model::{InstanceId, NodeId, ResourceId, Spec};
 use hafen_plan::{self as plan, Explanation, Graph, ScoreContribution, SearchCoverage, SuggestedChange};
 use hafen_state::State;
 use std::cmp::Reverse;
@@ -69,6 +70,25 @@ pub fn why_view(
             contributions: contributions.clone(),
             promotion: promotion_scores,
         });
+    }
+    // A clone that runs nowhere has no instance, but it has a verdict.
+    for member in spec.primitives_of(resource) {
+        let id = InstanceId::plain(member.clone());
+        if let Some(verdict) = verdicts.get(&id)
+            && spec.clone_of(member).is_some()
+        {
+            view.instances.retain(|instance| resource_of(&instance.instance) != member.as_str());
+            view.instances.push(WhyInstance {
+                instance: id.to_string(),
+                runs_on: Vec::new(),
+                assigned_to: None,
+                role: None,
+                verdict: verdict.clone(),
+                story: Vec::new(),
+                contributions: contributions.clone(),
+                promotion: Vec::new(),
+            });
+        }
     }
     Ok(view)
 }

@@ -265,6 +265,7 @@ fn event_behind_assignment_reason(earlier_events: &EarlierEvents<'_>, reason: &R
         | Reason::SameAs { .. }
         | Reason::NoTicket { .. }
         | Reason::NotInThisVersion { .. }
+        | Reason::ClaimRefused { .. }
         | Reason::AwaitsNotification { .. } => earlier_events.last_event_causing_replan(),
     }
 }

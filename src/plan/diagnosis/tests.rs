@@ -1,0 +1,149 @@
+//! Tests of causes and remedies.
+
+use super::*;
+use crate::testing::{TestCluster, TestClusterPlanning};
+use expect_test::expect;
+use hafen_model::{MonitorResult, OverrideId, Reason, Requires, Strength, TargetRole};
+use hafen_state::testing::instance_id;
+use hafen_state::{OverrideKind, OverrideScope};
+
+fn diagnosis_of(cluster: &mut TestCluster) -> Diagnosis {
+    cluster.commit();
+    diagnose(&cluster.spec, &cluster.state, &cluster.graph())
+}
+
+fn remedy_for(cluster: &mut TestCluster, instance: &str) -> Option<Remedy> {
+    diagnosis_of(cluster).remedies.remove(&instance_id(instance))
+}
+
+/// The reason why an instance waits or is blocked.
+fn reason_for(cluster: &mut TestCluster, instance: &str) -> Reason {
+    match diagnosis_of(cluster).verdicts.remove(&instance_id(instance)) {
+        Some(InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) => reason,
+        verdict => panic!("{instance} has the verdict {verdict:?}"),
+    }
+}
+
+fn latest_override(cluster: &TestCluster) -> OverrideId {
+    *cluster.state.overrides.keys().next_back().unwrap()
+}
+
+#[test]
+fn a_clone_that_no_node_can_run_has_a_cause() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
+    cluster.set_probe("ntp", "n1", MonitorResult::NotInstalled).set_probe("ntp", "n2", MonitorResult::NotInstalled);
+    assert!(matches!(reason_for(&mut cluster, "ntp"), Reason::NoNode { .. }));
+    assert_eq!(remedy_for(&mut cluster, "ntp"), Some(Remedy::Cleanup("ntp".into())));
+}
+
+#[test]
+fn a_clone_that_is_stopped_on_purpose_is_as_desired() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
+    cluster.resource_mut("ntp").target_role = TargetRole::Stopped;
+    assert_eq!(diagnosis_of(&mut cluster).verdicts, [(instance_id("ntp"), InstanceVerdict::Keep)].into());
+}
+
+#[test]
+fn the_members_of_a_cloned_group_name_the_member_that_cannot_run() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["dlm", "lvm", "fs"]).add_group("storage", &["dlm", "lvm", "fs"]);
+    cluster.add_clone("storage-all", "storage");
+    cluster.probe_all().set_probe("lvm", "n1", MonitorResult::NotInstalled);
+    assert!(matches!(reason_for(&mut cluster, "lvm"), Reason::NoNode { .. }));
+    for member in ["dlm", "fs"] {
+        assert_eq!(reason_for(&mut cluster, member).prerequisite(), Some(instance_id("lvm")));
+    }
+}
+
+#[test]
+fn a_failure_on_a_forbidden_node_and_an_unrelated_drain_are_not_blamed() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db"]).probe_all();
+    cluster.add_location("db", "n3", Strength::Required, 1);
+    cluster.add_history("db@n1", 1);
+    cluster.drain("n2").drain("n3");
+    assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::EndOverride(latest_override(&cluster))));
+}
+
+#[test]
+fn only_a_lost_node_that_could_run_the_service_is_blamed() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["db"]).probe_all();
+    cluster.add_location("db", "n3", Strength::Required, 1);
+    cluster.suspect("n2").suspect("n3");
+    assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::ReturnNode("n3".into())));
+    cluster.add_location("db", "n3", Strength::Forbidden, 1);
+    assert!(matches!(remedy_for(&mut cluster, "db"), Some(Remedy::ChangeManifests(_))));
+}
+
+#[test]
+fn two_causes_are_named_one_after_the_other() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db"]).probe_all().drain("n1");
+    cluster.add_history("db@n1", 1).moved = true;
+    assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::EndOverride(latest_override(&cluster))));
+    cluster.state.overrides.clear();
+    assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::Cleanup("db".into())));
+}
+
+#[test]
+fn a_service_that_is_down_during_a_maintenance_needs_its_end() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db"]).probe_all();
+    cluster.add_override(OverrideScope::Cluster, OverrideKind::Maintenance);
+    assert_eq!(remedy_for(&mut cluster, "db"), Some(Remedy::EndOverride(latest_override(&cluster))));
+}
+
+#[test]
+fn a_failed_start_stays_the_cause_while_it_is_retried() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db"]).probe_all();
+    let retry_ms = cluster.state.now_ms + 1_000;
+    let history = cluster.add_history("db@n1", 1);
+    history.start_failed = true;
+    history.retry_ms = retry_ms;
+    let diagnosis_during_pause = diagnosis_of(&mut cluster);
+    cluster.state.now_ms = retry_ms;
+    assert_eq!(diagnosis_of(&mut cluster), diagnosis_during_pause);
+    assert_eq!(cluster.placement_text(), "db@n1");
+}
+
+#[test]
+fn a_start_that_the_log_would_refuse_is_blocked() {
+    let mut cluster = TestCluster::new(&["n1"]);
+    cluster.add_resources(&["db"]).store_definitions().probe_all();
+    assert_eq!(diagnosis_of(&mut cluster).verdicts[&instance_id("db")], InstanceVerdict::Act);
+    // Only the log sees this setting, so it stands for a rule that the planner lacks.
+    let planned_spec = cluster.spec.clone();
+    cluster.resource_mut("db").requires = Requires::Unfencing;
+    cluster.store_definitions().spec = planned_spec;
+    assert!(matches!(reason_for(&mut cluster, "db"), Reason::ClaimRefused { .. }));
+}
+
+#[test]
+fn a_lack_of_capacity_and_a_colocation_are_told_apart() {
+    let mut cluster = TestCluster::new(&["n1", "n2"]);
+    cluster.add_resources(&["db", "lab"]).add_running(&["db@n1", "lab@n2"]);
+    cluster.colocate("lab", "db", Strength::Forbidden, 1);
+    for (node, cores) in [("n1", 16), ("n2", 4)] {
+        cluster.spec.nodes.get_mut(node).unwrap().capacity.insert("cores".into(), cores);
+    }
+    cluster.resource_mut("db").utilization.insert("cores".into(), 8);
+    cluster.resource_mut("lab").utilization.insert("cores".into(), 8);
+    let reason = reason_for(&mut cluster, "lab");
+    expect!["no node may run it: n1 runs db, which it must not run with, n2 has too little capacity (cores: 8 needed, 4 free)"].assert_eq(&reason.to_string());
+    let stop_reasons: Vec<Reason> = cluster.graph().steps().map(|step| step.reason.clone()).collect();
+    assert_eq!(stop_reasons, [reason]);
+}
+
+#[test]
+fn a_replica_that_failed_is_missed_only_if_no_other_node_takes_it() {
+    let mut cluster = TestCluster::new(&["n1", "n2", "n3"]);
+    cluster.add_resources(&["ntp"]).add_clone("ntp-all", "ntp");
+    cluster.add_running(&["ntp:0@n1", "ntp:1@n2"]).add_history("ntp:2@n3", 1).moved = true;
+    assert_eq!(failed_replicas(&cluster.spec, &cluster.state), [("ntp".into(), "n3".into())]);
+    cluster.spec.clones.get_mut("ntp-all").unwrap().max = Some(2);
+    assert_eq!(failed_replicas(&cluster.spec, &cluster.state), []);
+}
